@@ -1,19 +1,32 @@
 //! nginx in front of a handler. It responds with 502 while the handler is down, and with 504 if it is late.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use ankusa_harness::{free_address, http};
+use ankusa_harness::http;
 use anyhow::Result;
 
 use super::{Server, program};
 use crate::fleet::TIMEOUT;
 
-pub(crate) fn start(root: &Path, handler: SocketAddr, timeout: Duration) -> Result<Server> {
-    let address = free_address()?;
-    let timeout_s = timeout.as_secs();
+pub(crate) struct Site {
+    pub(crate) address: SocketAddr,
+    pub(crate) handler: SocketAddr,
+    pub(crate) timeout: Duration,
+    /// For TLS: a file with the certificate and its key.
+    pub(crate) identity: Option<PathBuf>,
+}
+
+pub(crate) fn start(root: &Path, site: &Site) -> Result<Server> {
+    let Site {
+        address, handler, ..
+    } = *site;
+    let timeout_s = site.timeout.as_secs();
+    let tls = site.identity.as_ref().map_or(String::new(), |file| {
+        format!(" ssl; ssl_certificate {file:?}; ssl_certificate_key {file:?}")
+    });
     let config = format!(
         "daemon off;
 master_process off;
@@ -29,7 +42,7 @@ http {{
     uwsgi_temp_path .;
     scgi_temp_path .;
     server {{
-        listen {address};
+        listen {address}{tls};
         location / {{
             proxy_pass http://{handler};
             proxy_read_timeout {timeout_s}s;

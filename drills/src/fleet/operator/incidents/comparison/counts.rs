@@ -18,6 +18,8 @@ pub(super) enum Measure {
     LongestDelaySeconds,
     /// The longest of an event for which a buyer waits.
     CheckoutDelaySeconds,
+    /// From the end of an outage until the handler has processed the last event.
+    ResumeSeconds,
     Requests,
     /// Runs of the handler's code other than the first of each event.
     RepeatedRuns,
@@ -48,6 +50,7 @@ impl Measure {
             // One more failed attempt doubles a delay.
             Measure::LongestWaitSeconds
             | Measure::CheckoutDelaySeconds
+            | Measure::ResumeSeconds
             | Measure::MedianDelaySeconds
             | Measure::LongestDelaySeconds => exceeds(new, old, 100, 4),
             Measure::Requests => exceeds(new, old, 50, 5),

@@ -50,7 +50,7 @@ impl State {
         {
             return (429, now);
         }
-        if self.failure.is_some() {
+        if self.failure == Some(Failure::Errors) {
             return (500, now);
         }
         if !habits.ignores_method && !request.head.starts_with("POST ") {
@@ -63,7 +63,7 @@ impl State {
         self.repeated_runs += u64::from(!event.is_some_and(|event| self.has_run.insert(event)));
         // The code also fails if it finds no event.
         let Some(event) = event.filter(|event| !self.scenario.always_fails(*event)) else {
-            return (500, done);
+            return (habits.bad_status, done);
         };
         self.processed.entry(event).or_insert(done);
         (200, done)
@@ -75,6 +75,25 @@ pub(super) struct Handler {
     state: Arc<Mutex<State>>,
     /// `None` while the port is closed.
     acceptor: Option<JoinHandle<()>>,
+    blackhole: Option<Blackhole>,
+}
+
+/// A listener whose queue is full. Linux drops the packets of further connections.
+struct Blackhole {
+    _listener: TcpListener,
+    _queued: Vec<TcpStream>,
+}
+
+impl Blackhole {
+    fn at(address: SocketAddr) -> io::Result<Blackhole> {
+        let listener = TcpListener::bind(address)?;
+        socket2::SockRef::from(&listener).listen(0)?;
+        let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(100)).ok();
+        Ok(Blackhole {
+            _queued: std::iter::from_fn(connect).collect(),
+            _listener: listener,
+        })
+    }
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -100,6 +119,7 @@ impl Handler {
             address: free_address()?,
             state: Arc::new(Mutex::new(state)),
             acceptor: None,
+            blackhole: None,
         };
         handler.repair()?;
         Ok(handler)
@@ -109,17 +129,22 @@ impl Handler {
         lock(&self.state)
     }
 
-    pub(super) fn fail(&mut self, failure: Failure) {
+    pub(super) fn fail(&mut self, failure: Failure) -> io::Result<()> {
         self.state().failure = Some(failure);
-        if let Some(acceptor) = self.acceptor.take_if(|_| failure == Failure::Stopped) {
+        if let Some(acceptor) = self.acceptor.take_if(|_| closes_port(Some(failure))) {
             // The connection wakes the thread.
             let _ = TcpStream::connect(self.address);
             let _ = acceptor.join();
         }
+        if failure == Failure::Unreachable {
+            self.blackhole = Some(Blackhole::at(self.address)?);
+        }
+        Ok(())
     }
 
     pub(super) fn repair(&mut self) -> io::Result<()> {
         self.state().failure = None;
+        self.blackhole = None;
         if self.acceptor.is_none() {
             let listener = TcpListener::bind(self.address)?;
             let state = Arc::clone(&self.state);
@@ -131,15 +156,21 @@ impl Handler {
 
 impl Drop for Handler {
     fn drop(&mut self) {
-        self.fail(Failure::Stopped);
+        let _ = self.fail(Failure::Stopped);
     }
+}
+
+fn closes_port(failure: Option<Failure>) -> bool {
+    matches!(failure, Some(Failure::Stopped | Failure::Unreachable))
 }
 
 fn accept(listener: &TcpListener, state: &Arc<Mutex<State>>) {
     let streams = listener.incoming().flatten();
-    for stream in streams.take_while(|_| lock(state).failure != Some(Failure::Stopped)) {
-        let state = Arc::clone(state);
-        thread::spawn(move || serve(&stream, &state));
+    for stream in streams.take_while(|_| !closes_port(lock(state).failure)) {
+        if lock(state).failure != Some(Failure::Closing) {
+            let state = Arc::clone(state);
+            thread::spawn(move || serve(&stream, &state));
+        }
     }
 }
 

@@ -20,6 +20,8 @@ struct Listed {
 #[derive(Clone, Copy)]
 enum Allowance {
     All,
+    /// As long again as the outage, because delays double.
+    Outage,
     /// One early retry of each event that always fails.
     RunPerBadEvent,
     /// One failed attempt of each event.
@@ -50,6 +52,13 @@ const LISTED: &[Listed] = &[
     },
     Listed {
         releases: &["0.8.0"],
+        measures: &[Measure::ResumeSeconds],
+        applies: has_outage_with_responses,
+        allowance: Allowance::Outage,
+        note: "Delivery can resume later after an outage",
+    },
+    Listed {
+        releases: &["0.8.0"],
         measures: &[Measure::Requests],
         applies: has_outage_with_responses,
         allowance: Allowance::RequestPerEvent,
@@ -70,7 +79,7 @@ const LISTED: &[Listed] = &[
         measures: &[Measure::RepeatedRuns],
         applies: |scenario| scenario.handler.bad_events > 1,
         allowance: Allowance::RunPerBadEvent,
-        note: "Hooks that got 500 in a row are retried together",
+        note: "Hooks that got 500 or 502 in a row are retried together",
     },
     Listed {
         releases: &["0.7.0"],
@@ -101,11 +110,10 @@ fn removes_failing_sink(scenario: &Scenario) -> bool {
 
 /// A connection cannot show the end of such an outage.
 fn has_outage_with_responses(scenario: &Scenario) -> bool {
-    match scenario.incident {
-        Incident::Outage { failure, .. } => {
-            failure == Failure::Errors || scenario.handler.has_proxy
-        }
-        _ => false,
+    match scenario.incident.failure() {
+        Some(Failure::Errors | Failure::Closing) => true,
+        Some(Failure::Stopped | Failure::Unreachable) => scenario.handler.has_proxy,
+        Some(Failure::WrongCertificate) | None => false,
     }
 }
 
@@ -113,6 +121,9 @@ pub(super) fn note(difference: &Difference, seen: &Circumstances<'_>) -> Option<
     let version = seen.old_version.split_whitespace().nth(1)?;
     let is_within = |allowance| match allowance {
         Allowance::All => true,
+        Allowance::Outage => {
+            difference.is_explained_by(seen.scenario.incident.duration().as_secs())
+        }
         Allowance::RequestPerEvent => difference.is_explained_by(seen.scenario.events as u64),
         Allowance::RunPerBadEvent => {
             difference.is_explained_by(seen.scenario.handler.bad_events as u64)

@@ -6,6 +6,7 @@
 mod counts;
 mod handler;
 mod listed;
+mod proxy;
 mod scenario;
 mod senders;
 mod side;

@@ -6,8 +6,9 @@ use super::senders::Sender;
 use crate::fleet::Wal;
 use crate::rng::Rng;
 
-/// Traffic goes on for a few seconds after an outage.
-pub(super) const OUTAGE: Duration = Duration::from_secs(20);
+const SHORT_OUTAGE_S: u64 = 20;
+/// The delays of retries and of the breaker have grown to minutes by then.
+const LONG_OUTAGE_S: u64 = 200;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scenario {
@@ -42,8 +43,9 @@ pub(super) struct Habits {
     pub(super) ignores_method: bool,
     /// Further requests in a second get 429.
     pub(super) rate_max: Option<u32>,
-    /// This many of the first events of the incident always get 500, in pairs between good ones.
+    /// This many of the first events of the incident always get `bad_status`, in pairs between good ones.
     pub(super) bad_events: usize,
+    pub(super) bad_status: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,7 @@ pub(super) enum Incident {
     Outage {
         failure: Failure,
         restarts_node: bool,
+        seconds: u64,
     },
     Restart,
     Command(Routine),
@@ -63,6 +66,12 @@ pub(super) enum Failure {
     Stopped,
     /// Every request gets 500.
     Errors,
+    /// Its host drops packets, so connections time out.
+    Unreachable,
+    /// Its proxy has the certificate of another name.
+    WrongCertificate,
+    /// A forwarder accepts each connection, and closes it.
+    Closing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,10 +85,26 @@ pub(super) enum Routine {
 }
 
 impl Incident {
+    const fn outage(failure: Failure, seconds: u64) -> Incident {
+        Incident::Outage {
+            failure,
+            restarts_node: false,
+            seconds,
+        }
+    }
+
+    pub(super) fn failure(self) -> Option<Failure> {
+        match self {
+            Incident::Outage { failure, .. } => Some(failure),
+            _ => None,
+        }
+    }
+
     pub(super) fn duration(self) -> Duration {
         match self {
             Incident::Burst => Duration::from_secs(4),
-            Incident::Outage { .. } => OUTAGE + Duration::from_secs(4),
+            // Traffic goes on for a few seconds after an outage.
+            Incident::Outage { seconds, .. } => Duration::from_secs(seconds + 4),
             Incident::Restart | Incident::Command(_) => Duration::from_secs(10),
         }
     }
@@ -92,11 +117,16 @@ const SHOP: Habits = Habits {
     ignores_method: false,
     rate_max: None,
     bad_events: 0,
+    bad_status: 500,
 };
 const SCRIPT: Habits = Habits {
     workers: 16,
     work_ms: 2_500,
     ignores_method: true,
+    ..SHOP
+};
+const DIRECT: Habits = Habits {
+    has_proxy: false,
     ..SHOP
 };
 const SERVICE: Habits = Habits {
@@ -114,10 +144,7 @@ const DEPLOY: Scenario = Scenario {
     wal: Wal::Disk,
     keeps_old_file: false,
     handler: SCRIPT,
-    incident: Incident::Outage {
-        failure: Failure::Stopped,
-        restarts_node: false,
-    },
+    incident: Incident::outage(Failure::Stopped, SHORT_OUTAGE_S),
     events: 1,
     invoices: 0,
     settings: "",
@@ -132,15 +159,12 @@ const SALE: Scenario = Scenario {
 };
 
 /// Ordinary sites that every comparison includes.
-pub(super) const ROWS: [(&str, Scenario); 15] = [
+pub(super) const ROWS: [(&str, Scenario); 20] = [
     ("deploy-script", DEPLOY),
     (
         "broken-script",
         Scenario {
-            incident: Incident::Outage {
-                failure: Failure::Errors,
-                restarts_node: false,
-            },
+            incident: Incident::outage(Failure::Errors, SHORT_OUTAGE_S),
             ..DEPLOY
         },
     ),
@@ -186,6 +210,7 @@ pub(super) const ROWS: [(&str, Scenario); 15] = [
             incident: Incident::Outage {
                 failure: Failure::Stopped,
                 restarts_node: true,
+                seconds: SHORT_OUTAGE_S,
             },
             events: 1_500,
             ..DEPLOY
@@ -196,10 +221,7 @@ pub(super) const ROWS: [(&str, Scenario); 15] = [
         Scenario {
             sources: 3,
             senders: [Sender::Github, Sender::Stripe, Sender::Shopify],
-            handler: Habits {
-                has_proxy: false,
-                ..SHOP
-            },
+            handler: DIRECT,
             events: 120,
             ..DEPLOY
         },
@@ -280,6 +302,57 @@ pub(super) const ROWS: [(&str, Scenario); 15] = [
             ..DEPLOY
         },
     ),
+    (
+        "dropped-packets",
+        Scenario {
+            handler: DIRECT,
+            incident: Incident::outage(Failure::Unreachable, LONG_OUTAGE_S),
+            events: 200,
+            ..DEPLOY
+        },
+    ),
+    (
+        "wrong-certificate",
+        Scenario {
+            handler: SHOP,
+            incident: Incident::outage(Failure::WrongCertificate, 90),
+            events: 90,
+            ..DEPLOY
+        },
+    ),
+    (
+        "closing-forwarder",
+        Scenario {
+            handler: DIRECT,
+            incident: Incident::outage(Failure::Closing, 40),
+            ..DEPLOY
+        },
+    ),
+    (
+        "bad-gateway-events",
+        Scenario {
+            handler: Habits {
+                bad_events: 12,
+                bad_status: 502,
+                ..SHOP
+            },
+            incident: Incident::Command(Routine::Reload),
+            events: 40,
+            ..DEPLOY
+        },
+    ),
+    (
+        "proxy-timeouts",
+        Scenario {
+            handler: Habits {
+                work_ms: 1_500,
+                ..SHOP
+            },
+            incident: Incident::Burst,
+            events: 120,
+            ..DEPLOY
+        },
+    ),
 ];
 
 fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
@@ -289,16 +362,30 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 impl Scenario {
     pub(super) fn draw(seed: u64) -> Scenario {
         let rng = &mut Rng::new(seed);
+        let failures = [
+            Failure::Stopped,
+            Failure::Errors,
+            Failure::Unreachable,
+            Failure::WrongCertificate,
+            Failure::Closing,
+        ];
+        let failure = pick(rng, &failures);
         let handler = Habits {
-            has_proxy: rng.one_in(2),
+            has_proxy: rng.one_in(2) || failure == Failure::WrongCertificate,
             ignores_method: rng.one_in(2),
             rate_max: rng.one_in(4).then_some(10),
-            bad_events: rng.one_in(3).into(),
+            bad_events: pick(rng, &[0, 0, 0, 0, 1, 4]),
+            bad_status: pick(rng, &[500, 502]),
             ..pick(rng, &[SHOP, SHOP, SCRIPT, SERVICE])
         };
         let outage = Incident::Outage {
-            failure: pick(rng, &[Failure::Stopped, Failure::Errors]),
+            failure,
             restarts_node: rng.one_in(3),
+            seconds: if rng.one_in(4) {
+                LONG_OUTAGE_S
+            } else {
+                SHORT_OUTAGE_S
+            },
         };
         let routines = [
             Routine::Reload,
@@ -315,7 +402,8 @@ impl Scenario {
         // Only a burst exceeds the handler's capacity.
         let per_second =
             (handler.workers * 1_000 / handler.work_ms).min(handler.rate_max.unwrap_or(40).into());
-        let capacity = (per_second * incident.duration().as_secs()) as usize;
+        let busy_s = incident.duration().as_secs().min(SHORT_OUTAGE_S + 4);
+        let capacity = (per_second * busy_s) as usize;
         let events = match incident {
             Incident::Burst => capacity * rng.range(2, 4) as usize,
             _ => pick(rng, &[1, 8, capacity / 4, capacity / 2]),

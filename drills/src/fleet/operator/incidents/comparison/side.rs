@@ -13,15 +13,13 @@ use super::super::on_call::Recorder;
 use super::super::provider::SECRET;
 use super::counts::{Counts, Measure};
 use super::handler::Handler;
-use super::scenario::{Incident, OUTAGE, Routine, Scenario, source_name};
+use super::proxy::{Proxy, RIGHT_NAME, WRONG_NAME};
+use super::scenario::{Failure, Incident, Routine, Scenario, source_name};
 use super::senders::{Sender, Sent, send};
 use crate::fleet::Wal;
-use crate::fleet::servers::{Server, nginx};
 
 /// Events that have not arrived this long after the incident are missing.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Shorter than a real proxy's, as the incidents are.
-const PROXY_TIMEOUT: Duration = Duration::from_secs(9);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 const WARM_UP_INTERVAL: Duration = Duration::from_millis(150);
 /// The name of the source that `init` writes. Every source of its preset is a copy.
 const MODEL: &str = "model-source";
@@ -59,7 +57,9 @@ pub(super) struct Side {
     scenario: Scenario,
     node: Node,
     handler: Handler,
-    proxy: Option<Server>,
+    proxy: Option<Proxy>,
+    /// The end of the outage.
+    repaired_at: Option<Instant>,
     chat: Recorder,
     counts: Counts,
 }
@@ -85,11 +85,17 @@ impl Side {
             variables.insert("ANKUSA_NODE_MEMORY_BYTES", format!("{mib}MiB"));
         }
         let handler = Handler::start(scenario)?;
-        let start_proxy = || nginx::start(dir, handler.address, PROXY_TIMEOUT);
+        let has_tls = scenario.incident.failure() == Some(Failure::WrongCertificate);
+        let start_proxy = || Proxy::start(dir, handler.address, has_tls);
+        let proxy = scenario.handler.has_proxy.then(start_proxy).transpose()?;
+        if let Some(proxy) = proxy.as_ref().filter(|_| has_tls) {
+            variables.insert("SSL_CERT_FILE", proxy.trusted_file().display().to_string());
+        }
         let mut side = Side {
             scenario: *scenario,
             node: Node::new(author, dir.join("node"), variables)?,
-            proxy: scenario.handler.has_proxy.then(start_proxy).transpose()?,
+            proxy,
+            repaired_at: None,
             handler,
             chat: Recorder::start(|_| 200)?,
             counts: Counts::default(),
@@ -101,8 +107,26 @@ impl Side {
     }
 
     fn url(&self, path: &str) -> String {
-        let proxy = self.proxy.as_ref().map(|proxy| proxy.address);
-        format!("http://{}/{path}", proxy.unwrap_or(self.handler.address))
+        match &self.proxy {
+            Some(proxy) => format!("{}/{path}", proxy.origin()),
+            None => format!("http://{}/{path}", self.handler.address),
+        }
+    }
+
+    fn fail(&mut self, failure: Failure) -> Result<()> {
+        match (failure, &mut self.proxy) {
+            (Failure::WrongCertificate, Some(proxy)) => proxy.present(WRONG_NAME),
+            _ => Ok(self.handler.fail(failure)?),
+        }
+    }
+
+    fn repair(&mut self, failure: Failure) -> Result<()> {
+        match (failure, &mut self.proxy) {
+            (Failure::WrongCertificate, Some(proxy)) => proxy.present(RIGHT_NAME)?,
+            _ => self.handler.repair()?,
+        }
+        self.repaired_at = Some(Instant::now());
+        Ok(())
     }
 
     /// Returns the text that `init` writes for a preset.
@@ -164,7 +188,7 @@ impl Side {
         );
         peer.meet();
         if let Incident::Outage { failure, .. } = scenario.incident {
-            self.handler.fail(failure);
+            self.fail(failure)?;
         }
         let events = sources..sources + scenario.events;
         let traffic =
@@ -190,15 +214,19 @@ impl Side {
         let incident = self.scenario.incident;
         match incident {
             Incident::Burst | Incident::Command(Routine::RemoveSink) => Ok(()),
-            Incident::Outage { restarts_node, .. } => {
-                thread::sleep(OUTAGE);
+            Incident::Outage {
+                failure,
+                restarts_node,
+                seconds,
+            } => {
+                thread::sleep(Duration::from_secs(seconds));
                 let all_clears = self.chat.containing("cleared on").len();
                 self.counts.add(Measure::EarlyAllClears, all_clears as u64);
                 if restarts_node {
                     self.restart()?;
                 }
                 peer.meet();
-                Ok(self.handler.repair()?)
+                self.repair(failure)
             }
             Incident::Restart => {
                 thread::sleep(incident.duration() / 3);
@@ -266,7 +294,17 @@ impl Side {
         let mut delays = Vec::from_iter(self.expected(sent).filter_map(delay));
         delays.sort_unstable();
         let missing = self.expected(sent).count() - delays.len();
+        let last = self
+            .expected(sent)
+            .filter_map(|own| handler.processed.get(&own.event))
+            .max();
         let counts = &mut self.counts;
+        if let Some(repaired_at) = self.repaired_at {
+            counts.add(
+                Measure::ResumeSeconds,
+                last.map_or(0, |at| at.duration_since(repaired_at).as_secs()),
+            );
+        }
         let is_checkout = |event| self.scenario.sender_of_event(event) == Sender::StripeCheckout;
         for own in sent.iter().filter(|own| is_checkout(own.event)) {
             counts.raise(Measure::CheckoutDelaySeconds, delay(own).unwrap_or(0));

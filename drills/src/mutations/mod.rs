@@ -132,6 +132,9 @@ const BUCKET_LOG: [Mutation; 15] = [
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
+const ORDER_SIM: NoticedBy =
+    Test("simulation::order::groups_keep_their_order_through_power_cuts_and_clock_steps");
+
 const FINAL_BACKUP: NoticedBy = Test(
     "simulation::bucket::tests::the_final_backup_has_the_hooks_that_arrive_during_its_preparation",
 );
@@ -183,6 +186,41 @@ const ADDED: &[Mutation] = &[
         "order_ignored",
         GROUPS_SIM,
         "delivers the hooks of a group at the same time",
+    ),
+    of(
+        "order_within_shards",
+        ORDER_SIM,
+        "ignores the earlier hooks of other shards",
+    ),
+    of(
+        "order_ignores_unread",
+        ORDER_SIM,
+        "ignores the hooks that other shards have not read",
+    ),
+    of(
+        "order_before_sync",
+        ORDER_SIM,
+        "lets another shard continue before a result is synced",
+    ),
+    of(
+        "order_by_core_ids",
+        ORDER_SIM,
+        "orders hooks by the IDs of their cores",
+    ),
+    of(
+        "order_follows_clock",
+        ORDER_SIM,
+        "mints IDs below the stored ones after the clock is set back",
+    ),
+    of(
+        "order_ignores_backups",
+        Test("simulation::order::groups_keep_their_order_through_host_losses"),
+        "takes the checkpoints of a backup at different times",
+    ),
+    of(
+        "order_ignores_replays",
+        Test("simulation::order::dead_letters_of_several_shards_are_replayed_in_order"),
+        "lets each shard replay its dead letters on its own",
     ),
     of(
         "groups_share_a_queue",

@@ -36,9 +36,7 @@ fn affects_routing(problem: &Problem) -> bool {
     let mut keys = path.split(['.', '[']).skip(1);
     match &problem.fault {
         Fault::UnknownKey(_) | Fault::DuplicateKey { .. } => true,
-        Fault::Rule(why) if why == NEEDS_ARCHIVE || why == super::grouping::NEEDS_ONE_SHARD => {
-            false
-        }
+        Fault::Rule(why) if why == NEEDS_ARCHIVE => false,
         _ => keys.any(|key| {
             SINK_KEYS.contains(&key)
                 || super::sink_request::EXPRESSION_KEYS.contains(&key)

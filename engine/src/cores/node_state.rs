@@ -16,6 +16,7 @@ use crate::platform::gaps::Gaps;
 use crate::platform::names::SourceId;
 use crate::platform::runtime::Backend;
 use crate::platform::system::{System, lock};
+use crate::routing::order::NodeOrder;
 
 pub(crate) struct NodeState {
     pub(crate) system: System,
@@ -23,6 +24,8 @@ pub(crate) struct NodeState {
     /// How the cores hash several bodies at once, if that is faster on this CPU.
     pub(crate) hashing: Option<ankusa_sha256::Method>,
     pub(crate) limits: NodeLimits,
+    /// Set if the node has several shards.
+    pub(crate) order: Option<Arc<NodeOrder>>,
     pub(crate) retention: Arc<RetentionHold>,
     pub(crate) erased: Arc<ErasedIds>,
     pub(crate) gaps: Arc<Gaps>,
@@ -53,6 +56,7 @@ impl NodeState {
             backend: Backend::default(),
             hashing: None,
             limits: NodeLimits::new(config, shards),
+            order: (config.has_wal() && shards > 1).then(|| Arc::new(NodeOrder::new(shards))),
             retention: RetentionHold::new(config.backup.enabled && config.has_wal()).into(),
             erased: Arc::default(),
             gaps: Arc::default(),

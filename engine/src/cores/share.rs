@@ -73,6 +73,9 @@ impl Core {
     pub(crate) fn share_limits(&self, shard: &Shard<NodeDisk>) {
         let limits = &self.node.limits;
         shard.share_limits(&limits.budgets, self.config.borrow().wal.max_live_hooks);
+        if let Some(order) = &self.node.order {
+            shard.dispatch.share_order(order);
+        }
         let host = Rc::clone(&self.host) as Rc<dyn Host>;
         let trim = Arc::clone(&limits.dedupe_files).trim(host, shard.store.clone());
         self.host.start(TaskClass::Maintenance, trim);

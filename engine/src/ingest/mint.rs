@@ -54,9 +54,13 @@ impl Minter {
         }
         self.last_ms.set(ms);
         self.counter.set(counter);
+        self.with_stamp(ms << 16 | u64::from(0x7000 | counter), random)
+    }
+
+    /// An id whose time, version and counter are `stamp`.
+    pub(super) fn with_stamp(&self, stamp: u64, random: u64) -> HookId {
         let mut id = [0u8; 16];
-        id[..6].copy_from_slice(&ms.to_be_bytes()[2..]);
-        id[6..8].copy_from_slice(&(0x7000 | counter).to_be_bytes());
+        id[..8].copy_from_slice(&stamp.to_be_bytes());
         id[8..].copy_from_slice(&random.to_be_bytes());
         id[8] = 0x80 | (id[8] & 0x3F);
         id[9] = self.core;

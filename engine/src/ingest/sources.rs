@@ -48,6 +48,8 @@ pub struct Source {
     pub(super) signature_key: Option<crate::config::Secret>,
     /// Set only in the copy that receives one test hook.
     pub(super) test: Option<super::test_hook::Test>,
+    /// Whether a sink is `ordered`.
+    pub(super) is_ordered: bool,
     /// Whether its hooks are archived.
     pub(crate) archive: bool,
     /// Set if a sink may skip hooks.
@@ -117,6 +119,7 @@ impl Source {
                 .dedupe
                 .as_ref()
                 .map_or(OnFleetDown::Refuse, |d| d.on_fleet_down),
+            is_ordered: source.is_ordered(),
             sinks: source
                 .sinks
                 .iter()
@@ -211,7 +214,7 @@ impl SourceTable {
                     "sources.{name}.{key}: needs the archive, which runs only after a restart"
                 ));
             }
-            // The same holds for `ordered` and `node.cores`.
+            // The same holds for `ordered` and `wal.type`.
             if let Some((key, why)) = source.routing().and_then(|r| r.conflict_with(config)) {
                 return Err(format!("sources.{name}.{key}: {why}"));
             }

@@ -181,8 +181,11 @@ pub(super) async fn restore_claims(core: &Rc<Core>) -> Result<(), StartError> {
 /// Announces that this core has sent all its dedupe rows, and waits until every core has.
 pub(super) async fn all_claims(core: &Rc<Core>) {
     let now_s = core.host.steady_ms() / 1000;
-    for shard in core.shards.borrow().iter() {
+    let shards = core.shards.borrow().clone();
+    for shard in shards {
         shard.restore_deferred(&core.desk, now_s);
+        // No core may mint an ID before this, and the wait below ensures that.
+        shard.dispatch.observe_stored_ids().await;
     }
     // IMPORTANT: call this after the recovery, which also restores keys. All rows must precede this message.
     core.desk.rows_done();

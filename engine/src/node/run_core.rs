@@ -440,6 +440,7 @@ async fn serve(
         arrivals: home.and_then(|home| home.arrivals()),
         metrics: Some(Rc::clone(metrics)),
         limiter: Some(core.limiter()),
+        order: core.node.order.clone(),
         gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
     };
     let ingest = Rc::new(Ingest::with_acceptor(parts, services));

@@ -14,6 +14,7 @@ mod counts;
 mod event_type;
 mod form;
 mod group;
+pub(crate) mod order;
 mod request;
 mod scans;
 mod select;

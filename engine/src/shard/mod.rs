@@ -181,10 +181,15 @@ impl<D: Disk> Shard<D> {
         );
         let work = log.map(|log| Work::new(log, commit.clone(), Rc::clone(&parts.host), hash_key));
         let (queued, delivered) = (commit.clone(), commit.clone());
+        let synced = commit.clone();
         let dispatch = Dispatch::new(
             parts.host,
             StoreBacklog::new(store.clone(), Rc::new(move || queued.nudge()), queued_max)
-                .on_delivered(Rc::new(move || delivered.defer(shards))),
+                .on_delivered(Rc::new(move || delivered.defer(shards)))
+                .on_sync(Box::new(move || {
+                    let commit = synced.clone();
+                    Box::pin(async move { commit.sync_queued().await })
+                })),
             parts.sinks,
             parts.deliveries,
             Rc::clone(&parts.observer.metrics),

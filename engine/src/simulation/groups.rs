@@ -46,6 +46,7 @@ pub(super) struct Consumers {
     confirmed: RefCell<BTreeMap<String, Vec<(usize, u64)>>>,
     has_failed: Cell<bool>,
     is_hanging: Cell<bool>,
+    pub(super) in_order: super::order::Consumer,
 }
 
 impl Consumers {
@@ -53,6 +54,9 @@ impl Consumers {
         let number = serde_json::from_slice::<Value>(body).unwrap()["n"]
             .as_u64()
             .unwrap();
+        if sink == super::order::SINK {
+            return self.in_order.receive(process, number).await;
+        }
         while self.is_hanging.get() {
             world().sleep_ms(10).await;
         }

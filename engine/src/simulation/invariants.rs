@@ -144,10 +144,11 @@ impl World {
         let own = rows
             .iter()
             .filter(|row| row.id == id && row.stage != Stage::Dead);
-        let (seq, ledger) = (own.map(|row| row.seq).min()?, self.ledger.borrow());
-        let dead = rows
-            .iter()
-            .filter(|row| row.stage == Stage::Dead && row.seq < seq);
+        let (own, ledger) = (own.min_by_key(|row| row.seq)?, self.ledger.borrow());
+        // `overtaken_event` compares the hooks of different shards.
+        let dead = rows.iter().filter(|row| {
+            row.stage == Stage::Dead && row.shard() == own.shard() && row.seq < own.seq
+        });
         let mut dead = dead
             .filter_map(|row| ledger.contents.get(&row.id))
             .flatten()

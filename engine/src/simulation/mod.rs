@@ -25,6 +25,7 @@ pub(crate) mod log;
 mod mistakes;
 mod network;
 mod operator;
+mod order;
 mod process;
 mod provider;
 mod pull;

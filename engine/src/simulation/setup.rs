@@ -275,7 +275,7 @@ impl Source {
         let has_groups = choices.has("groups");
         let sink = |name| {
             let choices = choices.of(name);
-            let is_ordered = choices.has("ordered") && !fleet.has("cores");
+            let is_ordered = choices.has("ordered");
             Sink {
                 choices,
                 name,

@@ -33,6 +33,10 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    pub(super) fn shard(&self) -> ankusa_wal::ShardId {
+        self.shard.id
+    }
+
     pub(super) fn is_durable(&self) -> bool {
         let state = self.shard.store.state();
         let hook = state

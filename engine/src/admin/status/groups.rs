@@ -71,14 +71,14 @@ pub(super) fn of_source(
 /// The problems of the sinks in this core's shards.
 pub(super) fn of_sinks(core: &Core) -> Vec<Problem> {
     let mut found = Vec::new();
-    for (index, shard) in core.shards.borrow().iter().enumerate() {
+    for shard in core.shards.borrow().iter() {
         let sinks = shard.dispatch.group_status().into_iter();
-        found.extend(sinks.filter_map(|sink| problem(sink, index > 0)));
+        found.extend(sinks.filter_map(problem));
     }
     found
 }
 
-fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
+fn problem(status: GroupStatus) -> Option<Problem> {
     let names = SinkId::of(&status.sink);
     let (sink, options) = (names.full_name(), names.name_options());
     Some(if let Some((count, id)) = status.blocked {
@@ -100,15 +100,6 @@ fn problem(status: GroupStatus, is_draining: bool) -> Option<Problem> {
                 "Sink {sink} is at its limit of groups with waiting hooks. Later hooks wait until a group is finished."
             ),
             "Let the consumer catch up, or shorten debounce.",
-        )
-    } else if is_draining && status.has_ordered_rows {
-        Problem::warning(
-            Code::SinkOrderNotKept,
-            Subject::Sink(names),
-            format!(
-                "Sink {sink} still has hooks that were accepted with more cores. New hooks can overtake them."
-            ),
-            "No action is needed once they are delivered.",
         )
     } else {
         return None;

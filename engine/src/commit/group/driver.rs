@@ -357,6 +357,33 @@ impl<D: Disk> Commit<D> {
         written.or(late).await
     }
 
+    /// Waits until the records that are queued now are durable. Returns false if the store is closed first.
+    pub(crate) async fn sync_queued(&self) -> bool {
+        let store = &self.inner.store;
+        let is_writing = self.inner.is_building() || store.durable_lsn() < store.applied_lsn();
+        let mut is_synced = store.queued() == 0 && !is_writing && !store.is_fenced();
+        while !is_synced {
+            if self.admit() == Err(Refusal::Closed) {
+                return false;
+            }
+            // A group takes only some of the queued records, and a fence returns them to the queue.
+            let has_all = Rc::new(Cell::new(false));
+            let (own_store, own_has_all) = (store.clone(), Rc::clone(&has_all));
+            let bytes = record_len(&Record::NextSeq(Seq(0)));
+            let written = self.write_group(bytes, bytes, move |group| {
+                own_has_all.set(own_store.queued() == 0);
+                if group.fits(bytes) {
+                    group.record(Record::NextSeq(own_store.next_seq()));
+                }
+            });
+            match written.await {
+                Outcome::Durable => is_synced = has_all.get(),
+                Outcome::Fenced => self.inner.host.sleep(Duration::from_millis(10)).await,
+            }
+        }
+        true
+    }
+
     /// Writes a no-op record. Queued sink names go into the same group, and that group settles
     /// after any earlier group that holds names.
     fn write_names(&self) -> Written {

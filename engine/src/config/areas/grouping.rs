@@ -5,10 +5,10 @@ use std::sync::{Mutex, PoisonError};
 
 use super::routing::{EXPRESSION, RoutingConfig};
 use super::scheme::forbid;
+use crate::config::Config;
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
 use crate::config::values::Reader;
-use crate::config::{Config, Cores};
 use crate::expression::{Expression, Variable};
 
 const DAY_MS: u64 = 86_400_000;
@@ -21,7 +21,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::map_or("sources.*.sinks.#.debounce", "quiet_ms", "Delivers only the [newest hook of a burst](../guides/groups.md#debounce). Requires `group_by` and the archive.").live(),
     Key::int("sources.*.sinks.#.debounce.quiet_ms", 1, DAY_MS, Unit::Millis, "A burst ends after this time without a hook of the group.").required().live(),
     Key::int("sources.*.sinks.#.debounce.max_ms", 1, 10 * DAY_MS, Unit::Millis, "A burst ends at the latest this long after its first hook.").or_computed("10 times quiet_ms").live(),
-    Key::boolean("sources.*.sinks.#.ordered", "Delivers one hook of a group at a time, [in commit order](../guides/groups.md#order). Requires `node.cores: 1`.").or("false").live(),
+    Key::boolean("sources.*.sinks.#.ordered", "Delivers one hook of a group at a time, [in the order of arrival](../guides/groups.md#order).").or("false").live(),
     Key::word("sources.*.sinks.#.on_dead_letter", &["release", "block"], "With `ordered`: whether a group continues after a dead letter, or waits until that is replayed or purged.").or("release").live(),
 ];
 
@@ -177,24 +177,8 @@ impl RoutingConfig {
     pub(crate) fn conflict_with(&self, node: &Config) -> Option<(String, &'static str)> {
         let ordered = self.sinks.iter().position(|sink| sink.sequence.is_ordered);
         let ordered = ordered.map(|index| format!("sinks[{index}].ordered"));
-        if !node.has_wal() {
-            let key = ordered.or(self.group_by.as_ref().map(|_| "group_by".into()))?;
-            return Some((
-                key,
-                "cannot be used with wal.type: none, which queues nothing; use disk or dual",
-            ));
-        }
-        let has_one_core = match &node.node.cores {
-            Cores::All => false,
-            Cores::Count(count) => *count == 1,
-            Cores::List(cpus) => cpus.len() == 1,
-        };
-        let has_one_shard = has_one_core && node.node.shards.is_none_or(|shards| shards == 1);
-        ordered
-            .filter(|_| !has_one_shard)
-            .map(|key| (key, NEEDS_ONE_SHARD))
+        let key = ordered.or(self.group_by.as_ref().map(|_| "group_by".into()))?;
+        let why = "cannot be used with wal.type: none, which queues nothing; use disk or dual";
+        (!node.has_wal()).then_some((key, why))
     }
 }
-
-pub(in crate::config) const NEEDS_ONE_SHARD: &str = "needs a node with one shard, because each shard commits and delivers on its own, \
-    and the hooks of a group can reach any of them; start the node with node.cores: 1 and without node.shards";

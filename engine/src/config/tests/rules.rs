@@ -575,10 +575,6 @@ fn unsupported_keys_of_the_reference_get_a_hint_that_fits() {
             "storage: { type: s3, s3: { bucket: b, region: r, session_token: t } }",
             "AWS_SESSION_TOKEN",
         ),
-        (
-            "sources: { a: { verify: none, sinks: [ { type: log, ordered: true } ] } }",
-            "needs a node with one shard",
-        ),
     ] {
         let lines = problems(&format!("compat: reference\n{yaml}"), &[]);
         assert!(lines.len() == 1 && lines[0].contains(hint), "{lines:?}");

@@ -1,11 +1,12 @@
 //! Copies the shards into a backup: requests a checkpoint from each core in turn, keeps the segments
-//! pinned during the copy, and limits the rate. Small copies run in parallel. Blocking; runs on backup threads.
+//! pinned during the copy, and limits the rate. Small copies run in parallel. With an ordered sink, all
+//! checkpoints are taken first. Blocking; runs on backup threads.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use crate::cores::backups::Shared;
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
 use crate::platform::system::{System, lock};
+use crate::routing::order::Token;
 
 /// How long a shard may take for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -68,6 +70,16 @@ struct Outcome {
     is_overdue: bool,
 }
 
+/// A copy whose thread has its checkpoint open, and waits. Dropping it releases the pin.
+struct Prepared {
+    id: ShardId,
+    end: ShardEnd,
+    /// The limit on copies that run with it.
+    running_max: usize,
+    go: SyncSender<()>,
+    outcome: Receiver<Outcome>,
+}
+
 /// The copies of one run.
 pub(super) struct Copies<'a, 'prefix> {
     parts: &'a Parts,
@@ -92,18 +104,58 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
 
     /// Adds every shard, and replaces its end in the previous backup. After an error, `ends` is invalid.
     pub(super) fn add_all(mut self, ends: &mut [Option<ShardEnd>]) -> Result<(), RunError> {
-        let started = (0..).map(ShardId).zip(ends).try_for_each(|(id, end)| {
-            let mut answer = ask(self.parts, id, end.map(|end| end.lsn))?;
-            if let (Answer::Same, Some(end)) = (&answer, *end) {
-                if self.run.same_as_last(id, end.lsn.0) {
-                    return Ok(());
-                }
-                answer = ask(self.parts, id, None)?;
-            }
-            *end = Some(self.start(id, answer)?);
-            Ok(())
-        });
+        let pause = (ends.len() > 1)
+            .then(|| pause_order(self.parts))
+            .transpose()?;
+        let started = match pause.flatten() {
+            Some(pause) => self.start_together(ends, pause),
+            None => (0..).map(ShardId).zip(ends).try_for_each(|(id, end)| {
+                let answer = ask(self.parts, id, end.map(|end| end.lsn))?;
+                let prepared = self.prepare_unless_same(id, answer, end)?;
+                prepared.map_or(Ok(()), |own| self.start(own))
+            }),
+        };
         self.finish(started)
+    }
+
+    /// Takes all checkpoints during `pause`. A hook that is finished in one of them then has its group's earlier
+    /// hooks finished in the others, so a restore repeats no hook without those that followed it.
+    fn start_together(
+        &mut self,
+        ends: &mut [Option<ShardEnd>],
+        pause: Token,
+    ) -> Result<(), RunError> {
+        let ids = || (0..).map(ShardId);
+        let requests = ids()
+            .zip(&*ends)
+            .map(|(id, end)| request(self.parts, id, end.map(|end| end.lsn)));
+        let requests = Vec::from_iter(requests);
+        // Every answer is taken, even after an error, because it may have a pin.
+        let prepared = Vec::from_iter(ids().zip(requests).zip(ends).map(|((id, request), end)| {
+            self.prepare_unless_same(id, receive(self.parts, id, &request)?, end)
+        }));
+        drop(pause);
+        prepared
+            .into_iter()
+            .try_for_each(|own| own?.map_or(Ok(()), |own| self.start(own)))
+    }
+
+    /// `None` if the previous backup has the shard. Otherwise replaces its `end`.
+    fn prepare_unless_same(
+        &mut self,
+        id: ShardId,
+        mut answer: Answer,
+        end: &mut Option<ShardEnd>,
+    ) -> Result<Option<Prepared>, RunError> {
+        if let (Answer::Same, Some(end)) = (&answer, *end) {
+            if self.run.same_as_last(id, end.lsn.0) {
+                return Ok(None);
+            }
+            answer = ask(self.parts, id, None)?;
+        }
+        let prepared = self.prepare(id, answer)?;
+        *end = Some(prepared.end);
+        Ok(Some(prepared))
     }
 
     /// Adds the shards that have grown beyond `ends`.
@@ -111,7 +163,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         let started = (0..).map(ShardId).zip(ends).try_for_each(|(id, end)| {
             match ask(self.parts, id, end.map(|end| end.lsn))? {
                 Answer::Same => Ok(()),
-                answer => self.start(id, answer).map(drop),
+                answer => self.prepare(id, answer).and_then(|own| self.start(own)),
             }
         });
         self.finish(started)
@@ -124,7 +176,14 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
     }
 
     /// Starts the copy of a shard, and returns when the next one may start.
-    fn start(&mut self, id: ShardId, answer: Answer) -> Result<ShardEnd, RunError> {
+    fn start(&mut self, prepared: Prepared) -> Result<(), RunError> {
+        // If the thread is gone, waiting for its outcome reports that.
+        let _ = prepared.go.try_send(());
+        self.running.push_back((prepared.id, prepared.outcome));
+        self.wait_until_running(prepared.running_max.saturating_sub(1))
+    }
+
+    fn prepare(&mut self, id: ShardId, answer: Answer) -> Result<Prepared, RunError> {
         let parts = self.parts;
         let (source, pin) = match answer {
             Answer::Source(source, pin) => (source, pin),
@@ -148,18 +207,24 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
             ..=PARALLEL_BYTES_MAX => parts.mesh.cores(),
             _ => 1,
         };
+        let (go, may_go) = sync_channel(1);
         let outcome = self
-            .spawn(copy, *source, release.clone())
+            .spawn(copy, *source, may_go, release.clone())
             .inspect_err(|_| release())?;
-        self.running.push_back((id, outcome));
-        self.wait_until_running(running_max.saturating_sub(1))?;
-        Ok(end)
+        Ok(Prepared {
+            id,
+            end,
+            running_max,
+            go,
+            outcome,
+        })
     }
 
     fn spawn(
         &self,
         copy: ShardCopy,
         source: BackupSource,
+        may_go: Receiver<()>,
         release_pin: impl FnOnce() + Send + 'static,
     ) -> Result<Receiver<Outcome>, RunError> {
         let Parts {
@@ -173,7 +238,6 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         let objects = Arc::clone(&store.objects);
         let prefix = prefix_of(config);
         let mut throttle = self.throttle.clone();
-        throttle.pin_deadline = system.now() + PIN_TIMEOUT;
         let (done, outcome) = sync_channel(1);
         let spawned = system.spawn("backup", move || {
             let files = PinnedFiles {
@@ -181,6 +245,14 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
                 checkpoint_name: &source.checkpoint.file,
                 dir,
             };
+            if throttle
+                .system
+                .recv_timeout(&may_go, Duration::MAX)
+                .is_err()
+            {
+                return release_pin();
+            }
+            throttle.pin_deadline = throttle.system.now() + PIN_TIMEOUT;
             let copied = copy.send(&*objects.folder(&prefix), &files, &source, &mut throttle);
             release_pin();
             let _ = done.send(Outcome {
@@ -214,12 +286,34 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
 }
 
 fn ask(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Result<Answer, RunError> {
+    receive(parts, shard, &request(parts, shard, last))
+}
+
+fn request(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Receiver<Answer> {
     let (reply, answer) = sync_channel(1);
     call(&parts.system, &parts.mesh, shard, move |core| {
         pins::ask(core, shard, last, reply)
     });
-    let answer = parts.system.recv_timeout(&answer, CHECKPOINT_TIMEOUT);
+    answer
+}
+
+fn receive<T>(parts: &Parts, shard: ShardId, answer: &Receiver<T>) -> Result<T, RunError> {
+    let answer = parts.system.recv_timeout(answer, CHECKPOINT_TIMEOUT);
     answer.map_err(|_| RunError::Checkpoint(shard.0, "the core did not answer".into()))
+}
+
+/// Pauses the turns of ordered groups. `None` if no sink is ordered.
+fn pause_order(parts: &Parts) -> Result<Option<Token>, RunError> {
+    let (reply, answer) = sync_channel(1);
+    call(&parts.system, &parts.mesh, ShardId(0), move |core| {
+        let order = core
+            .node
+            .order
+            .as_ref()
+            .filter(|_| !mutations::is("order_ignores_backups"));
+        let _ = reply.try_send(order.filter(|own| own.is_in_use()).map(|own| own.pause()));
+    });
+    receive(parts, ShardId(0), &answer)
 }
 
 /// Runs a closure on the core that owns a shard.

@@ -124,6 +124,7 @@ pub(crate) struct Services<D: Disk> {
     /// Set if the history is kept on disk.
     pub(crate) arrivals: Option<Arrivals>,
     pub(crate) gaps: CoreGaps,
+    pub(crate) order: Option<std::sync::Arc<crate::routing::order::NodeOrder>>,
 }
 
 /// The parts of an [`Ingest`] that commits to a WAL.
@@ -181,6 +182,7 @@ impl<D: Disk> Ingest<D> {
             on_duplicate: None,
             arrivals: None,
             gaps: CoreGaps::default(),
+            order: None,
         };
         Ingest::with_acceptor(parts, services)
     }

@@ -163,7 +163,13 @@ impl<D: Disk> Ingest<D> {
         let random = self
             .random_for(&source, query.as_deref().unwrap_or(&request.body))
             .await;
-        let id = self.minter.mint(received_at_ms, random);
+        let (id, _holds_counter) = match &self.services.order {
+            Some(order) if source.is_ordered && !ankusa_wal::mutations::is("order_by_core_ids") => {
+                let (stamp, token) = order.mint(received_at_ms, (random >> 56) as u8);
+                (self.minter.with_stamp(stamp, random), Some(token))
+            }
+            _ => (self.minter.mint(received_at_ms, random), None),
+        };
         let mut hook = NewHook {
             request: take_request(request),
             source: Rc::clone(&source),

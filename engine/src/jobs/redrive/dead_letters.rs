@@ -130,6 +130,7 @@ impl<D: Disk> DeadLetters<D> {
             if is_ordered && !page.dry_run && walk.defer(hook.seq, row.sink) {
                 continue;
             }
+            step.reached = step.reached.max(is_ordered.then_some(hook.id));
             step.moved += 1;
             if is_unrouted {
                 to_revive.push((hook.seq, row.sink));

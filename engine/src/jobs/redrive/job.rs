@@ -71,6 +71,8 @@ pub(crate) struct Step {
     pub deliveries: Vec<(Seq, SinkNo)>,
     /// The dead letters that `batch` makes due.
     pub made_due: Vec<(Seq, SinkNo)>,
+    /// The newest hook that the step has given to an ordered sink. Later steps have no older ones.
+    pub reached: Option<ankusa_wal::HookId>,
 }
 
 /// A kind of job that reads its hooks page by page.

@@ -172,7 +172,8 @@ impl Redirect {
                         let rows = self.shard.store.state().rows(row.slot);
                         let plan = self.plan(&sources, page, rows);
                         let is_ordered = |sink: &SinkNo| self.home.dispatch.is_ordered(*sink);
-                        if plan.to.iter().any(is_ordered) && walk.defer(hook.seq, row.sink) {
+                        let has_ordered = plan.to.iter().any(is_ordered);
+                        if has_ordered && walk.defer(hook.seq, row.sink) {
                             continue;
                         }
                         bytes += hook.location.len as usize;
@@ -180,6 +181,7 @@ impl Redirect {
                             walk.repeat(hook.seq, row.sink);
                             break;
                         }
+                        step.reached = step.reached.max(has_ordered.then_some(hook.id));
                         moves.insert(hook.seq, plan);
                     }
                 }

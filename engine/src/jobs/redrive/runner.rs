@@ -114,6 +114,9 @@ impl Runner {
     /// Starts the jobs that were added since the last call. They run on the shard's host.
     pub fn tick<D: Disk>(&mut self, shard: &Shard<D>, now_ms: u64) {
         let previous = std::mem::take(&mut self.unfinished);
+        for (_, part) in parts(&shard.store.state()).filter(|(_, part)| part.state.is_ended()) {
+            shard.dispatch.skip_replay(part.id);
+        }
         let unfinished: Vec<_> = parts(&shard.store.state())
             .filter(|(_, part)| !part.state.is_ended())
             .collect();

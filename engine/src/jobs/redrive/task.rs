@@ -17,6 +17,7 @@ use crate::commit::rows::{Batch, table};
 use crate::cores::Core;
 use crate::cores::backups::Trigger;
 use crate::platform::budget::headroom::Shortage;
+use crate::routing::order::stamp_of;
 
 pub(crate) const STEP_HOOKS_MAX: usize = 1000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,6 +32,8 @@ pub(super) struct Task<D: Disk> {
     /// The cursor of a job that does not store it.
     cursor: Vec<u8>,
     watched: Watched,
+    /// The stamp of [`job::Step::reached`].
+    reached: u64,
 }
 
 impl<D: Disk> Task<D> {
@@ -50,6 +53,7 @@ impl<D: Disk> Task<D> {
             replayer,
             cursor: Vec::new(),
             watched: Watched::default(),
+            reached: 0,
         }
     }
 
@@ -63,8 +67,23 @@ impl<D: Disk> Task<D> {
         self.core.as_ref().is_some_and(|core| core.is_stopping())
     }
 
-    /// Uses the budget of each tick in as many steps as it takes.
     pub(super) async fn run(mut self, shards: u64) {
+        self.run_steps(shards).await;
+        if !self.is_stopping() {
+            self.reached = u64::MAX;
+            self.report();
+        }
+    }
+
+    /// Lets the other shards deliver the hooks that they have replayed, up to those of this one.
+    fn report(&self) {
+        if !self.selection.kind.stores_copies() {
+            self.shard.dispatch.report_replay(self.id, self.reached);
+        }
+    }
+
+    /// Uses the budget of each tick in as many steps as it takes.
+    async fn run_steps(&mut self, shards: u64) {
         let host = Rc::clone(&self.host);
         let runs = |shard: &u64| self.selection.kind.runs_on(*shard as u16);
         let shards = (0..shards).filter(runs).count() as u64;
@@ -81,6 +100,9 @@ impl<D: Disk> Task<D> {
             };
             if part.state.is_ended() || self.is_stopping() {
                 return;
+            }
+            if part.state == ReplayState::Running {
+                self.report();
             }
             if part.state != ReplayState::Running {
                 (self.watched, budget) = (Watched::default(), 0);
@@ -222,6 +244,20 @@ impl<D: Disk> Task<D> {
         self.schedule(&step.made_due);
         drop(sink_names);
         written?;
+        if let Some(id) = step.reached {
+            // Copies go to the core's home shard.
+            let home = self
+                .core
+                .as_ref()
+                .and_then(|core| core.home().ok())
+                .filter(|_| stores_cursor);
+            match home {
+                Some(home) => home.dispatch.until_claimed(self.id).await,
+                None => self.shard.dispatch.until_claimed(self.id).await,
+            }
+            self.reached = self.reached.max(stamp_of(id));
+            self.report();
+        }
         for (seq, sink) in deliveries.take() {
             self.watched.add(seq, sink);
         }

@@ -176,7 +176,7 @@ impl Resend {
         Ok(all)
     }
 
-    /// Whether an `ordered` sink is about to deliver a hook. A node with such a sink has one shard.
+    /// Whether an `ordered` sink is about to deliver a copy. All copies are in this shard.
     fn is_waiting(&self, id: HookId) -> bool {
         let (state, dispatch) = (self.shard.store.state(), &self.shard.dispatch);
         let rows = state
@@ -309,7 +309,16 @@ impl Resend {
                 _ => step.skipped += 1,
             }
         }
+        // No shard may begin with its dead letters before the others have reported their older ones.
+        let order = self
+            .core
+            .node
+            .order
+            .as_ref()
+            .filter(|_| is_ordered && !dead.is_empty());
+        let pause = order.map(|order| order.pause());
         retry(&self.core, dead.into(), &page, &mut step).await?;
+        drop(pause);
         self.target.add(copies, &page, &mut step).await?;
         Ok(step)
     }
@@ -441,6 +450,9 @@ async fn make_due(
     {}
     for (_, seq, sink) in letters.iter() {
         shard.dispatch.replayed(*seq, *sink, replay);
+    }
+    if !letters.is_empty() {
+        shard.dispatch.until_claimed(replay).await;
     }
     // The job's cursor is in another shard, and must not become durable first.
     shard.settled(host, CORE_TIMEOUT).await;

@@ -78,6 +78,11 @@ impl Release {
         let is_serial = is_ordered || ids.iter().any(|id| self.may_split(*id));
         let (mut results, mut extra_hooks) = (Vec::new(), 0);
         for together in ids.chunks(if is_serial { 1 } else { STEP_HOOKS }) {
+            if let (Some(replay), Ok(home), true) = (page.replay, self.core.home(), is_ordered) {
+                together
+                    .iter()
+                    .for_each(|id| home.dispatch.expect_release(*id, replay));
+            }
             let own = join_all(together.iter().map(|id| self.release(*id, page.dry_run))).await;
             extra_hooks += own
                 .iter()
@@ -110,6 +115,7 @@ impl Release {
             }
             if failure.is_none() {
                 step.cursor = id.0.into();
+                step.reached = Some(id);
             }
         }
         // The job need not wait out its rate after the last batch.

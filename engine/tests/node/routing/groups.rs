@@ -334,7 +334,6 @@ fn a_resend_of_delivered_hooks_and_dead_letters_runs_oldest_first() {
 fn settings_that_would_break_a_promise_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     for (source, sink, error) in [
-        ("", "ordered: true", "needs a node with one shard"),
         ("", "on_dead_letter: block", "needs ordered"),
         ("on_no_match: discard,", "debounce: 1s", "needs group_by"),
         ("group_by: body.a,", "debounce: 1s", "needs the archive"),

@@ -44,7 +44,8 @@ impl<B: Backlog + 'static> Inner<B> {
         let name = self.backlog.sink_name(sink).filter(|_| is_unused);
         let can_wait = name.is_some_and(|name| {
             let table = self.table.borrow();
-            table.is_on_demand(&name) || table.plan(&name).is_none()
+            (table.is_on_demand(&name) && !self.may_block_others(sink))
+                || table.plan(&name).is_none()
         });
         if !can_wait {
             self.learn(sink);

@@ -2,9 +2,21 @@
 
 use super::*;
 
+/// How the dispatcher has learned of a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arrival {
+    /// This process has accepted or released its hook.
+    New,
+    /// A replay, a rescue or the recovery has just stored its hook.
+    Copied,
+    /// It was in the store already.
+    Stored,
+}
+
 impl<B: Backlog + 'static> Inner<B> {
     /// Schedules a row that is due at the wall-clock time `due_ms`.
-    pub(super) fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks, is_new: bool) {
+    pub(super) fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks, arrival: Arrival) {
+        let is_new = arrival == Arrival::New;
         self.update(sink);
         if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
             self.learn(sink);
@@ -24,7 +36,10 @@ impl<B: Backlog + 'static> Inner<B> {
             .sequence(sink)
             .and_then(|own| Some((own, self.backlog.seq_of(row)?)))
         {
-            Some((own, seq)) => own.change(|sequence| sequence.add(seq, is_new)),
+            Some((own, seq)) => {
+                self.announce(&own, seq, arrival);
+                own.change(|sequence| sequence.add(seq, is_new));
+            }
             None => self.schedule(row, sink, due_ms, now),
         }
     }
@@ -68,7 +83,12 @@ impl<B: Backlog + 'static> Inner<B> {
                 if is_new {
                     self.scheduler.borrow_mut().count_arrival(sink, now.mono_ms);
                 }
-                self.add(row, sink, due_ms, now, is_new);
+                let arrival = if is_new {
+                    Arrival::New
+                } else {
+                    Arrival::Copied
+                };
+                self.add(row, sink, due_ms, now, arrival);
             }
         }
         for _ in 0..SLICE_ROWS {
@@ -81,7 +101,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 }
             });
             for (row, sink, due_ms) in found.drain(..) {
-                self.add(row, sink, due_ms, now, false);
+                self.add(row, sink, due_ms, now, Arrival::Stored);
             }
         }
         self.durable.borrow().front().is_some_and(is_due) || !self.moved.borrow().is_empty()

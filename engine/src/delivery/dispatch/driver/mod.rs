@@ -54,6 +54,7 @@ mod discard;
 mod end;
 mod enqueue;
 mod leases;
+mod order;
 #[cfg(test)]
 mod owners;
 pub(super) mod plan;
@@ -126,6 +127,8 @@ struct Inner<B: Backlog> {
     activity: RefCell<Vec<Minute>>,
     /// The sinks with `debounce` or `ordered`.
     sequences: RefCell<BTreeMap<SinkNo, Rc<sequences::Sequenced>>>,
+    /// Set if the node has other shards.
+    order: OnceCell<order::ShardOrder>,
     leases: RefCell<Leases>,
     cancellations: RefCell<cancel::Cancellations>,
     waiters: RefCell<replies::Waiters>,
@@ -180,6 +183,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 failures: RefCell::default(),
                 failed_retries: RefCell::default(),
                 activity: RefCell::default(),
+                order: OnceCell::new(),
                 leases: RefCell::default(),
                 cancellations: RefCell::default(),
                 waiters: RefCell::default(),
@@ -239,6 +243,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
     fn report(&self, seq: Seq, is_new: bool) {
         self.inner.name(seq);
+        self.inner.order.get().inspect(|order| order.note_report());
         let mut ranges = self.inner.durable.borrow_mut();
         match ranges.back_mut() {
             Some((_, last, were_new)) if last.next() == seq && *were_new == is_new => *last = seq,
@@ -308,7 +313,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
         if let Some(label) = self.inner.labels.borrow_mut().get_mut(usize::from(sink.0)) {
             *label = None;
         }
-        if self.inner.scheduler.borrow().sink(sink) != LaneState::Unknown {
+        if self.inner.scheduler.borrow().sink(sink) != LaneState::Unknown
+            || self.inner.may_block_others(sink)
+        {
             self.inner.learn(sink);
             self.inner.wake();
         }
@@ -463,6 +470,7 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
         }
         let mut has_more = inner.update_sinks() | inner.release_rows() | scan_from.is_some();
         has_more |= inner.take_up();
+        inner.publish_progress(has_more);
         has_more |= inner.expire_leases(now_ms);
         has_more |= inner.advance(now_ms);
         inner.scheduler.borrow_mut().unblock(now_ms >= sweep_at);

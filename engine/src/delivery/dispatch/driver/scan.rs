@@ -25,7 +25,7 @@ impl<B: Backlog + 'static> Inner<B> {
         let now = self.clocks();
         for (row, sink, due_ms) in found {
             if !self.is_named(row) {
-                self.add(row, sink, due_ms, now, false);
+                self.add(row, sink, due_ms, now, enqueue::Arrival::Stored);
                 let mut scheduler = self.scheduler.borrow_mut();
                 if scheduler.sink_load(sink).0 == RAMP_BACKLOG_MIN {
                     scheduler.ramp(sink, now.mono_ms);

@@ -10,8 +10,10 @@ use futures_lite::FutureExt;
 use super::plan::Grouping;
 use super::*;
 use crate::delivery::dispatch::queue::sequence::{Sequence, Step};
+use crate::delivery::dispatch::queue::shared_order::SharedOrder;
 use crate::delivery::dispatch::retry::dead_code::CANCELLED;
 use crate::ingest::reply::deciding_sink;
+use crate::routing::order::stamp_of;
 use crate::routing::{self, GroupKey};
 
 /// The chains that are checked in one sweep.
@@ -21,13 +23,24 @@ const UNREADABLE_MS_MAX: u64 = 30_000;
 
 /// The sequence of one sink.
 pub(super) struct Sequenced {
-    sink: SinkNo,
+    pub(super) sink: SinkNo,
     grouping: Grouping,
-    sequence: RefCell<Sequence>,
+    pub(super) sequence: RefCell<Sequence>,
+    /// Set if the sink is ordered and the node has other shards.
+    pub(super) shared: Option<RefCell<SharedOrder>>,
     waker: Cell<Option<Waker>>,
     is_replaced: Cell<bool>,
     /// The scheduler may still have rows from before the sink became ordered.
     is_adopting: Cell<bool>,
+    /// Its task has found the stored rows that nothing reports.
+    pub(super) has_adopted: Cell<bool>,
+}
+
+/// What the order needs of a stored hook.
+struct Placement {
+    id: HookId,
+    key: GroupKey,
+    is_resent: bool,
 }
 
 /// The rows of a replaced sequence that have not been scheduled again.
@@ -36,7 +49,6 @@ pub(super) type Released = (SinkNo, Box<dyn Iterator<Item = Option<Seq>>>);
 /// The groups of one sink on one shard, for `status`.
 pub(crate) struct GroupStatus {
     pub(crate) sink: SinkName,
-    pub(crate) has_ordered_rows: bool,
     /// The number of blocked groups, and the oldest dead letter that blocks one.
     pub(crate) blocked: Option<(usize, HookId)>,
     pub(crate) is_full: bool,
@@ -49,7 +61,11 @@ impl Sequenced {
     }
 
     pub(super) fn waiting(&self) -> u32 {
-        self.sequence.borrow().waiting() as u32
+        let offered = self
+            .shared
+            .as_ref()
+            .map_or(0, |shared| shared.borrow().waiting());
+        (self.sequence.borrow().waiting() + offered) as u32
     }
 
     pub(super) fn blocked(&self) -> u64 {
@@ -93,7 +109,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
     /// What a row waits for in its group, as a code of the admin API.
     pub(crate) fn group_wait(&self, seq: Seq, sink: SinkNo) -> Option<&'static str> {
-        self.inner.sequence(sink)?.sequence.borrow().waits_for(seq)
+        self.inner.group_wait(seq, sink)
     }
 
     pub(crate) fn group_status(&self) -> Vec<GroupStatus> {
@@ -106,7 +122,6 @@ impl<B: Backlog + 'static> Dispatch<B> {
             (sequence.has_chains() || sequence.is_full()).then_some(())?;
             Some(GroupStatus {
                 sink: backlog.sink_name(own.sink)?,
-                has_ordered_rows: sequence.has_chains(),
                 blocked: sequence
                     .blocked()
                     .first()
@@ -165,13 +180,19 @@ impl<B: Backlog + 'static> Inner<B> {
             return;
         };
         let was_in_use = self.scheduler.borrow().sink(sink) != LaneState::Unknown;
+        let mut sequence = Sequence::new(grouping.rules);
+        let shared = is_ordered
+            .then(|| self.join_order(sink, &mut sequence))
+            .flatten();
         let own = Rc::new(Sequenced {
             sink,
-            sequence: RefCell::new(Sequence::new(grouping.rules)),
+            sequence: RefCell::new(sequence),
+            shared: shared.map(RefCell::new),
             grouping,
             waker: Cell::new(None),
             is_replaced: Cell::new(false),
             is_adopting: Cell::new(is_ordered && was_in_use),
+            has_adopted: Cell::new(false),
         });
         self.sequences.borrow_mut().insert(sink, Rc::clone(&own));
         let task = async move {
@@ -179,6 +200,9 @@ impl<B: Backlog + 'static> Inner<B> {
             inner.host.yield_now().await;
             inner.adopt(&own).await;
             inner.run_sequence(&own).await;
+            if own.is_replaced.get() {
+                inner.leave_order(&own).await;
+            }
         };
         self.host.spawn(TaskClass::Dispatch, Box::pin(task));
     }
@@ -214,6 +238,9 @@ impl<B: Backlog + 'static> Inner<B> {
                 true => sequence.add(seq, false),
                 false => gives_way = sequence.gives_way(seq),
             });
+            gives_way = gives_way
+                || self.with_shared(&own, |shared, local| shared.gives_way(seq, local))
+                    == Some(true);
         }
         if !gives_way {
             return Some(start);
@@ -244,14 +271,24 @@ impl<B: Backlog + 'static> Inner<B> {
         true
     }
 
+    fn group_wait(&self, seq: Seq, sink: SinkNo) -> Option<&'static str> {
+        let own = self.sequence(sink)?;
+        let elsewhere = self.with_shared(&own, |shared, local| shared.waits_for(seq, local));
+        elsewhere
+            .flatten()
+            .or_else(|| own.sequence.borrow().waits_for(seq))
+    }
+
     pub(super) fn waits_in_group(&self, seq: Seq, sink: SinkNo) -> bool {
-        self.sequence(sink)
-            .is_some_and(|own| own.sequence.borrow().waits_for(seq).is_some())
+        self.group_wait(seq, sink).is_some()
     }
 
     pub(super) fn has_followers(&self, seq: Seq, sink: SinkNo) -> bool {
-        self.sequence(sink)
-            .is_some_and(|own| own.sequence.borrow().has_followers(seq))
+        self.sequence(sink).is_some_and(|own| {
+            own.sequence.borrow().has_followers(seq)
+                || self.with_shared(&own, |shared, local| shared.has_followers(seq, local))
+                    == Some(true)
+        })
     }
 
     /// Ends all bursts at a shutdown, so that the next start delivers only their newest hooks.
@@ -323,9 +360,11 @@ impl<B: Backlog + 'static> Inner<B> {
             self.host.yield_now().await;
         }
         own.is_adopting.set(false);
+        own.has_adopted.set(true);
     }
 
-    async fn run_sequence(&self, own: &Sequenced) {
+    async fn run_sequence(&self, own: &Rc<Sequenced>) {
+        let mut watch = order::Watch::default();
         let (mut sweep_ms, mut timer) = (0, None);
         let mut failing: Option<(Seq, u64)> = None;
         let mut read_at_ms = 0;
@@ -338,13 +377,15 @@ impl<B: Backlog + 'static> Inner<B> {
                     self.due_or_end(own, seq);
                 }
             }
-            if self.take_step(own, now_ms) {
+            if self.advance_order(own, &mut watch, now_ms) | self.take_step(own, now_ms) {
                 routing::yield_if_due(&*self.host).await;
                 continue;
             }
             // The startup scan finds the rows in any order.
-            let may_read =
-                self.is_started.get() && self.named.borrow().is_none() && now_ms >= read_at_ms;
+            let may_read = self.is_started.get()
+                && self.named.borrow().is_none()
+                && now_ms >= read_at_ms
+                && self.have_others_started(own);
             let unread = own.sequence.borrow().next_unread();
             if let Some(seq) = unread.filter(|_| may_read) {
                 let since_ms = failing
@@ -352,7 +393,14 @@ impl<B: Backlog + 'static> Inner<B> {
                     .filter(|(of, _)| *of == seq)
                     .map_or(now_ms, |(_, ms)| ms);
                 match self.read_group(own, seq).await {
-                    Ok(Some((id, key))) => own.sequence.borrow_mut().place(seq, id, key, now_ms),
+                    Ok(Some(Placement { id, key, is_resent })) => {
+                        if own.sequence.borrow().first_unread() == Some(seq) {
+                            self.with_shared(own, |shared, _| {
+                                shared.note_read(seq, stamp_of(id), is_resent)
+                            });
+                        }
+                        own.sequence.borrow_mut().place(seq, id, key, now_ms);
+                    }
                     Err(error @ ReadError::Io { .. }) if now_ms < since_ms + UNREADABLE_MS_MAX => {
                         self.log_unreadable(seq, &error);
                         (failing, read_at_ms) = (Some((seq, since_ms)), sweep_ms);
@@ -368,6 +416,7 @@ impl<B: Backlog + 'static> Inner<B> {
             let wake_at_ms = end_ms
                 .into_iter()
                 .chain(must_poll.then_some(sweep_ms))
+                .chain(watch.next_look_ms(own, now_ms))
                 .min();
             let mut has_waited = false;
             let woken = poll_fn(|cx| match std::mem::replace(&mut has_waited, true) {
@@ -383,11 +432,7 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// `None` if the hook cannot be parsed.
-    async fn read_group(
-        &self,
-        own: &Sequenced,
-        seq: Seq,
-    ) -> Result<Option<(HookId, GroupKey)>, ReadError> {
+    async fn read_group(&self, own: &Sequenced, seq: Seq) -> Result<Option<Placement>, ReadError> {
         let bytes = self.backlog.read(seq).await?;
         let Ok(hook) = Envelope::parse(&bytes) else {
             return Ok(None);
@@ -403,11 +448,15 @@ impl<B: Backlog + 'static> Inner<B> {
         let key = key.filter(|_| {
             hook.verification != Verification::Flagged && deciding_sink(&hook).is_none()
         });
-        Ok(Some((hook.id, key.unwrap_or_default())))
+        Ok(Some(Placement {
+            id: hook.id,
+            key: key.unwrap_or_default(),
+            is_resent: crate::commit::replay_mark::is_replayed(&hook),
+        }))
     }
 
     /// The row and its due time. If it is not due, the sequence learns of its end.
-    fn due_or_end(&self, own: &Sequenced, seq: Seq) -> Option<(RowId, u64)> {
+    pub(super) fn due_or_end(&self, own: &Sequenced, seq: Seq) -> Option<(RowId, u64)> {
         let is_dead = match self.row_state(seq, own.sink) {
             Some((row, RowState::Due { due_ms })) => return Some((row, due_ms)),
             other => matches!(other, Some((_, RowState::Dead { .. }))),
@@ -433,6 +482,7 @@ impl<B: Backlog + 'static> Inner<B> {
         };
         match (self.due_or_end(own, seq), step) {
             (None, _) => {}
+            (Some(_), Step::Deliver(_)) if !self.offer(own, seq) => {}
             (Some((row, due_ms)), Step::Deliver(_)) => {
                 self.schedule(row, own.sink, due_ms, self.clocks());
                 self.wake();

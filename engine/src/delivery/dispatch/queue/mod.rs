@@ -5,5 +5,6 @@ pub(crate) mod lease;
 pub(crate) mod links;
 pub(crate) mod ready;
 pub(crate) mod sequence;
+pub(crate) mod shared_order;
 pub(crate) mod turns;
 pub(crate) mod wheel;

@@ -3,7 +3,8 @@
 //! A row waits until its group has been read, then in the group's *burst* if the sink debounces, and then in
 //! the group's *chain* if the sink is ordered. Only the first row of a chain is in the scheduler. Groups are
 //! compared by their whole keys. Nothing here is stored: after a restart the chains are built again from the
-//! seqs, and the rows of open bursts are all delivered.
+//! seqs, and the rows of open bursts are all delivered. With several shards, `shared_order` decides when a first row
+//! may go.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -20,7 +21,21 @@ const GROUPS_MAX: usize = 100_000;
 /// A burst ends early at this many hooks.
 const BURST_HOOKS_MAX: usize = 10_000;
 
-type Key = Rc<GroupKey>;
+pub(super) type Key = Rc<GroupKey>;
+
+/// An event that other shards must learn of.
+pub(super) struct Change {
+    pub(super) key: Option<Key>,
+    pub(super) ended: Option<Seq>,
+}
+
+/// The oldest rows of a group.
+#[derive(Clone, Copy, Default)]
+pub(super) struct First {
+    pub(super) of_chain: Option<Seq>,
+    pub(super) of_burst: Option<Seq>,
+    pub(super) is_blocked: bool,
+}
 
 /// What the caller must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +73,8 @@ pub(crate) struct Sequence {
     /// The last chain that [`Sequence::heads_to_check`] has returned.
     checked: Option<Key>,
     steps: VecDeque<Step>,
+    /// Set if other shards have rows of the same groups.
+    pub(super) changes: Option<VecDeque<Change>>,
 }
 
 impl Sequence {
@@ -66,6 +83,45 @@ impl Sequence {
             rules,
             ..Sequence::default()
         }
+    }
+
+    fn note_change(&mut self, key: Option<&Key>, ended: Option<Seq>) {
+        if let Some(changes) = &mut self.changes {
+            let key = key.cloned();
+            changes.push_back(Change { key, ended });
+        }
+    }
+
+    pub(super) fn first(&self, key: &GroupKey) -> First {
+        let chain = self.chains.get(key);
+        First {
+            of_chain: chain.map(|own| {
+                own.waiting
+                    .first()
+                    .map_or(own.head, |seq| own.head.min(*seq))
+            }),
+            of_burst: self
+                .bursts
+                .get(key)
+                .and_then(|own| Some(own.hooks.first()?.1)),
+            is_blocked: chain.is_some_and(|own| self.blocked.contains(&own.head)),
+        }
+    }
+
+    pub(super) fn key_of(&self, seq: Seq) -> Option<&Key> {
+        self.members.get(&seq)
+    }
+
+    /// The group of the first row of a chain, unless that is a dead letter.
+    pub(super) fn key_of_head(&self, seq: Seq) -> Option<&Key> {
+        let is_head = |key: &&Key| self.chains.get(*key).is_some_and(|own| own.head == seq);
+        self.key_of(seq)
+            .filter(is_head)
+            .filter(|_| !self.blocked.contains(&seq))
+    }
+
+    pub(crate) fn first_unread(&self) -> Option<Seq> {
+        self.unread.keys().next().copied()
     }
 
     /// Takes a row. Only hooks that are `is_new` are debounced: a replayed, recovered or rescued hook may be
@@ -134,10 +190,7 @@ impl Sequence {
 
     /// The row whose group must be read next.
     pub(crate) fn next_unread(&self) -> Option<Seq> {
-        self.unread
-            .keys()
-            .next()
-            .copied()
+        self.first_unread()
             .filter(|_| !self.is_full() && !self.has_excess_burst())
     }
 
@@ -154,6 +207,7 @@ impl Sequence {
         let known = self.chains.get_key_value(&key).map(|(known, _)| known);
         let known = known.or(self.bursts.get_key_value(&key).map(|(known, _)| known));
         let key = known.cloned().unwrap_or_else(|| Rc::new(key));
+        self.note_change(Some(&key), None);
         let Some(debounce) = self.rules.debounce.filter(|_| is_new && !key.is_empty()) else {
             return self.pass(seq, key);
         };
@@ -202,6 +256,7 @@ impl Sequence {
         while self.steps.is_empty() && (self.next_end_ms()? <= now_ms || self.has_excess_burst()) {
             let (_, key) = self.ends.pop_first()?;
             let mut hooks = self.bursts.remove(&key)?.hooks;
+            self.note_change(Some(&key), None);
             hooks.retain(|(_, seq)| self.members.remove(seq).is_some() && is_due(*seq));
             // The ids of one core increase. A hook from quarantine has the id of its arrival.
             hooks.sort_unstable();
@@ -242,6 +297,9 @@ impl Sequence {
     /// Records that a row is finished, or is a dead letter.
     pub(crate) fn end(&mut self, seq: Seq, is_dead: bool) {
         let key = self.members.get(&seq).cloned();
+        if !(is_dead && self.blocked.contains(&seq)) {
+            self.note_change(key.as_ref(), Some(seq));
+        }
         let chain = key.as_ref().and_then(|key| self.chains.get_mut(key));
         if is_dead && self.rules.blocks {
             self.blocked

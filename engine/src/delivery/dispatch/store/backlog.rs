@@ -13,6 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
 
+use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::{HookSlot, RowId, RowState};
 use ankusa_wal::{
     Delivery, DeliveryState, Disk, ReadError, Record, Seq, SinkName, SinkNo, Store, StoredHook,
@@ -88,6 +89,13 @@ pub trait Backlog: Rows {
         self.write(delivery);
         true
     }
+
+    /// Waits until the queued outcomes are durable, and returns false if they never will be. Not offered to other
+    /// programs.
+    #[doc(hidden)]
+    fn sync(&self) -> LocalFuture<bool> {
+        Box::pin(async { true })
+    }
 }
 
 /// The [`Backlog`] of a shard's store. It notifies the committer of each queued record.
@@ -95,6 +103,7 @@ pub struct StoreBacklog<D: Disk> {
     store: Store<D>,
     queued: Rc<dyn Fn()>,
     delivered: Rc<dyn Fn()>,
+    sync: Option<Box<dyn Fn() -> LocalFuture<bool>>>,
     queued_max: usize,
     /// The slot of the last hook looked up, used as a hint for the next lookup.
     last: Cell<HookSlot>,
@@ -109,6 +118,7 @@ impl<D: Disk> StoreBacklog<D> {
             store,
             delivered: Rc::clone(&queued),
             queued,
+            sync: None,
             queued_max,
             last: Cell::new(HookSlot(0)),
             unapplied: RefCell::default(),
@@ -118,6 +128,14 @@ impl<D: Disk> StoreBacklog<D> {
     /// Calls `delivered` instead of `queued` for the record of a successful delivery.
     pub(crate) fn on_delivered(self, delivered: Rc<dyn Fn()>) -> StoreBacklog<D> {
         StoreBacklog { delivered, ..self }
+    }
+
+    /// Lets `sync` implement [`Backlog::sync`].
+    pub(crate) fn on_sync(self, sync: Box<dyn Fn() -> LocalFuture<bool>>) -> StoreBacklog<D> {
+        StoreBacklog {
+            sync: Some(sync),
+            ..self
+        }
     }
 
     /// Finds the slot of a live hook. Lookups usually come in arrival order, so the last slot is the hint.
@@ -284,5 +302,11 @@ impl<D: Disk> Backlog for StoreBacklog<D> {
             _ => (self.queued)(),
         }
         is_queued
+    }
+
+    fn sync(&self) -> LocalFuture<bool> {
+        self.sync
+            .as_ref()
+            .expect("a shard that shares an order can sync")()
     }
 }

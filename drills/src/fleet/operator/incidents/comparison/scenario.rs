@@ -30,7 +30,7 @@ pub(super) struct Scenario {
     pub(super) invoices: usize,
     /// Lines that the operator has added to the file.
     pub(super) settings: &'static str,
-    /// Every sink has `ordered: true`, which needs one core.
+    /// Every sink has `ordered: true`, which needs one core up to 0.9.0.
     pub(super) is_ordered: bool,
 }
 

@@ -1,0 +1,382 @@
+//! Connects the ordered sinks of a shard to those of the other shards. Runs on the shard's core.
+
+use ankusa_wal::state::RowState;
+use ankusa_wal::{HookId, ShardId, State};
+
+use super::enqueue::Arrival;
+use super::sequences::Sequenced;
+use super::*;
+use crate::delivery::dispatch::queue::sequence::Sequence;
+use crate::delivery::dispatch::queue::shared_order::{Late, Local, SharedOrder};
+use crate::platform::names::SinkId;
+use crate::routing::order::{CAUGHT_UP, NOT_STARTED, NodeOrder, stamp_of};
+use crate::routing::yield_if_due;
+
+/// The range of the time between two looks at the other shards. It is a sixteenth of the time without a change.
+const LOOK_MS_MIN: u64 = 1;
+const LOOK_MS_MAX: u64 = 50;
+/// How often the results are synced for which no other shard waits.
+const SYNC_INTERVAL_MS: u64 = 1_000;
+/// The hooks that are remembered between their release and their scheduling.
+const RELEASED_MAX: usize = 1_024;
+/// How long a replay waits until its rows have been read.
+const READ_WAIT_MS: u64 = 5_000;
+
+pub(super) struct ShardOrder {
+    node: Arc<NodeOrder>,
+    shard: ShardId,
+    progress: Cell<u64>,
+    have_all_started: Cell<bool>,
+    /// While the reported hooks never run out: the progress once this hook has been scheduled.
+    checkpoint: Cell<Option<(Seq, u64)>>,
+    /// The stamps of the hooks that are being released, with their replays.
+    released: RefCell<VecDeque<(u64, ReplayId)>>,
+}
+
+impl ShardOrder {
+    fn set_progress(&self, stamp: u64) {
+        self.progress.set(stamp);
+        self.node.set_progress(self.shard, stamp);
+    }
+
+    /// IMPORTANT: call it before the hook is acknowledged.
+    pub(super) fn note_report(&self) {
+        if self.progress.get() == CAUGHT_UP {
+            self.set_progress(self.node.counter());
+        }
+    }
+}
+
+/// The timers of one sink's task.
+#[derive(Default)]
+pub(super) struct Watch {
+    version: u64,
+    changed_ms: u64,
+    sync_ms: u64,
+    due: Vec<Seq>,
+}
+
+impl Watch {
+    pub(super) fn next_look_ms(&self, own: &Sequenced, now_ms: u64) -> Option<u64> {
+        let interval_ms =
+            (now_ms.saturating_sub(self.changed_ms) / 16).clamp(LOOK_MS_MIN, LOOK_MS_MAX);
+        own.shared
+            .as_ref()?
+            .borrow()
+            .must_poll()
+            .then_some(now_ms + interval_ms)
+    }
+}
+
+impl<B: Backlog + 'static> Dispatch<B> {
+    /// Keeps the order together with the other shards of `node`. Call it before `start`.
+    pub(crate) fn share_order(&self, node: &Arc<NodeOrder>) {
+        self.inner.order.get_or_init(|| ShardOrder {
+            node: Arc::clone(node),
+            shard: self.inner.shard.get(),
+            progress: Cell::new(NOT_STARTED),
+            have_all_started: Cell::new(false),
+            checkpoint: Cell::new(None),
+            released: RefCell::default(),
+        });
+    }
+
+    /// Makes new IDs exceed those of the unfinished hooks of ordered sinks, even if the clock has been set back.
+    pub(crate) async fn observe_stored_ids(&self) {
+        let inner = &self.inner;
+        let Some(order) = inner.order.get() else {
+            return;
+        };
+        let mut sinks = BTreeSet::new();
+        for sink in inner.backlog.sinks() {
+            let counts = inner
+                .backlog
+                .with_state(|state| Some(state.sink_counts(sink)));
+            if counts.is_some_and(|own| own.waiting + own.dead > 0) && inner.rules(sink).is_ordered
+            {
+                sinks.insert(sink);
+            }
+            yield_if_due(&*inner.host).await;
+        }
+        let scan = |state: &State, mut from| {
+            for _ in 0..SLICE_ROWS {
+                let slot = match state.next_hook(from) {
+                    Ok(slot) => slot?,
+                    Err(next) => return Some(next),
+                };
+                from = slot.0 + 1;
+                let mut rows = state.rows(slot).map(|row| state.row(row));
+                if rows.any(|row| row.state != RowState::Finished && sinks.contains(&row.sink)) {
+                    order.node.observe(stamp_of(state.hook(slot)?.id));
+                }
+            }
+            Some(from)
+        };
+        let mut next = (!sinks.is_empty()).then_some(0);
+        while let Some(from) = next {
+            next = inner.backlog.with_state(|state| scan(state, from));
+            yield_if_due(&*inner.host).await;
+        }
+    }
+
+    /// Makes a hook that `replay` is about to release from quarantine go last.
+    pub(crate) fn expect_release(&self, id: HookId, replay: ReplayId) {
+        if let Some(order) = self.inner.order.get() {
+            let mut released = order.released.borrow_mut();
+            released.truncate(RELEASED_MAX - 1);
+            released.push_front((stamp_of(id), replay));
+        }
+    }
+
+    /// Tells the other shards that this one's part of a replay has handled the hooks up to the stamp `reached`.
+    pub(crate) fn report_replay(&self, replay: ReplayId, reached: u64) {
+        if let Some(ShardOrder { node, shard, .. }) = self.inner.order.get() {
+            let stamp = || node.stamp_after(node.counter());
+            node.replays
+                .report(replay.0, *shard, reached, self.inner.now_ms(), stamp);
+        }
+    }
+
+    /// The same for a part that has ended without a report.
+    pub(crate) fn skip_replay(&self, replay: ReplayId) {
+        if let Some(ShardOrder { node, shard, .. }) = self.inner.order.get() {
+            node.replays.skip(replay.0, *shard);
+        }
+    }
+
+    /// Waits until the other shards can see the rows of ordered sinks that `replay` has reported so far.
+    pub(crate) async fn until_claimed(&self, replay: ReplayId) {
+        let inner = &self.inner;
+        let Some(order) = inner.order.get().filter(|own| own.node.is_in_use()) else {
+            return;
+        };
+        let end = inner.backlog.next_seq();
+        let until_ms = inner.now_ms() + READ_WAIT_MS;
+        let is_reading = |own: &Rc<Sequenced>| {
+            own.shared.is_some()
+                && own
+                    .sequence
+                    .borrow()
+                    .next_unread()
+                    .is_some_and(|seq| seq < end)
+        };
+        let is_pending = || {
+            !inner.moved.borrow().is_empty()
+                || inner
+                    .durable
+                    .borrow()
+                    .iter()
+                    .any(|(first, ..)| *first < end)
+                || inner.sequences.borrow().values().any(is_reading)
+        };
+        inner.batching.fill();
+        inner.wake();
+        while is_pending() && inner.now_ms() < until_ms && !inner.is_stopping.get() {
+            inner.host.sleep(Duration::from_millis(LOOK_MS_MIN)).await;
+        }
+        order
+            .released
+            .borrow_mut()
+            .retain(|(_, own)| *own != replay);
+        for own in inner
+            .sequences
+            .borrow()
+            .values()
+            .filter(|own| own.sequence.borrow().has_chains())
+        {
+            inner.publish_claims(own);
+        }
+    }
+}
+
+impl<B: Backlog + 'static> Inner<B> {
+    fn rules(&self, sink: SinkNo) -> crate::config::grouping::SequenceRules {
+        let grouping = self
+            .backlog
+            .sink_name(sink)
+            .and_then(|name| self.table.borrow().grouping(&name));
+        grouping.map(|own| own.rules).unwrap_or_default()
+    }
+
+    /// Whether a dead letter of the sink can hold hooks of other shards, so that the sink is in use.
+    pub(super) fn may_block_others(&self, sink: SinkNo) -> bool {
+        self.order.get().is_some()
+            && self
+                .backlog
+                .with_state(|state| Some(state.sink_counts(sink).dead))
+                > Some(0)
+            && self.rules(sink).blocks
+    }
+
+    /// Call it after each batch of reported hooks has been scheduled.
+    #[inline]
+    pub(super) fn publish_progress(&self, has_more: bool) {
+        let Some(order) = self
+            .order
+            .get()
+            .filter(|own| own.progress.get() != CAUGHT_UP)
+        else {
+            return;
+        };
+        let is_starting = || self.named.borrow().is_some() || !self.outdated.borrow().is_empty();
+        if order.progress.get() == NOT_STARTED && is_starting() {
+            return;
+        }
+        let ranges = self.durable.borrow();
+        let Some((_, newest, _)) = ranges.back() else {
+            order.checkpoint.set(None);
+            return order.set_progress(CAUGHT_UP);
+        };
+        match order.checkpoint.get() {
+            None if has_more => order.checkpoint.set(Some((*newest, order.node.counter()))),
+            Some((seq, stamp))
+                if !ranges
+                    .iter()
+                    .any(|(first, last, _)| (*first..=*last).contains(&seq)) =>
+            {
+                order.checkpoint.set(None);
+                order.set_progress(stamp);
+            }
+            _ => {}
+        }
+    }
+
+    /// The ranks of resent hooks depend on the stamps that the other shards have stored.
+    pub(super) fn have_others_started(&self, own: &Sequenced) -> bool {
+        let order = self.order.get().filter(|own| !own.have_all_started.get());
+        let Some(order) = order.filter(|_| own.shared.is_some()) else {
+            return true;
+        };
+        order
+            .have_all_started
+            .set(order.node.progress_beside(order.shard) != NOT_STARTED);
+        order.have_all_started.get()
+    }
+
+    pub(super) fn join_order(&self, sink: SinkNo, sequence: &mut Sequence) -> Option<SharedOrder> {
+        let ShardOrder { node, shard, .. } = self.order.get()?;
+        let name = SinkId::of(&self.backlog.sink_name(sink)?);
+        Some(SharedOrder::join(node, *shard, name, sequence))
+    }
+
+    pub(super) async fn leave_order(&self, own: &Sequenced) {
+        while own
+            .shared
+            .as_ref()
+            .is_some_and(|shared| shared.borrow_mut().withdraw())
+        {
+            yield_if_due(&*self.host).await;
+        }
+    }
+
+    fn stamp(&self, seq: Seq) -> Option<u64> {
+        self.backlog
+            .with_state(|state| Some(stamp_of(state.hook(state.slot_of_seq(seq)?)?.id)))
+    }
+
+    /// `None` unless the sink shares its order.
+    pub(super) fn with_shared<T>(
+        &self,
+        own: &Sequenced,
+        change: impl FnOnce(&mut SharedOrder, Local<'_>) -> T,
+    ) -> Option<T> {
+        let mut shared = own.shared.as_ref()?.borrow_mut();
+        let local = Local {
+            sequence: &own.sequence.borrow(),
+            stamp_of: &|seq| self.stamp(seq),
+        };
+        Some(change(&mut shared, local))
+    }
+
+    /// Call it before the sequence gets the row.
+    pub(super) fn announce(&self, own: &Sequenced, seq: Seq, arrival: Arrival) {
+        let (Some(order), Some(shared)) = (self.order.get(), &own.shared) else {
+            return;
+        };
+        let Some(stamp) = self.stamp(seq) else { return };
+        let replay = match arrival {
+            Arrival::New => {
+                let released = order.released.borrow();
+                released
+                    .iter()
+                    .find(|(own, _)| *own == stamp)
+                    .map(|(_, replay)| *replay)
+            }
+            // During the scan, a dead letter that is replayed arrives in this way too.
+            Arrival::Copied if self.named.borrow().is_none() => self.replayed.of(seq, own.sink),
+            Arrival::Copied | Arrival::Stored => None,
+        };
+        let late = replay.map(|replay| match order.node.replays.stamp(replay.0) {
+            Some(stamp) => Late {
+                stamp,
+                replay: Some(replay.0),
+            },
+            None => Late {
+                stamp: order
+                    .node
+                    .stamp_after(order.progress.get().min(order.node.counter())),
+                replay: None,
+            },
+        });
+        shared.borrow_mut().add(seq, stamp, late);
+    }
+
+    /// Returns true if a row that its own shard would deliver need not wait for the others.
+    pub(super) fn offer(&self, own: &Sequenced, seq: Seq) -> bool {
+        self.publish_claims(own);
+        let offer = |shared: &mut SharedOrder, local: Local<'_>| {
+            shared.offer(
+                seq,
+                self.replayed.of(seq, own.sink).map(|replay| replay.0),
+                local,
+            )
+        };
+        self.with_shared(own, offer).unwrap_or(true)
+    }
+
+    fn publish_claims(&self, own: &Sequenced) {
+        if own.shared.is_some() && own.has_adopted.get() {
+            let changes = SharedOrder::changes(&mut own.sequence.borrow_mut());
+            self.with_shared(own, |shared, local| shared.publish(changes, local));
+        }
+    }
+
+    /// Publishes what has changed, and schedules the rows whose turn has come. Returns true if more may remain.
+    pub(super) fn advance_order(
+        &self,
+        own: &Rc<Sequenced>,
+        watch: &mut Watch,
+        now_ms: u64,
+    ) -> bool {
+        let Some(shared) = &own.shared else {
+            return false;
+        };
+        self.publish_claims(own);
+        let advance = |shared: &mut SharedOrder, local: Local<'_>| {
+            shared.advance(local, now_ms, SLICE_ROWS as usize, &mut watch.due)
+        };
+        let has_more = self.with_shared(own, advance) == Some(true) || !watch.due.is_empty();
+        for seq in watch.due.drain(..) {
+            if let Some((row, due_ms)) = self.due_or_end(own, seq) {
+                self.schedule(row, own.sink, due_ms, self.clocks());
+                self.wake();
+            }
+        }
+        let mut shared = shared.borrow_mut();
+        if std::mem::replace(&mut watch.version, shared.version()) != watch.version {
+            watch.changed_ms = now_ms;
+        }
+        if let Some(unsynced) = shared.begin_sync(now_ms >= watch.sync_ms) {
+            watch.sync_ms = now_ms + SYNC_INTERVAL_MS;
+            let (own, sync) = (Rc::clone(own), self.backlog.sync());
+            let task = async move {
+                if let (true, Some(shared)) = (sync.await, &own.shared) {
+                    shared.borrow_mut().end_sync(unsynced);
+                    own.change(|_| {});
+                }
+            };
+            self.host.spawn(TaskClass::Dispatch, Box::pin(task));
+        }
+        has_more
+    }
+}

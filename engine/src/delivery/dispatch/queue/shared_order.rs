@@ -1,0 +1,482 @@
+//! Decides when the first row of a chain may go, given the other shards. No I/O and no clock. Decision 0013 explains it.
+//!
+//! The caller *offers* each row that [`Sequence`] would deliver. It then waits for its replay's other parts, for the
+//! other shards to read their earlier hooks, and for its group's turn.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use ankusa_wal::{Seq, ShardId, mutations};
+
+use super::sequence::{Change, Key, Sequence};
+use crate::platform::names::SinkId;
+use crate::routing::order::{CAUGHT_UP, Claim, NodeOrder, Rank, Seat, Token, Turn};
+
+/// The limit on the resent rows that are recognized by their mark. It is below the limit on chains, or two shards
+/// at that limit could wait for each other.
+const MARKED_MAX: usize = 10_000;
+
+/// The shard's rows of the sink.
+#[derive(Clone, Copy)]
+pub(crate) struct Local<'a> {
+    pub(crate) sequence: &'a Sequence,
+    /// The stamp of a row's ID. `None` if the hook is gone.
+    pub(crate) stamp_of: &'a dyn Fn(Seq) -> Option<u64>,
+}
+
+/// A row that has been stored long after it got its ID.
+#[derive(Clone, Copy)]
+pub(crate) struct Late {
+    pub(crate) stamp: u64,
+    /// Set if other shards store such rows too.
+    pub(crate) replay: Option<u64>,
+}
+
+/// The rows of a group whose results may not be synced.
+#[derive(Clone, Copy)]
+struct Ended {
+    rank: Rank,
+    /// The number of the sync that covers them.
+    sync: u64,
+}
+
+#[derive(Default)]
+struct Group {
+    claim: Option<Claim>,
+    ended: Option<Ended>,
+    /// The offered row, once it waits only for the turn.
+    candidate: Option<Seq>,
+    /// The row that has the turn.
+    active: Option<Seq>,
+}
+
+pub(crate) struct SharedOrder {
+    node: Arc<NodeOrder>,
+    shard: ShardId,
+    seat: Seat,
+    groups: BTreeMap<Key, Group>,
+    offered: BTreeSet<Seq>,
+    /// The offered rows that wait for other parts of a replay, by its ID and the stamps of their IDs.
+    before_replay: BTreeMap<u64, BTreeSet<(u64, Seq)>>,
+    /// Those that wait for other shards to read, by the stamps of their ranks.
+    before_reading: BTreeSet<(u64, Seq)>,
+    /// The groups to look at again.
+    touched: VecDeque<Key>,
+    late: BTreeMap<Seq, Late>,
+    /// The stamp of each ordinary row that directly follows a late one.
+    after_late: BTreeMap<Seq, u64>,
+    /// The highest seq and the highest stamp that have been placed.
+    last_placed: Seq,
+    highest_stamp: u64,
+    /// The groups whose results the next sync covers, and whether another shard waits for one of them.
+    unsynced: Vec<Key>,
+    is_sync_awaited: bool,
+    syncs_begun: u64,
+    syncs_ended: u64,
+    seen_version: u64,
+    counter: Option<Token>,
+}
+
+impl SharedOrder {
+    pub(crate) fn join(
+        node: &Arc<NodeOrder>,
+        shard: ShardId,
+        sink: SinkId,
+        sequence: &mut Sequence,
+    ) -> SharedOrder {
+        sequence.changes = Some(VecDeque::new());
+        SharedOrder {
+            seat: node.join(sink),
+            counter: Some(node.hold_counter()),
+            node: Arc::clone(node),
+            shard,
+            groups: BTreeMap::new(),
+            offered: BTreeSet::new(),
+            before_replay: BTreeMap::new(),
+            before_reading: BTreeSet::new(),
+            touched: VecDeque::new(),
+            late: BTreeMap::new(),
+            after_late: BTreeMap::new(),
+            last_placed: Seq(0),
+            highest_stamp: 0,
+            unsynced: Vec::new(),
+            is_sync_awaited: false,
+            syncs_begun: 0,
+            syncs_ended: 0,
+            seen_version: 0,
+        }
+    }
+
+    /// Withdraws one claim of a sequence that has been replaced. Returns false after the last.
+    pub(crate) fn withdraw(&mut self) -> bool {
+        let Some((key, _)) = self.groups.pop_first() else {
+            self.seat.leave();
+            return false;
+        };
+        self.seat.set_claim(&key, None);
+        true
+    }
+
+    /// Holds the later hooks of other shards until this row has been read. `stamp` is that of its ID.
+    pub(crate) fn add(&mut self, seq: Seq, stamp: u64, late: Option<Late>) {
+        self.counter.get_or_insert_with(|| self.node.hold_counter());
+        self.node.observe(stamp);
+        self.late.extend(late.map(|late| (seq, late)));
+        let stamp = late.map_or(stamp, |late| late.stamp);
+        if stamp < self.seat.unread() {
+            self.seat.set_unread(stamp);
+        }
+    }
+
+    /// Call it for each row that has been read. A resent hook `is_marked`.
+    pub(crate) fn note_read(&mut self, seq: Seq, stamp: u64, is_marked: bool) {
+        if seq <= self.last_placed {
+            return;
+        }
+        let follows_late = self.late.contains_key(&self.last_placed);
+        self.last_placed = seq;
+        self.node.observe(stamp);
+        match self.late.get(&seq) {
+            Some(late) => self.highest_stamp = self.highest_stamp.max(late.stamp),
+            None if is_marked && self.late.len() < MARKED_MAX => {
+                let stamp = self.node.stamp_after(self.node.counter());
+                self.late.insert(
+                    seq,
+                    Late {
+                        stamp,
+                        replay: None,
+                    },
+                );
+            }
+            None => {
+                self.after_late.extend(follows_late.then_some((seq, stamp)));
+                self.highest_stamp = self.highest_stamp.max(stamp);
+            }
+        }
+    }
+
+    fn rank(&self, seq: Seq, local: Local<'_>) -> Option<Rank> {
+        let own = (local.stamp_of)(seq)?;
+        let Some(late) = self.late.get(&seq) else {
+            return Some(Rank {
+                stamp: own,
+                original: 0,
+            });
+        };
+        // The rows behind it must not wait for hooks that came after them.
+        let next = self
+            .after_late
+            .range(seq..)
+            .next()
+            .filter(|_| late.replay.is_none());
+        Some(Rank {
+            stamp: next.map_or(late.stamp, |(_, stamp)| late.stamp.min(*stamp)),
+            original: own,
+        })
+    }
+
+    /// The rank of the first row of a group's chain. A hook that is gone holds its group until its end is reported.
+    fn chain_rank(&self, key: &Key, local: Local<'_>) -> Option<Rank> {
+        let first = local.sequence.first(key).of_chain?;
+        let claimed = || Some(self.groups.get(key)?.claim?.rank);
+        Some(self.rank(first, local).or_else(claimed).unwrap_or_default())
+    }
+
+    /// Takes the changes of the sequence. Pass them to [`SharedOrder::publish`].
+    pub(crate) fn changes(sequence: &mut Sequence) -> Changes {
+        Changes(
+            sequence
+                .changes
+                .as_mut()
+                .map(std::mem::take)
+                .unwrap_or_default(),
+        )
+    }
+
+    /// Brings the claims up to date, and then lets the other shards pass the hooks that have been read.
+    pub(crate) fn publish(&mut self, changes: Changes, local: Local<'_>) {
+        for Change { key, ended } in changes.0 {
+            if let Some(seq) = ended {
+                self.note_end(seq, key.as_ref(), local);
+            }
+            if let Some(key) = key {
+                self.refresh(&key, local);
+            }
+        }
+        let unread = local.sequence.first_unread().map(|seq| {
+            let stamp = self.rank(seq, local).unwrap_or_default().stamp;
+            // Whatever was stored before an acknowledged hook is older than the hooks that must wait for that one.
+            match seq > self.last_placed {
+                true => stamp.max(self.highest_stamp),
+                false => stamp,
+            }
+        });
+        self.seat.set_unread(unread.unwrap_or(CAUGHT_UP));
+        if unread.is_some() || !self.groups.is_empty() {
+            self.counter.get_or_insert_with(|| self.node.hold_counter());
+        } else {
+            self.counter = None;
+            self.highest_stamp = 0;
+        }
+    }
+
+    fn note_end(&mut self, seq: Seq, key: Option<&Key>, local: Local<'_>) {
+        self.offered.remove(&seq);
+        if local.sequence.key_of(seq).is_none() && self.late.remove(&seq).is_some() {
+            let first_late = self.late.keys().next().copied().unwrap_or(Seq(u64::MAX));
+            self.after_late = self.after_late.split_off(&first_late);
+        }
+        let Some((key, group)) = key.and_then(|key| Some((key, self.groups.get_mut(key)?))) else {
+            return;
+        };
+        group.active.take_if(|active| *active == seq);
+        let sync = self.syncs_begun + 1;
+        if let Some(claim) = group.claim.filter(|_| !mutations::is("order_before_sync")) {
+            let before = group.ended.replace(Ended {
+                rank: claim.rank,
+                sync,
+            });
+            if before.is_none_or(|before| before.sync != sync) {
+                self.unsynced.push(Key::clone(key));
+            }
+            // Makes `refresh` ask whether another shard waits.
+            group.claim = None;
+        }
+    }
+
+    fn refresh(&mut self, key: &Key, local: Local<'_>) {
+        let first = local.sequence.first(key);
+        let of_burst = first.of_burst.and_then(|seq| self.rank(seq, local));
+        let of_chain = self.chain_rank(key, local);
+        let group = self.groups.entry(Key::clone(key)).or_default();
+        group.ended.take_if(|ended| ended.sync <= self.syncs_ended);
+        let ranks = [group.ended.map(|ended| ended.rank), of_chain, of_burst];
+        let claim = ranks.into_iter().flatten().min().map(|rank| Claim {
+            rank,
+            is_dead_letter: first.is_blocked,
+            has_turn: group.active.is_some(),
+        });
+        if claim != std::mem::replace(&mut group.claim, claim) {
+            let has_others = self.seat.set_claim(key, claim);
+            self.is_sync_awaited |= has_others && group.ended.is_some();
+            if group.candidate.is_some() {
+                self.touched.push_back(Key::clone(key));
+            }
+        }
+        if claim.is_none() {
+            self.groups.remove(key);
+        }
+    }
+
+    /// Returns true if the row may go at once: it has the turn already, or no known group.
+    pub(crate) fn offer(&mut self, seq: Seq, replay: Option<u64>, local: Local<'_>) -> bool {
+        let Some(key) = local.sequence.key_of_head(seq) else {
+            return true;
+        };
+        let group = self.groups.entry(Key::clone(key)).or_default();
+        if group.active == Some(seq) {
+            return true;
+        }
+        group.active = None;
+        group.candidate = None;
+        self.refresh(key, local);
+        self.offered.insert(seq);
+        let replay = self.late.get(&seq).map_or(replay, |late| late.replay);
+        match replay.filter(|_| !mutations::is("order_ignores_replays")) {
+            Some(replay) => {
+                let stamp = (local.stamp_of)(seq).unwrap_or(0);
+                self.before_replay
+                    .entry(replay)
+                    .or_default()
+                    .insert((stamp, seq));
+            }
+            None => self.await_reading(seq, local),
+        }
+        false
+    }
+
+    fn await_reading(&mut self, seq: Seq, local: Local<'_>) {
+        let rank = self.rank(seq, local).unwrap_or_default();
+        self.before_reading.insert((rank.stamp, seq));
+    }
+
+    /// Call it before an attempt. Returns true if the row must leave the scheduler instead, because another shard has
+    /// got an earlier one.
+    pub(crate) fn gives_way(&mut self, seq: Seq, local: Local<'_>) -> bool {
+        let Some((key, rank)) = self.head(seq, local) else {
+            return false;
+        };
+        let Some(group) = self
+            .groups
+            .get_mut(key)
+            .filter(|_| self.seat.others(key, rank).has_earlier)
+        else {
+            return false;
+        };
+        group.active = None;
+        !self.offer(seq, None, local)
+    }
+
+    fn head<'a>(&self, seq: Seq, local: Local<'a>) -> Option<(&'a Key, Rank)> {
+        let key = local.sequence.key_of_head(seq)?;
+        Some((key, self.chain_rank(key, local)?))
+    }
+
+    /// Looks at up to `budget` groups, and adds the rows that may go to `due`. Returns true if more remain.
+    pub(crate) fn advance(
+        &mut self,
+        local: Local<'_>,
+        now_ms: u64,
+        budget: usize,
+        due: &mut Vec<Seq>,
+    ) -> bool {
+        self.pass_replays(local, now_ms, budget);
+        self.pass_reading(local, budget);
+        self.take_changed(budget);
+        for _ in 0..budget {
+            let Some(key) = self.touched.pop_front() else {
+                return false;
+            };
+            if !self.groups.contains_key(&key) {
+                continue;
+            }
+            self.refresh(&key, local);
+            if self.take_turn(&key, local, due) == Some(Turn::Paused) {
+                self.touched.push_back(key);
+                return false;
+            }
+        }
+        true
+    }
+
+    fn pass_replays(&mut self, local: Local<'_>, now_ms: u64, budget: usize) {
+        for (replay, mut rows) in std::mem::take(&mut self.before_replay) {
+            let reached = self.node.replays.reached_beside(replay, self.shard, now_ms);
+            for seq in take_until(&mut rows, reached, budget) {
+                self.await_reading(seq, local);
+            }
+            self.before_replay
+                .extend((!rows.is_empty()).then_some((replay, rows)));
+        }
+    }
+
+    fn pass_reading(&mut self, local: Local<'_>, budget: usize) {
+        if self.before_reading.is_empty() {
+            return;
+        }
+        let progress = self.node.progress_beside(self.shard);
+        let read = match mutations::is("order_ignores_unread") {
+            true => CAUGHT_UP,
+            false => progress.min(self.seat.unread_of_others()),
+        };
+        for seq in take_until(&mut self.before_reading, read, budget) {
+            if let Some(key) = local.sequence.key_of_head(seq)
+                && self.offered.contains(&seq)
+                && let Some(group) = self.groups.get_mut(key)
+            {
+                group.candidate = Some(seq);
+                self.touched.push_back(Key::clone(key));
+            }
+        }
+    }
+
+    fn take_changed(&mut self, budget: usize) {
+        let version = self.seat.version();
+        if version == self.seen_version {
+            return;
+        }
+        for _ in 0..budget {
+            let Some(key) = self.seat.next_changed() else {
+                self.seen_version = version;
+                return;
+            };
+            if let Some((key, group)) = self.groups.get_key_value(&key) {
+                self.is_sync_awaited |= group.ended.is_some();
+                self.touched.push_back(Key::clone(key));
+            }
+        }
+    }
+
+    fn take_turn(&mut self, key: &Key, local: Local<'_>, due: &mut Vec<Seq>) -> Option<Turn> {
+        let seq = self.groups.get(key)?.candidate?;
+        let (_, rank) = self
+            .head(seq, local)
+            .filter(|_| self.offered.contains(&seq))?;
+        let turn = self.seat.take_turn(key, rank);
+        if turn == Turn::Taken {
+            let group = self.groups.get_mut(key)?;
+            group.active = group.candidate.take();
+            group
+                .claim
+                .iter_mut()
+                .for_each(|claim| claim.has_turn = true);
+            self.offered.remove(&seq);
+            due.push(seq);
+        }
+        Some(turn)
+    }
+
+    /// Returns the groups whose results the caller must sync now. Unless another shard waits for one of them, that
+    /// happens only if it `is_due`.
+    pub(crate) fn begin_sync(&mut self, is_due: bool) -> Option<Unsynced> {
+        let is_running = self.syncs_begun > self.syncs_ended;
+        if is_running || self.unsynced.is_empty() || !(is_due || self.is_sync_awaited) {
+            return None;
+        }
+        self.is_sync_awaited = false;
+        self.syncs_begun += 1;
+        Some(Unsynced(std::mem::take(&mut self.unsynced)))
+    }
+
+    pub(crate) fn end_sync(&mut self, synced: Unsynced) {
+        self.syncs_ended += 1;
+        self.touched.extend(synced.0);
+    }
+
+    /// Whether something depends on the other shards, so that the caller must look again.
+    pub(crate) fn must_poll(&self) -> bool {
+        !self.offered.is_empty() || !self.unsynced.is_empty() || !self.touched.is_empty()
+    }
+
+    /// Changes while any shard makes progress.
+    pub(crate) fn version(&self) -> u64 {
+        self.seat.version()
+    }
+
+    /// The number of rows that wait here.
+    pub(crate) fn waiting(&self) -> usize {
+        self.offered.len()
+    }
+
+    /// What a row waits for in other shards, as a code of the admin API.
+    pub(crate) fn waits_for(&self, seq: Seq, local: Local<'_>) -> Option<&'static str> {
+        let key = local.sequence.key_of(seq)?;
+        let group = self
+            .groups
+            .get(key)
+            .filter(|group| group.active.is_none())?;
+        let others = self.seat.others(key, self.chain_rank(key, local)?);
+        let is_blocked =
+            others.has_earlier_dead_letter && group.claim.is_some_and(|own| !own.is_dead_letter);
+        match is_blocked {
+            true => Some("dead_letter"),
+            false => self.offered.contains(&seq).then_some("earlier_hook"),
+        }
+    }
+
+    /// Whether rows of other shards wait for this one.
+    pub(crate) fn has_followers(&self, seq: Seq, local: Local<'_>) -> bool {
+        self.head(seq, local)
+            .is_some_and(|(key, rank)| self.seat.others(key, rank).has_later)
+    }
+}
+
+pub(crate) struct Changes(VecDeque<Change>);
+
+pub(crate) struct Unsynced(Vec<Key>);
+
+/// Removes up to `count` rows whose stamps do not exceed `limit`.
+fn take_until(rows: &mut BTreeSet<(u64, Seq)>, limit: u64, count: usize) -> Vec<Seq> {
+    let passed = rows.extract_if(..=(limit, Seq(u64::MAX)), |_| true);
+    passed.take(count).map(|(_, seq)| seq).collect()
+}

@@ -1,0 +1,204 @@
+//! The claims of all shards on the groups of one sink. The lock is held for one lookup of a group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
+
+use ankusa_wal::mutations;
+use smallvec::SmallVec;
+
+use super::NOT_STARTED;
+use crate::platform::system::lock;
+use crate::routing::GroupKey;
+
+/// A hook's place in the order of its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    pub(crate) stamp: u64,
+    /// If `stamp` is not that of the hook's ID, the latter. It orders the hooks of one replay.
+    pub(crate) original: u64,
+}
+
+/// A shard's oldest hook of a group that is unfinished, or whose result is not synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) rank: Rank,
+    pub(crate) is_dead_letter: bool,
+    pub(crate) has_turn: bool,
+}
+
+/// The answer to a request for a group's turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Turn {
+    Taken,
+    /// [`Seat::next_changed`] reports the group when that may have changed.
+    Behind,
+    Paused,
+}
+
+/// What the other shards have of a group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Others {
+    pub(crate) has_earlier: bool,
+    pub(crate) has_earlier_dead_letter: bool,
+    pub(crate) has_later: bool,
+    has_turn: bool,
+}
+
+type Claims = SmallVec<[(u64, Claim); 1]>;
+
+struct Occupant {
+    unread: Arc<AtomicU64>,
+    /// The groups in which it has the lowest claim, and which another shard has changed.
+    changed: BTreeSet<GroupKey>,
+}
+
+#[derive(Default)]
+struct State {
+    groups: BTreeMap<GroupKey, Claims>,
+    seats: BTreeMap<u64, Occupant>,
+    last_seat: u64,
+}
+
+pub(super) struct Board {
+    state: Mutex<State>,
+    /// Counts the changes of `state`, so that a waiting shard need not take the lock.
+    version: AtomicU64,
+    pauses: Arc<AtomicUsize>,
+}
+
+impl Board {
+    pub(super) fn new(pauses: Arc<AtomicUsize>) -> Board {
+        Board {
+            state: Mutex::default(),
+            version: AtomicU64::new(0),
+            pauses,
+        }
+    }
+
+    pub(super) fn has_seats(&self) -> bool {
+        !lock(&self.state).seats.is_empty()
+    }
+}
+
+/// One shard's access to a board. Dropping it keeps its claims, because the hooks of a stopped shard are unfinished.
+pub(crate) struct Seat {
+    board: Arc<Board>,
+    no: u64,
+    unread: Arc<AtomicU64>,
+}
+
+impl Seat {
+    pub(super) fn at(board: &Arc<Board>) -> Seat {
+        let unread = Arc::new(AtomicU64::new(NOT_STARTED));
+        let occupant = Occupant {
+            unread: Arc::clone(&unread),
+            changed: BTreeSet::new(),
+        };
+        let mut state = lock(&board.state);
+        state.last_seat += 1;
+        let no = state.last_seat;
+        state.seats.insert(no, occupant);
+        Seat {
+            board: Arc::clone(board),
+            no,
+            unread,
+        }
+    }
+
+    /// Call it after all claims have been withdrawn.
+    pub(crate) fn leave(&self) {
+        let occupant = lock(&self.board.state).seats.remove(&self.no);
+        drop(occupant);
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.board.version.load(SeqCst)
+    }
+
+    /// Says that hooks up to this stamp need not wait for those that the shard has not read.
+    pub(crate) fn set_unread(&self, stamp: u64) {
+        self.unread.store(stamp, SeqCst);
+    }
+
+    pub(crate) fn unread(&self) -> u64 {
+        self.unread.load(SeqCst)
+    }
+
+    /// The lowest such stamp of the other shards.
+    pub(crate) fn unread_of_others(&self) -> u64 {
+        let state = lock(&self.board.state);
+        let others = state.seats.iter().filter(|(no, _)| **no != self.no);
+        others
+            .map(|(_, own)| own.unread.load(SeqCst))
+            .min()
+            .unwrap_or(u64::MAX)
+    }
+
+    /// Sets or withdraws the shard's claim. Returns whether another shard has one.
+    pub(crate) fn set_claim(&self, key: &GroupKey, claim: Option<Claim>) -> bool {
+        let State { groups, seats, .. } = &mut *lock(&self.board.state);
+        let claims = groups.entry(key.clone()).or_default();
+        claims.retain(|(no, _)| *no != self.no);
+        let has_others = !claims.is_empty();
+        claims.extend(claim.map(|claim| (self.no, claim)));
+        match claims.iter().min_by_key(|(no, claim)| (claim.rank, *no)) {
+            None => drop(groups.remove(key)),
+            Some((no, _)) if *no == self.no => {}
+            Some((no, _)) => {
+                let lowest = seats.get_mut(no).expect("a claim has a seat");
+                lowest.changed.insert(key.clone());
+            }
+        }
+        self.board.version.fetch_add(1, SeqCst);
+        has_others
+    }
+
+    pub(crate) fn next_changed(&self) -> Option<GroupKey> {
+        lock(&self.board.state)
+            .seats
+            .get_mut(&self.no)?
+            .changed
+            .pop_first()
+    }
+
+    /// Compares a hook of this shard with the claims of the others.
+    pub(crate) fn others(&self, key: &GroupKey, rank: Rank) -> Others {
+        let state = lock(&self.board.state);
+        state
+            .groups
+            .get(key)
+            .map(|claims| self.compare(claims, rank))
+            .unwrap_or_default()
+    }
+
+    fn compare(&self, claims: &Claims, rank: Rank) -> Others {
+        let mut others = Others::default();
+        for (no, claim) in claims.iter().filter(|(no, _)| *no != self.no) {
+            let is_earlier = (claim.rank, *no) < (rank, self.no);
+            others.has_earlier |= is_earlier && !mutations::is("order_within_shards");
+            others.has_earlier_dead_letter |= is_earlier && claim.is_dead_letter;
+            others.has_later |= !is_earlier;
+            others.has_turn |= claim.has_turn;
+        }
+        others
+    }
+
+    /// The shard must have a claim on the group.
+    pub(crate) fn take_turn(&self, key: &GroupKey, rank: Rank) -> Turn {
+        let mut state = lock(&self.board.state);
+        let claims = state.groups.get_mut(key).expect("the group is claimed");
+        let others = self.compare(claims, rank);
+        if others.has_earlier || others.has_turn {
+            return Turn::Behind;
+        }
+        // IMPORTANT: read under the lock. Every earlier result was then synced before a pause began.
+        if self.board.pauses.load(SeqCst) > 0 {
+            return Turn::Paused;
+        }
+        let own = claims.iter_mut().find(|(no, _)| *no == self.no);
+        own.expect("the shard has a claim").1.has_turn = true;
+        Turn::Taken
+    }
+}

@@ -7,7 +7,7 @@ use super::*;
 use crate::commands::expect;
 use crate::reload::problem;
 
-/// A node with one core, and a consumer.
+/// A node, by default with one core, and a consumer.
 struct Rig {
     node: Node,
     requests: Arc<AtomicU64>,
@@ -22,6 +22,10 @@ impl Rig {
     }
 
     fn with_source(source_keys: &str, sink_keys: &str) -> Rig {
+        Rig::on_cores(1, source_keys, sink_keys)
+    }
+
+    fn on_cores(cores: u32, source_keys: &str, sink_keys: &str) -> Rig {
         let (confirmed, refused) = <(Arc<Mutex<Vec<_>>>, Arc<Mutex<Vec<(u64, u16)>>>)>::default();
         let requests = Arc::new(AtomicU64::new(0));
         let shared = (
@@ -58,7 +62,7 @@ impl Rig {
         let node = Node::start_as(
             consumer,
             &[],
-            &format!("node: {{ data_dir: ./data, cores: 1 }}\n{DISK}{ARCHIVE}"),
+            &format!("node: {{ data_dir: ./data, cores: {cores} }}\n{DISK}{ARCHIVE}"),
             &source,
         );
         Rig {
@@ -254,6 +258,28 @@ fn replays_and_resends_of_several_steps_keep_the_order() {
     rig.node.reload();
     let redirect = json!({ "kind": "dlq", "source": "pay", "to_sink": "new" });
     assert_eq!(replayed(redirect), Vec::from_iter(10..15));
+}
+
+#[test]
+fn four_cores_keep_the_order_of_a_backlog_a_replay_and_a_resend() {
+    let mut rig = Rig::on_cores(4, "", "ordered: true, paused: true");
+    // Each request has a connection of its own, so the requests reach all cores.
+    (0..40).for_each(|id| drop(rig.send("a", [id])));
+    *rig.refused.lock().unwrap() = (10..30).map(|id| (id, 422)).collect();
+    rig.restart();
+    expect(&rig.node, "sink resume --source pay", 0, &[]);
+    assert_eq!(
+        rig.until_confirmed(20),
+        Vec::from_iter((0..10).chain(30..40))
+    );
+    rig.refused.lock().unwrap().clear();
+    replay(&rig.node, &json!({ "kind": "dlq" }));
+    assert_eq!(rig.until_confirmed(40)[20..], Vec::from_iter(10..30));
+    rig.node.until("the outcome", || {
+        rig.node.get("/v1/hooks").1["items"] == json!([])
+    });
+    expect(&rig.node, "hook resend --group a --yes --wait", 0, &[]);
+    assert_eq!(rig.until_confirmed(80)[40..], Vec::from_iter(0..40));
 }
 
 #[test]

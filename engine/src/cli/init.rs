@@ -70,6 +70,9 @@ struct SourceArgs {
     /// The URL at which the provider has called your handler so far. The handler then sees that host name and scheme
     #[arg(long, value_name = "URL", value_parser = request::HandlerUrl::parse, requires = "to")]
     handler_public_url: Option<request::HandlerUrl>,
+    /// Deliver the hooks for which this expression has the same value in the order of arrival, such as body.order.id. It also gives the key of a Kafka record
+    #[arg(long, value_name = "EXPRESSION", value_parser = group_expression)]
+    order_by: Option<String>,
     /// The source has no shared secret, whatever `provider` implies.
     #[arg(skip)]
     lacks_secret: bool,
@@ -225,6 +228,11 @@ impl InitArgs {
     }
 }
 
+fn group_expression(text: &str) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
+    crate::expression::Expression::compile_key(text)?;
+    Ok(text.into())
+}
+
 impl SourceArgs {
     /// The name of the preset. With `--verify`, it is one that no preset has.
     fn provider(&self) -> &str {
@@ -283,6 +291,15 @@ impl SourceArgs {
         }
         if let Some(Destination::Kafka(_)) = self.to {
             notes += topic::NOTES;
+            if self.order_by.is_none() {
+                notes += topic::SHARED_KEY;
+                notes += "To give each object its own key and order, use --order-by, as in --order-by body.id.\n";
+            }
+        }
+        if let Some(expression) = &self.order_by {
+            notes += &format!(
+                "\nHooks with the same {expression} are delivered one at a time, so one that fails delays\nthe later ones. Hooks without that value wait for each other; see docs/guides/groups.md.\n"
+            );
         }
         notes + &handler::notes(self) + request::notes(self)
     }

@@ -62,11 +62,26 @@ async fn check_one(
         sink.config.broker()?,
         format!("sink {}/{}", sink.source.name, sink.config.name),
     );
+    let key_note = if shares_one_key(&sink) {
+        "; all records share one key, so they go to one partition, and compaction keeps only the last (see key_from)"
+    } else {
+        ""
+    };
     Some(
         match check_destination(broker, sink, config, context).await {
-            Ok(Destination::Found(text)) => Check::ok(&name, broker.about(text)),
-            Ok(Destination::Unknown(text)) => Check::warning(&name, broker.about(text)),
+            Ok(Destination::Found(text)) => Check::ok(&name, broker.about(text + key_note)),
+            Ok(Destination::Unknown(text)) => Check::warning(&name, broker.about(text + key_note)),
             Err(error) => Check::failed(&name, broker.about(error)),
         },
     )
+}
+
+/// Whether `sink` is a Kafka sink with a constant key. Records with an empty `key` have none.
+fn shares_one_key(sink: &resolved::Sink<'_>) -> bool {
+    let has_key_from = sink
+        .routing
+        .is_some_and(|(routing, index)| routing.sinks[index].key_from.is_some());
+    sink.config.broker().is_some_and(|broker| {
+        broker.type_name() == "kafka" && broker.key.as_deref() != Some("") && !has_key_from
+    })
 }

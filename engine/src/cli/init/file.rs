@@ -210,6 +210,12 @@ pub(super) fn source(
         );
     }
     super::handler::write_source(&mut lines, args);
+    if let Some(expression) = &args.order_by {
+        lines.add(
+            &format!("    group_by: {}", quoted(expression)),
+            "hooks with the same value form a group",
+        );
+    }
     sink(&mut lines, args, output);
     if args.has_sink_secret() {
         let secret = secrets.generate(&base.with_extension("sink-secret"), "whsec_")?;
@@ -225,8 +231,9 @@ fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
     lines.fixed("    sinks:");
     let (kind, url, comment) = match &args.to {
         None => {
+            let order = args.order_by.as_ref().map_or("", |_| ", ordered: true");
             return lines.add(
-                &format!("      - {{ type: file, path: ./{output}.ndjson }}"),
+                &format!("      - {{ type: file, path: ./{output}.ndjson{order} }}"),
                 "",
             );
         }
@@ -245,7 +252,10 @@ fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
         lines.add(&format!("        url: {}", quoted(url)), "");
     }
     if let Some(Destination::Kafka(topic)) = &args.to {
-        topic.write_sink(lines);
+        topic.write_sink(lines, args.order_by.as_deref());
+    }
+    if args.order_by.is_some() {
+        lines.fixed("        ordered: true # one hook of a group at a time");
     }
     if args.sign_as.is_some() && args.has_shared_secret() {
         lines.fixed("        sign_as: provider # your handler verifies as it does today");

@@ -423,6 +423,7 @@ impl Plan {
             to: Some(args.to.clone()),
             sign_as: args.sign_as.clone(),
             handler_public_url: args.handler_public_url.clone(),
+            order_by: None,
             lacks_secret: !current.has_shared_secret(),
         };
         let text = file::source(
@@ -477,6 +478,8 @@ impl Plan {
         }
         if let Destination::Kafka(_) = args.to {
             self.notes += super::topic::NOTES;
+            self.notes += super::topic::SHARED_KEY;
+            self.notes += "To give each object its own key, add `key_from` to the sink.\n";
         }
         self.url = options.handler_url().map(String::from);
         self.push("/sinks", Action::Append(sink));

@@ -5,6 +5,8 @@ use crate::config::{is_broker, is_topic};
 
 pub(super) const NOTES: &str = "\nCreate the topic, and check it with `ankusa doctor`. Each record's value is the request's body.\nIf the brokers need TLS or a login, add `ssl` and `sasl` to the sink.\n";
 
+pub(super) const SHARED_KEY: &str = "\nAll records share one key, so they go to one partition, and compaction would keep only the last.\n";
+
 #[derive(Clone, Debug)]
 pub(super) struct Topic {
     brokers: Vec<String>,
@@ -32,10 +34,16 @@ impl Topic {
         })
     }
 
-    pub(super) fn write_sink(&self, lines: &mut Lines) {
+    pub(super) fn write_sink(&self, lines: &mut Lines, key_from: Option<&str>) {
         let brokers = Vec::from_iter(self.brokers.iter().map(|broker| quoted(broker)));
         lines.add(&format!("        brokers: [{}]", brokers.join(", ")), "");
         lines.add(&format!("        topic: {}", quoted(&self.name)), "");
+        if let Some(expression) = key_from {
+            lines.add(
+                &format!("        key_from: {}", quoted(expression)),
+                "keeps a group in one partition",
+            );
+        }
         lines.fixed("        message: body # the record's headers identify the hook");
     }
 }

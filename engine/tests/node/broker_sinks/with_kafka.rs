@@ -152,6 +152,10 @@ fn doctor_names_a_topic_that_loses_records() {
         )
     }));
     doctor(&node, cases.map(|(name, key, _)| (name, "warning", key)));
+    doctor(
+        &node,
+        cases.map(|(name, ..)| (name, "warning", "all records share one key")),
+    );
 }
 
 #[test]
@@ -161,7 +165,8 @@ fn the_topic_of_init_gets_the_exact_body_and_no_tombstone() {
     const BODY: &str = "{ \"b\": 1.10,\n  \"a\": \"é\\u00e9\" }\n";
     let topic = format!("bodies-{}", std::process::id());
     script(&["topic", "create", &topic, "1"]);
-    let (node, _) = init(&format!("--verify token --to kafka://{PLAIN}/{topic}"));
+    let (node, notes) = init(&format!("--verify token --to kafka://{PLAIN}/{topic}"));
+    assert!(notes.contains("All records share one key"), "{notes}");
     let post = |token: &str, body: &str| {
         let headers = format!(
             "authorization: Bearer {token}\r\ncontent-type: application/cloudevents+json\r\n"

@@ -193,6 +193,7 @@ fn a_wrong_option_is_named_and_nothing_is_written() {
         ("--verify basic", "--username <NAME>"),
         ("--verify none --header X-Token", "--header does not apply"),
         ("--verify token --event-id id", "json:PATH"),
+        ("--verify none --order-by body.a(", "--order-by"),
         #[cfg(feature = "kafka")]
         ("--to kafka://127.0.0.1/orders", "kafka://HOST:PORT/TOPIC"),
     ] {
@@ -209,6 +210,51 @@ fn a_wrong_option_is_named_and_nothing_is_written() {
         );
     }
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}
+
+#[test]
+fn order_by_keeps_the_order_for_a_handler_that_fails() {
+    use std::sync::{Arc, Mutex};
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let shared = Arc::clone(&seen);
+    let handler = respond_with(move |request| {
+        let body: serde_json::Value = serde_json::from_slice(&request.body).unwrap();
+        let event = (
+            body["job"].as_u64().unwrap(),
+            body["step"].as_u64().unwrap(),
+        );
+        let mut seen = shared.lock().unwrap();
+        let fails = event.1 == event.0 && !seen.contains(&event);
+        seen.push(event);
+        (if fails { 500 } else { 200 }, String::new(), String::new())
+    });
+    let (node, notes) = init(&format!(
+        "--verify none --to http://{handler}/ --order-by body.job"
+    ));
+    assert!(notes.contains("Hooks with the same body.job"), "{notes}");
+    for step in 0..10 {
+        for job in 0..3 {
+            node.post("sender", &serde_json::json!({ "job": job, "step": step }));
+        }
+    }
+    node.until_is("/v1/status", "/counters/delivered", 30);
+    for job in 0..3 {
+        let seen = seen.lock().unwrap();
+        let steps = seen
+            .iter()
+            .filter(|event| event.0 == job)
+            .map(|event| event.1);
+        assert_eq!(
+            Vec::from_iter(steps),
+            Vec::from_iter((0..=job).chain(job..10))
+        );
+    }
+    run_with_secrets(&node, "source add added --verify none --order-by body.id");
+    let file = fs::read_to_string(node.dir.path().join("ankusa.yml")).unwrap();
+    assert!(
+        file.contains("group_by: \"body.id\"") && file.contains("ndjson, ordered: true"),
+        "{file}"
+    );
 }
 
 /// The rest of the code block that begins with `start`.
@@ -237,7 +283,7 @@ mod with_alertmanager {
             (200, String::new(), String::new())
         });
         let (node, _) = init(&format!(
-            "--source alerts --verify token --to http://{handler}/alerts --sign-as provider"
+            "--source alerts --verify token --to http://{handler}/alerts --sign-as provider --order-by body.groupKey"
         ));
         let page = include_str!("../../../../docs/guides/providers.md");
         let receivers = block(page, "# alertmanager.yml\n")

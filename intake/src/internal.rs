@@ -1,6 +1,8 @@
 //! Items for the other crates of this workspace. They are not offered to other programs and can
 //! change in any release.
 
+use std::borrow::Cow;
+
 pub use crate::ask::{FedReplay, Feed, stream};
 pub use crate::compression::Compression;
 pub use crate::memory::external::{Appender, Queued, header_names, wrap, wrapped};
@@ -30,6 +32,16 @@ pub async fn is_reachable(producer: &Producer, name: &str) -> bool {
 /// Copies the headers that a message borrows.
 pub fn into_owned(message: Message<'_>) -> Message<'static> {
     message.into_owned()
+}
+
+/// An entry of [`Message::headers`] with a name that is not a constant. The name must have no colon.
+pub fn named_header(name: &str, value: &[u8]) -> (&'static str, Cow<'static, [u8]>) {
+    crate::producer::named_header(name, value)
+}
+
+/// The headers of a message as a broker gets them, including those of [`named_header`].
+pub fn headers_of<'m>(message: &'m Message<'_>) -> impl Iterator<Item = (&'m str, &'m [u8])> {
+    crate::producer::headers_of(message)
 }
 
 /// An error for which [`is_throttled`] is true.

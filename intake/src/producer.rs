@@ -36,6 +36,29 @@ pub struct Message<'a> {
     pub value: Bytes,
 }
 
+/// The name of an entry of [`Message::headers`] whose value is `NAME:VALUE`. The type of the names is
+/// released, and cannot hold one that is known only at run time.
+const NAMED: &str = "\0named";
+
+/// An entry of [`Message::headers`] with a name that is not a constant.
+pub(crate) fn named_header(name: &str, value: &[u8]) -> (&'static str, Cow<'static, [u8]>) {
+    debug_assert!(!name.contains(':'), "a colon ends the name");
+    (NAMED, [name.as_bytes(), b":", value].concat().into())
+}
+
+/// The headers of a message as a broker gets them.
+pub(crate) fn headers_of<'m>(
+    message: &'m Message<'_>,
+) -> impl Iterator<Item = (&'m str, &'m [u8])> {
+    message.headers.iter().filter_map(|(name, value)| {
+        if *name != NAMED {
+            return Some((*name, &value[..]));
+        }
+        let colon = value.iter().position(|byte| *byte == b':')?;
+        Some((str::from_utf8(&value[..colon]).ok()?, &value[colon + 1..]))
+    })
+}
+
 impl Message<'_> {
     pub(crate) fn into_owned(self) -> Message<'static> {
         let headers = self.headers.into_iter();

@@ -296,7 +296,7 @@ impl Connection {
 }
 
 /// Converts record headers. The client replaces line breaks in values.
-pub(super) fn header_map<'a>(headers: impl Iterator<Item = (&'static str, &'a [u8])>) -> HeaderMap {
+pub(super) fn header_map<'a>(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> HeaderMap {
     let mut map = HeaderMap::new();
     for (name, value) in headers {
         map.insert(name, &*String::from_utf8_lossy(value));

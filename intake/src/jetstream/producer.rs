@@ -13,7 +13,7 @@ use super::connection::header_map;
 use super::settings::JetstreamSettings;
 use crate::ask::lock;
 use crate::internal::Destination;
-use crate::producer::{CHECK_TIMEOUT, Message, SendError};
+use crate::producer::{CHECK_TIMEOUT, Message, SendError, headers_of};
 
 /// Minimum time between two connects, and between two publishes of one message.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,12 +54,8 @@ impl Client {
             connection.map_err(|_| SendError::Connect("the connect timed out".into()))??;
         let subject = &*message.destination;
         loop {
-            let headers = message
-                .headers
-                .iter()
-                .map(|(name, value)| (*name, &value[..]));
             let request = Request::new()
-                .headers(header_map(headers))
+                .headers(header_map(headers_of(message)))
                 .payload(message.value.clone());
             let reply = connection
                 .client

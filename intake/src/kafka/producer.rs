@@ -18,7 +18,7 @@ use super::{codes, token, topic};
 use crate::ask::lock;
 use crate::internal::Destination;
 use crate::log::{Class, PermanentAbout};
-use crate::producer::{CHECK_TIMEOUT, Message, SendError, THROTTLED};
+use crate::producer::{CHECK_TIMEOUT, Message, SendError, THROTTLED, headers_of};
 
 /// How often an OAUTHBEARER token is read again.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
@@ -210,10 +210,10 @@ fn enqueue(
     message: &Message<'_>,
 ) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
     let mut headers = OwnedHeaders::new_with_capacity(message.headers.len());
-    for (key, value) in &message.headers {
+    for (key, value) in headers_of(message) {
         headers = headers.insert(Header {
             key,
-            value: Some(&value[..]),
+            value: Some(value),
         });
     }
     let (sender, report) = oneshot::channel();

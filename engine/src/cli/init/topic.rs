@@ -45,5 +45,6 @@ impl Topic {
             );
         }
         lines.fixed("        message: body # the record's headers identify the hook");
+        lines.fixed("        forward: [headers, sub_path, query] # as further record headers");
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{Context, SHA256};
 
 use super::delivery::read_pem_key;
+use super::scheme::forbid;
 use super::{DispatchConfig, SinkConfig, SinkKind, SinkUrl};
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
@@ -42,6 +43,39 @@ pub struct BrokerSinkConfig {
     pub(crate) max_record_bytes: usize,
     /// Whether the message is the hook's body, and not the JSON message.
     pub(crate) sends_body: bool,
+    pub(crate) forwarded: ForwardedParts,
+}
+
+/// `forward` of a sink with `message: body`.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct ForwardedParts {
+    pub(crate) headers: bool,
+    pub(crate) sub_path: bool,
+    pub(crate) query: bool,
+}
+
+impl ForwardedParts {
+    fn read(r: &Reader<'_>, sends_body: bool) -> ForwardedParts {
+        let parts = r.texts("forward").unwrap_or_default();
+        let has = |name: &str| parts.iter().any(|part| part == name);
+        forbid(
+            r,
+            "forward",
+            !parts.is_empty() && !sends_body,
+            "needs message: body; the JSON message already has the headers, path and query",
+        );
+        forbid(
+            r,
+            "forward",
+            sends_body && (has("method") || has("credentials")),
+            "takes only headers, sub_path and query for this type of sink",
+        );
+        ForwardedParts {
+            headers: has("headers"),
+            sub_path: has("sub_path"),
+            query: has("query"),
+        }
+    }
 }
 
 impl PartialEq for BrokerSinkConfig {
@@ -49,7 +83,7 @@ impl PartialEq for BrokerSinkConfig {
         // The client key covers `kind` and the timeout.
         let numbers = |s: &Self| (s.client_key, s.concurrency, s.max_record_bytes);
         numbers(self) == numbers(other)
-            && self.sends_body == other.sends_body
+            && (self.sends_body, self.forwarded) == (other.sends_body, other.forwarded)
             && (&self.destination, &self.key, &self.id_suffix)
                 == (&other.destination, &other.key, &other.id_suffix)
     }
@@ -86,6 +120,12 @@ impl BrokerSinkConfig {
             // Each request needs a connection.
             Transport::Http(_) => 64,
         });
+        let sends_body = r.text_opt("message").is_some_and(|word| word == "body");
+        let forwarded = match kind.transport() {
+            // A pull sink forwards as an HTTP sink does.
+            Transport::Pull(_) => ForwardedParts::default(),
+            Transport::Client(_) | Transport::Http(_) => ForwardedParts::read(r, sends_body),
+        };
         BrokerSinkConfig {
             client_key: ClientKey::new(&kind, r, timeout_ms),
             kind: Arc::new(kind),
@@ -95,7 +135,8 @@ impl BrokerSinkConfig {
             timeout_ms,
             concurrency: concurrency as u32,
             max_record_bytes: r.small("max_record_bytes"),
-            sends_body: r.text_opt("message").is_some_and(|word| word == "body"),
+            sends_body,
+            forwarded,
         }
     }
 

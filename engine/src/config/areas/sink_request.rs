@@ -5,6 +5,7 @@ use super::routing::EXPRESSION;
 use super::scheme::{Proof, SchemeKeys, decode_secrets, forbid};
 use super::{SinkUrl, VerifyConfig};
 use crate::config::key::Key;
+use crate::config::sink_types::types_with;
 use crate::config::text::{self, Rule, rule};
 use crate::config::values::Reader;
 use crate::config::{Secret, providers};
@@ -17,15 +18,21 @@ const TYPES: &[&str] = &["http", "pull"];
 const PARTS: [&str; 4] = ["method", "sub_path", "query", "credentials"];
 pub(crate) const EXPRESSION_KEYS: [&str; 3] = ["path_from", "query_from", "headers_from"];
 
-static PART: Rule = rule("method, sub_path, query or credentials", "", |text| {
-    PARTS.contains(&text).then_some(()).ok_or("")
-});
+static PART: Rule = rule(
+    "method, sub_path, query, credentials or headers",
+    "",
+    |text| {
+        (PARTS.contains(&text) || text == "headers")
+            .then_some(())
+            .ok_or("")
+    },
+);
 
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::word("sources.*.sinks.#.sign_as", &["standard_webhooks", "provider"], "`provider` signs verified hooks in the source's scheme, with the source's secret unless the sink has its own.").or_computed("standard_webhooks").types(TYPES).live(),
     Key::text("sources.*.sinks.#.signed_url", &text::SINK_URL, "The URL that the handler verifies, if the provider signs one.").or_computed("url").types(TYPES).live(),
-    Key::texts("sources.*.sinks.#.forward", &PART, "The parts of the provider's request to pass on. [`credentials`](../guides/consumers.md#credentials) also makes the node store them.").types(TYPES).live(),
+    Key::texts("sources.*.sinks.#.forward", &PART, "The parts of the provider's request to pass on. [`credentials`](../guides/consumers.md#credentials) also makes the node store them. A sink with `message: body` takes [`headers`, `sub_path` and `query`](deliveries.md#forwarding-the-request).").types(types_with!("forward")).live(),
     Key::text("sources.*.sinks.#.path_from", &EXPRESSION, "A path to append to the URL, such as `[\"users\", body.id]`.").types(TYPES).live(),
     Key::text("sources.*.sinks.#.query_from", &EXPRESSION, "Query parameters to add, such as `{\"id\": body.id}`.").types(TYPES).live(),
     Key::text("sources.*.sinks.#.headers_from", &EXPRESSION, "Headers to add, such as `{\"X-User\": body.id}`.").types(TYPES).live(),
@@ -78,12 +85,15 @@ pub(in crate::config) fn written_secrets(sink: &Reader<'_>) -> Vec<Secret> {
 }
 
 impl RequestRules {
-    /// Returns `None` if the sink `r` has none of the keys.
+    /// Returns `None` if the sink `r` has none of the keys, or is of another type.
     pub(in crate::config) fn read(
         r: &Reader<'_>,
         source: &Reader<'_>,
         verify: &VerifyConfig,
     ) -> Option<RequestRules> {
+        if !TYPES.contains(&r.text("type").as_str()) {
+            return None;
+        }
         let signs = signs_as_provider(r);
         let is_handler = signs || r.boolean("adopted");
         forbid(
@@ -107,6 +117,12 @@ impl RequestRules {
             "forward",
             forwards_credentials && r.at("auth").present(),
             "credentials cannot be combined with auth, which sets the Authorization header",
+        );
+        forbid(
+            r,
+            "forward",
+            parts.iter().any(|part| part == "headers"),
+            "headers is for sinks with message: body; this sink always gets the source's forward_headers",
         );
         let expressions = EXPRESSION_KEYS.map(|key| read_expression(r, key, source));
         let provider_keys = signs.then(|| {

@@ -19,7 +19,7 @@ use std::io;
 use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
-use ankusa_intake::internal::Destination;
+use ankusa_intake::internal::{Destination, headers_of};
 use ankusa_intake::producer::{Driver, Message, SendError};
 use ankusa_wal::Envelope;
 use ankusa_wal::host::LocalFuture;
@@ -36,7 +36,7 @@ pub(super) const ALL: &[Registration] = &[
     Registration {
         names: &["http"],
         keys: &[],
-        shared_keys: &["url", "timeout_ms", "secret", "tls", "auth"],
+        shared_keys: &["url", "timeout_ms", "secret", "tls", "auth", "forward"],
         read: |r, dispatch| SinkKind::Http(HttpSinkConfig::read(r, dispatch)),
     },
     Registration {
@@ -102,6 +102,12 @@ pub(crate) trait SinkType: Debug + Send + Sync + RefUnwindSafe {
     /// With `message: body`, fails if the destination cannot carry these bytes unchanged.
     fn check_body(&self, _body: &[u8]) -> Result<(), SendError> {
         Ok(())
+    }
+
+    /// Whether a header name in lower case means something to the destination, or is invalid there.
+    /// A sender's header of that name is not forwarded.
+    fn reserves(&self, _name: &str) -> bool {
+        false
     }
 
     /// Identifies a destination that keeps one message per event, and so cannot serve two sinks of a source.
@@ -237,15 +243,13 @@ pub(crate) fn header<'a>(message: &'a Message<'_>, name: &str) -> Option<&'a [u8
     found.map(|(_, value)| &**value)
 }
 
-/// The `ankusa_*` headers and `content_type`, as attributes for a cloud service. A value that the
-/// service would refuse is left out.
-fn attributes<'a>(message: &'a Message<'_>) -> impl Iterator<Item = (&'static str, &'a str)> {
-    message.headers.iter().filter_map(|(name, value)| {
+/// The headers as attributes for a cloud service. A value that the service would refuse is left out.
+fn attributes<'a>(message: &'a Message<'_>) -> impl Iterator<Item = (&'a str, &'a str)> {
+    headers_of(message).filter_map(|(name, value)| {
         let value = str::from_utf8(value).ok()?;
         let is_refused = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
         let is_valid = (1..=1024).contains(&value.len()) && !value.contains(is_refused);
-        let is_attribute = name.starts_with("ankusa_") || *name == "content_type";
-        (is_attribute && is_valid).then_some((*name, value))
+        is_valid.then_some((name, value))
     })
 }
 

@@ -16,6 +16,7 @@ use super::auth::Auth;
 use super::broker_clients::SharedClient;
 use super::origin::verification_status;
 use super::pull::{Offer, Queue};
+use super::request_headers::{self, Header};
 use super::shaping::Additions;
 use super::{Delivery, ForwardRule, HttpSink, MESSAGE_VERSION, SinkContext, SinkError, message};
 use crate::config::broker_sinks::BrokerSinkConfig;
@@ -111,11 +112,26 @@ impl BrokerSink {
         added: Additions<'_>,
         report: &mut Report,
     ) -> Outcome {
-        let message = self.message(delivery, added).await;
-        let bytes = message.value.len();
-        let error = match self.send(message, delivery, added, report).await {
-            Ok(outcome) => return outcome,
-            Err(error) => error,
+        let mut describes_request = self.config.sends_body;
+        let (error, bytes) = loop {
+            let mut message = self.message(delivery, added).await;
+            if describes_request {
+                request_headers::add(
+                    &mut message.headers,
+                    &self.config,
+                    &delivery.hook,
+                    &self.forward,
+                );
+            }
+            let bytes = message.value.len();
+            match self.send(message, delivery, added, report).await {
+                Ok(outcome) => return outcome,
+                // The body may fit without those headers.
+                Err(Failure::Send(SendError::TooLarge(_))) if describes_request => {
+                    describes_request = false;
+                }
+                Err(error) => break (error, bytes),
+            }
         };
         let text = report.error.insert(self.config.about(&error));
         let error = match error {
@@ -289,7 +305,7 @@ pub(crate) async fn check_destination(
 }
 
 /// With the event type and the key, there are at most ten, which is the limit of SQS.
-fn headers<'a>(delivery: &Delivery<'a>, sends_body: bool) -> Vec<(&'static str, Cow<'a, [u8]>)> {
+fn headers<'a>(delivery: &Delivery<'a>, sends_body: bool) -> Vec<Header<'a>> {
     let hook = &delivery.hook;
     let key = idempotency_key(hook.tenant, hook.source, hook.dedupe_key, hook.id);
     let status_or_version: (_, Cow<'a, [u8]>) = match sends_body {

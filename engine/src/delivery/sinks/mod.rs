@@ -28,6 +28,7 @@ mod proxy_headers;
 pub(crate) mod pull;
 mod registry;
 mod request;
+mod request_headers;
 mod rewrite;
 mod shaping;
 #[cfg(test)]

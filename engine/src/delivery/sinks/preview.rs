@@ -124,6 +124,17 @@ fn content(
             let lines = http_headers(http, &delivery, added, &forward);
             lines.iter().map(pair).collect()
         }
+        SinkKind::Broker(broker) if broker.sends_body => {
+            let selected = forward
+                .select(hook.headers())
+                .filter(|_| broker.forwarded.headers);
+            let headers = super::request_headers::by_name(&Vec::from_iter(selected), broker);
+            Vec::from_iter(
+                headers
+                    .into_iter()
+                    .map(|(name, value)| [name, text(&value)]),
+            )
+        }
         _ => {
             let forwarded = forward
                 .select(hook.headers())

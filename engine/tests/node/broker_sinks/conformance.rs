@@ -155,6 +155,7 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
         wait_delivered(&node, &hook.0);
         hook
     });
+    let forwarded = has_envelope.then(|| post_with_forward(&node));
 
     // What counts as delivered is on the server, not in a buffer of the node.
     node.child.kill().unwrap();
@@ -166,6 +167,21 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
         assert_eq!(headers["ankusa_verification"], "skipped");
         assert_eq!(headers["content_type"], "application/json");
         assert!(headers["ankusa_message_version"].is_null());
+        assert!(headers["ankusa_received_at"].is_string() && headers["host"].is_null());
+    }
+    if let Some(id) = forwarded {
+        let message = messages.iter().find(|m| m["headers"]["ankusa_id"] == id);
+        let message = message.unwrap();
+        assert_eq!(message["value"]["id"], "A-16");
+        let headers = &message["headers"];
+        assert_eq!(headers["content_type"], "application/json");
+        assert!(!headers.to_string().contains("private"), "{headers}");
+        if subject.keys.contains("type: sqs") {
+            assert_eq!(headers.as_object().unwrap().len(), 10, "{headers}");
+        } else {
+            assert_eq!(headers["ankusa_query"], "a=%20");
+            assert_eq!(headers["x-shop"], "one, two");
+        }
     }
     for (id, body) in &hooks {
         assert_eq!(
@@ -180,6 +196,45 @@ pub(super) fn check(subject: Subject<'_>) -> Value {
     );
     assert!(!node.log().contains(WRONG_SECRET));
     message_of(&messages, &hooks[0].0, &hooks[0].1).clone()
+}
+
+/// Adds `forward` to the sink, and delivers a hook whose sender tries to set reserved headers.
+fn post_with_forward(node: &Node) -> String {
+    crate::reload::edit(
+        node,
+        "message: body",
+        "message: body, forward: [headers, sub_path, query]",
+    );
+    node.reload();
+    let headers = [
+        "content-type: application/json",
+        "X-Shop: one",
+        "x-shop: two",
+        "authorization: private",
+        "Ankusa_Id: private",
+        "ankusa-verification: private",
+        "content_type: private",
+        "__TypeId__: private",
+        "a|b: private",
+        "message: 1",
+        "Nats-Expected-Stream: other",
+        "CC: other",
+        "goog-a: 1",
+        "aws.a: 1",
+        "x-empty:",
+    ];
+    let body = json!({ "id": "evt_16", "type": "paid", "order": { "id": "A-16" } });
+    let (status, _, text) = post_to(
+        node.ingest,
+        "/webhooks/s?a=%20",
+        &(headers.join("\r\n") + "\r\n"),
+        body.to_string().as_bytes(),
+    );
+    assert_eq!(status, 201, "{text}");
+    let answer: Value = serde_json::from_str(&text).unwrap();
+    let id = answer["id"].as_str().unwrap();
+    wait_delivered(node, id);
+    id.into()
 }
 
 /// The sockets that a server has not closed, including those that it has not accepted.

@@ -193,3 +193,40 @@ fn the_topic_of_init_gets_the_exact_body_and_no_tombstone() {
         assert_eq!(headers["content_type"], "application/cloudevents+json");
     }
 }
+
+#[test]
+#[ignore = "needs Kafka"]
+fn a_record_has_the_encoding_and_loses_its_added_headers_only_if_it_is_too_large() {
+    let topic = format!("headers-{}", std::process::id());
+    script(&["topic", "create", &topic, "1", "max.message.bytes=10000"]);
+    let keys = format!("type: kafka, brokers: '{PLAIN}', topic: {topic}, message: body");
+    let node = start([
+        ("bare", keys.clone()),
+        ("full", keys + ", forward: [headers]"),
+    ]);
+    let headers = format!(
+        "content-encoding: identity\r\nx-long: {}\r\n",
+        "h".repeat(2_000)
+    );
+    let large = json!("x".repeat(9_000)).to_string();
+    for (source, body) in [("bare", "1"), ("full", "2"), ("full", &large)] {
+        let target = format!("/webhooks/{source}?a=1");
+        assert_eq!(
+            post_to(node.ingest, &target, &headers, body.as_bytes()).0,
+            201
+        );
+    }
+    node.until_is("/v1/status", "/counters/delivered", 3);
+    let messages = read(["kafka", PLAIN, &topic]);
+    let names = [
+        "content_encoding",
+        "ankusa_received_at",
+        "x-long",
+        "ankusa_query",
+    ];
+    for (body, expected) in [("1", &names[..2]), ("2", &names[..3]), (&large, &[])] {
+        let headers = &messages.iter().find(|m| m["text"] == body).unwrap()["headers"];
+        let present = names.into_iter().filter(|name| headers[name].is_string());
+        assert_eq!(Vec::from_iter(present), expected);
+    }
+}

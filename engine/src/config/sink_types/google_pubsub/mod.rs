@@ -16,6 +16,7 @@ use crate::config::values::Reader;
 use crate::config::{DispatchConfig, Secret, SinkKind, SinkUrl};
 
 const NAMES: &[&str] = &["google_pubsub"];
+const ATTRIBUTES_MAX: usize = 100;
 const MESSAGE_BYTES_MAX: usize = 10_000_000;
 const ORDERING_KEY_BYTES_MAX: usize = 1024;
 
@@ -31,7 +32,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::text("sources.*.sinks.#.ordering_key", &text::ANY, "The ordering key, or with `key_from` that of the messages that have no other.").types(NAMES).live(),
         Key::secret("sources.*.sinks.#.token", "A fixed access token, for `auth: token`.").types(NAMES).live(),
     ],
-    shared_keys: &["topic", "endpoint", "auth", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
+    shared_keys: &["topic", "endpoint", "auth", "tls", "timeout_ms", "key_from", "max_record_bytes", "message", "forward"],
     read,
 };
 
@@ -99,6 +100,10 @@ impl SinkType for PubSub {
         message.key = outgoing.key.map(Vec::from);
     }
 
+    fn reserves(&self, name: &str) -> bool {
+        name.starts_with("goog")
+    }
+
     fn transport(&self) -> Transport<'_> {
         Transport::Http(self)
     }
@@ -117,7 +122,9 @@ impl HttpApi for PubSub {
         if message.value.len() > MESSAGE_BYTES_MAX {
             return Err(too_large());
         }
-        let attributes = attributes(message).map(|(name, value)| (name.into(), value.into()));
+        let attributes = attributes(message)
+            .take(ATTRIBUTES_MAX)
+            .map(|(name, value)| (name.into(), value.into()));
         let key = message
             .key
             .as_ref()

@@ -44,7 +44,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::secret("sources.*.sinks.#.auth.nkey_seed", "An NKey user seed.").live(),
         Key::secret("sources.*.sinks.#.auth.jwt", "The user JWT that belongs to `nkey_seed`.").live(),
     ],
-    shared_keys: &["auth", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
+    shared_keys: &["auth", "tls", "timeout_ms", "key_from", "max_record_bytes", "message", "forward"],
     read,
 };
 
@@ -86,6 +86,10 @@ impl SinkType for JetstreamConfig {
         message
             .headers
             .push(("Nats-Msg-Id", outgoing.deduplication_id().into()));
+    }
+
+    fn reserves(&self, name: &str) -> bool {
+        name.starts_with("nats-") || matches!(name, "status" | "description" | "kv-operation")
     }
 
     fn transport(&self) -> Transport<'_> {

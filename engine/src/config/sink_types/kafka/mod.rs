@@ -30,7 +30,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::text("sources.*.sinks.#.sasl.token_file", &text::PATH, "With oauthbearer: a file with the token, read every 10 seconds.").live(),
         Key::pairs("sources.*.sinks.#.sasl.extensions", &text::SASL_EXTENSION, "With oauthbearer: SASL extensions to send.").live(),
     ],
-    shared_keys: &["topic", "timeout_ms", "key_from", "max_record_bytes", "message"],
+    shared_keys: &["topic", "timeout_ms", "key_from", "max_record_bytes", "message", "forward"],
     read,
 };
 

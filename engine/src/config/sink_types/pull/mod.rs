@@ -38,7 +38,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::text("pull.tls.key", &text::PATH, "PEM file of the private key, unencrypted.").required(),
         Key::text("pull.tls.ca", &text::PATH, "PEM file of the CA certificates with which the pull ports of other nodes are verified. If absent, the system's are used."),
     ],
-    shared_keys: &["secret", "key_from", "max_record_bytes"],
+    shared_keys: &["secret", "key_from", "max_record_bytes", "forward"],
     read,
 };
 

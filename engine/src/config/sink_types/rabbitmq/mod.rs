@@ -18,6 +18,36 @@ static SHORT: Rule = text::rule("a string of at most 255 bytes", "", |text| {
     (text.len() <= SHORT_BYTES_MAX).then_some(()).ok_or("")
 });
 
+/// The headers with which RabbitMQ and its plugins route, delay, count or drop a message.
+const RESERVED_HEADERS: &[&str] = &[
+    "bcc",
+    "cc",
+    "timestamp_in_ms",
+    "x-acquired-count",
+    "x-amqp-*",
+    "x-basic-*",
+    "x-bound-from",
+    "x-cache-ttl",
+    "x-cc",
+    "x-death",
+    "x-deaths",
+    "x-deduplication-header",
+    "x-delay",
+    "x-delivery-count",
+    "x-exchange",
+    "x-first-death-*",
+    "x-invalid-headers",
+    "x-last-death-*",
+    "x-mqtt-*",
+    "x-opt-*",
+    "x-received-from",
+    "x-recent-history-no-store",
+    "x-routed-by",
+    "x-routing-key",
+    "x-shovelled*",
+    "x-stream-*",
+];
+
 #[rustfmt::skip]
 pub(super) const TYPE: Registration = Registration {
     names: NAMES,
@@ -26,7 +56,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::word("sources.*.sinks.#.exchange_type", &["topic", "direct", "fanout", "headers"], "Declares the exchange as durable, with this type. If absent, the exchange must exist.").types(NAMES).live(),
         Key::text("sources.*.sinks.#.routing_key", &SHORT, "The routing key, or with `key_from` that of the messages that have no other.").or_computed("ankusa.<source>").types(NAMES).live(),
     ],
-    shared_keys: &["url", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
+    shared_keys: &["url", "tls", "timeout_ms", "key_from", "max_record_bytes", "message", "forward"],
     read,
 };
 
@@ -69,6 +99,15 @@ impl SinkType for RabbitMq {
     fn complete<'a>(&self, outgoing: &Outgoing<'a>, message: &mut Message<'a>) {
         let default = || [b"ankusa.", outgoing.hook.source].concat();
         message.key = Some(outgoing.key.map_or_else(default, Vec::from));
+    }
+
+    fn reserves(&self, name: &str) -> bool {
+        RESERVED_HEADERS
+            .iter()
+            .any(|own| match own.strip_suffix('*') {
+                Some(prefix) => name.starts_with(prefix),
+                None => name == *own,
+            })
     }
 
     fn transport(&self) -> Transport<'_> {

@@ -18,7 +18,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::int("sources.*.sinks.#.wait_replicas", 0, 64, Unit::Of("replicas"), "The number of replicas that must have an entry before it counts as delivered. With 0, a failover can lose entries.").or("0").types(NAMES).live(),
         Key::int("sources.*.sinks.#.max_length", 1, 1_000_000_000, Unit::Of("entries"), "Trims the stream to about this many entries. This deletes the oldest ones, even if no consumer has read them. If absent, the node never trims it.").types(NAMES).live(),
     ],
-    shared_keys: &["url", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
+    shared_keys: &["url", "tls", "timeout_ms", "key_from", "max_record_bytes", "message", "forward"],
     read,
 };
 
@@ -63,6 +63,10 @@ impl SinkType for Redis {
 
     fn addresses(&self) -> Vec<&str> {
         vec![&self.server.address]
+    }
+
+    fn reserves(&self, name: &str) -> bool {
+        name == "message"
     }
 
     fn transport(&self) -> Transport<'_> {

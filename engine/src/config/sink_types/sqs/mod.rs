@@ -14,6 +14,7 @@ use crate::config::values::Reader;
 use crate::config::{DispatchConfig, Secret, SinkKind, SinkUrl};
 
 const NAMES: &[&str] = &["sqs"];
+const ATTRIBUTES_MAX: usize = 10;
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// The limit on a group ID or a deduplication ID.
 const ID_BYTES_MAX: usize = 128;
@@ -41,7 +42,7 @@ pub(super) const TYPE: Registration = Registration {
         Key::secret("sources.*.sinks.#.secret_access_key", "The secret of `access_key_id`.").types(NAMES).live(),
         Key::secret("sources.*.sinks.#.session_token", "The session token of a temporary access key.").types(NAMES).live(),
     ],
-    shared_keys: &["endpoint", "tls", "timeout_ms", "key_from", "max_record_bytes", "message"],
+    shared_keys: &["endpoint", "tls", "timeout_ms", "key_from", "max_record_bytes", "message", "forward"],
     read,
 };
 
@@ -112,6 +113,11 @@ impl SinkType for Sqs {
         message.key = (is_fifo || outgoing.sink.key.is_some()).then(|| outgoing.key_or_source());
     }
 
+    fn reserves(&self, name: &str) -> bool {
+        // Several uses of a period are invalid or reserved, such as in `aws.`.
+        name.contains('.')
+    }
+
     fn transport(&self) -> Transport<'_> {
         Transport::Http(self)
     }
@@ -137,13 +143,16 @@ impl HttpApi for Sqs {
         let body = body
             .replace('\u{fffe}', r"\ufffe")
             .replace('\u{ffff}', r"\uffff");
-        // There are at most ten, which is the limit of SQS.
-        let attributes = attributes(message).map(|(name, value)| {
-            (
-                name.into(),
-                json!({ "DataType": "String", "StringValue": value }),
-            )
-        });
+        // The headers that identify the hook come first, and always fit.
+        let attributes = attributes(message)
+            .filter(|(name, _)| *name != DEDUPLICATION_ID)
+            .take(ATTRIBUTES_MAX)
+            .map(|(name, value)| {
+                (
+                    name.into(),
+                    json!({ "DataType": "String", "StringValue": value }),
+                )
+            });
         let mut fields = json!({ "MessageAttributes": Map::from_iter(attributes) });
         fields["MessageBody"] = body.into();
         if let Some(group) = &message.key {

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_intake::internal::Destination;
+use ankusa_intake::internal::{Destination, headers_of};
 use ankusa_intake::producer::{Message, SendError};
 use bytes::{Buf, Bytes};
 use futures_util::future::try_join;
@@ -244,6 +244,13 @@ impl Connection {
     /// An oversized message or a forbidden routing key closes the channel. The unconfirmed messages
     /// are then published again, which can duplicate them, so a key that was refused before goes alone.
     async fn publish_all(&mut self, entries: &mut [Entry<'_>]) -> Result<(), AmqpError> {
+        // Headers cannot span frames, and an oversized frame would close the connection.
+        for entry in entries.iter_mut() {
+            if header_frame_bytes(entry.0) > self.frame_bytes {
+                let error = SendError::TooLarge("the broker's frame_max is exceeded".into());
+                entry.1 = Some(Err(error.into()));
+            }
+        }
         let (suspect, others): (Vec<_>, Vec<_>) = entries
             .iter_mut()
             .partition(|entry| self.refused_keys.contains(routing_key(entry.0)));
@@ -391,6 +398,16 @@ fn mark_returned(
     is_found.then_some(()).ok_or_else(frame::malformed)
 }
 
+/// An upper limit for the size of the frame with a message's properties.
+fn header_frame_bytes(message: &Message<'_>) -> usize {
+    /// The lengths of a header's name and value, and its type.
+    const FIELD_BYTES: usize = 6;
+    /// The content type, the message ID and the fields of fixed size.
+    const PROPERTY_BYTES: usize = 384;
+    let fields = headers_of(message).map(|(name, value)| FIELD_BYTES + name.len() + value.len());
+    frame::OVERHEAD + PROPERTY_BYTES + fields.sum::<usize>()
+}
+
 fn encode(out: &mut Vec<u8>, message: &Message<'_>, frame_bytes: usize) {
     let (exchange, key) = (short(&*message.destination), short(routing_key(message)));
     frame::put_method(
@@ -398,10 +415,7 @@ fn encode(out: &mut Vec<u8>, message: &Message<'_>, frame_bytes: usize) {
         frame::PUBLISH,
         &[&[0, 0], &exchange, &key, &[MANDATORY]],
     );
-    let headers = message
-        .headers
-        .iter()
-        .map(|(name, value)| field(name, b'S', value));
+    let headers = headers_of(message).map(|(name, value)| field(name, b'S', value));
     let content_type = header(message, "content_type")
         .filter(|value| value.len() <= frame::SHORT_BYTES_MAX && value.is_ascii())
         .unwrap_or(b"application/octet-stream");

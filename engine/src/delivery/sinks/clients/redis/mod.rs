@@ -5,7 +5,7 @@ mod check;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_intake::internal::Destination;
+use ankusa_intake::internal::{Destination, headers_of};
 use ankusa_intake::producer::{Message, SendError};
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisError, Value};
@@ -67,8 +67,8 @@ impl Protocol for Redis {
                 pipeline.arg("MAXLEN").arg("~").arg(length);
             }
             pipeline.arg("*");
-            for (name, value) in &message.headers {
-                pipeline.arg(*name).arg(&value[..]);
+            for (name, value) in headers_of(message) {
+                pipeline.arg(name).arg(value);
             }
             pipeline.arg("message").arg(&message.value[..]);
         }

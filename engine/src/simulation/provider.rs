@@ -94,6 +94,7 @@ impl World {
         }
         let (mut shape, body) = match source.split {
             None => (Shape::Expected, items.remove(0)),
+            Some("lines") => (Shape::Expected, items.into()),
             Some(_) if is_wrong(5) => (Shape::OtherMember, json!({ "items": items })),
             Some("$") if items.len() == 1 && is_wrong(2) => (Shape::Expected, items.remove(0)),
             Some("$") => (Shape::Expected, items.into()),
@@ -106,7 +107,10 @@ impl World {
                 )
             }
         };
-        let mut body = body.to_string();
+        let mut body = match body.as_array().filter(|_| source.split == Some("lines")) {
+            Some(items) => Vec::from_iter(items.iter().map(Value::to_string)).join("\r\n"),
+            None => body.to_string(),
+        };
         if is_wrong(12) {
             shape = Shape::NotJson;
             body.insert(0, '!');

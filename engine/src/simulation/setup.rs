@@ -308,7 +308,9 @@ impl Source {
                 .has("split")
                 .then(|| match choices.has("nested_split") {
                     true => "entry[*].events",
-                    false => choices.pick("split", &["$", "events"]),
+                    false => {
+                        choices.pick("split", &[choices.pick("lines", &["$", "lines"]), "events"])
+                    }
                 }),
             has_groups,
             max_attempts: if choices.has("few_attempts") { 3 } else { 4095 },
@@ -363,7 +365,10 @@ impl Source {
         add(
             &mut source,
             self.split.is_some(),
-            json!({ "split": { "json": self.split } }),
+            match self.split {
+                Some("lines") => json!({ "split": { "lines": true } }),
+                path => json!({ "split": { "json": path } }),
+            },
         );
         if keeps_envelope {
             source["split"]["keep_envelope"] = true.into();

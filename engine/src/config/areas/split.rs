@@ -4,6 +4,7 @@ use super::dedupe_key::hash_name;
 use super::grouping::Failures;
 use super::scheme::forbid;
 use crate::config::key::Key;
+use crate::config::problem::Fault;
 use crate::config::providers;
 use crate::config::text::{Rule, rule};
 use crate::config::values::Reader;
@@ -20,13 +21,15 @@ static ARRAY_PATH: Rule = rule(
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::map_or("sources.*.split", "json", "Stores each element of a [batch](../guides/batches.md) as a hook. `true` uses the path, the dedupe key and the event type of the `provider`.").live(),
-    Key::texts("sources.*.split.json", &ARRAY_PATH, "The path of the array in the JSON body, or `$` if the body is the array. Up to 16 paths; one that starts with `!` names a member that holds no events.").required().live(),
+    Key::texts("sources.*.split.json", &ARRAY_PATH, "The path of the array in the JSON body, or `$` if the body is the array. Up to 16 paths; one that starts with `!` names a member that holds no events.").live(),
+    Key::boolean("sources.*.split.lines", "The body has one JSON value per line. Use it instead of `json`.").or("false").live(),
     Key::boolean("sources.*.split.keep_envelope", "Gives each hook the body of the request with only its own element, instead of the bare element.").or("false").live(),
 ];
 
 /// `split`.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Split {
+    /// Empty if the elements are lines.
     pub(crate) paths: Vec<ArrayPath>,
     pub(crate) keeps_envelope: bool,
     pub(crate) key: ElementKey,
@@ -84,9 +87,28 @@ impl ArrayPath {
 }
 
 impl Split {
+    pub(crate) fn is_by_lines(&self) -> bool {
+        self.paths.is_empty()
+    }
+
     pub(super) fn read(source: &Reader<'_>) -> Option<Split> {
         let split = source.at("split");
-        let texts = split.present().then(|| split.texts("json"))??;
+        if !split.present() {
+            return None;
+        }
+        if split.boolean("lines") {
+            let why = "cannot be combined with lines: true";
+            forbid(&split, "json", split.has("json"), why);
+            forbid(&split, "keep_envelope", split.boolean("keep_envelope"), why);
+            return Some(Split {
+                key: ElementKey::read(source, None),
+                ..Split::default()
+            });
+        }
+        if !split.has("json") && !split.values.faulty(&split.path) {
+            split.fault("json", Fault::Missing(" unless lines is true".into()));
+        }
+        let texts = split.texts("json")?;
         let paths = texts.iter().map(|text| ArrayPath::parse(text));
         let paths = paths.collect::<Option<Vec<_>>>()?;
         let starts = |path: &ArrayPath| {

@@ -4,6 +4,7 @@
 //! beside it. A request is not split if that is impossible, or if the context may hold further events.
 
 mod json;
+mod lines;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -49,6 +50,10 @@ pub(crate) enum SplitError {
     Empty,
     #[error("the array has more than {0} elements")]
     TooMany(usize),
+    #[error("line {0} is not one JSON value")]
+    Line(usize),
+    #[error("the body has more than {0} lines")]
+    TooManyLines(usize),
     #[error("an index in the path of split would leave out other items; write [*] instead")]
     Index,
     #[error(
@@ -91,6 +96,9 @@ pub(crate) async fn split<F: Future<Output = ()>>(
         Cow::Borrowed(_) => body.clone(),
         Cow::Owned(decompressed) => decompressed.into(),
     };
+    if rule.is_by_lines() {
+        return lines::split(&json, limits, &pause).await;
+    }
     let has_choice = rule.paths.iter().filter(|path| path.has_events).count() > 1;
     let mut pieces = Vec::new();
     for run in walk::runs(rule, &json, limits, &pause).await? {

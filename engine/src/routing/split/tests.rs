@@ -56,6 +56,56 @@ fn elements_keep_their_bytes() {
     assert_eq!(elements("a.e", &nested), expected);
 }
 
+fn lines(body: &str) -> Result<Vec<String>, SplitError> {
+    let body = Bytes::from(body.to_owned());
+    let pause = crate::routing::never_yield;
+    block_on(split(&Split::default(), &body, SplitLimits::REQUEST, pause)).map(texts)
+}
+
+#[test]
+fn lines_keep_their_bytes() {
+    let parts = [
+        r#"{ "a": "\n", "b": [1.10] }"#,
+        "12",
+        r#""x""#,
+        "[{}]",
+        "null",
+    ];
+    for separator in ["\n", "\r\n", "\n\n \t\r\n"] {
+        let joined = parts.join(separator);
+        assert_eq!(lines(&joined).unwrap(), parts);
+        assert_eq!(
+            lines(&format!("\u{feff}{separator}{joined}{separator}")).unwrap(),
+            parts
+        );
+    }
+    assert_eq!(
+        lines(&"1\n".repeat(ELEMENTS_MAX)).unwrap().len(),
+        ELEMENTS_MAX
+    );
+}
+
+#[test]
+fn doubtful_lines_are_not_split() {
+    for (body, error) in [
+        ("", SplitError::Empty),
+        ("\r\n\n", SplitError::Empty),
+        ("{}\n\n{\"a\":", SplitError::Line(3)),
+        ("{\n\"a\": 1\n}", SplitError::Line(1)),
+        ("{}\n{}{}", SplitError::Line(2)),
+        ("{}\r{}", SplitError::Line(1)),
+        ("{},\n{}", SplitError::Line(1)),
+        ("{}\n1 2", SplitError::Line(2)),
+        ("{}\nlog text", SplitError::Line(2)),
+        (
+            &"1\n".repeat(ELEMENTS_MAX + 1),
+            SplitError::TooManyLines(ELEMENTS_MAX),
+        ),
+    ] {
+        assert_eq!(lines(body), Err(error), "{body:.20}");
+    }
+}
+
 #[test]
 fn a_doubtful_batch_is_not_split() {
     let of_count = |count| format!(r#"{{"e": [{}1]}}"#, "1234,".repeat(count - 1));

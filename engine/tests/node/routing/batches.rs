@@ -126,6 +126,35 @@ fn a_batch_that_cannot_be_split_is_stored_whole_and_reported() {
 }
 
 #[test]
+fn each_line_is_a_hook_unless_one_is_broken() {
+    use std::io::Write;
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", "verify: none, split: { lines: true }", "");
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(b"{\"id\":2}\n{\"id\":3}\n").unwrap();
+    let broken = "{\"id\":4}\n{\"id\":";
+    for (headers, body) in [
+        ("", b"{\"id\":1}\r\n\r\n{\"id\":2}".to_vec()),
+        ("content-encoding: gzip\r\n", gzip.finish().unwrap()),
+        ("", broken.into()),
+    ] {
+        assert_eq!(post_raw(&node, "pay", headers, &body).0, 201);
+    }
+    until_finished(&node);
+    assert_eq!(
+        bodies(&sink, "out"),
+        [r#"{"id":1}"#, r#"{"id":2}"#, r#"{"id":3}"#, broken]
+    );
+    let problem = problem(&node, "batch_unsplit").to_string();
+    assert!(
+        problem.contains("line 2 is not one JSON value"),
+        "{problem}"
+    );
+    expect(&node, "send --source pay --key k1", 0, &["k1"]);
+    expect(&node, "hook find --source pay --key k1", 0, &[]);
+}
+
+#[test]
 fn batches_that_overlap_and_exceed_the_queue_are_stored_once() {
     let sink = Sink::start(200);
     let node = start_with(

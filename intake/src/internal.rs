@@ -24,7 +24,7 @@ pub async fn check_destination(producer: &Producer, name: &str) -> Result<Destin
     producer.check(name.into(), true).await
 }
 
-/// Whether [`check_destination`] would succeed. It does not read the settings of a topic, which takes a second client.
+/// Whether the login works, and for Kafka whether the topic exists. Unlike [`check_destination`], it reads no settings.
 pub async fn is_reachable(producer: &Producer, name: &str) -> bool {
     producer.check(name.into(), false).await.is_ok()
 }

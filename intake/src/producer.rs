@@ -175,7 +175,8 @@ impl Producer {
             match &*client {
                 #[cfg(feature = "kafka")]
                 Client::Kafka(client) => client.check(destination, reads_settings).await,
-                Client::Jetstream(client) => client.check(&destination).await,
+                Client::Jetstream(client) if reads_settings => client.check(&destination).await,
+                Client::Jetstream(client) => client.check_login().await,
             }
         });
         task.await.map_err(|e| SendError::Connect(e.to_string()))?

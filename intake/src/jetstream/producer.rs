@@ -87,6 +87,12 @@ impl Client {
         }
     }
 
+    /// Logs in. Unlike [`Client::check`], it is also quick for a user that may only publish.
+    pub(crate) async fn check_login(&self) -> Result<Destination, SendError> {
+        self.connection().await?;
+        Ok(Destination::Unknown("the login works".into()))
+    }
+
     /// Finds the stream that covers a subject. A user that may only publish gets no reply.
     pub(crate) async fn check(&self, subject: &str) -> Result<Destination, SendError> {
         const API: &str = "$JS.API.STREAM.NAMES";

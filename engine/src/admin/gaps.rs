@@ -155,7 +155,8 @@ pub(super) fn watched(
     if expect_every_ms.is_none() && silent.is_empty() {
         return None;
     }
-    let mut active = subtract(rule.created_ms..node.ran_until_ms, silent.clone());
+    let receiving = subtract(rule.created_ms..node.ran_until_ms, silent.clone());
+    let mut active = receiving.clone();
     // An outage explains a silence, and is judged by the provider's retries. Stray requests, which a gap does not
     // count, must not hide one.
     let is_of_strays = |gap: &Gap| gap.cause.is_unverified() && gap.requests == 0;
@@ -175,6 +176,7 @@ pub(super) fn watched(
         expect_every_ms: expect_every_ms.unwrap_or(0),
         silent: silent.into_iter().map(MissedPeriod::from).collect(),
         active: active.into_iter().map(MissedPeriod::from).collect(),
+        receiving: Some(receiving.into_iter().map(MissedPeriod::from).collect()),
         settled: settled.cloned().map(MissedPeriod::from).collect(),
         is_silent: node
             .traffic

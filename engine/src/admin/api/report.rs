@@ -142,6 +142,8 @@ responses! {
         pub silent: Vec<MissedPeriod>,
         /// The other periods in which the node had the source, and the gaps that explain a silence.
         pub active: Vec<MissedPeriod>,
+        /// `active` without those gaps. Null up to release 0.9.0.
+        pub receiving: Option<Vec<MissedPeriod>>,
         /// The periods that an operator has settled.
         pub settled: Vec<MissedPeriod>,
         /// Whether the source is silent now. Null for a node that has left, and up to release 0.8.0.

@@ -14,6 +14,40 @@ pub(in crate::admin) struct Silences {
     pub(super) settled: Vec<MissedEvents>,
 }
 
+/// What all nodes know about one source.
+#[derive(Default)]
+struct Activity {
+    /// When a node has received its hooks.
+    receiving: Vec<Range<u64>>,
+    /// Also the gaps that explain a silence.
+    active: Vec<Range<u64>>,
+}
+
+impl Activity {
+    fn add(&mut self, node: &WatchedSource) {
+        let receiving = node.receiving.as_ref().unwrap_or(&node.active);
+        self.receiving
+            .extend(receiving.iter().map(MissedPeriod::range));
+        self.active
+            .extend(node.active.iter().map(MissedPeriod::range));
+    }
+
+    /// The parts of one node's silence that are gaps. A hook on another node restarts the silence. Another gap is
+    /// only subtracted from it.
+    fn unexplained(&self, silence: Range<u64>, expect_every_ms: u64) -> Vec<Range<u64>> {
+        let mut found = Vec::new();
+        for shared in subtract(silence.clone(), self.receiving.clone()) {
+            let parts = subtract(shared, self.active.clone());
+            let length_ms: u64 = parts.iter().map(|part| part.end - part.start).sum();
+            // A whole silence was too long at its time, even if the limit is now higher.
+            if parts.first() == Some(&silence) || length_ms > expect_every_ms {
+                found.extend(parts);
+            }
+        }
+        found
+    }
+}
+
 impl WatchedSource {
     pub(super) fn is_open(&self, silence: Range<u64>, period: &Range<u64>) -> bool {
         is_open(
@@ -26,12 +60,9 @@ impl WatchedSource {
 
 pub(in crate::admin) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u64>) -> Silences {
     let names = |own: &WatchedSource| SourceId::owned(&own.tenant, &own.source);
-    let mut active = BTreeMap::<_, Vec<_>>::new();
+    let mut activity = BTreeMap::<_, Activity>::new();
     for own in watched {
-        active
-            .entry(names(own))
-            .or_default()
-            .extend(own.active.iter().map(MissedPeriod::range));
+        activity.entry(names(own)).or_default().add(own);
     }
     let next_step = own_step(Cause::Silence).unwrap_or_default();
     let receiving = BTreeSet::from_iter(
@@ -43,19 +74,15 @@ pub(in crate::admin) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u
     let mut found = Silences::default();
     for own in watched {
         let names = names(own);
-        let mut gaps = Vec::new();
-        for silence in own.silent.iter().map(MissedPeriod::range) {
-            for part in subtract(silence.clone(), active[&names].clone()) {
-                // A whole silence was too long at its time, even if the limit is now higher.
-                let is_long = part == silence || part.end - part.start > own.expect_every_ms;
-                gaps.extend(
-                    (is_long && overlap(&part, period)).then(|| Gap::new(Cause::Silence, part)),
-                );
-            }
-        }
-        let (open, settled): (Vec<_>, Vec<_>) = gaps
-            .into_iter()
-            .partition(|gap| own.is_open(gap.period(), period));
+        let parts = own
+            .silent
+            .iter()
+            .flat_map(|silence| activity[&names].unexplained(silence.range(), own.expect_every_ms));
+        let gaps = parts
+            .filter(|part| overlap(part, period))
+            .map(|part| Gap::new(Cause::Silence, part));
+        let (open, settled): (Vec<_>, Vec<_>) =
+            gaps.partition(|gap| own.is_open(gap.period(), period));
         if !open.is_empty() {
             found.open.push(MissedEvents {
                 continues: own.is_silent == Some(true) && !receiving.contains(&names),

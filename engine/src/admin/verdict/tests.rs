@@ -192,6 +192,24 @@ fn a_silence_counts_only_if_no_node_has_received_a_hook() -> serde_json::Result<
     Ok(())
 }
 
+#[test]
+fn another_gap_is_subtracted_from_a_silence_and_a_hook_restarts_it() -> serde_json::Result<()> {
+    for (other, is_hook, expected) in [
+        (47..49, false, Failed),
+        (47..49, true, Delivered),
+        (20..70, false, Delivered),
+    ] {
+        let other = json!([{ "from": other.start, "until": other.end }]);
+        let mut report: Report = serde_json::from_value(json!({ "until": 999, "watched": [{
+            "source": "s", "expect_every_ms": 60, "silent": [{ "from": 0, "until": 96 }],
+            "active": other, "receiving": if is_hook { other.clone() } else { json!([]) },
+        }] }))?;
+        report.judge(Coverage::Whole);
+        assert_eq!(report.strict_verdict, Some(expected), "{other} {is_hook}");
+    }
+    Ok(())
+}
+
 fn rule(provider: &str) -> Rule {
     Rule {
         names: SourceId::owned("t", "s"),

@@ -166,7 +166,7 @@ pub(super) fn watched(
         .filter(|own| !own.gap.is_covered && !own.gap.is_isolated && !is_of_strays(&own.gap));
     active.extend(
         others
-            .map(|own| own.gap.period())
+            .flat_map(|own| own.gap.ends(0))
             .filter(|own| overlap(own, period)),
     );
     let settled = rule.settled.iter().filter(|own| overlap(own, period));

@@ -176,7 +176,7 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
             let is_notable = match gap.cause {
                 // The last two have problems of their own.
                 Cause::Restart | Cause::QuarantineExpired | Cause::MissingSink => false,
-                cause if cause.is_absence() => gap.until_ms >= gap.from_ms + RESTART_MS,
+                cause if cause.is_absence() => gap.longest_ms(0) >= RESTART_MS,
                 // So do unverified requests, which must not let a stranger cause further alerts.
                 cause => !cause.is_unverified(),
             };

@@ -66,15 +66,18 @@ impl Rule {
             Cause::Silence => false,
             // Requests wait during a restart, unless the provider gives up first.
             Cause::Restart => {
-                length_ms(&gap.period()) >= self.facts.timeout_ms.unwrap_or(ASSUMED_TIMEOUT_MS)
+                gap.longest_ms(0) >= self.facts.timeout_ms.unwrap_or(ASSUMED_TIMEOUT_MS)
             }
             _ => true,
         });
         let outages = self.outages(&gaps);
         let judge = |gap: Gap| {
+            let ends = gap.ends(self.pause_ms(gap.cause));
             let joined = outages
                 .iter()
-                .find(|own| own.contains(&gap.from_ms) && !gap.is_covered && !gap.is_isolated);
+                .filter(|own| ends.iter().any(|end| own.contains(&end.start)))
+                .max_by_key(|own| length_ms(own))
+                .filter(|_| !gap.is_covered && !gap.is_isolated);
             let outage = joined.cloned().unwrap_or(gap.own_outage());
             let resend = match self.resend(length_ms(&outage)) {
                 _ if own_step(gap.cause).is_some() => Resend::Manual,
@@ -90,18 +93,26 @@ impl Rule {
         gaps.into_iter().map(judge).collect()
     }
 
+    /// The longest pause between two gaps of this cause that are one outage.
+    fn pause_ms(&self, cause: Cause) -> u64 {
+        match self.facts.retries {
+            // A source refuses only when the provider tries, and a backoff can pause for half of its period.
+            Retries::For { period_ms } if cause.is_refusal() => MINUTE_MS.max(period_ms / 2),
+            _ => MINUTE_MS,
+        }
+    }
+
     fn outages(&self, gaps: &[Gap]) -> Vec<Range<u64>> {
-        // A source refuses only when the provider tries, and a backoff can pause for half of its period.
-        let pause_ms = match self.facts.retries {
-            Retries::For { period_ms } => period_ms / 2,
-            Retries::Never | Retries::Unknown => 0,
-        };
+        let ends = |gap: &Gap| gap.ends(self.pause_ms(gap.cause));
         let gaps = gaps
             .iter()
             .filter(|gap| !gap.is_covered && !gap.is_isolated && own_step(gap.cause).is_none());
         let refusals = gaps.clone().filter(|gap| gap.cause.is_refusal());
-        let mut periods = join(refusals.map(Gap::period).collect(), pause_ms);
-        periods.extend(gaps.map(Gap::period));
+        let mut periods = join(
+            refusals.flat_map(ends).collect(),
+            self.pause_ms(Cause::Refused),
+        );
+        periods.extend(gaps.flat_map(ends));
         join(periods, MINUTE_MS)
     }
 

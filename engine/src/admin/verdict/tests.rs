@@ -346,6 +346,54 @@ fn a_broken_connection_extends_no_outage_even_in_a_full_record() {
 }
 
 #[test]
+fn a_full_record_judges_the_last_day_exactly_and_no_merged_time_as_an_outage() {
+    const DAY_MS: u64 = 24 * HOUR_MS;
+    let rule = rule("shopify");
+    let mut record = Record::default();
+    let today = [60 * DAY_MS, 60 * DAY_MS + 5 * HOUR_MS];
+    for at_ms in (0..59).map(|day| day * DAY_MS).chain(today) {
+        let gap = Gap::of_request(Cause::Verification, at_ms);
+        record.add(Some(rule.names.as_deref()), gap);
+    }
+    let restarts = (0..200).map(|n| n * 7 * HOUR_MS);
+    for at_ms in restarts.chain([60 * DAY_MS, 60 * DAY_MS + 20_000]) {
+        record.add(None, Gap::new(Cause::Restart, at_ms..at_ms + 1000));
+    }
+    let daily = open(&rule, &record, 60 * DAY_MS..u64::MAX).unwrap_or_default();
+    let periods = Vec::from_iter(daily.periods.iter().map(|own| own.range()));
+    assert_eq!(periods, today.map(|at_ms| at_ms..at_ms + 1));
+    let all = open(&rule, &record, 0..u64::MAX).unwrap_or_default();
+    assert_eq!(
+        (all.resend, all.causes),
+        (Resend::Provider, vec![Cause::Verification])
+    );
+}
+
+#[test]
+fn merging_never_shortens_an_outage() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let rule = rule("shopify");
+    for _ in 0..100 {
+        let pause_max_ms = random.u64(1..6) * HOUR_MS;
+        let mut record = Record::default();
+        let mut exact = Record::default();
+        let mut at_ms = 0;
+        // The list of the node has room for all of them.
+        for _ in 0..100 {
+            at_ms += random.u64(..pause_max_ms);
+            let gap = Gap::of_request(Cause::Refused, at_ms);
+            record.add(Some(rule.names.as_deref()), gap);
+            exact.add(None, gap);
+        }
+        let longest = |record: &Record| {
+            let judged = rule.judge(record).into_iter();
+            judged.map(|own| own.outage.end - own.outage.start).max()
+        };
+        assert!(longest(&record) >= longest(&exact), "{record:?}");
+    }
+}
+
+#[test]
 fn a_settled_gap_counts_toward_its_outage_and_a_later_refusal_opens_it() {
     let gaps = [0, 30, 60].map(|hour| Gap::of_request(Cause::Verification, hour * HOUR_MS));
     let mut rule = rule("stripe");

@@ -4,6 +4,7 @@
 mod cause;
 mod invalid;
 mod record;
+mod runs;
 #[cfg(test)]
 mod tests;
 

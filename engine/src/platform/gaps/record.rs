@@ -6,9 +6,10 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::Cause;
+use super::runs::Runs;
 use crate::platform::names::SourceId;
 
-/// Above these limits, the closest two gaps of one cause become one.
+/// Above these limits, two gaps of one cause are merged.
 pub(super) const NODE_GAPS_MAX: usize = 200;
 pub(super) const SOURCE_GAPS_MAX: usize = 32;
 /// Room for the 20,000 sources of a node, and for deleted ones. The gaps of further sources become gaps of the node.
@@ -19,6 +20,8 @@ pub(super) const UNKNOWN_SOURCES_MAX: usize = 64;
 const CREATED_MAX: usize = SOURCES_MAX;
 /// Refusals that are closer than this are one gap.
 pub(super) const REFUSAL_DISTANCE_MS: u64 = 60_000;
+/// The daily check covers 24 hours and the rest of the hour in which they begin.
+const DAILY_MS: u64 = 25 * 3_600_000;
 /// A provider may send this many test events before its source is added.
 const TEST_EVENTS_MAX: u64 = 2;
 
@@ -43,6 +46,9 @@ pub(crate) struct Gap {
     /// Only connections broke, each time after an accepted hook. Such a gap is part of no outage.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_isolated: bool,
+    /// Set if a full list has merged distant gaps into this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) merged: Option<Runs>,
 }
 
 impl Gap {
@@ -55,6 +61,7 @@ impl Gap {
             is_covered: false,
             requests: 0,
             is_isolated: false,
+            merged: None,
         }
     }
 
@@ -69,13 +76,37 @@ impl Gap {
         self.from_ms..self.until_ms
     }
 
-    /// The outage of a gap that is judged alone. For an isolated one, that omits the time that the limits have added.
+    fn length_ms(&self) -> u64 {
+        self.until_ms.saturating_sub(self.from_ms)
+    }
+
+    fn runs(&self) -> Runs {
+        self.merged.unwrap_or(Runs::unbroken(self.length_ms()))
+    }
+
+    /// The longest real outage in the gap, if pauses of up to `pause_ms` do not end one.
+    pub(crate) fn longest_ms(&self, pause_ms: u64) -> u64 {
+        let longest_ms = self.merged.and_then(|runs| runs.longest_ms(pause_ms));
+        longest_ms.unwrap_or(u64::MAX).min(self.length_ms())
+    }
+
+    /// The first and the last outage in the gap, each as long as the longest. Unless the gap is merged, both are all of it.
+    pub(crate) fn ends(&self, pause_ms: u64) -> [Range<u64>; 2] {
+        let longest_ms = self.longest_ms(pause_ms);
+        [
+            self.from_ms..self.from_ms + longest_ms,
+            self.until_ms - longest_ms..self.until_ms,
+        ]
+    }
+
+    /// The outage of a gap that is judged alone. It omits the time that the limits have added.
     pub(crate) fn own_outage(&self) -> Range<u64> {
-        let longest_ms = match self.is_isolated {
+        // Release 0.9.0 did not mark a merged gap.
+        let isolated_ms = match self.is_isolated {
             true => self.requests.saturating_mul(REFUSAL_DISTANCE_MS),
             false => u64::MAX,
         };
-        self.from_ms.max(self.until_ms.saturating_sub(longest_ms))..self.until_ms
+        self.until_ms - self.longest_ms(0).min(isolated_ms)..self.until_ms
     }
 
     fn is_like(&self, other: &Gap) -> bool {
@@ -96,13 +127,39 @@ impl Gap {
     fn joined(self, other: Gap, count: Count) -> Gap {
         assert!(self.is_like(&other));
         let period = self.from_ms.min(other.from_ms)..self.until_ms.max(other.until_ms);
+        let is_copy = [self, other].iter().any(|own| own.period() == period);
+        let runs = match is_copy {
+            true => self.runs().max(other.runs()),
+            false => {
+                let pause = Runs::unbroken(self.pause_ms(&other));
+                self.runs()
+                    .followed_by(0, pause)
+                    .followed_by(0, other.runs())
+            }
+        };
         Gap {
+            merged: self.merged.or(other.merged).map(|_| runs),
             is_covered: [self, other]
                 .iter()
                 .any(|own| own.is_covered && own.period() == period),
             requests: count(self.requests, other.requests),
             is_isolated: self.is_isolated,
             ..Gap::new(self.cause, period)
+        }
+    }
+
+    /// The time between two gaps.
+    fn pause_ms(&self, other: &Gap) -> u64 {
+        let later_ms = self.from_ms.max(other.from_ms);
+        later_ms.saturating_sub(self.until_ms.min(other.until_ms))
+    }
+
+    /// One gap in place of two distant ones.
+    fn merged_with(self, later: Gap) -> Gap {
+        Gap {
+            merged: Some(self.runs().followed_by(self.pause_ms(&later), later.runs())),
+            is_covered: self.is_covered && later.is_covered,
+            ..self.joined(later, u64::saturating_add)
         }
     }
 }
@@ -178,7 +235,7 @@ impl Record {
         gaps.insert(gaps.partition_point(|own| own.from_ms <= gap.from_ms), gap);
         self.has_news |= gaps.len() > before;
         if gaps.len() > limit {
-            join_closest(gaps);
+            merge_two(gaps);
         }
         assert!(gaps.len() <= limit, "there are fewer causes than gaps");
     }
@@ -318,16 +375,20 @@ impl Record {
     }
 }
 
-/// Joins the two gaps of one cause that have the least time between them.
-fn join_closest(gaps: &mut Vec<Gap>) {
+/// Merges the two gaps of one cause that have the least time between them. It takes those of the daily check's
+/// period only if there are no others.
+fn merge_two(gaps: &mut Vec<Gap>) {
+    let newest_ms = gaps.iter().map(|gap| gap.until_ms).max().unwrap_or(0);
+    let is_daily = |gap: &Gap| gap.until_ms.saturating_add(DAILY_MS) > newest_ms;
     let pairs = (1..gaps.len()).filter_map(|second| {
         let first = (0..second).rfind(|first| gaps[*first].is_like(&gaps[second]))?;
         Some((first, second))
     });
-    let closest = pairs
-        .min_by_key(|(first, second)| gaps[*second].from_ms.saturating_sub(gaps[*first].until_ms));
+    let closest = pairs.min_by_key(|&(first, second)| {
+        (is_daily(&gaps[second]), gaps[first].pause_ms(&gaps[second]))
+    });
     if let Some((first, second)) = closest {
         let later = gaps.remove(second);
-        gaps[first] = gaps[first].joined(later, u64::saturating_add);
+        gaps[first] = gaps[first].merged_with(later);
     }
 }

@@ -65,7 +65,7 @@ pub(super) async fn sources(
         facts: facts(""),
         backfill_ms: 0,
         created_ms: u64::MAX,
-        settled: settled::periods(core, &names, node.id.unwrap_or_default()),
+        settled: settled::covers(core, &names, node.id.unwrap_or_default()),
         is_refusing: node
             .traffic
             .is_some_and(|own| own.continuing.contains(&names)),
@@ -127,6 +127,9 @@ pub(super) async fn add(
                     .get(Sender::Verified as u8)
                     .saturating_sub(counts.get(REFUSED_KEPT));
             }
+            for listed in &mut missed.listed {
+                listed.node = node.id.map(String::from);
+            }
             report.missed.push(missed);
         }
         report
@@ -169,7 +172,8 @@ pub(super) fn watched(
             .flat_map(|own| own.gap.ends(0))
             .filter(|own| overlap(own, period)),
     );
-    let settled = rule.settled.iter().filter(|own| overlap(own, period));
+    let settled = settled::periods(&rule.settled, &Gap::new(Cause::Silence, 0..0));
+    let settled = settled.into_iter().filter(|own| overlap(own, period));
     Some(WatchedSource {
         tenant: rule.names.tenant.clone(),
         source: rule.names.source.clone(),
@@ -177,7 +181,7 @@ pub(super) fn watched(
         silent: silent.into_iter().map(MissedPeriod::from).collect(),
         active: active.into_iter().map(MissedPeriod::from).collect(),
         receiving: Some(receiving.into_iter().map(MissedPeriod::from).collect()),
-        settled: settled.cloned().map(MissedPeriod::from).collect(),
+        settled: settled.map(MissedPeriod::from).collect(),
         is_silent: node
             .traffic
             .map(|own| own.silent.iter().any(|silent| silent.name == rule.names)),

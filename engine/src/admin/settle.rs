@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{MissedEvents, Report, Scope, Settled};
+use super::api::{ListedGaps, MissedEvents, Report, Scope, Settled};
 use super::audit::{self, AuditedAction, Caller};
 use super::input::{self, Query, invalid};
 use super::invalid::invalid_because;
@@ -18,7 +18,8 @@ use super::{ActionGuard, Admin, access};
 use crate::commit::rows::Batch;
 use crate::fleet::settings::{self, Proposal};
 use crate::fleet::{self, peers};
-use crate::health::gaps::settled::{self, Settlement};
+use crate::health::gaps::settled::{self, Cover, Settlement};
+use crate::host_loss::backup::stores::prefix_of;
 use crate::platform::names::SourceId;
 use crate::records::uptime::RETENTION_MS;
 
@@ -73,11 +74,27 @@ impl Admin {
             .map(|fleet| named_node.unwrap_or(fleet.id.clone()));
         let (continuing, items): (Vec<_>, Vec<_>) =
             report.missed.into_iter().partition(|own| own.continues);
+        // The node may later join a fleet.
+        let lone_node = shared
+            .is_none()
+            .then(|| prefix_of(&self.core.config.borrow()));
+        let cover = |listed: &ListedGaps| Cover {
+            // The stamp excludes later gaps. The earlier start keeps a gap settled if a full list merges it.
+            from_ms: match listed.stamp {
+                Some(_) => listed.from.min(report.since),
+                None => listed.from,
+            },
+            until_ms: listed.until.min(before_ms),
+            node: listed.node.clone().or(lone_node.clone()),
+            cause: Some(listed.cause),
+            stamp: listed.stamp,
+        };
         let settlement = |missed: &MissedEvents| {
             let settlement = Settlement {
                 from_ms: missed.periods.first()?.from.min(report.since),
                 until_ms: missed.periods.last()?.until.min(before_ms),
                 node: node.clone(),
+                covers: Some(missed.listed.iter().map(cover).collect()),
             };
             Some((SourceId::owned(&missed.tenant, &missed.source), settlement))
         };

@@ -125,6 +125,29 @@ fn a_silence_can_be_settled_once_it_has_ended() {
 }
 
 #[test]
+fn a_gap_that_a_slower_clock_puts_before_a_settlement_is_open() {
+    let mut node = Node::start_as(free_port(), &[], "", SOURCES);
+    send(&node, "pay", WRONG, 1);
+    send(&node, "pay", RIGHT, 1);
+    expect(&node, SETTLE, 0, &["1 source."]);
+    let stamp = node.get("/v1/report").1["now"].as_u64().unwrap();
+    node.stop();
+    // What the node would record next if its clock were ten minutes earlier.
+    let file = node.dir.path().join("data/uptime.json");
+    let mut stored: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    let at_ms = stamp - 600_000;
+    let gaps = stored["gaps"]["sources"]["default/pay"]
+        .as_array_mut()
+        .unwrap();
+    gaps.push(json!({ "from_ms": at_ms, "until_ms": at_ms + 1, "cause": "verification", "requests": 1, "stamp": stamp }));
+    std::fs::write(&file, stored.to_string()).unwrap();
+    node.start_again(&[]);
+    let report = node.get("/v1/report?source=pay").1;
+    assert_eq!(report["settled"][0]["causes"], json!(["verification"]));
+    assert_eq!(report["missed"][0]["periods"][0]["from"], at_ms);
+}
+
+#[test]
 fn a_tenant_settles_only_its_part_of_an_outage_and_is_audited() {
     let mut node = Node::start_as(free_port(), &[], "", SOURCES);
     node.stop();

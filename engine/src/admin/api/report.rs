@@ -124,6 +124,19 @@ responses! {
         pub daily_until: u64,
         /// Whether a cause is known to continue. The gaps cannot be settled until it has ended.
         pub continues: bool,
+        /// What a settlement would cover. Empty for settled gaps, and up to release 0.9.0.
+        pub listed: Vec<ListedGaps>,
+    }
+
+    /// The open gaps of one node and cause, or one silence.
+    pub(crate) struct ListedGaps {
+        /// Null for a node without backups, and for a silence.
+        pub node: Option<String>,
+        pub cause: Cause,
+        pub from: u64,
+        pub until: u64,
+        /// A gap that the node records later has a higher number. Null for a silence.
+        pub stamp: Option<u64>,
     }
 
     pub(crate) struct Settled {

@@ -6,9 +6,10 @@ use std::ops::Range;
 
 use ankusa_wal::internal::tally::HOUR_MS;
 
-use crate::admin::api::{MissedEvents, MissedPeriod, Resend, Verdict};
+use crate::admin::api::{ListedGaps, MissedEvents, MissedPeriod, Resend, Verdict};
 use crate::admin::status::PROBLEMS_MAX;
 use crate::config::providers::{Facts, Retries};
+use crate::health::gaps::settled::{self, Cover};
 use crate::host_loss::backup::text::duration;
 use crate::ingest::counts::MINUTE_MS;
 use crate::platform::gaps::{Cause, Gap, Record, UNNAMED, join, overlap, subtract};
@@ -26,8 +27,8 @@ pub(in crate::admin) struct Rule {
     pub(in crate::admin) backfill_ms: u64,
     /// The node's gaps before this time do not affect the source.
     pub(in crate::admin) created_ms: u64,
-    /// The periods that an operator has dealt with.
-    pub(in crate::admin) settled: Vec<Range<u64>>,
+    /// What an operator has dealt with.
+    pub(in crate::admin) settled: Vec<Cover>,
     /// Whether the source still refuses its hooks.
     pub(in crate::admin) is_refusing: bool,
     /// The causes that continue on the whole node.
@@ -157,9 +158,13 @@ impl Rule {
     ) -> (Vec<Judged>, Vec<Judged>) {
         let mut judged = self.judge(record);
         judged.retain(|own| overlap(&own.gap.period(), period));
-        judged
-            .into_iter()
-            .partition(|own| is_open(own.gap.period(), period, &self.settled))
+        judged.into_iter().partition(|own| {
+            is_open(
+                own.gap.period(),
+                period,
+                &settled::periods(&self.settled, &own.gap),
+            )
+        })
     }
 
     /// What the source may have missed in these gaps.
@@ -217,6 +222,7 @@ impl MissedEvents {
         MissedEvents {
             next_step: String::new(),
             continues: false,
+            listed: Vec::new(),
             ..self
         }
     }
@@ -299,9 +305,36 @@ pub(super) fn describe(
         resend,
         next_step: next_step.into(),
         causes: Vec::from_iter(BTreeSet::from_iter(gaps.iter().map(|gap| gap.cause))),
+        listed: listed(gaps),
         // The period of a report starts at a whole hour.
         daily_until: (last_ms.div_ceil(HOUR_MS) + 24).saturating_mul(HOUR_MS),
     }
+}
+
+/// One entry for each cause. A silence has one of its own, because the stamps of several nodes cannot identify it.
+fn listed(gaps: &[Gap]) -> Vec<ListedGaps> {
+    let mut all = Vec::<ListedGaps>::new();
+    for gap in gaps {
+        let stamp = (gap.cause != Cause::Silence).then_some(gap.stamp.0);
+        match all
+            .iter_mut()
+            .find(|own| own.cause == gap.cause && stamp.is_some())
+        {
+            Some(own) => {
+                own.from = own.from.min(gap.from_ms);
+                own.until = own.until.max(gap.until_ms);
+                own.stamp = own.stamp.max(stamp);
+            }
+            None => all.push(ListedGaps {
+                node: None,
+                cause: gap.cause,
+                from: gap.from_ms,
+                until: gap.until_ms,
+                stamp,
+            }),
+        }
+    }
+    all
 }
 
 fn shorten(periods: Vec<Range<u64>>) -> Vec<MissedPeriod> {
@@ -327,6 +360,7 @@ pub(in crate::admin) fn merge(all: &mut Vec<MissedEvents>, others: Vec<MissedEve
         own.periods = shorten(periods.map(MissedPeriod::range).collect());
         own.refused = own.refused.saturating_add(other.refused);
         own.daily_until = own.daily_until.max(other.daily_until);
+        own.listed.extend(other.listed);
         own.causes.extend(other.causes);
         own.causes.sort();
         own.causes.dedup();

@@ -92,7 +92,7 @@ pub(in crate::admin) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u
         if !settled.is_empty() {
             found
                 .settled
-                .push(describe(&names, &settled, Resend::Manual, ""));
+                .push(describe(&names, &settled, Resend::Manual, "").into_settled());
         }
     }
     found

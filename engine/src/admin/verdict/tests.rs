@@ -397,7 +397,12 @@ fn merging_never_shortens_an_outage() {
 fn a_settled_gap_counts_toward_its_outage_and_a_later_refusal_opens_it() {
     let gaps = [0, 30, 60].map(|hour| Gap::of_request(Cause::Verification, hour * HOUR_MS));
     let mut rule = rule("stripe");
-    rule.settled.push(0..gaps[2].until_ms);
+    rule.settled.push(crate::health::gaps::settled::Cover {
+        until_ms: gaps[2].until_ms,
+        cause: Some(Cause::Verification),
+        stamp: Some(gaps[2].until_ms),
+        ..Default::default()
+    });
     assert_eq!(resend(&rule, gaps), None);
     for (later_ms, expected) in [(1, Resend::Provider), (20 * HOUR_MS, Resend::Manual)] {
         let later = Gap::of_request(Cause::Verification, 60 * HOUR_MS + later_ms);

@@ -4,11 +4,13 @@
 use std::ops::Range;
 
 use ankusa_wal::State;
+use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::commit::rows::table;
 use crate::cores::Core;
+use crate::platform::gaps::{Cause, Gap};
 use crate::platform::names::SourceId;
 
 const PREFIX: &str = "settled/";
@@ -22,10 +24,57 @@ type Change = (String, Option<Value>);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Settlement {
+    /// Release 0.9.0 reads only these three members, and applies them to every cause.
     pub(crate) from_ms: u64,
     pub(crate) until_ms: u64,
     /// Set if it applies to only one node of a fleet.
     pub(crate) node: Option<String>,
+    /// What it covers. `None` if release 0.9.0 has written it.
+    #[serde(default)]
+    pub(crate) covers: Option<Vec<Cover>>,
+}
+
+/// The gaps that a settlement covers. A member that is `None` excludes no gap.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Cover {
+    pub(crate) from_ms: u64,
+    pub(crate) until_ms: u64,
+    pub(crate) node: Option<String>,
+    pub(crate) cause: Option<Cause>,
+    /// The highest stamp of the gaps that were listed.
+    pub(crate) stamp: Option<u64>,
+}
+
+impl Cover {
+    fn applies_to(&self, gap: &Gap) -> bool {
+        // A gap that has grown since keeps its settled part.
+        let was_listed = |stamp| gap.stamp.0 <= stamp || gap.until_ms > self.until_ms;
+        self.cause.is_none_or(|cause| cause == gap.cause) && self.stamp.is_none_or(was_listed)
+    }
+}
+
+/// The periods in which `covers` settle `gap`.
+pub(crate) fn periods(covers: &[Cover], gap: &Gap) -> Vec<Range<u64>> {
+    let own = covers.iter().filter(|cover| cover.applies_to(gap));
+    own.map(|cover| cover.from_ms..cover.until_ms).collect()
+}
+
+impl Settlement {
+    /// `is_shared` is false if all settlements are this node's own, whatever its name was.
+    fn covers_on(self, node: &str, is_shared: bool) -> Vec<Cover> {
+        let is_own = |id: &Option<String>| id.as_ref().is_none_or(|id| id == node);
+        match self.covers {
+            Some(mut covers) => {
+                covers.retain(|cover| !is_shared || is_own(&cover.node));
+                covers
+            }
+            None => Vec::from_iter(is_own(&self.node).then(|| Cover {
+                from_ms: self.from_ms,
+                until_ms: self.until_ms,
+                ..Cover::default()
+            })),
+        }
+    }
 }
 
 fn prefix_of(names: &SourceId) -> String {
@@ -38,24 +87,26 @@ fn rows<'a>(state: &'a State, prefix: &'a str) -> impl Iterator<Item = (&'a str,
         .filter_map(|(key, value)| Some((str::from_utf8(key).ok()?, value)))
 }
 
-/// The settled periods of a source on the node with this ID.
-pub(crate) fn periods(core: &Core, names: &SourceId, node: &str) -> Vec<Range<u64>> {
+/// What is settled for a source on the node with this ID.
+pub(crate) fn covers(core: &Core, names: &SourceId, node: &str) -> Vec<Cover> {
     let Ok(home) = core.home() else {
         return Vec::new();
     };
+    let is_shared = core.config.borrow().sharing().is_shared;
     let state = home.store.state();
     rows(&state, &prefix_of(names))
         .filter_map(|(_, value)| serde_json::from_slice::<Settlement>(value).ok())
-        .filter(|own| own.node.as_ref().is_none_or(|id| id == node))
-        .map(|own| own.from_ms..own.until_ms)
+        .flat_map(|own| own.covers_on(node, is_shared))
         .collect()
 }
 
-/// The changes that add a settlement. Its key has all of its content, so two nodes cannot write conflicting values.
+/// The changes that add a settlement. Its key depends on all of its content, so two nodes cannot write conflicting values.
 pub(crate) fn add(state: &State, names: &SourceId, new: &Settlement) -> Vec<Change> {
     let prefix = prefix_of(names);
     let node = new.node.as_deref().unwrap_or_default();
-    let key = format!("{prefix}{:015}-{}-{node}", new.until_ms, new.from_ms);
+    let hash = digest(&SHA256, json!(new.covers).to_string().as_bytes());
+    let hash = hex::encode(&hash.as_ref()[..8]);
+    let key = format!("{prefix}{:015}-{}-{node}-{hash}", new.until_ms, new.from_ms);
     let others = || rows(state, &prefix).filter(|(own, _)| *own != key);
     let oldest = others().take((others().count() + 1).saturating_sub(SETTLEMENTS_MAX));
     let mut changes = Vec::from_iter(oldest.map(|(key, _)| (key.to_owned(), None)));
@@ -72,4 +123,35 @@ pub(crate) fn expire(state: &State, cutoff_ms: u64) -> Vec<Change> {
         .take(EXPIRED_MAX)
         .map(|(key, _)| (key.to_owned(), None))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::platform::gaps::Record;
+
+    fn settles(row: &str, node: &str, gap: &Gap) -> serde_json::Result<bool> {
+        let covers = serde_json::from_str::<Settlement>(row)?.covers_on(node, true);
+        Ok(!periods(&covers, gap).is_empty())
+    }
+
+    #[test]
+    fn a_settlement_covers_only_its_node_and_cause_and_nothing_recorded_later()
+    -> serde_json::Result<()> {
+        const OLD: &str = r#"{"from_ms":0,"until_ms":9000,"node":null}"#;
+        const NEW: &str = r#"{"from_ms":0,"until_ms":9000,"node":null,
+            "covers":[{"from_ms":0,"until_ms":9000,"node":"a","cause":"stop","stamp":9000}]}"#;
+        let mut record = Record::default();
+        record.add(None, Gap::new(Cause::Crash, 10..20));
+        record.add(None, Gap::new(Cause::Stop, 8000..9000));
+        // The clock has gone back.
+        record.add(None, Gap::new(Cause::Stop, 50..60));
+        let stored: Record = serde_json::from_value(json!(record))?;
+        for (gap, expected) in stored.of_node().zip([false, false, true]) {
+            assert_eq!(settles(NEW, "a", &gap)?, expected, "{gap:?}");
+            assert!(!settles(NEW, "b", &gap)?);
+            assert!(settles(OLD, "b", &gap)?);
+        }
+        Ok(())
+    }
 }

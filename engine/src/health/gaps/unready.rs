@@ -80,10 +80,8 @@ impl Unready {
         if !is_unready {
             let has_ended =
                 |open: &mut Period| sample.at_ms.abs_diff(open.gap.until_ms) >= RECOVERY_MS;
-            if self.open.take_if(has_ended).is_some()
-                && let Some(gap) = record.unready.take()
-            {
-                record.add(None, gap);
+            if self.open.take_if(has_ended).is_some() {
+                record.end_unready();
             }
             return;
         }
@@ -99,7 +97,7 @@ impl Unready {
             longest_pause_ms: 0,
         });
         open.gap = Gap::new(Cause::Unready, open.gap.from_ms..sample.at_ms);
-        record.unready = (!open.has_steady_requests(sample.at_ms)).then_some(open.gap);
+        record.set_unready((!open.has_steady_requests(sample.at_ms)).then_some(open.gap));
     }
 }
 

@@ -279,19 +279,15 @@ impl TrafficMonitor {
     /// Whether the last gap of a source is recent and settled.
     fn is_settled(&self, name: &SourceId) -> bool {
         let core = &self.core;
-        let last_ms = core
-            .node
-            .gaps
-            .record()
-            .of_source(name.as_deref())
-            .iter()
-            .map(|gap| gap.until_ms)
-            .max();
-        last_ms.is_some_and(|last_ms| {
-            core.host.wall_ms() < last_ms + history::STREAK_MS
-                && settled::periods(core, name, &self.node_id)
+        let record = core.node.gaps.record();
+        let gaps = record.of_source(name.as_deref()).iter();
+        let last = gaps.max_by_key(|gap| gap.until_ms).copied();
+        drop(record);
+        last.is_some_and(|last| {
+            core.host.wall_ms() < last.until_ms + history::STREAK_MS
+                && settled::periods(&settled::covers(core, name, &self.node_id), &last)
                     .iter()
-                    .any(|own| own.end >= last_ms)
+                    .any(|own| own.end >= last.until_ms)
         })
     }
 

@@ -49,6 +49,19 @@ pub(crate) struct Gap {
     /// Set if a full list has merged distant gaps into this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) merged: Option<Runs>,
+    #[serde(default)]
+    pub(crate) stamp: Stamp,
+}
+
+/// Orders the gaps of a node by when they were last extended, even if its clock goes back. It is 0 for a gap of
+/// release 0.9.0. It is not a part of what happened, so all stamps compare as equal.
+#[derive(Clone, Copy, Debug, Default, Eq, Serialize, Deserialize)]
+pub(crate) struct Stamp(pub(crate) u64);
+
+impl PartialEq for Stamp {
+    fn eq(&self, _: &Stamp) -> bool {
+        true
+    }
 }
 
 impl Gap {
@@ -62,6 +75,7 @@ impl Gap {
             requests: 0,
             is_isolated: false,
             merged: None,
+            stamp: Stamp::default(),
         }
     }
 
@@ -144,6 +158,7 @@ impl Gap {
                 .any(|own| own.is_covered && own.period() == period),
             requests: count(self.requests, other.requests),
             is_isolated: self.is_isolated,
+            stamp: Stamp(self.stamp.0.max(other.stamp.0)),
             ..Gap::new(self.cause, period)
         }
     }
@@ -183,6 +198,9 @@ pub(crate) struct Record {
     /// When the sources of the file were last compared with `created_ms`.
     #[serde(skip)]
     pub(crate) sources_seen_ms: Option<u64>,
+    /// The highest stamp of any gap.
+    #[serde(skip)]
+    last_stamp: u64,
     /// Whether a gap has begun or a source was added since the last save.
     #[serde(skip)]
     pub(crate) has_news: bool,
@@ -195,11 +213,36 @@ fn key(id: SourceId<&str>) -> String {
 impl Record {
     /// Adds a gap of one source, or else of the node.
     pub(crate) fn add(&mut self, source: Option<SourceId<&str>>, gap: Gap) {
+        let gap = self.stamped(gap);
         self.insert(source.map(key), gap, u64::saturating_add);
     }
 
+    /// Starts from the gap's time, so that a restored record does not use the stamps of its lost part again.
+    fn stamped(&mut self, gap: Gap) -> Gap {
+        self.last_stamp = gap.until_ms.max(self.last_stamp.saturating_add(1));
+        Gap {
+            stamp: Stamp(self.last_stamp),
+            ..gap
+        }
+    }
+
+    /// Replaces the present period of unreadiness.
+    pub(crate) fn set_unready(&mut self, gap: Option<Gap>) {
+        self.unready = gap.map(|gap| self.stamped(gap));
+    }
+
+    /// Keeps the present period of unreadiness as a gap.
+    pub(crate) fn end_unready(&mut self) {
+        if let Some(gap) = self.unready.take() {
+            self.insert(None, gap, u64::saturating_add);
+        }
+    }
+
     /// Adds gaps that this record does not have yet.
-    pub(crate) fn add_all(&mut self, other: Record) {
+    pub(crate) fn add_all(&mut self, mut other: Record) {
+        for gap in other.sources.values_mut().flatten().chain(&mut other.node) {
+            *gap = self.stamped(*gap);
+        }
         self.insert_all(other, u64::saturating_add);
     }
 
@@ -224,6 +267,7 @@ impl Record {
     }
 
     fn insert(&mut self, name: Option<String>, mut gap: Gap, count: Count) {
+        self.last_stamp = self.last_stamp.max(gap.stamp.0);
         let (gaps, limit) = match name.and_then(|name| self.place_of(name, gap.cause)) {
             Some(name) => (self.sources.entry(name).or_default(), SOURCE_GAPS_MAX),
             None => (&mut self.node, NODE_GAPS_MAX),

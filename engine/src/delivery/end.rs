@@ -29,6 +29,8 @@ pub(crate) enum End {
     Moved = 8,
     /// An existing handler has rejected a test hook, or the only attempt of an unsigned one has failed.
     Tested = 9,
+    /// An operator deleted a delivery that they had cancelled.
+    PurgedCancelled = 10,
 }
 
 /// What ends.
@@ -79,7 +81,7 @@ impl End {
             End::Superseded => "superseded",
             End::Discarded | End::Tested => "discarded",
             End::Expired => "expired",
-            End::Purged => "purged",
+            End::Purged | End::PurgedCancelled => "purged",
             End::Erased => "erased",
             End::HandedOver => "handed_over",
             End::Moved => "moved",

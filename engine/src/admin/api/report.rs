@@ -285,6 +285,8 @@ responses! {
         /// Dropped by a pull queue after `discard_after_ms`.
         pub discarded: u64,
         pub purged: u64,
+        /// Those of `purged` that an operator had cancelled. They fail no check.
+        pub purged_cancelled: u64,
         pub erased: u64,
         /// Left to another node by a retired or rescued one.
         pub handed_over: u64,

@@ -210,13 +210,16 @@ impl Report {
         };
         let difference = requests.difference.saturating_add(deliveries.difference);
         let waiting = open.running.saturating_add(open.delayed);
+        let purged = deliveries
+            .purged
+            .saturating_sub(deliveries.purged_cancelled);
         let counts = [
             ("UNACCOUNTED FOR", difference, Failed),
             ("waiting", waiting, Pending),
             ("dead", open.dead, Failed),
             ("discarded", deliveries.discarded, Failed),
             ("damaged", deliveries.damaged, Failed),
-            ("purged", deliveries.purged, Failed),
+            ("purged", purged, Failed),
             ("erased", deliveries.erased, Failed),
             ("handed over", handed_over, Pending),
             ("in quarantine", open.in_quarantine, Pending),
@@ -352,6 +355,8 @@ impl Report {
         } = self;
         if deliveries.waiting > 0 || deliveries.dead > 0 {
             "Only hooks that arrived during this check are not delivered yet."
+        } else if deliveries.purged_cancelled > 0 {
+            "Apart from those that were cancelled and purged, no accepted hook is missing."
         } else if deliveries.filtered > 0 || deliveries.superseded > 0 {
             "Every accepted hook was delivered, filtered or superseded."
         } else if deliveries.accepted > 0 || deliveries.delivered > 0 {

@@ -192,11 +192,14 @@ fn others(counts: &Value, shown: &[&str]) -> String {
     let members = counts.as_object().into_iter().flatten();
     let rest = members.filter(|(name, count)| **count != 0 && !shown.contains(&name.as_str()));
     let parts = Vec::from_iter(
-        rest.filter(|(name, _)| !name.starts_with("refused_") && *name != "expired_stray")
-            .map(|(name, count)| match name.as_str() {
-                "difference" => format!("{count} UNACCOUNTED FOR"),
-                name => format!("{count} {}", name.replace('_', " ")),
-            }),
+        rest.filter(|(name, _)| {
+            !name.starts_with("refused_")
+                && !matches!(name.as_str(), "expired_stray" | "purged_cancelled")
+        })
+        .map(|(name, count)| match name.as_str() {
+            "difference" => format!("{count} UNACCOUNTED FOR"),
+            name => format!("{count} {}", name.replace('_', " ")),
+        }),
     );
     if parts.is_empty() {
         "-".into()

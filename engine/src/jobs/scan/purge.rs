@@ -6,6 +6,7 @@ use ankusa_wal::state::{DeadCursor, Hook, Row, RowId, RowState};
 use ankusa_wal::{Disk, HookId, Host, State};
 
 use super::dead_letters::DeadFilter;
+use crate::delivery::dispatch::dead_code::CANCELLED;
 use crate::delivery::end::{End, Ending};
 use crate::jobs::decisions::Finder;
 use crate::shard::Shard;
@@ -96,10 +97,13 @@ async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row
         !row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
     };
     let purge = |(hook, row): &(Hook, Row)| {
-        shard.dispatch.end(
-            Ending::delivery(hook.seq, row.sink, row.attempts),
-            End::Purged,
-        )
+        let end = match row.state {
+            RowState::Dead { reason, .. } if reason == CANCELLED => End::PurgedCancelled,
+            _ => End::Purged,
+        };
+        shard
+            .dispatch
+            .end(Ending::delivery(hook.seq, row.sink, row.attempts), end)
     };
     letters.iter().all(purge)
         && shard

@@ -102,6 +102,28 @@ fn a_cancelled_delivery_survives_a_kill_and_a_duplicate_and_is_replayed() {
 }
 
 #[test]
+fn only_the_purge_of_a_cancelled_delivery_ends_the_failure_of_the_check() {
+    let sink = Sink::start(500);
+    let mut node = start(sink.address, "base_ms: 1h, max_ms: 1h");
+    let id = node.post("pay", &json!({ "id": 1 }));
+    expect(&node, &format!("hook cancel {id} --yes"), 0, &[]);
+    until_state(&node, &id, "dead");
+    expect(&node, "report --check --strict", 1, &["1 dead"]);
+    expect(&node, "dlq purge --status cancelled --yes", 0, &[]);
+    expect(&node, "report --check --strict", 0, &["1 purged"]);
+    node.kill();
+    node.start_again(&[]);
+    expect(&node, "report --check", 0, &["cancelled and purged"]);
+
+    sink.status.store(422, SeqCst);
+    let rejected = node.post("pay", &json!({ "id": 2 }));
+    until_state(&node, &rejected, "dead");
+    expect(&node, &format!("dlq purge --id {rejected} --yes"), 0, &[]);
+    expect(&node, "report --check", 1, &["Not delivered: 1 purged"]);
+    assert_eq!(node.get("/v1/report").1["deliveries"]["purged"], 2);
+}
+
+#[test]
 fn a_running_attempt_ends_first_and_is_not_retried() {
     let status = Arc::new(AtomicU16::new(0));
     let requests = Arc::new(AtomicUsize::new(0));

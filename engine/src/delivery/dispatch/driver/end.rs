@@ -119,6 +119,11 @@ impl<B: Backlog + 'static> Inner<B> {
         else {
             return;
         };
+        // The history has one kind of purge, which earlier releases can read.
+        let end = match end {
+            End::PurgedCancelled => End::Purged,
+            other => other,
+        };
         let event = Event {
             sink: record.sink,
             sinks: hook.rows,

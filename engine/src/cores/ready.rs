@@ -15,10 +15,12 @@ pub struct ReadyCache {
     pub(crate) is_checking: Cell<bool>,
     /// Set when the drain period of a shutdown begins.
     pub(crate) draining: Flag,
+    /// Set before a stop during which requests wait on the socket, and no other node would take them.
+    pub(crate) stays_ready: Cell<bool>,
 }
 
 impl ReadyCache {
-    /// Makes the core permanently unready, without waiting for the cached result to expire.
+    /// Unless the core stays ready, makes it permanently unready, without waiting for the cached result to expire.
     pub(crate) fn begin_drain(&self) {
         self.draining.set();
         self.node.take();
@@ -26,6 +28,11 @@ impl ReadyCache {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.set.get()
+    }
+
+    /// Whether the drain makes the readiness check fail.
+    pub(crate) fn reports_drain(&self) -> bool {
+        self.is_draining() && !self.stays_ready.get()
     }
 }
 

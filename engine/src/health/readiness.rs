@@ -65,7 +65,8 @@ async fn check(core: &Rc<Core>, is_response: bool) -> Whole {
     };
     let worst = cores.iter().map(rank).max().flatten();
     let store = STORE_STATES[worst.unwrap_or(STORE_STATES.len() - 1)];
-    let is_in_service = serve && !core.ready.is_draining() && !core.is_stopping();
+    let is_running = serve && !core.ready.is_draining() && !core.is_stopping();
+    let is_in_service = is_running || core.ready.stays_ready.get();
     let is_up = store == "up" && has_services(core);
     if is_response && !(is_in_service && is_up) {
         super::gaps::note_unready(core, !is_up && !is_starting);
@@ -157,7 +158,7 @@ fn answer(core: &Core, whole: &Whole) -> Readiness {
             body.push_str(&format!(",\"{name}\":\"{word}\""));
         }
     }
-    if core.ready.is_draining() {
+    if core.ready.reports_drain() {
         body.push_str(",\"draining\":true");
     }
     body.push('}');

@@ -41,7 +41,7 @@ impl Node<'_> {
             self.copy_while_remainder_shrinks();
         }
         if serving > 0 {
-            self.drain();
+            self.drain(serving);
         }
         let began = self.state.system.now();
         let has_just_copied = self.is_socket_stored && drain.is_zero();
@@ -102,7 +102,7 @@ impl Node<'_> {
     }
 
     /// Drains until `node.drain_ms` has passed, a second stop signal arrives or a core fails.
-    fn drain(&mut self) {
+    fn drain(&mut self, serving: usize) {
         let drain_ms = self.config.extensions().drain_ms;
         // Without backups, a node learns of no other. A drain period is of use only if there is one.
         let has_successor = self.fleet().map_or(drain_ms > 0, |fleet| {
@@ -116,6 +116,13 @@ impl Node<'_> {
             .gaps
             .has_successor
             .fetch_or(has_successor, Ordering::Relaxed);
+        let is_retiring = self.fleet().is_some_and(|fleet| fleet.is_retiring());
+        let has_served = serving == self.cores;
+        if self.is_socket_stored && drain_ms == 0 && has_served && !has_successor && !is_retiring {
+            for core in 0..self.cores {
+                self.call(core, |core| core.ready.stays_ready.set(true));
+            }
+        }
         if drain_ms == 0 || self.is_interrupted() {
             return;
         }

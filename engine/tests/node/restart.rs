@@ -108,7 +108,7 @@ fn with_a_kept_socket_a_stopping_node_accepts_hooks_and_starts_no_attempt() {
     let mut streams = [(); 4].map(|()| connect(node.ingest));
     node.signal("-TERM");
     for stream in &mut streams {
-        node.until_some("unready", || {
+        node.until_some("the stop", || {
             exchange(stream, "GET /ready")
                 .1
                 .contains("connection: close")
@@ -118,7 +118,8 @@ fn with_a_kept_socket_a_stopping_node_accepts_hooks_and_starts_no_attempt() {
     for mut stream in [(); 4].map(|()| connect(node.ingest)) {
         assert_eq!(exchange(&mut stream, HOOK).0, 201);
     }
-    assert_eq!(exchange(&mut connect(node.ingest), "GET /ready").0, 503);
+    // No other node would take the requests.
+    assert_eq!(exchange(&mut connect(node.ingest), "GET /ready").0, 200);
     drop((attempt, streams, socket));
     assert!(node.child.wait().unwrap().success());
     consumer.set_nonblocking(true).unwrap();
@@ -126,6 +127,11 @@ fn with_a_kept_socket_a_stopping_node_accepts_hooks_and_starts_no_attempt() {
 
     node.child = node.run_again();
     node.until_is("/v1/report", "/deliveries/waiting", 5);
+    assert!(
+        !node.get("/v1/report").1["missed"]
+            .to_string()
+            .contains("unready")
+    );
     let file = node.dir.path().join("data/uptime.json");
     node.until("a saved start", || {
         std::fs::read_to_string(&file).unwrap().contains("crash")

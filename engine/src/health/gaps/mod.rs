@@ -38,7 +38,7 @@ pub(crate) fn flush(core: &Core) {
 }
 
 fn is_draining_alone(core: &Core) -> bool {
-    core.ready.is_draining() && !core.node.gaps.has_successor.load(Relaxed)
+    core.ready.reports_drain() && !core.node.gaps.has_successor.load(Relaxed)
 }
 
 /// Notes that `/ready` answers with 503, after which a balancer may withhold requests. The time before the node

@@ -33,6 +33,8 @@ pub(super) struct History {
     /// The time of the first of them.
     streak_ms: u64,
     updated_ms: u64,
+    /// How long a problem must last to be notified.
+    notice_ms: u64,
     /// By cause.
     incidents: [Incident; Cause::ALL.len()],
 }
@@ -84,11 +86,10 @@ impl Incident {
         }
     }
 
-    fn is_recent(&self, now_ms: u64) -> bool {
+    fn is_recent(&self, now_ms: u64, notice_ms: u64) -> bool {
+        let quiet_ms = QUIET_MS_MIN.max(3 * self.longest_pause_ms).max(notice_ms);
         // A scanner needs no repair. If its warning ended with each scan, the next would notify again.
-        self.plausible == 0
-            || self.awaits_provider
-            || now_ms < self.last_ms + QUIET_MS_MIN.max(3 * self.longest_pause_ms)
+        self.plausible == 0 || self.awaits_provider || now_ms < self.last_ms + quiet_ms
     }
 }
 
@@ -111,6 +112,7 @@ impl History {
     /// A problem is notified when it has lasted for `notice_ms`.
     pub(super) fn record(&mut self, now_ms: u64, delta: &Delta, notice_ms: u64) {
         self.expire(now_ms);
+        self.notice_ms = notice_ms;
         for &cause in Cause::ALL {
             let was_unbroken = self.has_refused_throughout(cause);
             let incident = &mut self.incidents[cause as usize];
@@ -239,7 +241,8 @@ impl History {
                 && (self.streak.plausible(*cause) > 0 || self.streak.refused(*cause) >= MANY);
             // A rate limit that has refused one burst also refuses the next.
             let recurs = *cause == Cause::RateLimited;
-            let open = Some(incident).filter(|own| is_last || recurs || own.is_recent(now_ms));
+            let open = Some(incident)
+                .filter(|own| is_last || recurs || own.is_recent(now_ms, self.notice_ms));
             judge(
                 *cause,
                 &window,
@@ -452,6 +455,23 @@ mod tests {
                 reported_minutes,
                 "{refusal:?} {accepted:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_warning_lasts_until_it_is_notified() {
+        const NOTICE_MS: u64 = 160_000;
+        let refusal = bad(Refusal::NoMatch, true, 1);
+        for burst in [vec![refusal, good(1)], vec![refusal]] {
+            let mut history = History::default();
+            for second in 0..12 {
+                burst
+                    .iter()
+                    .for_each(|delta| history.record(second * 1000, delta, NOTICE_MS));
+            }
+            history.record(12_000, &good(1), NOTICE_MS);
+            assert_eq!(history.findings(NOTICE_MS).len(), 1);
+            assert_eq!(history.findings(2 * NOTICE_MS), []);
         }
     }
 

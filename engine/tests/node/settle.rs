@@ -148,6 +148,16 @@ fn a_gap_that_a_slower_clock_puts_before_a_settlement_is_open() {
 }
 
 #[test]
+fn hooks_without_a_body_from_a_new_address_cause_a_warning() {
+    let source = "  ping: { verify: none, allow_from: [192.0.2.1], sinks: [{ type: log }] }\n";
+    let node = Node::start_as(free_port(), &[], "", source);
+    for _ in 0..3 {
+        assert_eq!(post_to(node.ingest, "/webhooks/ping", "", b"").0, 401);
+    }
+    expect(&node, "status", 0, &["allow_from"]);
+}
+
+#[test]
 fn a_tenant_settles_only_its_part_of_an_outage_and_is_audited() {
     let mut node = Node::start_as(free_port(), &[], "", SOURCES);
     node.stop();

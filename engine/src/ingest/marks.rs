@@ -7,14 +7,14 @@ use ankusa_net::server::{Head, Request};
 
 use super::fields::{Fields, parameter};
 use super::sources::{Route, Source, SourceTable};
-use super::verify::custom::match_token;
+use super::verify::index::CredentialIndex;
 use crate::config::VerifyConfig;
 use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::config::routing::TypePart;
 use crate::config::scheme::Proof;
 use crate::dedupe::KeyPlan;
 use crate::syntax::template::Field;
-use crate::syntax::{JsonPath, Lookup, is_signature_name};
+use crate::syntax::{JsonPath, is_signature_name};
 
 /// A larger body is not parsed only to find the fields of an event.
 const EVENT_BYTES_MAX: usize = 32 << 10;
@@ -120,28 +120,6 @@ impl Source {
             })
     }
 
-    /// Whether the head has the source's own token or password.
-    fn has_credential_in(&self, head: &Head<'_>) -> bool {
-        let headers = |name: &str| Lookup::of(name, head.headers());
-        match &self.endpoint.verify {
-            VerifyConfig::Bearer { .. } | VerifyConfig::Basic { .. } => {
-                self.verifier.begin(headers, 0).is_ok()
-            }
-            VerifyConfig::Custom(custom) => {
-                let Proof::Token(field) = &custom.proof else {
-                    return false;
-                };
-                let value = match field {
-                    Field::Header(name) => head.header(name).map(Vec::from),
-                    Field::Query(name) => parameter(head.target(), name),
-                    Field::Form(_) | Field::Json(_) => None,
-                };
-                value.is_some_and(|value| match_token(&custom.secrets, field, &value).is_ok())
-            }
-            _ => false,
-        }
-    }
-
     /// For a request whose body is not read. That body can have the marks, unless the method is a browser's.
     pub(super) fn origin_of_head(&self, head: &Head<'_>) -> Origin {
         let may_be_hook = has_body(head) || self.endpoint.accepts(head.method());
@@ -181,10 +159,15 @@ impl SourceTable {
                 is_signed(head) || sources().any(|source| source.has_mark_in(head)),
             ));
         }
+        let index = || {
+            let mut index = CredentialIndex::default();
+            sources().for_each(|source| index.add(&source.endpoint.verify));
+            index
+        };
         // Scanners try passwords at every path, and some crawlers sign their GET requests.
         let is_marked = (matches!(route, Route::UnknownSource) || has_body(head))
             && is_signed(head)
-            || sources().any(|source| source.has_credential_in(head));
+            || self.credentials.get_or_init(index).has_credential_in(head);
         is_marked.then_some(Origin::Marked)
     }
 }

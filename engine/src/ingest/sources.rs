@@ -183,6 +183,8 @@ pub struct SourceTable {
     /// For managed sources that choose their own certificate URLs.
     tenant_certificates: Rc<Certificates>,
     managed: OnceCell<ManagedTable>,
+    /// Those of `all`. Built for the first request to an unknown path.
+    pub(super) credentials: OnceCell<super::verify::index::CredentialIndex>,
     /// The sources of the configuration file, in its order.
     pub all: Vec<Rc<Source>>,
 }
@@ -234,6 +236,7 @@ impl SourceTable {
             certificates,
             tenant_certificates: Rc::default(),
             managed: OnceCell::new(),
+            credentials: OnceCell::new(),
             all,
         })
     }

@@ -158,6 +158,35 @@ fn hooks_without_a_body_from_a_new_address_cause_a_warning() {
 }
 
 #[test]
+fn only_a_right_credential_makes_a_gap_at_a_path_of_no_source() {
+    let sources =
+        "  a: { verify: { type: bearer, secret: the-right-secret }, sinks: [{ type: log }] }
+  b: { verify: { type: basic, username: u, password: the-right-secret }, sinks: [{ type: log }] }
+  c: { provider: azure_event_grid, secret: the-right+secret, sinks: [{ type: log }] }
+";
+    let node = Node::start_as(free_port(), &[], "", sources);
+    let last_ms = || node.get("/v1/report").1["missed"][0]["periods"][0]["until"].as_u64();
+    for (target, headers, is_right) in [
+        ("/x?token=wrong", WRONG, false),
+        ("/x", "authorization: Basic dTp3cm9uZw==\r\n", false),
+        ("/x", "authorization: Basic the-right-secret\r\n", false),
+        ("/x", RIGHT, true),
+        (
+            "/x",
+            "authorization: basic dTp0aGUtcmlnaHQtc2VjcmV0\r\n",
+            true,
+        ),
+        ("/x?token=the-right+secret", "", true),
+    ] {
+        let before_ms = last_ms();
+        // The record has whole milliseconds.
+        std::thread::sleep(std::time::Duration::from_millis(2));
+        assert_eq!(post_to(node.ingest, target, headers, b"{}").0, 404);
+        assert_eq!(last_ms() > before_ms, is_right, "{target} {headers}");
+    }
+}
+
+#[test]
 fn a_tenant_settles_only_its_part_of_an_outage_and_is_audited() {
     let mut node = Node::start_as(free_port(), &[], "", SOURCES);
     node.stop();

@@ -21,6 +21,7 @@ mod check;
 pub(super) mod custom;
 mod encoding;
 mod header;
+pub(super) mod index;
 mod jwt;
 pub(super) mod key_set;
 mod plan;

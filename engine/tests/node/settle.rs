@@ -187,6 +187,49 @@ fn only_a_right_credential_makes_a_gap_at_a_path_of_no_source() {
 }
 
 #[test]
+fn a_request_that_is_repeated_after_the_basic_challenge_makes_no_gap_or_warning() {
+    const LOGIN: &str = "authorization: Basic dTp0aGUtcmlnaHQtc2VjcmV0\r\n";
+    let source = |name: &str| {
+        format!(
+            "  {name}: {{ verify: {{ type: basic, username: u, password: the-right-secret }}, \
+             dedupe: {{ json: id }}, sinks: [{{ type: log }}] }}\n"
+        )
+    };
+    let node = Node::start_as(
+        free_port(),
+        &[],
+        "",
+        &(source("patient") + &source("other")),
+    );
+    let post = |source: &str, headers: &str, id: usize| {
+        // Every other request is so large that its head decides.
+        let body = json!({ "id": id, "text": "x".repeat(id % 2 * 200_000) }).to_string();
+        let mut stream = connect(node.ingest);
+        let head = format!(
+            "POST /webhooks/{source} HTTP/1.1\r\nhost: a\r\n{headers}content-length: {}\r\n\r\n",
+            body.len()
+        );
+        // The node need not read the body of a request that it refuses.
+        let _ = std::io::Write::write_all(&mut stream, (head + &body).as_bytes());
+        read_whole(&mut stream).unwrap().0
+    };
+    for id in 0..12 {
+        assert_eq!(
+            [post("patient", "", id), post("patient", LOGIN, id)],
+            [401, 201]
+        );
+    }
+    assert_eq!([post("other", "", 2), post("other", LOGIN, 4)], [401, 201]);
+    node.until_is(
+        "/v1/report?source=other",
+        "/missed/0/causes/0",
+        "verification",
+    );
+    expect(&node, &format!("{STRICT} --source patient"), 0, &[]);
+    assert_eq!(problem(&node, "verification_failing"), Value::Null);
+}
+
+#[test]
 fn a_tenant_settles_only_its_part_of_an_outage_and_is_audited() {
     let mut node = Node::start_as(free_port(), &[], "", SOURCES);
     node.stop();

@@ -33,6 +33,7 @@ pub(crate) fn start(core: &Rc<Core>) {
 /// Moves the refusals of this core into the node's record.
 pub(crate) fn flush(core: &Core) {
     if let Some(ingest) = core.ingest.borrow().as_ref() {
+        ingest.end_challenges(core.is_stopping());
         ingest.services.gaps.flush();
     }
 }

@@ -108,6 +108,7 @@ impl<D: Disk> Handler for Ingest<D> {
                 head: None,
                 client: None,
                 body_bytes: None,
+                body: None,
                 micros: 0,
             });
         }

@@ -102,6 +102,7 @@ pub struct Ingest<D: Disk> {
     closing: Cell<bool>,
     pub(crate) services: Services<D>,
     pub(crate) traffic: Traffic,
+    challenges: refusal::challenge::Waiting,
 }
 
 /// What a node adds to the released [`PipelineParts`].
@@ -199,6 +200,7 @@ impl<D: Disk> Ingest<D> {
         }
         Ingest {
             traffic: Traffic::new(Rc::clone(&parts.host)),
+            challenges: Default::default(),
             host: parts.host,
             sources: RefCell::new(parts.sources),
             claims: parts.claims,

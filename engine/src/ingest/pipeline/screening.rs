@@ -77,6 +77,7 @@ impl<D: Disk> Ingest<D> {
                     head: request.map(Request::head),
                     client: Some(client),
                     body_bytes: request.map(|request| request.body.len() as u64),
+                    body: request.map(|request| &request.body[..]),
                     micros,
                 })
             }
@@ -116,6 +117,7 @@ impl<D: Disk> Ingest<D> {
             Screening::Store(verification) => {
                 *origin = Origin::Verified;
                 self.services.gaps.verified(ip);
+                self.answer_challenge(&source, request);
                 verification
             }
             Screening::Flag(reason) => {

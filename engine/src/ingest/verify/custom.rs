@@ -74,7 +74,11 @@ pub(in crate::ingest) async fn verify(
 }
 
 /// The index of the token that equals `value`, compared in constant time.
-pub(in crate::ingest) fn match_token(tokens: &[Secret], from: &Field, value: &[u8]) -> Result<usize, Reason> {
+pub(in crate::ingest) fn match_token(
+    tokens: &[Secret],
+    from: &Field,
+    value: &[u8],
+) -> Result<usize, Reason> {
     let known: Vec<_> = tokens
         .iter()
         .map(|token| sha256(&[token.expose()]))

@@ -2,6 +2,7 @@
 //! [`Record`]. `records::uptime` saves that, `health::gaps` copies it into the backups, and `admin::verdict` judges it.
 
 mod cause;
+mod challenges;
 mod invalid;
 mod record;
 mod runs;
@@ -10,12 +11,14 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 pub(crate) use cause::Cause;
+pub(crate) use challenges::RequestKey;
 pub(crate) use record::{Gap, Record, UNNAMED};
 
+use self::challenges::Challenges;
 use self::invalid::InvalidRuns;
 use super::system::lock;
 
@@ -24,6 +27,9 @@ use super::system::lock;
 pub(crate) struct Gaps {
     record: Mutex<Record>,
     invalid: Mutex<InvalidRuns>,
+    challenges: Mutex<Challenges>,
+    /// Lets a verified request skip the lock.
+    pub(crate) has_challenges: AtomicBool,
     /// Set when `/ready` answers with 503, until the next sample.
     pub(crate) was_unready: AtomicBool,
     /// Whether the last sample was in a period of unreadiness.
@@ -48,6 +54,14 @@ pub(crate) struct Missing {
 impl Gaps {
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
         lock(&self.record)
+    }
+
+    pub(crate) fn change_challenges<T>(&self, change: impl FnOnce(&mut Challenges) -> T) -> T {
+        let mut challenges = lock(&self.challenges);
+        let result = change(&mut challenges);
+        self.has_challenges
+            .store(!challenges.is_empty(), Ordering::Release);
+        result
     }
 
     pub(crate) fn invalid(&self) -> MutexGuard<'_, InvalidRuns> {

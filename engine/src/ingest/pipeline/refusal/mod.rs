@@ -1,6 +1,7 @@
 //! The one exit of refused requests. The pipeline describes each as a [`Refusal`]. The tables here give its
 //! response and its labels, and [`record`] writes them. `ingest::marks` classifies the sender.
 
+pub(super) mod challenge;
 mod record;
 
 use std::net::IpAddr;
@@ -61,6 +62,8 @@ pub(super) struct Refusal<'a> {
     pub(super) head: Option<Head<'a>>,
     pub(super) client: Option<IpAddr>,
     pub(super) body_bytes: Option<u64>,
+    /// Set if the verification has decided.
+    pub(super) body: Option<&'a [u8]>,
     /// The time since the body was received.
     pub(super) micros: u64,
 }
@@ -96,6 +99,7 @@ impl<'a> Refusal<'a> {
             head: Some(*head),
             client: Some(head.peer().ip()),
             body_bytes: head.content_length(),
+            body: None,
             micros: 0,
         }
     }

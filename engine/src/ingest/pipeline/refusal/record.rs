@@ -30,12 +30,19 @@ impl<D: Disk> Ingest<D> {
             Metric::Refused => self.observer.refused(labels.reason),
             Metric::None => {}
         }
+        let is_deferred = self.defer_challenge(&refusal);
         match labels.counted_as {
-            Some(counted_as) => self.count_refusal(&refusal, counted_as),
+            Some(_) if is_deferred => self.count_refusal(&refusal),
+            Some(counted_as) => {
+                self.count_for_status(&refusal, counted_as);
+                self.count_refusal(&refusal);
+            }
             None if refusal.origin == Origin::Stray => return refusal.into_response(),
             None => {}
         }
-        self.add_gap(&refusal, labels.gap);
+        if !is_deferred {
+            self.add_gap(&refusal, labels.gap);
+        }
         self.log_refusal(&refusal, &labels);
         self.sample_refusal(Refused {
             source: Some(source),
@@ -146,7 +153,7 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    fn count_refusal(&self, refusal: &Refusal<'_>, counted_as: SourceRefusal) {
+    fn count_for_status(&self, refusal: &Refusal<'_>, counted_as: SourceRefusal) {
         let source = refusal.source;
         let is_stray = refusal.origin == Origin::Stray;
         // A request that has also failed verification is no reason to raise a limit.
@@ -158,6 +165,11 @@ impl<D: Disk> Ingest<D> {
         let is_plausible =
             (!is_stray || counted_as == SourceRefusal::AddressNotAllowed) && !is_disproved;
         self.traffic.refused(source, counted_as, is_plausible);
+    }
+
+    fn count_refusal(&self, refusal: &Refusal<'_>) {
+        let source = refusal.source;
+        let is_stray = refusal.origin == Origin::Stray;
         let sender = refusal.sender();
         let counters = [
             Some(REFUSED),

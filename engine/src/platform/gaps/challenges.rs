@@ -1,0 +1,119 @@
+//! The requests without Basic credentials that their sender may still repeat with them. Pure.
+
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+use std::net::IpAddr;
+
+/// Identifies a request apart from its headers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestKey {
+    client: IpAddr,
+    target_hash: u64,
+    body_bytes: Option<u64>,
+    /// `None` if the request was refused before its body was read.
+    body_hash: Option<u64>,
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    foldhash::quality::FixedState::default().hash_one(bytes)
+}
+
+impl RequestKey {
+    pub(crate) fn new(
+        client: IpAddr,
+        target: &[u8],
+        body_bytes: Option<u64>,
+        body: Option<&[u8]>,
+    ) -> RequestKey {
+        RequestKey {
+            client,
+            target_hash: hash(target),
+            body_bytes,
+            body_hash: body.map(hash),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Counts {
+    open: u32,
+    answered: u32,
+}
+
+/// The repeated request can arrive on another core. Each core limits the entries that it adds.
+#[derive(Default)]
+pub(crate) struct Challenges(BTreeMap<RequestKey, Counts>);
+
+impl Challenges {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, key: RequestKey) {
+        self.0.entry(key).or_default().open += 1;
+    }
+
+    /// Notes a verified request, which answers at most one challenge.
+    pub(crate) fn answer(&mut self, key: RequestKey) {
+        let unread = RequestKey {
+            body_hash: None,
+            ..key
+        };
+        for key in [key, unread] {
+            if let Some(counts) = self.0.get_mut(&key).filter(|own| own.answered < own.open) {
+                counts.answered += 1;
+                return;
+            }
+        }
+    }
+
+    /// Removes a challenge, and returns whether it was answered.
+    pub(crate) fn end(&mut self, key: RequestKey) -> bool {
+        let Some(counts) = self.0.get_mut(&key) else {
+            return false;
+        };
+        let is_answered = counts.answered > 0;
+        counts.answered -= u32::from(is_answered);
+        counts.open -= 1;
+        if counts.open == 0 {
+            self.0.remove(&key);
+        }
+        is_answered
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(client: u8, body: &[u8], is_read: bool) -> RequestKey {
+        let bytes = Some(body.len() as u64);
+        RequestKey::new(
+            [127, 0, 0, client].into(),
+            b"/s",
+            bytes,
+            is_read.then_some(body),
+        )
+    }
+
+    #[test]
+    fn a_verified_request_answers_one_challenge_of_the_same_request() {
+        let refused = [
+            key(1, b"a", true),
+            key(1, b"a", true),
+            key(1, b"b", true),
+            key(2, b"c", true),
+            key(1, b"long", false),
+        ];
+        let mut challenges = Challenges::default();
+        refused.into_iter().for_each(|own| challenges.add(own));
+        for body in ["a", "c", "long"] {
+            challenges.answer(key(1, body.as_bytes(), true));
+        }
+        assert_eq!(
+            refused.map(|own| challenges.end(own)),
+            [true, false, false, false, true]
+        );
+        assert!(challenges.is_empty());
+    }
+}

@@ -149,7 +149,10 @@ impl<D: Disk> Task<D> {
             let row = state.row_of(seq, sink).map(|row| state.row(row).state);
             let is_pending =
                 matches!(row, Some(RowState::Due { .. })) && waited_us < AUTO_ROW_WAIT_US;
-            self.shard.dispatch.is_saturated(sink, is_pending)
+            let dispatch = &self.shard.dispatch;
+            let is_awaited = !self.selection.kind.stores_copies()
+                && dispatch.holds_up_replay(self.id, self.reached, sink, seq);
+            dispatch.is_saturated(sink, is_pending && !is_awaited)
         })
     }
 

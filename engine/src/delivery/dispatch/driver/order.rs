@@ -144,6 +144,27 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
+    /// Whether a part of `replay` must go on although its row is not delivered. The row waits for other shards, whose
+    /// rows can in turn wait for this part to pass `reached`.
+    pub(crate) fn holds_up_replay(
+        &self,
+        replay: ReplayId,
+        reached: u64,
+        sink: SinkNo,
+        seq: Seq,
+    ) -> bool {
+        let inner = &self.inner;
+        let Some((order, own)) = inner.order.get().zip(inner.sequence(sink)) else {
+            return false;
+        };
+        let of_others = order
+            .node
+            .replays
+            .reached_beside(replay.0, order.shard, inner.now_ms());
+        reached <= of_others
+            && inner.with_shared(&own, |shared, local| shared.is_held(seq, local)) == Some(true)
+    }
+
     /// Waits until the other shards can see the rows of ordered sinks that `replay` has reported so far.
     pub(crate) async fn until_claimed(&self, replay: ReplayId) {
         let inner = &self.inner;

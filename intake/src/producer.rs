@@ -164,7 +164,6 @@ impl Producer {
     }
 
     /// Looks up a topic or subject without publishing.
-    #[cfg_attr(not(feature = "kafka"), expect(unused_variables))]
     pub(crate) async fn check(
         &self,
         destination: Arc<str>,

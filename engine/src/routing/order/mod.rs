@@ -135,6 +135,11 @@ impl NodeOrder {
         successor(stamp)
     }
 
+    /// False for a shard that recovery has added since the node started.
+    pub(crate) fn has_shard(&self, shard: ShardId) -> bool {
+        usize::from(shard.0) < self.progress.len()
+    }
+
     pub(crate) fn set_progress(&self, shard: ShardId, stamp: u64) {
         self.progress[usize::from(shard.0)].0.store(stamp, SeqCst);
     }

@@ -71,6 +71,9 @@ impl Watch {
 impl<B: Backlog + 'static> Dispatch<B> {
     /// Keeps the order together with the other shards of `node`. Call it before `start`.
     pub(crate) fn share_order(&self, node: &Arc<NodeOrder>) {
+        if !node.has_shard(self.inner.shard.get()) {
+            return;
+        }
         self.inner.order.get_or_init(|| ShardOrder {
             node: Arc::clone(node),
             shard: self.inner.shard.get(),

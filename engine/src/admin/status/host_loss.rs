@@ -45,7 +45,7 @@ impl Report {
 }
 
 /// Adds the quarantined hooks that no backup has to the sentence about all other hooks.
-fn at_risk(others: &str, count: u64) -> String {
+pub(super) fn at_risk(others: &str, count: u64) -> String {
     let hooks = match count {
         0 => return others.into(),
         1 => "1 quarantined hook that no backup has".into(),

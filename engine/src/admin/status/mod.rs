@@ -22,6 +22,8 @@ mod loss;
 mod mismatches;
 mod missed;
 pub(super) mod notifications;
+#[cfg(test)]
+mod pinned;
 mod problems;
 mod quarantine;
 mod restart;

@@ -142,14 +142,13 @@ fn advice(error: &OpenError, config: &Config, id: ShardId) -> String {
             ". `ankusa recover` replaces the damaged data from the intake log and the backups; `ankusa wal verify` lists the damage".into()
         }
         (OpenError::Damaged(_), false) => {
-            format!(
-                ". `ankusa wal verify` lists the damage; `ankusa wal repair --shard {id}` \
-                 removes the damaged data and reports the lost hooks"
-            )
+            format!(". `ankusa wal verify` lists the damage; `ankusa wal repair --shard {id}` \
+                 removes the damaged data and reports the lost hooks")
         }
-_ if is_disk_full(error) => format!(
-". Each shard needs at least three segments of {} MiB. Add disk space, or for a new store lower wal.segment_bytes or node.cores",
-config.wal.segment_bytes >> 20),
+        _ if is_disk_full(error) => format!(
+            ". Each shard needs at least three segments of {} MiB. Add disk space, or for a new store lower wal.segment_bytes or node.cores",
+            config.wal.segment_bytes >> 20
+        ),
         _ => String::new(),
     }
 }

@@ -86,10 +86,15 @@ impl Endpoints for Handle {
             };
             response.status = world.pick(statuses).unwrap();
             response.retry_after = (response.status == 429).then(|| b"60"[..].into());
-            response.body = if answer == Answer::Confirmed {
-// As a reply, it also tells the provider the ID.
-serde_json::json!({ "id": id.to_string(), "sink": sink.name, "reply_to": events_in(&body) }).to_string()
-} else { "no".into()
+            // As a reply, it also tells the provider the ID.
+            let reply = || {
+                serde_json::json!({
+                    "id": id.to_string(), "sink": sink.name, "reply_to": events_in(&body),
+                })
+            };
+            response.body = match answer {
+                Answer::Confirmed => reply().to_string(),
+                _ => "no".into(),
             }
             .into();
             if response.status == 307 {

@@ -179,7 +179,8 @@ impl World {
                 .iter()
                 .all(|request| request.acks().next().is_none())
             // Redis shows that the ID has had another store, and not what that one held.
-|| (self.setup.has_fleet_dedupe && (has_seen("unmounted store") || has_seen("log without heartbeat")))
+            || (self.setup.has_fleet_dedupe
+                && (has_seen("unmounted store") || has_seen("log without heartbeat")))
             || self
                 .processes
                 .borrow()

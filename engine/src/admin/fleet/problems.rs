@@ -28,13 +28,17 @@ pub(in crate::admin) fn others(nodes: &Nodes) -> impl Iterator<Item = &FleetNode
 pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
     let mut found: Vec<_> = nodes.settings.iter().flat_map(of_settings).collect();
     if let Some(error) = &nodes.error {
-        found.push(Problem::warning(Code::HeartbeatFailing, Subject::Node,
+        found.push(Problem::warning(
+            Code::HeartbeatFailing,
+            Subject::Node,
             format!("This node cannot exchange heartbeats ({error}). Others may deliver its hooks a second time."),
             "Check backup.store with `ankusa doctor`.",
         ));
     }
     if let Some(error) = &nodes.erasures_error {
-        found.push(Problem::warning(Code::ErasuresNotApplied, Subject::Node,
+        found.push(Problem::warning(
+            Code::ErasuresNotApplied,
+            Subject::Node,
             format!("This node cannot apply the list of erased hooks ({error}). It may deliver hooks that were erased."),
             "Check backup.store with `ankusa doctor`. If an object is named, add its key to backup.signing_key, or delete it if it is forged.",
         ));
@@ -45,9 +49,7 @@ pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
         found.push(Problem::warning(
             Code::PeerSourcesDiffer,
             Subject::Peer(id.clone()),
-            format!(
-                "The sources in the configuration file of {id} differ from those of other nodes."
-            ),
+            format!("The sources in the configuration file of {id} differ from those of other nodes."),
             "Give every node the same sources and secrets, and run `ankusa reload` there. On joined hosts, run `sudo ankusa config pull` on the one that reports configuration_outdated.",
         ));
     }
@@ -151,7 +153,11 @@ fn unordered_sources(nodes: &Nodes) -> impl Iterator<Item = Problem> {
         Problem::warning(
             Code::SourceOnSeveralNodes,
             Subject::source(names),
-            format!("Source {} has an ordered sink, but its hooks reach the nodes {}. Order is kept only within each node.", names.full_name(), ids.join(", ")),
+            format!(
+                "Source {} has an ordered sink, but its hooks reach the nodes {}. Order is kept only within each node.",
+                names.full_name(),
+                ids.join(", ")
+            ),
             "Make the load balancer send this source to one node.",
         )
     })

@@ -58,7 +58,10 @@ fn evicted(usage: VolumeUsage, config: &Config, now_ms: u64) -> Option<Problem> 
         Problem::warning(
             Code::ArchiveEvicted,
             Subject::Node,
-            format!("Delivered hooks up to {} were deleted from the archive to free disk space, and cannot be resent.", time(until_ms)),
+            format!(
+                "Delivered hooks up to {} were deleted from the archive to free disk space, and cannot be resent.",
+                time(until_ms)
+            ),
             MORE_SPACE,
         )
     })

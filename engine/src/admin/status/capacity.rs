@@ -75,12 +75,26 @@ pub(super) fn dedupe(evicted: Option<HookId>, config: &Config, now_ms: u64) -> O
         let keys = scale(limit, ttl_s, kept_s);
         let memory = config.memory_for_keys(keys);
         let available = config.memory_limit().filter(|limit| limit.bytes < memory);
-        let shortage = available.map(|limit| format!(", but {} allows {}, so add memory first", limit.origin, size(limit.bytes)));
+        let shortage = available.map(|limit| {
+            format!(
+                ", but {} allows {}, so add memory first",
+                limit.origin,
+                size(limit.bytes)
+            )
+        });
         Problem::warning(
             Code::DedupeWindowShort,
             Subject::Node,
-            format!("Dedupe keys were evicted at dedupe.max_keys ({limit}). The largest source's retries are recognized for {} instead of {}; a later one is delivered again.", duration(kept_s * 1000), duration(ttl_s * 1000)),
-            format!("At this rate, the TTL needs about {keys} keys and a node with {} of memory{}. Lower the sources' dedupe.ttl_seconds. Raise dedupe.max_keys and restart only if providers can wait longer: every start loads all keys.", size(memory), shortage.unwrap_or_default()),
+            format!(
+                "Dedupe keys were evicted at dedupe.max_keys ({limit}). The largest source's retries are recognized for {} instead of {}; a later one is delivered again.",
+                duration(kept_s * 1000),
+                duration(ttl_s * 1000)
+            ),
+            format!(
+                "At this rate, the TTL needs about {keys} keys and a node with {} of memory{}. Lower the sources' dedupe.ttl_seconds. Raise dedupe.max_keys and restart only if providers can wait longer: every start loads all keys.",
+                size(memory),
+                shortage.unwrap_or_default()
+            ),
         )
     })
 }
@@ -101,8 +115,16 @@ pub(super) fn history(status: &Status, peak_bytes: u64, config: &Config) -> Opti
         Problem::warning(
             Code::HistoryWindowShort,
             Subject::Node,
-            format!("The history covers only the last {} and uses {} of {}. At this rate, events are deleted before history.retention_days ({days}).", duration(kept_ms), size(used), size(limit)),
-            format!("Raise history.max_disk_bytes to about {} or lower history.retention_days, and restart.", size(needed)),
+            format!(
+                "The history covers only the last {} and uses {} of {}. At this rate, events are deleted before history.retention_days ({days}).",
+                duration(kept_ms),
+                size(used),
+                size(limit)
+            ),
+            format!(
+                "Raise history.max_disk_bytes to about {} or lower history.retention_days, and restart.",
+                size(needed)
+            ),
         )
     })
 }

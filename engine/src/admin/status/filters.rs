@@ -84,14 +84,12 @@ fn matches_nothing(names: SinkId<&str>, sink: &SinkRouting, has_archive: bool) -
         .map(|event| format!(" The latest had the type {event:?}."))
         .unwrap_or_default();
     let (sink, options) = (names.full_name(), names.name_options());
-    Some(Problem::warning(Code::FilterMatchesNothing, Subject::sink(names),
-        format!(
-            "The filter of sink {sink} has matched none of the hooks since it was loaded. Skipped: {skipped}.{example}"
-        ),
+    Some(Problem::warning(
+        Code::FilterMatchesNothing,
+        Subject::sink(names),
+        format!("The filter of sink {sink} has matched none of the hooks since it was loaded. Skipped: {skipped}.{example}"),
         match has_archive {
-            true => format!(
-                "If that is unexpected, run `ankusa sink test {options} --last 5`, correct the filter, and replay from the archive with --sink and --skip-decisions."
-            ),
+            true => format!("If that is unexpected, run `ankusa sink test {options} --last 5`, correct the filter, and replay from the archive with --sink and --skip-decisions."),
             false => "If that is unexpected, correct the filter. Without the archive, skipped hooks are lost.".into(),
         },
     ))
@@ -104,10 +102,10 @@ fn errors(names: SinkId<&str>, sink: &SinkRouting, now_ms: u64) -> Option<Proble
     let (sink, options) = (names.full_name(), names.name_options());
     let count = counts.errors.load(Relaxed).max(1);
     (now_ms.saturating_sub(*at_ms) < ERROR_SHOWN_MS).then(|| {
-        Problem::warning(Code::FilterErrors, Subject::sink(names),
-            format!(
-                "Hooks that were queued for sink {sink} because its filter could not be evaluated: {count}. The latest error: {error}."
-            ),
+        Problem::warning(
+            Code::FilterErrors,
+            Subject::sink(names),
+            format!("Hooks that were queued for sink {sink} because its filter could not be evaluated: {count}. The latest error: {error}."),
             format!("Try the filter on such a hook with `ankusa sink test {options} --id ID`."),
         )
     })

@@ -10,9 +10,14 @@ const WINDOW_S: u64 = 3600;
 pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
     let reset_s = registry.total(AddedMetric::DedupeFleetLastReset, 0);
     let age_s = (now_ms / 1000).saturating_sub(reset_s);
-    (reset_s > 0 && age_s < WINDOW_S).then(|| Problem::warning(Code::FleetKeysLost, Subject::Node, format!(
-            "Redis may have lost dedupe keys {age_s} seconds ago, in an eviction, restart, failover \
-             or flush. No hook is lost, but a retry at another node may be delivered again."
-        ), "Read the cause in the node's log and run `ankusa doctor`. Redis needs enough \
-                    maxmemory, maxmemory-policy noeviction and appendonly yes."))
+    (reset_s > 0 && age_s < WINDOW_S).then(|| {
+        Problem::warning(
+            Code::FleetKeysLost,
+            Subject::Node,
+            format!("Redis may have lost dedupe keys {age_s} seconds ago, in an eviction, restart, failover \
+             or flush. No hook is lost, but a retry at another node may be delivered again."),
+            "Read the cause in the node's log and run `ankusa doctor`. Redis needs enough \
+                    maxmemory, maxmemory-policy noeviction and appendonly yes.",
+        )
+    })
 }

@@ -33,7 +33,11 @@ pub(super) fn of_source(
         found.push(Problem::warning(
             Code::BatchUnsplit,
             Subject::source(names),
-            text, format!("{} After you have corrected split, a replay or a resend of these hooks splits them.", try_it()),
+            text,
+            format!(
+                "{} After you have corrected split, a replay or a resend of these hooks splits them.",
+                try_it()
+            ),
         ));
     }
     if let Some((count, error)) = routing

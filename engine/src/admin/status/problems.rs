@@ -49,7 +49,11 @@ pub(super) fn find(
             .iter()
             .all(|problem| problem.severity != Severity::Error)
     {
-        found.error(Code::NotReady, "The node is not ready to receive hooks.", "Check the node's log. It may be starting, stopping, or waiting for a backup or the intake log.");
+        found.error(
+            Code::NotReady,
+            "The node is not ready to receive hooks.",
+            "Check the node's log. It may be starting, stopping, or waiting for a backup or the intake log.",
+        );
     }
     if silent_cores > 0 {
         found.error(
@@ -84,7 +88,11 @@ pub(super) fn without_pull_port(sink: &SinkStatus) -> Option<Problem> {
             Severity::error_if(sink.waiting > 0),
             Code::SinkWithoutPullPort,
             Subject::sink(sink.names()),
-            format!("Sink {} cannot be pulled from this node, which has no pull.port. Waiting hooks: {}.", sink.names().full_name(), sink.waiting),
+            format!(
+                "Sink {} cannot be pulled from this node, which has no pull.port. Waiting hooks: {}.",
+                sink.names().full_name(),
+                sink.waiting
+            ),
             "Set pull.port on this node and restart it.",
         )
     })
@@ -357,15 +365,26 @@ impl Problems {
             ));
         } else if waits_for_token(view, now_ms) {
             let cause = last_cause(view).unwrap_or("cause unknown");
-            self.0.push(Problem::error(Code::SinkWithoutToken, Subject::sink(view.names()),
-                format!("Sink {sink} has no valid token ({cause}).{}", backlog_of(view)),
+            self.0.push(Problem::error(
+                Code::SinkWithoutToken,
+                Subject::sink(view.names()),
+                format!(
+                    "Sink {sink} has no valid token ({cause}).{}",
+                    backlog_of(view)
+                ),
                 "Check the sink's auth settings, and the token endpoint or file. Hooks wait until then.",
             ));
         }
         let pause_ms = view.retry_after_until.unwrap_or(0).saturating_sub(now_ms);
         if pause_ms >= LONG_PAUSE_MS && !view.paused {
-            self.0.push(Problem::warning(Code::SinkRetryAfter, Subject::sink(view.names()),
-                format!("Sink {sink} has asked for a pause with Retry-After, which ends in {}.{}", duration(pause_ms), backlog_of(view)),
+            self.0.push(Problem::warning(
+                Code::SinkRetryAfter,
+                Subject::sink(view.names()),
+                format!(
+                    "Sink {sink} has asked for a pause with Retry-After, which ends in {}.{}",
+                    duration(pause_ms),
+                    backlog_of(view)
+                ),
                 format!("If that is too long, set the sink's max_retry_after_ms, then run `ankusa sink retry {flags}`."),
             ));
         }

@@ -9,21 +9,21 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
     problems.into_iter().filter_map(move |mut listed| {
         let problem = &mut listed.problem;
         if problem.code == Code::HooksGap {
- return None;
-}
+            return None;
+        }
         if problem.code == Code::UnknownSource {
             if std::mem::replace(&mut has_unknown_path, true) {
                 return None;
             }
             let cause = problem.cause.take();
-*problem = Problem::new(
+            *problem = Problem::new(
                 problem.severity,
                 problem.code,
                 Subject::Node,
                 "Hooks got 404, because no source on this node has their path.",
                 "Run `ankusa status` to see the paths. If a provider uses one, correct its URL or add the source.",
             );
-problem.cause = cause;
+            problem.cause = cause;
         } else if matches!(problem.code.scope(), Scope::Source | Scope::Sink) {
             // Such a message can quote a hook's event type or key, which a chat must not make a mention or a link.
             problem.message = problem.message.replace('@', "(at)").replace("://", "[:]//");

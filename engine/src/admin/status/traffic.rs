@@ -67,7 +67,10 @@ fn dropped_requests(report: &Report) -> Option<Problem> {
         Problem::warning(
             Code::RequestsDropped,
             Subject::Node,
-            format!("In the last hour, the node dropped unverified requests at a limit: {}.", counts.join(", ")),
+            format!(
+                "In the last hour, the node dropped unverified requests at a limit: {}.",
+                counts.join(", ")
+            ),
             "Search the node's log for \"dropped\", which names the clients. If one is a provider or your proxy, raise the limit that the log names. Otherwise no action is needed.",
         )
     })

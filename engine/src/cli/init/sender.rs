@@ -198,13 +198,24 @@ impl SenderArgs {
         };
         let header = self.header.as_deref().unwrap_or_default();
         let credential = match scheme {
-Scheme::None => "Requests are not verified: anyone who can reach this URL can send hooks.".into(),
-Scheme::Token if header.is_empty() => "The sender must send `Authorization: Bearer TOKEN`, where TOKEN is your SENDER_SECRET.".into(),
-Scheme::Token => format!("The sender must send `{header}: TOKEN`, where TOKEN is your SENDER_SECRET."),
-Scheme::Basic => format!("The sender must use basic authentication as {}, with your SENDER_SECRET as the password.", self.username.as_deref().unwrap_or_default()),
-Scheme::Hmac => format!("The sender must send `{header}: {}SIGNATURE`, where SIGNATURE is the HMAC-{} of the body\nin {}, with your SENDER_SECRET as the key.",
-self.hmac_prefix.as_deref().unwrap_or_default(), self.hmac_hash.as_deref().unwrap_or("sha256").to_uppercase(), self.hmac_encoding.as_deref().unwrap_or("hex")),
-};
+            Scheme::None => "Requests are not verified: anyone who can reach this URL can send hooks.".into(),
+            Scheme::Token if header.is_empty() => {
+                "The sender must send `Authorization: Bearer TOKEN`, where TOKEN is your SENDER_SECRET.".into()
+            }
+            Scheme::Token => {
+                format!("The sender must send `{header}: TOKEN`, where TOKEN is your SENDER_SECRET.")
+            }
+            Scheme::Basic => format!(
+                "The sender must use basic authentication as {}, with your SENDER_SECRET as the password.",
+                self.username.as_deref().unwrap_or_default()
+            ),
+            Scheme::Hmac => format!(
+                "The sender must send `{header}: {}SIGNATURE`, where SIGNATURE is the HMAC-{} of the body\nin {}, with your SENDER_SECRET as the key.",
+                self.hmac_prefix.as_deref().unwrap_or_default(),
+                self.hmac_hash.as_deref().unwrap_or("sha256").to_uppercase(),
+                self.hmac_encoding.as_deref().unwrap_or("hex")
+            ),
+        };
         let repeats = match self.event_id {
             Some(_) => {
                 "A request with the ID of an earlier one is discarded, so no two events may share an ID."

@@ -174,9 +174,17 @@ fn queueing(view: &SinkStatus) -> Option<Problem> {
 
 fn hanging(view: &SinkStatus) -> Option<Problem> {
     view.hanging.then(|| {
-        Problem::warning(Code::SinkTimingOut, Subject::sink(view.names()),
-            format!("Sink {} does not respond. Open requests: {}. The other hooks wait until these end or time out.{}", view.names().full_name(), view.in_flight, backlog_of(view)),
-            "Make sure that the handler sends a response to every request, and restart it. If it is only slow, raise the sink's concurrency.")
+        Problem::warning(
+            Code::SinkTimingOut,
+            Subject::sink(view.names()),
+            format!(
+                "Sink {} does not respond. Open requests: {}. The other hooks wait until these end or time out.{}",
+                view.names().full_name(),
+                view.in_flight,
+                backlog_of(view)
+            ),
+            "Make sure that the handler sends a response to every request, and restart it. If it is only slow, raise the sink's concurrency.",
+        )
     })
 }
 

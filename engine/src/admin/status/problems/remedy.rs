@@ -42,8 +42,12 @@ pub(super) fn repair(sink: &SinkStatus) -> String {
     let url = format!("the URL that `ankusa source show {source} --reveal` prints for an admin");
     match last_failure(sink) {
         ("redirect", _) => format!("Redirects are not followed. Check {url}, correct it with `ankusa source set-url`"),
-        ("status", "404" | "405" | "410") => format!("Check the method and {url}, correct it with `ankusa source set-url`"),
-        ("status", "400") | ("", _) => "Look for the error in the consumer's log, check that it has the sink's secret".into(),
+        ("status", "404" | "405" | "410") => {
+            format!("Check the method and {url}, correct it with `ankusa source set-url`")
+        }
+        ("status", "400") | ("", _) => {
+            "Look for the error in the consumer's log, check that it has the sink's secret".into()
+        }
         ("status", "401" | "403") => {
             "Check the sink's secret, headers and auth against the consumer's".into()
         }
@@ -52,11 +56,15 @@ pub(super) fn repair(sink: &SinkStatus) -> String {
         }
         ("status", _) => "Look for the error in the consumer's log".into(),
         ("success_when", _) => "Compare the response with the sink's success_when".into(),
-        ("timeout", _) if sink.queueing => "Set the sink's concurrency to the number of the consumer's workers, and its timeout_ms above the time of one request. Reload".into(),
+        ("timeout", _) if sink.queueing => {
+            "Set the sink's concurrency to the number of the consumer's workers, and its timeout_ms above the time of one request. Reload".into()
+        }
         ("timeout", _) => "Make the consumer respond sooner, or raise the sink's timeout_ms".into(),
         ("connect" | "resolve", _) => "Check the address, and that the server runs".into(),
         ("tls", _) => "Check the server's certificate and the sink's tls settings".into(),
-        ("egress_refused", _) => "Add the host to egress.allow (for a managed source, to egress.managed_allow if that is set) and reload".into(),
+        ("egress_refused", _) => {
+            "Add the host to egress.allow (for a managed source, to egress.managed_allow if that is set) and reload".into()
+        }
         ("file", _) => "Check the file's permissions and the free disk space".into(),
         _ => "Check the sink with `ankusa doctor`".into(),
     }
@@ -83,11 +91,12 @@ pub(super) fn intended_status(sink: &SinkStatus) -> String {
     let is_selective = !sink.partly_accepted_event_types.is_empty();
     match last_failure(sink) {
         ("redirect", "301" | "308") | ("status", "401" | "403" | "408" | "429") => String::new(),
-        ("redirect", status) => format!(
-            " Only if the handler processes the event before it redirects, add `success_when: status < 300 or status == {status}` to the sink; such hooks then count as delivered."
-        ),
+        ("redirect", status) => {
+            format!(" Only if the handler processes the event before it redirects, add `success_when: status < 300 or status == {status}` to the sink; such hooks then count as delivered.")
+        }
         ("status", status) if status.starts_with('4') && is_selective => {
-" The handler accepts only some events of the same type. If it ignores the others on purpose, match the status and the body of that response in the sink's `success_when`; such hooks then count as delivered.".into() }
+            " The handler accepts only some events of the same type. If it ignores the others on purpose, match the status and the body of that response in the sink's `success_when`; such hooks then count as delivered.".into()
+        }
         _ => String::new(),
     }
 }

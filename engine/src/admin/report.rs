@@ -242,7 +242,7 @@ impl Question {
             node: node.id.map(String::from),
             from: start_ms(gap.first),
             until: start_ms(gap.last + 1) - 1,
-            cause: gap.cause.word().into(),
+            cause: gap.cause.into(),
         });
         let hourly = sum
             .hours

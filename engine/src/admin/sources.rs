@@ -12,7 +12,7 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::host::LocalFuture;
 use serde_json::{Map, Value, json};
 
-use super::api::{BREAKER_STATES, Pace, Sink, SinkFailure, Source, SourceUrls, Sources};
+use super::api::{Pace, Sink, SinkFailure, Source, SourceUrls, Sources};
 use super::audit::{AuditedAction, Caller, Trail};
 use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
@@ -23,6 +23,7 @@ use crate::cores::ask;
 use crate::delivery::dispatch::driver::Failure;
 use crate::delivery::dispatch::{BreakerState, LaneState, SinkPace, Symptoms};
 use crate::platform::names::{SinkId, SourceId};
+use crate::platform::states::SinkBreaker;
 
 /// The state of a sink on one or more shards.
 #[derive(Default)]
@@ -30,8 +31,8 @@ pub(super) struct SinkLoad {
     waiting: u64,
     pub in_flight: u64,
     pub is_paused: bool,
-    /// The breaker state, as an index into [`BREAKER_STATES`].
-    pub breaker: u8,
+    /// `None` for an idle sink.
+    breaker: Option<SinkBreaker>,
     pub next_probe_at_ms: Option<u64>,
     pub retry_after_until_ms: Option<u64>,
     pub pace: Option<SinkPace>,
@@ -51,11 +52,11 @@ impl SinkLoad {
             waiting: waiting.into(),
             in_flight: in_flight.into(),
             is_paused: matches!(state, LaneState::Live(lane) if lane.paused),
-            breaker: match status.breaker {
-                BreakerState::Closed => 0,
-                BreakerState::HalfOpen | BreakerState::Probing => 1,
-                BreakerState::Open { .. } => 2,
-            },
+            breaker: Some(match status.breaker {
+                BreakerState::Closed => SinkBreaker::Closed,
+                BreakerState::HalfOpen | BreakerState::Probing => SinkBreaker::HalfOpen,
+                BreakerState::Open { .. } => SinkBreaker::Open,
+            }),
             next_probe_at_ms: status.next_probe_at_ms,
             retry_after_until_ms: status.retry_after_until_ms,
             pace: status.pace,
@@ -64,8 +65,8 @@ impl SinkLoad {
         }
     }
 
-    pub(super) fn breaker_state(&self) -> String {
-        BREAKER_STATES[usize::from(self.breaker)].into()
+    pub(super) fn breaker(&self) -> SinkBreaker {
+        self.breaker.unwrap_or(SinkBreaker::Closed)
     }
 
     pub(super) fn pace(&self) -> Option<Pace> {
@@ -84,6 +85,7 @@ impl SinkLoad {
         let last = self.last_failure.as_ref();
         SinkFailure {
             last_failure: last.map(|last| last.cause.to_string()),
+            cause: last.map(|last| last.cause),
             last_error: last.and_then(|last| Some(last.error.as_ref()?.to_string())),
             last_failure_at: last.map(|last| last.at_ms),
             last_response: last.and_then(|last| last.response.clone()),
@@ -395,7 +397,7 @@ async fn sink_view(
         paused: all.is_paused,
         waiting: all.waiting,
         in_flight: all.in_flight,
-        breaker: all.breaker_state(),
+        breaker: all.breaker().into(),
         next_probe_at: all.next_probe_at_ms,
         retry_after_until: all.retry_after_until_ms,
         pace: all.pace(),

@@ -322,7 +322,7 @@ fn responses_of_other_releases_are_read_and_passed_on() {
     let status = Response::<Status>::parse(json.clone()).unwrap();
     assert_eq!(status.json, json);
     assert!(status.healthy && status.store.is_none() && status.refusals.sources.is_empty());
-    assert_eq!(status.sinks[0].breaker, "added");
+    assert_eq!(status.sinks[0].breaker.to_string(), "added");
     assert_eq!(
         status.sinks[0].failure.last_failure.as_deref(),
         Some("timeout")

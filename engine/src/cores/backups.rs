@@ -9,6 +9,7 @@ use std::time::Duration;
 use ankusa_wal::{Seq, ShardId};
 
 use crate::config::Config;
+use crate::platform::states::BackupState;
 use crate::platform::system::System;
 
 /// The result of a backup run.
@@ -28,6 +29,26 @@ pub struct LastRun {
     pub bytes_whole: u64,
     /// The error code and message, if the run failed.
     pub error: Option<(&'static str, String)>,
+}
+
+/// What a failed run has found in the node's prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conflict {
+    /// A backup that is ahead of this store, or of another store.
+    OtherHooks,
+    /// Another copy of this store writes there.
+    Shared,
+}
+
+impl LastRun {
+    /// Parses the error code, which the released type has only as text.
+    pub(crate) fn conflict(&self) -> Option<Conflict> {
+        match self.error.as_ref()?.0 {
+            "backup_ahead" | "foreign_backup" => Some(Conflict::OtherHooks),
+            "prefix_shared" => Some(Conflict::Shared),
+            _ => None,
+        }
+    }
 }
 
 /// A change that only a backup protects against the loss of the host.
@@ -219,19 +240,24 @@ impl Backups {
     /// The readiness state of the newest backup in any store: `off`, `none` (no backup yet), `fresh`,
     /// or `stale` (older than `backup.max_age_ms`).
     pub fn word(&self, now_ms: u64) -> &'static str {
+        self.state(now_ms).word()
+    }
+
+    pub(crate) fn state(&self, now_ms: u64) -> BackupState {
         let newest = self.stores().filter_map(Backups::newest);
         let newest_ms = newest.map(|(_, at_ms)| at_ms).max().unwrap_or(0);
         match (self.is_on(), newest_ms, self.shared.max_age_ms) {
-            (false, ..) => "off",
-            (true, 0, _) => "none",
-            (true, at, Some(max)) if now_ms.saturating_sub(at) > max => "stale",
-            _ => "fresh",
+            (false, ..) => BackupState::Off,
+            (true, 0, _) => BackupState::NoneYet,
+            (true, at, Some(max)) if now_ms.saturating_sub(at) > max => BackupState::Stale,
+            _ => BackupState::Fresh,
         }
     }
 
     /// Whether the state of the backups allows the node to be ready.
     pub fn lets_serve(&self, now_ms: u64) -> bool {
-        !self.shared.require_fresh || matches!(self.word(now_ms), "off" | "fresh")
+        !self.shared.require_fresh
+            || matches!(self.state(now_ms), BackupState::Off | BackupState::Fresh)
     }
 
     /// The numbers of runs begun and ended, and the result of the last run.

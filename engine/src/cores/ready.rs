@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use super::Flag;
 use crate::ingest::Readiness;
+use crate::platform::states::StoreState;
 
 /// A core's last readiness results, for itself and for the node.
 #[derive(Default)]
@@ -40,5 +41,5 @@ impl ReadyCache {
 #[derive(Clone, Copy, Debug)]
 pub struct Own {
     pub(crate) serves: bool,
-    pub(crate) store: &'static str,
+    pub(crate) store: StoreState,
 }

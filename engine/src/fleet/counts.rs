@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::objects::{Objects, StoreError};
 use super::place::{Backup, SHARED};
-use super::registry::{Node, NodeState};
+use super::registry::Node;
 use super::rescue::record::{Range, Record};
 use super::{Fleet, lock};
 use crate::cores::ask;
@@ -19,6 +19,7 @@ use crate::delivery::end::End;
 use crate::host_loss::lost_periods::was_quarantining;
 use crate::platform::gaps;
 use crate::platform::names::SinkId;
+use crate::platform::states::PeerState;
 use crate::records::counts::{Cause, Gap, RETENTION_HOURS, Saved, Scope, Sum};
 
 const DIR: &str = "counts";
@@ -268,7 +269,7 @@ pub(crate) fn departed(fleet: &Fleet, scope: &Scope) -> Vec<(String, Node)> {
     let view = fleet.registry.view();
     let nodes = view.iter().filter(|(id, node)| {
         **id != fleet.id
-            && matches!(node.state(), NodeState::Rescued | NodeState::Retired)
+            && matches!(node.state(), PeerState::Rescued | PeerState::Retired)
             && hour_at(ran_until_ms(fleet, node)) >= scope.hours.start
     });
     nodes.map(|(id, node)| (id.clone(), node.clone())).collect()

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::objects::StoreError;
 use super::registry::directory::Directory;
-use super::registry::{self, Node, NodeState, Unfinished};
+use super::registry::{self, Node, Unfinished};
 use super::rescue::record::{BackupId, Record, Stage};
 use super::{Fleet, lock};
 use crate::commit::log::bucket::Pass;
@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::cores::message::Event;
 use crate::cores::{Core, ask};
 use crate::jobs::backlog;
+use crate::platform::states::PeerState;
 
 /// In the data directory from the stop of a retiring node until it serves again.
 const MARK_FILE: &str = "retired";
@@ -214,11 +215,11 @@ pub(crate) fn other(fleet: &Fleet, id: &str) -> Result<(), RetireError> {
     let node = view.get(id).ok_or(RetireError::NotRescued)?;
     let numbers = fleet.place().backup_numbers(id)?;
     match (node.state(), &node.rescue) {
-        (NodeState::Retired, Some(record)) if node.is_missed() => {
+        (PeerState::Retired, Some(record)) if node.is_missed() => {
             Ok(write(fleet, id, node, record.backups.clone(), Kind::Final)?)
         }
-        (NodeState::Retired, _) => Ok(()),
-        (NodeState::Rescued, Some(record)) if !registry::has_newer(&record.backups, &numbers) => {
+        (PeerState::Retired, _) => Ok(()),
+        (PeerState::Rescued, Some(record)) if !registry::has_newer(&record.backups, &numbers) => {
             let kind = if fleet.is_shared {
                 Kind::Watched
             } else {

@@ -13,6 +13,7 @@ use ankusa_wal::internal::{wait_until, write_empty_frame};
 
 use crate::cores::ready::Own;
 use crate::ingest::Readiness;
+use crate::platform::states::{LogState, StoreState};
 
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
@@ -26,9 +27,6 @@ const PROBE_PERIOD_MS: u64 = 60_000;
 /// A failed write in the last five seconds makes the node unready.
 const FAILURE_US: u64 = 5_000_000;
 
-/// The store states, from best to worst.
-const STORE_STATES: &[&str] = &["up", "recovering", "full", "stalled", "down"];
-
 /// The combined readiness of all cores.
 pub struct Whole {
     /// Whether every core would commit a hook now.
@@ -39,6 +37,24 @@ pub struct Whole {
     pub cores: Vec<Result<&'static str, NoAnswer>>,
 }
 
+/// The same as [`Whole`], with typed states.
+pub(crate) struct Checked {
+    pub(crate) is_ready: bool,
+    pub(crate) store: StoreState,
+    cores: Vec<Result<StoreState, NoAnswer>>,
+}
+
+impl Checked {
+    fn into_words(self) -> Whole {
+        let cores = self.cores.into_iter().map(|own| own.map(StoreState::word));
+        Whole {
+            is_ready: self.is_ready,
+            store: self.store.word(),
+            cores: cores.collect(),
+        }
+    }
+}
+
 /// The timeout for a core's reply. It exceeds `wal.stall_ms`, so a core can report a slow disk itself.
 pub(super) fn timeout(core: &Core) -> Duration {
     Duration::from_millis(core.config.borrow().wal.stall_ms) + ask::TIMEOUT
@@ -46,32 +62,30 @@ pub(super) fn timeout(core: &Core) -> Duration {
 
 /// Checks every core, including this one. A core that does not reply in time counts as down.
 pub async fn whole(core: &Rc<Core>) -> Whole {
-    check(core, false).await
+    check(core, false).await.into_words()
 }
 
 /// The same for a response of `/ready`, on which a balancer may act.
 pub(crate) async fn for_response(core: &Rc<Core>) -> Whole {
-    check(core, true).await
+    check(core, true).await.into_words()
 }
 
-async fn check(core: &Rc<Core>, is_response: bool) -> Whole {
+pub(crate) async fn check(core: &Rc<Core>, is_response: bool) -> Checked {
     let answers = ask::every_core(core, timeout(core), |core| Box::pin(own(core))).await;
     let serve = answers.iter().all(|a| a.as_ref().is_ok_and(|a| a.serves));
     let is_starting = answers.iter().flatten().any(|own| !own.serves);
     let cores: Vec<_> = answers.into_iter().map(|a| a.map(|a| a.store)).collect();
-    let rank = |word: &Result<&'static str, NoAnswer>| {
-        let word = word.as_ref().map_or("down", |word| word);
-        STORE_STATES.iter().position(|known| *known == word)
-    };
-    let worst = cores.iter().map(rank).max().flatten();
-    let store = STORE_STATES[worst.unwrap_or(STORE_STATES.len() - 1)];
+    let states = cores
+        .iter()
+        .map(|own| *own.as_ref().unwrap_or(&StoreState::Down));
+    let store = states.max().unwrap_or(StoreState::Down);
     let is_running = serve && !core.ready.is_draining() && !core.is_stopping();
     let is_in_service = is_running || core.ready.stays_ready.get();
-    let is_up = store == "up" && has_services(core);
+    let is_up = store == StoreState::Up && has_services(core);
     if is_response && !(is_in_service && is_up) {
         super::gaps::note_unready(core, !is_up && !is_starting);
     }
-    Whole {
+    Checked {
         is_ready: is_in_service && is_up,
         store,
         cores,
@@ -96,7 +110,7 @@ fn is_recovering(core: &Core) -> bool {
 
 /// Whether the intake log, if there is one, admits hooks.
 fn has_log(core: &Core) -> bool {
-    (core.intake.as_ref()).is_none_or(|intake| intake.word() == "up")
+    (core.intake.as_ref()).is_none_or(|intake| intake.state() == LogState::Up)
 }
 
 /// Asks the node, for the ingest port: anybody may reach it, so one question is open at a time, and
@@ -186,17 +200,17 @@ async fn own(core: Rc<Core>) -> Own {
 }
 
 /// The state of the core's home shard. Without a WAL it is always `up`.
-async fn probe(core: &Rc<Core>) -> &'static str {
+async fn probe(core: &Rc<Core>) -> StoreState {
     if core.direct.is_some() {
-        return "up";
+        return StoreState::Up;
     }
     let Ok(home) = core.home() else {
-        return "down";
+        return StoreState::Down;
     };
     match home.commit.admit() {
-        Err(ankusa_wal::Refusal::Full) => return "full",
-        Err(ankusa_wal::Refusal::Stalled) => return "stalled",
-        Err(_) => return "down",
+        Err(ankusa_wal::Refusal::Full) => return StoreState::Full,
+        Err(ankusa_wal::Refusal::Stalled) => return StoreState::Stalled,
+        Err(_) => return StoreState::Down,
         Ok(()) => {}
     }
     let within = Duration::from_millis(core.config.borrow().wal.stall_ms);
@@ -207,14 +221,14 @@ async fn probe(core: &Rc<Core>) -> &'static str {
         .ready
         .own
         .get()
-        .is_some_and(|(_, own)| own.store == "up");
+        .is_some_and(|(_, own)| own.store == StoreState::Up);
     if (has_turn || !was_up) && !test_disk(&home, within).await {
-        return "stalled";
+        return StoreState::Stalled;
     }
     if is_recovering(core) {
-        "recovering"
+        StoreState::Recovering
     } else {
-        "up"
+        StoreState::Up
     }
 }
 

@@ -25,6 +25,7 @@ use crate::cores::ask;
 use crate::host_loss::recovery::log_reset::are_offsets_reset;
 use crate::platform::metrics::Metric;
 use crate::platform::runtime::next_tick;
+use crate::platform::states::LogState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,7 +144,7 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
             );
         }
         let sums = intake.log.pending();
-        let is_ready = intake.word() == "up" && intake.log.is_up();
+        let is_ready = intake.state() == LogState::Up && intake.log.is_up();
         // The bucket is back, so a backup that has failed need not wait for its retry.
         if is_ready
             && !was_ready
@@ -400,10 +401,8 @@ fn judge(core: &Rc<Core>, intake: &Arc<Intake>, answer: Result<Verified, AskErro
             let mut findings: Vec<_> = verified.findings.iter().map(ToString::to_string).collect();
             let partition = intake.status.partition();
             if ankusa_recovery::internal::existing_partition(partition, &verified) != partition {
-                findings.push(
-                    "it was recreated without this node's partition. Restart the node to choose another"
-                        .into(),
-                );
+                findings
+                    .push("it was recreated without this node's partition. Restart the node to choose another".into());
             }
             let is_healthy = findings.is_empty();
             if let Some(is_unsafe) = verified.is_unsafe() {

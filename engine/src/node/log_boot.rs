@@ -16,6 +16,7 @@ use ankusa_recovery::internal::existing_partition;
 use ankusa_wal::Host;
 
 use super::error::StartError;
+use crate::commit::log::status::Obstacle;
 use crate::commit::log::{Intake, Phase};
 use crate::config::Config;
 use crate::cores::Core;
@@ -102,7 +103,7 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
         Ok(summary) => summary,
         Err(refusal) if needs_operator(&refusal) => {
             let why = survey.explain(&refusal, &intake.topic, &facts);
-            return stay_unready(core, intake, &why).await;
+            return stay_unready(core, intake, &refusal, &why).await;
         }
         Err(refusal) => return Err(StartError::Message(intake.topic.way_on(&refusal))),
     };
@@ -251,9 +252,16 @@ fn needs_operator(refusal: &Refusal) -> bool {
 }
 
 /// Reports the refusal periodically until the node is stopped. Never returns.
-async fn stay_unready(core: &Rc<Core>, intake: &Arc<Intake>, why: &str) -> Result<(), StartError> {
+async fn stay_unready(
+    core: &Rc<Core>,
+    intake: &Arc<Intake>,
+    refusal: &Refusal,
+    why: &str,
+) -> Result<(), StartError> {
     let why = core.config.borrow().in_commands(why);
-    intake.status.set_boot_reason(Some(why.clone()));
+    intake
+        .status
+        .set_obstacle(Obstacle::of(refusal), Some(why.clone()));
     intake.status.set_phase(Phase::Refused);
     loop {
         tracing::error!("not ready, operator action required: {why}");

@@ -26,6 +26,7 @@ pub(crate) mod random;
 pub(crate) mod recent_hooks;
 pub mod runtime;
 pub(crate) mod share;
+pub(crate) mod states;
 pub(crate) mod system;
 pub(crate) mod tls_errors;
 pub(crate) mod token_bucket;

@@ -14,9 +14,9 @@ use serde_json::Value;
 use super::transport::Transport;
 use crate::delivery::sinks::pull::Clock;
 use crate::fleet::Fleet;
-use crate::fleet::registry::NodeState;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::http_client;
+use crate::platform::states::PeerState;
 use crate::platform::system::lock;
 
 /// Marks a request that must neither wait nor be passed on. Its value is the ID of the node that it is for.
@@ -75,8 +75,8 @@ impl Peers {
                 .heartbeat
                 .as_ref()
                 .filter(|beat| !beat.is_stopped && *id != fleet.id)?;
-            let (url, is_live) = (beat.pull_url.clone()?, node.state() == NodeState::Live);
-            (is_live || node.state() == NodeState::Silent).then(|| Peer {
+            let (url, is_live) = (beat.pull_url.clone()?, node.state() == PeerState::Live);
+            (is_live || node.state() == PeerState::Silent).then(|| Peer {
                 id: id.clone(),
                 url,
                 is_live,

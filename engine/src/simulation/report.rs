@@ -13,6 +13,7 @@ use super::process::Process;
 use super::setup::{Sink, Source};
 use super::stored::Stage;
 use crate::admin::api::{Report, to_value};
+use crate::records::counts::marks::Cause as Inexact;
 
 /// All hours, because the clocks differ.
 const PATH: &str = "/v1/report?since=0&until=4000000000000";
@@ -66,7 +67,10 @@ impl World {
             let is_still =
                 before == position() && before.iter().all(|(applied, durable)| applied == durable);
             if is_still && found != expected {
-                self.violate(format!("the report of {} has {found:?} waiting, dead and in quarantine, and its store {expected:?}", process.id()));
+                self.violate(format!(
+                    "the report of {} has {found:?} waiting, dead and in quarantine, and its store {expected:?}",
+                    process.id()
+                ));
             }
         }
     }
@@ -109,7 +113,10 @@ impl World {
         let has_recovered = self.ledger.borrow().sends().any(is_recovered);
         let is_exact = (host.is_some() || !has_unseen)
             && json["scope"]["unanswered"][0].is_null()
-            && report.inexact.iter().all(|period| period.cause == "crash");
+            && report
+                .inexact
+                .iter()
+                .all(|period| period.cause == Inexact::Crash);
         self.count(match (is_exact, host) {
             (true, None) => "exact fleet report",
             (true, Some(_)) => "exact node report",
@@ -117,7 +124,10 @@ impl World {
         });
         let check = |what: String, found: u64, least: u64, most: u64| {
             if !(least..=most).contains(&found) {
-                self.violate(format!("the {scope} report of {} has {found} {what}, and the ledger {least} to {most}\n{json}", process.id()));
+                self.violate(format!(
+                    "the {scope} report of {} has {found} {what}, and the ledger {least} to {most}\n{json}",
+                    process.id()
+                ));
             }
         };
         check(

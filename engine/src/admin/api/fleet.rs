@@ -1,5 +1,7 @@
 //! Responses about the nodes of a fleet.
 
+use crate::platform::states::{PeerState, Presence, Reported, RescueState, SettingsState};
+
 responses! {
     pub(crate) struct Nodes {
         /// The id of the node that answers.
@@ -23,14 +25,14 @@ responses! {
     pub(crate) struct FleetNode {
         pub id: String,
         #[cfg_attr(test, schemars(extend("enum" = ["live", "silent", "rescued", "retired", "no_heartbeat"])))]
-        pub state: String,
+        pub state: Reported<PeerState>,
         pub url: Option<String>,
         pub version: Option<String>,
         /// How long no heartbeat has arrived, by the clock of the node that answers.
         pub silent_ms: Option<u64>,
         /// For a node without heartbeats that may have undelivered hooks, whether its backups show that it runs:
         /// `running`, `unknown` or `absent`.
-        pub presence: Option<String>,
+        pub presence: Option<Reported<Presence>>,
         /// Whether the node has stopped cleanly.
         pub stopped: bool,
         /// Waiting deliveries, dead letters and quarantined hooks.
@@ -56,7 +58,7 @@ responses! {
 
     pub(crate) struct Rescue {
         #[cfg_attr(test, schemars(extend("enum" = ["waiting", "requested", "running", "complete", "incomplete", "reopened"])))]
-        pub state: String,
+        pub state: Reported<RescueState>,
         /// The rescuer.
         pub by: Option<String>,
         pub copied: u64,
@@ -81,7 +83,7 @@ responses! {
         /// The number of the last entry that is in effect.
         pub entry: u64,
         #[cfg_attr(test, schemars(extend("enum" = ["current", "unavailable", "invalid", "forked"])))]
-        pub state: String,
+        pub state: Reported<SettingsState>,
         pub error: Option<String>,
         /// Whether the deliveries of managed sources wait until the log has been read.
         pub deliveries_held: bool,

@@ -8,7 +8,7 @@
 //! | Always present, can be null | `Option<T>` |
 //! | Can be absent, never null | `Option<T>` with `skip_serializing_if` |
 //! | Several that are present or absent together | `Option<Struct>` with `flatten`; it always deserializes to `Some` |
-//! | One of a set of names | `String` with an `enum` in the schema, so that a command accepts a new name |
+//! | One of a set of names | `Reported<T>`, or `String` if no code decides on it, with an `enum` in the schema. Both accept a new name. |
 
 /// Adds the derives of a response to each struct. A missing member gets its default value and an
 /// unknown one is ignored, so that a command works with an older or newer node.

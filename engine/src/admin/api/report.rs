@@ -6,6 +6,8 @@ use std::ops::Range;
 use crate::health::problems::Loss;
 pub(crate) use crate::jobs::scan::unfinished::Unfinished;
 use crate::platform::gaps::Cause;
+use crate::platform::states::Reported;
+use crate::records::counts::marks;
 
 /// `delivered`: every hook has arrived. `pending`: some wait, or a part is not known. `failed`: some are dead,
 /// deleted, lost or possibly lost.
@@ -318,7 +320,7 @@ responses! {
         /// After a `crash`, which includes a host loss with a complete recovery, only the counts of duplicates,
         /// refusals, filtered hooks and quarantined requests can be too low. With another cause, any count can be wrong.
         #[cfg_attr(test, schemars(extend("enum" = ["crash", "host_loss", "data_loss", "not_counted"])))]
-        pub cause: String,
+        pub cause: Reported<marks::Cause>,
     }
 }
 

@@ -4,10 +4,13 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::config::rate_limits::RateLimit as Limits;
+use crate::delivery::dispatch::outcome::Cause;
 use crate::jobs::backlog;
+use crate::platform::states::{Reported, SinkBreaker};
 use crate::records::quarantine::by_source;
 
 /// From best to worst.
+#[cfg(test)]
 pub(crate) const BREAKER_STATES: [&str; 3] = ["closed", "half_open", "open"];
 
 responses! {
@@ -137,7 +140,7 @@ responses! {
         pub waiting: u64,
         pub in_flight: u64,
         #[cfg_attr(test, schemars(extend("enum" = BREAKER_STATES)))]
-        pub breaker: String,
+        pub breaker: Reported<SinkBreaker>,
         /// When the open breaker next probes the sink, milliseconds since 1970.
         pub next_probe_at: Option<u64>,
         /// End of the pause that the sink requested with `Retry-After`, milliseconds since 1970.
@@ -167,6 +170,9 @@ responses! {
         /// Why the last failed attempt failed: `status:503`, `timeout`, `connect` and the like; null when
         /// none has failed since the node started.
         pub last_failure: Option<String>,
+        /// The same, on the node that has seen it.
+        #[serde(skip)]
+        pub cause: Option<Cause>,
         /// The DNS, egress, proxy, connection or TLS error of the last failed attempt.
         pub last_error: Option<String>,
         /// Time of the last failure, milliseconds since 1970.

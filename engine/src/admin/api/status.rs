@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::SinkFailure;
+use crate::commit::log::status::Obstacle;
 pub(crate) use crate::health::problems::Severity;
 use crate::health::problems::{Listed, Loss};
 use crate::platform::names::SinkId;
+use crate::platform::states::{BackupState, LogState, Mode, Reported, SinkBreaker, StoreState};
 
 responses! {
     pub(crate) struct Status {
@@ -16,7 +18,7 @@ responses! {
         /// Set if the caller is limited to these tenants. The figures of the whole node are then 0 or null.
         pub tenants: Option<BTreeSet<String>>,
         #[cfg_attr(test, schemars(extend("enum" = ["disk", "dual", "none"])))]
-        pub mode: String,
+        pub mode: Reported<Mode>,
         /// `io_uring` or `epoll`. Null if the node runs release 0.5.0 or older.
         pub io_backend: Option<String>,
         /// Set if the node does not run the production build.
@@ -111,7 +113,7 @@ responses! {
     }
 
     pub(crate) struct StoreStatus {
-        pub state: String,
+        pub state: Reported<StoreState>,
         pub hooks: u64,
         pub disk_bytes: u64,
         pub free_bytes: u64,
@@ -121,8 +123,10 @@ responses! {
     }
 
     pub(crate) struct IntakeStatus {
-        pub state: String,
+        pub state: Reported<LogState>,
         pub reason: Option<String>,
+        #[serde(skip)]
+        pub obstacle: Option<Obstacle>,
         pub breaker: String,
         pub topic: String,
         pub pending: u64,
@@ -130,7 +134,7 @@ responses! {
     }
 
     pub(crate) struct BackupStatus {
-        pub state: String,
+        pub state: Reported<BackupState>,
         pub age_ms: Option<u64>,
         pub error: Option<String>,
     }
@@ -167,7 +171,7 @@ responses! {
         pub in_flight: u64,
         pub dead: u64,
         #[cfg_attr(test, schemars(extend("enum" = super::BREAKER_STATES)))]
-        pub breaker: String,
+        pub breaker: Reported<SinkBreaker>,
         pub next_probe_at: Option<u64>,
         /// The end of the pause that the sink requested with `Retry-After`.
         pub retry_after_until: Option<u64>,

@@ -20,8 +20,9 @@ use crate::admin::{Admin, api, may_omit};
 use crate::delivery::ReplayId;
 use crate::fleet::Fleet;
 use crate::fleet::peers::{self, Message, Peer, PeerError};
-use crate::fleet::registry::{Heartbeat, NodeState};
+use crate::fleet::registry::Heartbeat;
 use crate::jobs::redrive::job::time_ms;
+use crate::platform::states::PeerState;
 use crate::records::archive::layout::DAY_MS;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
@@ -267,7 +268,7 @@ impl Asker<'_> {
         let departed = view.iter().filter(|(id, node)| {
             let ran_until = |beat: &Heartbeat| beat.at_ms.saturating_add(beat.interval_ms);
             **id != self.fleet.id
-                && matches!(node.state(), NodeState::Rescued | NodeState::Retired)
+                && matches!(node.state(), PeerState::Rescued | PeerState::Retired)
                 && node.heartbeat.as_ref().is_some_and(|beat| {
                     ran_until(beat) >= since_ms && !(beat.is_stopped && has_archive)
                 })

@@ -15,7 +15,7 @@ use crate::admin::reply::{self, Refused, Reply};
 use crate::admin::routes::Action;
 use crate::config::Config;
 use crate::cores::Core;
-use crate::fleet::registry::{Heartbeat, Node, NodeState, Presence, View};
+use crate::fleet::registry::{Heartbeat, Node, View};
 use crate::fleet::rescue::record::Stage;
 use crate::fleet::rescue::{self, RescueError};
 use crate::fleet::retire::{self, RetireError, Step};
@@ -24,6 +24,7 @@ use crate::fleet::{self, Fleet};
 use crate::host_loss::backup::stores::prefix_of;
 use crate::host_loss::lost_periods::was_quarantining;
 use crate::host_loss::recent_losses;
+use crate::platform::states::{PeerState, RescueState, SettingsState};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 const DRAIN_MS_DEFAULT: u64 = 60_000;
@@ -69,7 +70,7 @@ pub(in crate::admin) fn cached(core: &Core) -> Nodes {
             let node = prefix_of(&core.config.borrow());
             let own = FleetNode {
                 id: node.clone(),
-                state: "live".into(),
+                state: PeerState::Live.into(),
                 version: Some(env!("CARGO_PKG_VERSION").into()),
                 ..FleetNode::default()
             };
@@ -87,7 +88,7 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
     let node = nodes.entry(fleet.id.clone()).or_default();
     node.heartbeat = own.or(node.heartbeat.take());
     let retention_ms = core.intake.as_ref().and_then(|i| i.adapter.retention_ms());
-    let is_live = |node: &&Node| node.state() == NodeState::Live;
+    let is_live = |node: &&Node| node.state() == PeerState::Live;
     let live: Vec<_> = nodes
         .values()
         .filter(is_live)
@@ -99,8 +100,8 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
         let reported = node.heartbeat.iter().flat_map(|beat| &beat.losses);
         let in_backup = node.rescue.iter().flat_map(|record| &record.earlier_losses);
         item.losses = recent_losses::merge(reported.chain(in_backup).copied(), core.host.wall_ms());
-        if *id == fleet.id && item.state != "retired" {
-            (item.state, item.silent_ms) = ("live".into(), None);
+        if *id == fleet.id && item.state != PeerState::Retired {
+            (item.state, item.silent_ms) = (PeerState::Live.into(), None);
         }
         if let Some(own) = node.heartbeat.as_ref().filter(|_| is_live(&node)) {
             let others = live
@@ -122,7 +123,7 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
         }
         if let Some(activity) = fleet.rescues.activity(id) {
             let rescue = item.rescue.get_or_insert_with(|| Rescue {
-                state: "waiting".into(),
+                state: RescueState::Waiting.into(),
                 ..Rescue::default()
             });
             (rescue.copied, rescue.paused) = (rescue.copied.max(activity.copied), activity.paused);
@@ -150,7 +151,7 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     let is_dual = heartbeat.map_or(backup.is_some_and(|b| b.is_dual), |h| h.partition.is_some());
     let retention_ms = retention_ms.or(heartbeat.and_then(|h| h.log_retention_ms));
     let state = node.state();
-    let needs_log = is_dual && !matches!(state, NodeState::Rescued | NodeState::Retired);
+    let needs_log = is_dual && !matches!(state, PeerState::Rescued | PeerState::Retired);
     let seen_ms = heartbeat.map(|h| h.at_ms).max(backup_at).unwrap_or(0);
     // A node that has retired itself does not start without the store.
     let record = node.current_rescue().cloned().map(|record| {
@@ -161,11 +162,13 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     });
     let rescue = record.map(|record| Rescue {
         state: match record.stage {
-            Stage::Requested => "requested",
-            Stage::Running => "running",
-            Stage::Complete if record.faults.is_empty() || record.is_gap_allowed => "complete",
-            Stage::Complete => "incomplete",
-            Stage::LaterRecords | Stage::Returned => "reopened",
+            Stage::Requested => RescueState::Requested,
+            Stage::Running => RescueState::Running,
+            Stage::Complete if record.faults.is_empty() || record.is_gap_allowed => {
+                RescueState::Complete
+            }
+            Stage::Complete => RescueState::Incomplete,
+            Stage::LaterRecords | Stage::Returned => RescueState::Reopened,
         }
         .into(),
         by: Some(record.rescuer.clone()).filter(|rescuer| !rescuer.is_empty()),
@@ -190,25 +193,14 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
             .is_some_and(|r| r.stage == Stage::Returned);
     FleetNode {
         id: id.into(),
-        state: match state {
-            NodeState::Live => "live",
-            NodeState::Silent => "silent",
-            NodeState::Rescued => "rescued",
-            NodeState::Retired => "retired",
-            NodeState::NoHeartbeat => "no_heartbeat",
-        }
-        .into(),
+        state: state.into(),
         url: heartbeat.map(|h| h.url.clone()),
         version: heartbeat
             .map(|h| &h.version)
             .or(backup.map(|b| &b.version))
             .cloned(),
-        silent_ms: (state == NodeState::Silent).then_some(node.silent_for.as_millis() as u64),
-        presence: node.presence().map(|presence| match presence {
-            Presence::Running => "running".into(),
-            Presence::Unknown => "unknown".into(),
-            Presence::Absent => "absent".into(),
-        }),
+        silent_ms: (state == PeerState::Silent).then_some(node.silent_for.as_millis() as u64),
+        presence: node.presence().map(Into::into),
         stopped,
         undelivered: heartbeat.map(Heartbeat::hooks).or(backup.map(|b| b.hooks)),
         waiting: heartbeat.map(|h| h.waiting),
@@ -229,10 +221,10 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
 fn settings(fleet: &Fleet, config: &Config) -> Option<SettingsLog> {
     let (report, pauses) = (fleet.settings.as_ref()?.report(), config.managed.pauses());
     let state = match report.fault.as_ref().map(|(fault, _)| fault) {
-        None if report.was_read || !pauses.is_held() => "current",
-        None | Some(Fault::Unavailable) => "unavailable",
-        Some(Fault::Invalid) => "invalid",
-        Some(Fault::Fork) => "forked",
+        None if report.was_read || !pauses.is_held() => SettingsState::Current,
+        None | Some(Fault::Unavailable) => SettingsState::Unavailable,
+        Some(Fault::Invalid) => SettingsState::Invalid,
+        Some(Fault::Fork) => SettingsState::Forked,
     };
     Some(SettingsLog {
         entry: report.number,

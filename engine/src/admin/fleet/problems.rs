@@ -11,6 +11,7 @@ use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
 use crate::platform::metrics::added::PEER_FAMILIES;
 use crate::platform::names::SourceId;
+use crate::platform::states::{PeerState, Presence, RescueState, SettingsState};
 
 /// A node that has stopped cleanly and holds hooks is only a warning for this long.
 const RESTART_MS: u64 = 5 * 60 * 1000;
@@ -77,10 +78,15 @@ pub(in crate::admin) fn last_node(fleet: &crate::fleet::Fleet) -> Vec<Problem> {
 
 /// A node without heartbeats that may have hooks, and that does not seem to run.
 fn stranded(nodes: &Nodes, node: &FleetNode) -> Option<Problem> {
-    let presence = node.presence.as_deref().filter(|word| *word != "running")?;
+    let presence = node
+        .presence
+        .as_ref()
+        .filter(|own| **own != Presence::Running)?;
     let has_own_problem = node.rescue.as_ref().is_some_and(|rescue| {
-        matches!(rescue.state.as_str(), "running" | "incomplete")
-            && (nodes.shared || rescue.by.as_ref() == Some(&nodes.node))
+        matches!(
+            rescue.state.known(),
+            Some(RescueState::Running | RescueState::Incomplete)
+        ) && (nodes.shared || rescue.by.as_ref() == Some(&nodes.node))
     });
     if has_own_problem {
         return None;
@@ -100,7 +106,7 @@ fn stranded(nodes: &Nodes, node: &FleetNode) -> Option<Problem> {
         (None, None) => "has an intake log in backup.store, but no backup and no heartbeat".into(),
     };
     Some(Problem::new(
-        Severity::error_if(presence == "absent"),
+        Severity::error_if(*presence == Presence::Absent),
         Code::PeerHooksStranded,
         Subject::Peer(id.clone()),
         format!("Node {id} {facts}. No other node delivers its hooks."),
@@ -176,13 +182,13 @@ fn of_settings(log: &SettingsLog) -> Vec<Problem> {
         );
     }
     let message = format!("This node cannot follow the settings log: {error}. {effects}");
-    let (severity, code, next_step) = match log.state.as_str() {
-        "forked" => (
+    let (severity, code, next_step) = match log.state.known() {
+        Some(SettingsState::Forked) => (
             Severity::Error,
             Code::SettingsForked,
             "Run `ankusa node rejoin` on this node.",
         ),
-        "invalid" => (
+        Some(SettingsState::Invalid) => (
             Severity::Error,
             Code::SettingsInvalid,
             "Give every node the same backup.signing_key list and release, or restore the object.",
@@ -198,7 +204,7 @@ fn of_settings(log: &SettingsLog) -> Vec<Problem> {
             "Check backup.store with `ankusa doctor`.",
         ),
     };
-    let fault = (log.state != "current")
+    let fault = (log.state != SettingsState::Current)
         .then(|| Problem::new(severity, code, Subject::Node, message, next_step));
     let conflict = (!log.conflicts.is_empty()).then(|| {
         let shown = &log.conflicts[..log.conflicts.len().min(10)];
@@ -251,7 +257,12 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
     let deadline = deadline.map(|at| format!(" The intake log covers it until {}.", time(at)));
     let deadline = deadline.unwrap_or_default();
     let start = format!("Start or replace it, or run `ankusa node rescue {id}`.");
-    if !rescue.warnings.is_empty() && matches!(rescue.state.as_str(), "complete" | "incomplete") {
+    if !rescue.warnings.is_empty()
+        && matches!(
+            rescue.state.known(),
+            Some(RescueState::Complete | RescueState::Incomplete)
+        )
+    {
         let is_likely = rescue.was_quarantining && rescue.loss.is_some();
         let likely = if is_likely { LIKELY_LOSS } else { "" };
         add(
@@ -266,9 +277,9 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
             ),
         );
     }
-    match (node.state.as_str(), rescue.state.as_str(), paused) {
-        ("retired", ..) => {}
-        (_, "incomplete", _) => add(
+    match (node.state.known(), rescue.state.known(), paused) {
+        (Some(PeerState::Retired), ..) => {}
+        (_, Some(RescueState::Incomplete), _) => add(
             Severity::Error,
             Code::PeerRescueIncomplete,
             format!(
@@ -286,7 +297,7 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
             ),
             format!("Remove the cause, or run `ankusa node rescue {id}` on another node."),
         ),
-        (_, "running", _) => add(
+        (_, Some(RescueState::Running), _) => add(
             Severity::Warning,
             Code::PeerRescueRunning,
             format!(
@@ -295,8 +306,8 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
             ),
             "Follow it with `ankusa node list`.".into(),
         ),
-        ("silent", ..) if node.stopped && hooks == 0 => {}
-        ("silent", ..) => {
+        (Some(PeerState::Silent), ..) if node.stopped && hooks == 0 => {}
+        (Some(PeerState::Silent), ..) => {
             let silent_ms = node.silent_ms.unwrap_or(0);
             let is_harmless = node.stopped && silent_ms < RESTART_MS;
             let verb = if node.stopped { "stopped" } else { "silent" };
@@ -314,22 +325,26 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
                 start,
             );
         }
-        ("no_heartbeat", "reopened", _) => add(
+        (Some(PeerState::NoHeartbeat), Some(RescueState::Reopened), _) => add(
             Severity::Warning,
             Code::PeerRescueReopened,
             format!("Node {id} has received hooks since its rescue."),
             format!("If it is not running now, run `ankusa node rescue {id}` again."),
         ),
-        ("no_heartbeat", ..) if node.backup_at.is_some() && (hooks > 0 || !node.stopped) => add(
-            Severity::Warning,
-            Code::PeerWithoutHeartbeat,
-            format!(
-                "Node {id} has backups but no heartbeat, so it shares no settings and is not rescued automatically.{deadline}"
-            ),
-            format!(
-                "Upgrade it and set fleet.shared. If it is gone, run `ankusa node rescue {id}`."
-            ),
-        ),
+        (Some(PeerState::NoHeartbeat), ..)
+            if node.backup_at.is_some() && (hooks > 0 || !node.stopped) =>
+        {
+            add(
+                Severity::Warning,
+                Code::PeerWithoutHeartbeat,
+                format!(
+                    "Node {id} has backups but no heartbeat, so it shares no settings and is not rescued automatically.{deadline}"
+                ),
+                format!(
+                    "Upgrade it and set fleet.shared. If it is gone, run `ankusa node rescue {id}`."
+                ),
+            )
+        }
         _ => {}
     }
     found
@@ -337,13 +352,18 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
 
 /// The values of [`PEER_FAMILIES`] for one node.
 fn gauges(node: &FleetNode) -> [Option<u64>; PEER_FAMILIES.len()] {
-    let is_silent = node.state == "silent";
-    let rescue = node.rescue.as_ref().filter(|_| node.state != "retired");
+    let is_silent = node.state == PeerState::Silent;
+    let rescue = node
+        .rescue
+        .as_ref()
+        .filter(|_| node.state != PeerState::Retired);
     [
         Some(is_silent.into()),
         node.undelivered.filter(|_| is_silent),
         (node.log_covers_until.filter(|_| is_silent && !node.stopped)).map(|ms| ms / 1000),
-        rescue.map(|rescue| (rescue.state == "incomplete" || rescue.paused.is_some()).into()),
+        rescue.map(|rescue| {
+            (rescue.state == RescueState::Incomplete || rescue.paused.is_some()).into()
+        }),
         Some(node.sources_differ.into()),
     ]
 }

@@ -5,9 +5,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::admin::api::{self, BREAKER_STATES, to_value};
+use crate::admin::api::{self, to_value};
 use crate::admin::status::findings::merge as merge_findings;
 use crate::admin::verdict::missed::merge as merge_missed;
+use crate::platform::states::{Reported, SinkBreaker};
 
 /// A job has the first of these states that it has on any node.
 const JOB_STATES: [&str; 4] = ["running", "paused", "cancelled", "done"];
@@ -234,9 +235,8 @@ fn job_state(own: &mut String, other: String) {
     }
 }
 
-fn worst_breaker(own: &mut String, other: String) {
-    let rank = |state: &str| BREAKER_STATES.iter().position(|name| *name == state);
-    if rank(&other) > rank(own) {
+fn worst_breaker(own: &mut Reported<SinkBreaker>, other: Reported<SinkBreaker>) {
+    if other.known() > own.known() {
         *own = other;
     }
 }

@@ -6,7 +6,6 @@ use std::mem::discriminant;
 use crate::admin::api::{SinkStatus, Status};
 use crate::config::{Config, SinkKind};
 use crate::cores::Core;
-use crate::delivery::dispatch::dead_code::cause_named;
 use crate::fleet::{self, configuration};
 use crate::health::problems::Subject;
 use crate::health::problems::causes::Circumstances;
@@ -30,7 +29,8 @@ pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumsta
 }
 
 fn server_down(config: &Config, sink: &SinkStatus) -> Option<String> {
-    cause_named(sink.failure.last_failure.as_deref()?)
+    sink.failure
+        .cause
         .filter(|cause| cause.meaning().is_of_server)?;
     match &config
         .source(&sink.tenant, &sink.source)?

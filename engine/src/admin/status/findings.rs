@@ -14,6 +14,7 @@ use crate::admin::access::Principal;
 use crate::admin::api::{Finding, FleetNode, Nodes, Verdict};
 use crate::admin::fleet::{nodes, problems};
 use crate::admin::reply::Refused;
+use crate::cores::backups::Conflict;
 use crate::cores::{Core, ask};
 use crate::fleet::{self, Fleet};
 use crate::health::problems::drops::{self, Cause};
@@ -22,6 +23,7 @@ use crate::host_loss::lost_periods::MARGIN_MS;
 use crate::ingest::counts::{DUPLICATES, REFUSED};
 use crate::platform::gaps;
 use crate::platform::names::{SinkId, SourceId};
+use crate::platform::states::{Presence, Reported, RescueState};
 use crate::platform::system::lock;
 use crate::records::counts::{Scope, Sum};
 
@@ -182,8 +184,8 @@ fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
         return None;
     };
     let message = format!("After the rescue of node {id}: {causes}.");
-    let next_step = match rescue.state.as_str() {
-        "incomplete" => rescue.next_step(id),
+    let next_step = match rescue.state.known() {
+        Some(RescueState::Incomplete) => rescue.next_step(id),
         _ if loss.until.is_none() && rescue.completed_at.is_some() => {
             format!(
                 "If that node stays off, run `ankusa node rescue {id} --allow-gap` to end this note."
@@ -201,7 +203,7 @@ fn of_peers(nodes: &Nodes) -> impl Iterator<Item = (Verdict, Problem)> {
         let mut running = nodes
             .items
             .iter()
-            .filter(|node| node.presence.as_deref() == Some("running"));
+            .filter(|node| matches!(node.presence, Some(Reported::Known(Presence::Running))));
         running.any(|node| *subject == Subject::Peer(node.id.clone()))
     };
     problems::find(nodes)
@@ -270,12 +272,12 @@ pub(in crate::admin) fn of_traffic(
 fn of_backups(core: &Core) -> impl Iterator<Item = (Verdict, Problem)> {
     let stores = std::iter::once(&core.backups).chain(core.backups.secondary());
     stores.filter_map(|store| {
-        let (code, text) = store.runs().2.error?;
-        let verdict = match code {
-            "backup_ahead" | "foreign_backup" => Verdict::Failed,
-            "prefix_shared" => Verdict::Pending,
-            _ => return None,
+        let (.., last) = store.runs();
+        let verdict = match last.conflict()? {
+            Conflict::OtherHooks => Verdict::Failed,
+            Conflict::Shared => Verdict::Pending,
         };
+        let (_, text) = last.error?;
         let message = format!("The backups may hold hooks that this node lacks: {text}.");
         Some((
             verdict,

@@ -40,22 +40,6 @@ impl Report {
         view.queue.quarantined = view.queue.quarantined.max(self.not_backed_up);
         view.queue.quarantined_not_backed_up = self.not_backed_up;
         view.restored_replays = self.restored_replays;
-        view.at_risk = at_risk(&view.at_risk, self.not_backed_up);
-    }
-}
-
-/// Adds the quarantined hooks that no backup has to the sentence about all other hooks.
-pub(super) fn at_risk(others: &str, count: u64) -> String {
-    let hooks = match count {
-        0 => return others.into(),
-        1 => "1 quarantined hook that no backup has".into(),
-        _ => format!("{count} quarantined hooks that no backup has"),
-    };
-    match others.strip_prefix("Nothing, ") {
-        Some(condition) => {
-            format!("Losing this host would lose {hooks}. Other hooks are safe, {condition}")
-        }
-        None => format!("{others} The loss would include {hooks}."),
     }
 }
 

@@ -1,11 +1,12 @@
 //! Reports acknowledged hooks that may already be lost.
 
-use crate::admin::api::{Nodes, Status};
+use crate::admin::api::Nodes;
 use crate::admin::fleet::problems::{LIKELY_LOSS, others};
 use crate::cores::Core;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
 use crate::host_loss::recent_losses::{self, RecentLoss};
+use crate::platform::states::PeerState;
 
 /// A planned replacement is no problem; only the report mentions it.
 pub(super) fn problems(core: &Core, nodes: &Nodes) -> impl Iterator<Item = Problem> {
@@ -20,7 +21,7 @@ pub(super) fn all(core: &Core, nodes: &Nodes) -> Vec<(RecentLoss, Problem)> {
         own.iter()
             .map(|loss| (*loss, problem(loss, &nodes.node, true))),
     );
-    for node in others(nodes).filter(|node| node.state != "live") {
+    for node in others(nodes).filter(|node| node.state != PeerState::Live) {
         found.extend(
             node.losses
                 .iter()
@@ -78,17 +79,4 @@ fn problem(loss: &RecentLoss, id: &str, is_own: bool) -> Problem {
         codes[usize::from(loss.only_quarantined)],
     );
     Problem::new(severity, code, subject, message, next_step).with_loss(loss.of_node(id))
-}
-
-/// Replaces `at_risk` while the node refuses to start because of a gap in the intake log.
-pub(super) fn add_gap(view: &mut Status) {
-    let reason = view.intake.as_ref().and_then(|log| log.reason.as_deref());
-    let cause = match reason.unwrap_or_default().split(':').next() {
-        Some("intake_truncated") => "has deleted records that this store has not read",
-        Some("intake_recreated") => "is not the one that this store last read, or has lost records",
-        _ => return,
-    };
-    view.at_risk = format!(
-        "The intake log {cause}. Any undelivered hooks of this node in that gap are missing."
-    );
 }

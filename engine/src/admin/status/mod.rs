@@ -123,7 +123,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         })
     });
     let (ready, reports, host_loss, mut traffic) = futures_util::future::join4(
-        readiness::whole(core),
+        readiness::check(core, false),
         reports,
         host_loss::Report::gather(core),
         admin.traffic.report(),
@@ -188,8 +188,9 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         archive_bytes: archive::usage(core).map(|usage| usage.archive_bytes),
     });
     let now_ms = core.host.wall_ms();
-    let (mode, promise) = risk::promise(&config);
     let placement = risk::placement(core);
+    let (mode, promise) = risk::promise(&config, &placement);
+    let pending = &config.extensions().pending_restart;
     let mut view = Status {
         instance: config.node.name.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
@@ -200,8 +201,9 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         now: now_ms,
         started_at: admin.started_at_ms,
         ready: ready.is_ready,
-        promise: promise.into(),
-        at_risk: risk::at_risk(&config, &placement, core.backups.word(now_ms)).into(),
+        promise,
+        restart_needed: pending.keys.clone(),
+        replacement_unsafe: pending.unsafe_keys.clone(),
         counters: counters(registry),
         refusals: traffic::view(&inputs.traffic),
         ack_latency: latency(&recent::merge(&acks)),
@@ -218,10 +220,8 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         sinks,
         ..Status::default()
     };
-    loss::add_gap(&mut view);
-    restart::add_to(&mut view, &config.extensions().pending_restart);
     host_loss.add_to(&mut view);
-    risk::add_placement(&mut view, &placement);
+    view.at_risk = risk::at_risk(&config, &placement, &view);
     if who.is_limited() {
         let own = inputs
             .quarantined
@@ -291,7 +291,8 @@ pub(super) fn latency(acks: &Histogram<u64>) -> AckLatency {
 fn intake(intake: &Intake) -> IntakeStatus {
     let pending = intake.log.pending();
     IntakeStatus {
-        state: intake.word().into(),
+        state: intake.state().into(),
+        obstacle: intake.status.obstacle(),
         reason: intake.reason(),
         breaker: intake.log.breaker().word().into(),
         topic: intake.topic.name.clone(),
@@ -309,7 +310,7 @@ fn backup(backups: &Backups, now_ms: u64) -> BackupStatus {
         .max();
     let failure = stores().find_map(|store| store.runs().2.error);
     BackupStatus {
-        state: backups.word(now_ms).into(),
+        state: backups.state(now_ms).into(),
         age_ms: newest_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
         error: failure.map(|(_, text)| text),
     }

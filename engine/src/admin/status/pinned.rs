@@ -9,7 +9,9 @@ use super::capacity::Limit;
 use super::{problems, risk, senders, watch};
 use crate::admin::api::Status;
 use crate::admin::fleet;
+use crate::commit::log::status::Obstacle;
 use crate::config::Config;
+use crate::delivery::dispatch::dead_code::cause_named;
 use crate::health::problems::{Listed, Problem};
 use crate::host_loss::placement::Placement;
 
@@ -43,8 +45,19 @@ impl Results {
     }
 }
 
-fn status(members: Value) -> Status {
-    serde_json::from_value(members).expect("a status")
+/// Also sets the typed causes, which a response has only as text.
+pub(super) fn status(members: Value) -> Status {
+    let mut status: Status = serde_json::from_value(members).expect("a status");
+    for sink in &mut status.sinks {
+        sink.failure.cause = sink.failure.last_failure.as_deref().and_then(cause_named);
+    }
+    if let Some(log) = &mut status.intake {
+        let reason = log.reason.as_deref().unwrap_or_default();
+        log.obstacle = reason
+            .starts_with("intake_truncated")
+            .then_some(Obstacle::Truncated);
+    }
+    status
 }
 
 fn of_node(results: &mut Results) {
@@ -133,18 +146,13 @@ fn at_risk(
     backup: &str,
     has: impl Fn(char) -> bool,
 ) -> String {
-    let mut view =
-        status(json!({ "intake": { "reason": has('g').then_some("intake_truncated: why") } }));
-    view.at_risk = risk::at_risk(config, placement, backup).into();
-    super::loss::add_gap(&mut view);
-    let pending = crate::config::extensions::PendingRestart {
-        unsafe_keys: Vec::from_iter(has('k').then(|| "backup.store".into())),
-        ..Default::default()
-    };
-    super::restart::add_to(&mut view, &pending);
-    view.at_risk = super::host_loss::at_risk(&view.at_risk, has('q').into());
-    risk::add_placement(&mut view, placement);
-    view.at_risk
+    let status = status(json!({
+        "backup": { "state": backup },
+        "intake": { "reason": has('g').then_some("intake_truncated: why") },
+        "replacement_unsafe": Vec::from_iter(has('k').then_some("backup.store")),
+        "queue": { "quarantined_not_backed_up": u64::from(has('q')) },
+    }));
+    risk::at_risk(config, placement, &status)
 }
 
 /// The letters stand for a local archive, backups and log, a gap in the log, changed keys, a mount and a quarantined hook.

@@ -8,10 +8,12 @@ use crate::admin::api::{
     BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota,
 };
 use crate::delivery::dispatch::LONG_PAUSE_MS;
+use crate::delivery::dispatch::outcome::Cause;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::{duration, size, time};
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
+use crate::platform::states::{BackupState, LogState, Mode, SinkBreaker, StoreState};
 
 /// An undelivered hook older than this causes a warning.
 const BACKLOG_AGE_MS: u64 = 15 * 60 * 1000;
@@ -73,7 +75,7 @@ pub(super) fn find(
 
 pub(super) fn of_sink(status: &Status, sink: &SinkStatus) -> Vec<Problem> {
     let mut found = Problems::default();
-    match status.mode == "none" {
+    match status.mode == Mode::None {
         true => found.check_direct_sink(sink, status.now),
         false => found.check_sink(sink, status.now),
     }
@@ -136,8 +138,8 @@ impl Problems {
         let usable = free.saturating_sub(min_free);
         // After a backlog has drained, a small volume consists mostly of spare segments.
         let is_filled = live_bytes >= store.disk_bytes / 4;
-        match store.state.as_str() {
-            "full" => {
+        match store.state.known() {
+            Some(StoreState::Full) => {
                 let (cause, next_step) = match limit {
                     Limit::Disk => ("the disk is full", free_space),
                     Limit::Memory => ("the memory is full", FREE_MEMORY),
@@ -149,12 +151,12 @@ impl Problems {
                     next_step,
                 );
             }
-            "up" if free > 0 && free / 2 < min_free => self.warning(
+            Some(StoreState::Up) if free > 0 && free / 2 < min_free => self.warning(
                 Code::DiskLow,
                 "Free disk space is below twice wal.min_free_bytes.",
                 free_space,
             ),
-            "up" if free > 0 && is_filled && store.disk_bytes / 4 >= usable => {
+            Some(StoreState::Up) if free > 0 && is_filled && store.disk_bytes / 4 >= usable => {
                 let message = format!(
                     "The store has taken 80 % or more of the disk space that it can use. \
                      After another {}, hooks are refused.",
@@ -162,24 +164,24 @@ impl Problems {
                 );
                 self.warning(Code::DiskLow, &message, free_space);
             }
-            "up" => {}
-            state => self.error(
+            Some(StoreState::Up) => {}
+            _ => self.error(
                 Code::StoreUnavailable,
-                &format!("The store is {state}."),
+                &format!("The store is {}.", store.state),
                 "Check the node's log and the kernel log for disk errors.",
             ),
         }
     }
 
     fn check_intake(&mut self, intake: &IntakeStatus) {
-        if let state @ ("down" | "recovering") = intake.state.as_str() {
+        if let Some(state @ (LogState::Down | LogState::Recovering)) = intake.state.known() {
             let reason = intake
                 .reason
                 .as_ref()
                 .map(|reason| format!(" ({reason})"))
                 .unwrap_or_default();
             // A refused recovery begins with its error code, and is not a fault of the brokers.
-            let next_step = if reason.starts_with(" (intake_") {
+            let next_step = if intake.obstacle.is_some() {
                 "Follow the message. docs/operate/host-loss.md explains its error code."
             } else {
                 "Check the intake log with `ankusa doctor`. Do not restart the node during an outage: it recovers by itself, but cannot start without the log."
@@ -202,7 +204,7 @@ impl Problems {
     fn check_backup(&mut self, backup: &BackupStatus) {
         let next_step =
             "Check the backup stores with `ankusa doctor`, then run `ankusa backup now`.";
-        if backup.state == "stale" {
+        if backup.state == BackupState::Stale {
             self.error(
                 Code::BackupStale,
                 "The newest backup is older than backup.max_age_ms.",
@@ -210,11 +212,7 @@ impl Problems {
             );
         }
         if let Some(error) = &backup.error {
-            let severity = if backup.state == "fresh" {
-                Severity::Warning
-            } else {
-                Severity::Error
-            };
+            let severity = Severity::error_if(backup.state != BackupState::Fresh);
             self.add(
                 severity,
                 Code::BackupFailed,
@@ -349,7 +347,7 @@ impl Problems {
                 },
                 format!("Run `ankusa sink resume {flags}`."),
             ));
-        } else if view.breaker != "closed" && view.kind.is_some() {
+        } else if view.breaker != SinkBreaker::Closed && view.kind.is_some() {
             let cause = last_cause(view).unwrap_or("cause unknown");
             let response = remedy::last_response(view);
             self.0.push(Problem::new(
@@ -435,7 +433,7 @@ fn waits_for_token(sink: &SinkStatus, now_ms: u64) -> bool {
     let failure = &sink.failure;
     let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < 30_000;
     sink.waiting > 0
-        && failure.last_failure.as_deref() == Some("token")
+        && failure.cause == Some(Cause::TOKEN)
         && failure.last_failure_at.is_some_and(is_recent)
 }
 
@@ -462,7 +460,7 @@ mod tests {
 
     /// The status of a ready node, with `members` changed.
     fn status_with(members: &Value) -> Status {
-        let mut status: Status = serde_json::from_value(members.clone()).expect("a status");
+        let mut status = crate::admin::status::pinned::status(members.clone());
         status.ready = members["ready"] != false;
         status
     }

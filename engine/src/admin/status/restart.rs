@@ -2,28 +2,8 @@
 
 use crate::admin::api::Status;
 use crate::config::Config;
-use crate::config::extensions::PendingRestart;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::operations::reload::data_dir;
-
-/// Adds the keys to a status view, and corrects its `at_risk`.
-pub(super) fn add_to(view: &mut Status, pending: &PendingRestart) {
-    view.restart_needed = pending.keys.clone();
-    view.replacement_unsafe = pending.unsafe_keys.clone();
-    if pending.unsafe_keys.is_empty() {
-        return;
-    }
-    let mut risk = format!(
-        "Losing this host could lose any undelivered hook: the node still uses the old {}, and a \
-         replacement would start with the edited file.",
-        pending.unsafe_keys.join(", ")
-    );
-    let others = &view.at_risk;
-    if !others.contains("Nothing") {
-        risk = format!("{risk} {others}");
-    }
-    view.at_risk = risk;
-}
 
 pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {
     let keys = status.restart_needed.join(", ");

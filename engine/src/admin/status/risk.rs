@@ -3,10 +3,12 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::admin::api::Status;
+use crate::commit::log::status::Obstacle;
 use crate::config::resolved::Log;
 use crate::config::{Config, WalType};
 use crate::cores::Core;
 use crate::host_loss::placement::Placement;
+use crate::platform::states::{BackupState, Mode};
 
 pub(super) fn placement(core: &Core) -> Placement {
     core.service::<Arc<OnceLock<Placement>>>()
@@ -15,86 +17,120 @@ pub(super) fn placement(core: &Core) -> Placement {
 }
 
 /// The name of the mode, and what a 2xx response guarantees in it.
-pub(super) fn promise(config: &Config) -> (&'static str, &'static str) {
-    match config.wal.kind {
+pub(super) fn promise(config: &Config, placement: &Placement) -> (Mode, String) {
+    let (mode, text) = match config.wal.kind {
         WalType::Dual if config.has_bucket_log() => (
-            "dual",
+            Mode::Dual,
             "Each hook is synced to disk and stored in the intake log in backup.store before it is acknowledged. Quarantined hooks are only synced to disk.",
         ),
         WalType::Disk => (
-            "disk",
+            Mode::Disk,
             "Each hook is synced to this host's disk before it is acknowledged.",
         ),
         WalType::Dual => (
-            "dual",
+            Mode::Dual,
             "Each hook is synced to disk and confirmed by the intake log before it is acknowledged. Quarantined hooks are only synced to disk.",
         ),
         WalType::None => (
-            "none",
+            Mode::None,
             "Each hook is confirmed by its sinks before it is acknowledged.",
+        ),
+    };
+    let Some(name) = placement.unsafe_fs else {
+        return (mode, text.into());
+    };
+    let mut text = format!(
+        "Each hook is written to {name}, where a restart of the host or container can lose it."
+    );
+    if mode == Mode::Dual {
+        text += " Unless it is quarantined, the intake log confirms it before it is acknowledged.";
+    }
+    (mode, text)
+}
+
+/// What the loss of this host means for the undelivered hooks outside the quarantine.
+enum Undelivered {
+    NotStored,
+    SafeUnless(&'static str),
+    AtRisk(&'static str),
+}
+
+fn undelivered(config: &Config, placement: &Placement, status: &Status) -> Undelivered {
+    use Undelivered::{AtRisk, NotStored, SafeUnless};
+    let has_remote_log = matches!(config.intake_log(), Some(Log::Kafka | Log::Jetstream));
+    let obstacle = status.intake.as_ref().and_then(|log| log.obstacle);
+    let backup = status.backup.as_ref().and_then(|own| own.state.known());
+    match (has_remote_log, backup.unwrap_or(BackupState::Off)) {
+        _ if obstacle == Some(Obstacle::Truncated) => AtRisk(
+            "The intake log has deleted records that this store has not read. Any undelivered hooks of this node in that gap are missing.",
+        ),
+        _ if obstacle == Some(Obstacle::Recreated) => AtRisk(
+            "The intake log is not the one that this store last read, or has lost records. Any undelivered hooks of this node in that gap are missing.",
+        ),
+        _ if config.wal.kind == WalType::None => NotStored,
+        _ if config.has_bucket_log() && !placement.has_local_log => {
+            SafeUnless("backup.store is lost together with this host")
+        }
+        _ if placement.has_local_log && placement.has_only_local_backups => AtRisk(
+            "Losing this host would lose all undelivered hooks: backup.store, with the intake log, is on it too. Losing only the data directory would lose none.",
+        ),
+        (true, _) if placement.has_only_local_backups => AtRisk(
+            "Losing this host would lose the backups, and with them all undelivered hooks that are not in the intake log.",
+        ),
+        (true, BackupState::Fresh) => {
+            SafeUnless("the intake log or the backups are lost together with this host")
+        }
+        (true, _) => AtRisk(
+            "Losing this host would lose undelivered hooks that have expired from the intake log: there is no recent backup.",
+        ),
+        (false, BackupState::Off | BackupState::NoneYet) => {
+            AtRisk("Losing this disk would lose all undelivered hooks: there is no backup.")
+        }
+        (false, _) if placement.has_only_local_backups => AtRisk(
+            "Losing this host would lose all undelivered hooks: the backups are on it too. Losing only the store would lose those received since the last backup.",
+        ),
+        (false, _) => AtRisk(
+            "Losing this disk would lose the undelivered hooks received since the last backup.",
         ),
     }
 }
 
-/// What the loss of this host would lose. `backup` is the readiness state of the backups.
-pub(super) fn at_risk(config: &Config, placement: &Placement, backup: &str) -> &'static str {
-    let has_remote_log = matches!(config.intake_log(), Some(Log::Kafka | Log::Jetstream));
-    match (has_remote_log, backup) {
-        _ if config.wal.kind == WalType::None => "Nothing: this node stores no hooks.",
-        _ if config.has_bucket_log() && !placement.has_local_log => {
-            "Nothing, unless backup.store is lost together with this host."
-        }
-        _ if placement.has_local_log && placement.has_only_local_backups => {
-            "Losing this host would lose all undelivered hooks: backup.store, with the intake log, is on it too. Losing only the data directory would lose none."
-        }
-        (true, _) if placement.has_only_local_backups => {
-            "Losing this host would lose the backups, and with them all undelivered hooks that are not in the intake log."
-        }
-        (true, "fresh") => {
-            "Nothing, unless the intake log or the backups are lost together with this host."
-        }
-        (true, _) => {
-            "Losing this host would lose undelivered hooks that have expired from the intake log: there is no recent backup."
-        }
-        (false, "off" | "none") => {
-            "Losing this disk would lose all undelivered hooks: there is no backup."
-        }
-        (false, _) if placement.has_only_local_backups => {
-            "Losing this host would lose all undelivered hooks: the backups are on it too. Losing only the store would lose those received since the last backup."
-        }
-        (false, _) => {
-            "Losing this disk would lose the undelivered hooks received since the last backup."
-        }
-    }
-}
-
-/// Adds a local archive, the mount of the store and an unsafe file system to both texts.
-pub(super) fn add_placement(view: &mut Status, placement: &Placement) {
-    if placement.has_local_archive {
-        let archive = "The archive would be lost with this host, and with it all delivered and skipped hooks.";
-        view.at_risk = match view.at_risk.strip_prefix("Nothing, ") {
-            Some(condition) => format!("{archive} Undelivered hooks are safe, {condition}"),
-            None => format!("{} {archive}", view.at_risk),
-        };
-    }
-    if let Some(mount) = placement
-        .store_mount
-        .as_ref()
-        .filter(|_| view.tenants.is_none())
-    {
-        view.at_risk += &format!(" backup.store is on the mount {mount}.");
-    }
-    if let Some(name) = placement.unsafe_fs {
-        let stored = format!(
-            "Each hook is written to {name}, where a restart of the host or container can lose it"
-        );
-        view.promise = match view.intake {
-            Some(_) => format!(
-                "{stored}. Unless it is quarantined, the intake log confirms it before it is acknowledged."
-            ),
-            None => format!("{stored}."),
-        };
-    }
+/// The text of `at_risk`. It says "Nothing" only if nothing else would be lost either.
+pub(super) fn at_risk(config: &Config, placement: &Placement, status: &Status) -> String {
+    let keys = status.replacement_unsafe.join(", ");
+    let edited = (!keys.is_empty())
+        .then(|| format!("Losing this host could lose any undelivered hook: the node still uses the old {keys}, and a replacement would start with the edited file."));
+    let mut quarantined = match status.queue.quarantined_not_backed_up {
+        0 => None,
+        1 => Some("1 quarantined hook that no backup has".into()),
+        count => Some(format!("{count} quarantined hooks that no backup has")),
+    };
+    let mut archive = placement.has_local_archive.then_some(
+        "The archive would be lost with this host, and with it all delivered and skipped hooks.",
+    );
+    let hooks = match undelivered(config, placement, status) {
+        Undelivered::AtRisk(text) => Some(text.into()),
+        _ if edited.is_some() => None,
+        Undelivered::NotStored => Some("Nothing: this node stores no hooks.".into()),
+        Undelivered::SafeUnless(condition) => Some(if let Some(hooks) = quarantined.take() {
+            format!(
+                "Losing this host would lose {hooks}. Other hooks are safe, unless {condition}."
+            )
+        } else if let Some(archive) = archive.take() {
+            format!("{archive} Undelivered hooks are safe, unless {condition}.")
+        } else {
+            format!("Nothing, unless {condition}.")
+        }),
+    };
+    let mount = placement.store_mount.as_ref();
+    let sentences = [
+        edited,
+        hooks,
+        quarantined.map(|hooks| format!("The loss would include {hooks}.")),
+        archive.map(String::from),
+        mount.map(|mount| format!("backup.store is on the mount {mount}.")),
+    ];
+    Vec::from_iter(sentences.into_iter().flatten()).join(" ")
 }
 
 #[cfg(test)]
@@ -119,15 +155,10 @@ mod tests {
                 store_mount: None,
                 unsafe_fs: Some("tmpfs"),
             };
-            let mut view = Status {
-                at_risk: at_risk(&config, &placement, "fresh").into(),
-                ..Status::default()
-            };
-            add_placement(&mut view, &placement);
-            assert!(
-                view.at_risk.starts_with(start) && view.promise.contains("tmpfs"),
-                "{view:?}"
-            );
+            let status = serde_json::from_str(r#"{"backup":{"state":"fresh"}}"#).expect("a status");
+            let text = at_risk(&config, &placement, &status);
+            assert!(text.starts_with(start), "{text}");
+            assert!(promise(&config, &placement).1.contains("tmpfs"));
         }
     }
 }

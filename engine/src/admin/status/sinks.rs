@@ -13,6 +13,7 @@ use crate::config::{Config, RetryConfig};
 use crate::cores::Core;
 use crate::platform::backoff::Backoff;
 use crate::platform::names::{SinkId, SourceId};
+use crate::platform::states::SinkBreaker;
 use crate::routing::yield_if_due;
 use crate::shard::Shard;
 
@@ -140,7 +141,8 @@ pub(super) async fn views(
         .filter(|(_, row)| row.kind.is_some() || row.waiting + row.dead > 0)
         .collect();
     rows.sort_by_key(|(_, row)| {
-        let is_failing = row.load.breaker > 0 || row.forbidden_broker.is_some();
+        let is_failing =
+            row.load.breaker() != SinkBreaker::Closed || row.forbidden_broker.is_some();
         Reverse((is_failing, row.dead > 0, row.load.is_paused))
     });
     let mut views = Vec::new();
@@ -154,8 +156,8 @@ pub(super) async fn views(
             .and_then(|since_ms| {
                 let source = config.source(&name.tenant, &name.source)?;
                 let failing_ms = (host.mono_us() / 1000).saturating_sub(since_ms);
-                let outage_left_ms = match row.load.breaker {
-                    0 => 0,
+                let outage_left_ms = match row.load.breaker() {
+                    SinkBreaker::Closed => 0,
                     _ => config.delivery.outage_ms.saturating_sub(failing_ms),
                 };
                 let left_ms =
@@ -173,7 +175,7 @@ pub(super) async fn views(
             waiting: row.waiting,
             in_flight: row.load.in_flight,
             dead: row.dead,
-            breaker: row.load.breaker_state(),
+            breaker: row.load.breaker().into(),
             next_probe_at: row.load.next_probe_at_ms,
             retry_after_until: row.load.retry_after_until_ms,
             pace: row.load.pace(),

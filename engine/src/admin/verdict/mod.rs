@@ -14,6 +14,7 @@ use std::ops::Range;
 use super::api::Verdict::{self, Delivered, Failed, Pending};
 use super::api::{MissedEvents, Report, Unfinished};
 use crate::platform::gaps::Cause;
+use crate::records::counts::marks::Cause as Inexact;
 
 /// `status` takes fewer unverified requests for stray ones.
 const MANY_REFUSALS: u64 = 10;
@@ -236,10 +237,10 @@ impl Report {
         let inexact = self
             .inexact
             .iter()
-            .map(|period| match period.cause.as_str() {
-                "host_loss" | "data_loss" => Failed,
-                "not_counted" => Pending,
-                _ => Delivered,
+            .map(|period| match period.cause.known() {
+                Some(Inexact::HostLoss | Inexact::DataLoss) => Failed,
+                Some(Inexact::NotCounted) => Pending,
+                Some(Inexact::Crash) | None => Delivered,
             });
         let is_partial = coverage == Coverage::Partial || self.kept_since > self.since;
         let findings = self.findings.iter().map(|found| found.verdict);

@@ -9,7 +9,7 @@ use ankusa_net::client::{Client, ClientConfig, TlsClient};
 use ankusa_net::dns::{Resolver, ResolverThreads};
 use futures_util::{StreamExt, stream};
 
-use super::Check;
+use super::{About, Check};
 use crate::config::{Config, resolved};
 use crate::delivery::sinks::{FileWriters, SinkContext, check_destination};
 use crate::platform::runtime::{CoreHost, spawn_small};
@@ -72,7 +72,8 @@ async fn check_one(
             Ok(Destination::Found(text)) => Check::ok(&name, broker.about(text + key_note)),
             Ok(Destination::Unknown(text)) => Check::warning(&name, broker.about(text + key_note)),
             Err(error) => Check::failed(&name, broker.about(error)),
-        },
+        }
+        .about(About::Consumer),
     )
 }
 

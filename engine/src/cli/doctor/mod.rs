@@ -19,7 +19,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::output::{safe_json, table};
@@ -62,6 +62,20 @@ struct Check {
     name: String,
     result: &'static str,
     detail: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    about: Option<About>,
+}
+
+/// Marks the checks that `init --system` treats specially.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(super) enum About {
+    IntakeLog,
+    Consumer,
+    /// The node has no backup.
+    NewNode {
+        other_nodes: Vec<String>,
+    },
 }
 
 impl Check {
@@ -70,6 +84,7 @@ impl Check {
             name: name.into(),
             result: "ok",
             detail: detail.to_string(),
+            about: None,
         }
     }
 
@@ -85,6 +100,13 @@ impl Check {
         Check {
             result: "failed",
             ..Check::ok(name, detail)
+        }
+    }
+
+    fn about(self, about: About) -> Check {
+        Check {
+            about: Some(about),
+            ..self
         }
     }
 

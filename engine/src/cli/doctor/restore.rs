@@ -4,7 +4,7 @@
 use ankusa_recovery::restore::search::{self, Found};
 use ankusa_recovery::restore::{self, Plan};
 
-use super::Check;
+use super::{About, Check};
 use crate::host_loss::backup::restore::is_damage;
 use crate::host_loss::backup::stores::Stores;
 use crate::host_loss::backup::text;
@@ -72,5 +72,7 @@ fn no_backup(stores: &Stores) -> Check {
     if !others.is_empty() {
         detail += &format!(". Other nodes in the store: {}", others.join(", "));
     }
-    Check::warning(NAME, detail)
+    Check::warning(NAME, detail).about(About::NewNode {
+        other_nodes: others,
+    })
 }

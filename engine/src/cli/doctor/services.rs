@@ -4,7 +4,7 @@ use ankusa_intake::{AskError, Verified};
 use ankusa_recovery::internal::Traffic;
 use futures_lite::future::block_on;
 
-use super::Check;
+use super::{About, Check};
 use crate::commit::log::bucket::BucketLog;
 use crate::commit::log::{Adapter, Topic, access};
 use crate::config::resolved::Log;
@@ -15,6 +15,11 @@ use crate::platform::system::System;
 const INTAKE: &str = "intake log";
 
 pub(super) fn intake(config: &Config) -> Vec<Check> {
+    let checks = check_intake(config).into_iter();
+    checks.map(|check| check.about(About::IntakeLog)).collect()
+}
+
+fn check_intake(config: &Config) -> Vec<Check> {
     let Some(intake) = &config.intake else {
         return Vec::new();
     };

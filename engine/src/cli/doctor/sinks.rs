@@ -12,7 +12,7 @@ use ankusa_net::client::{CallError, Client, ClientConfig, Destination, Route, Sc
 use ankusa_net::dns::{Resolver, ResolverThreads};
 use futures_util::{StreamExt, stream};
 
-use super::Check;
+use super::{About, Check};
 use crate::config::egress::Router;
 use crate::config::{Config, SinkKind, SinkUrl, UrlHost, full_name};
 use crate::platform::runtime::spawn_small;
@@ -47,7 +47,9 @@ pub(super) fn brokers(config: &Config) -> Vec<Check> {
     };
     addresses
         .into_iter()
-        .map(|address| Check::of(&format!("broker {address}"), connect(address)))
+        .map(|address| {
+            Check::of(&format!("broker {address}"), connect(address)).about(About::Consumer)
+        })
         .collect()
 }
 
@@ -95,6 +97,7 @@ fn connect_all(config: &Config, targets: Vec<HttpTarget>) -> Result<Vec<Check>, 
                     .map(|()| format!("{origin} accepts connections"))
                     .map_err(|error| format!("{origin}: {error}")),
             )
+            .about(About::Consumer)
         });
         let _ = done.send(checks.buffered(CONCURRENCY).collect::<Vec<_>>().await);
     })?;

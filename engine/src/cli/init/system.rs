@@ -16,6 +16,7 @@ use super::secrets::Secrets;
 use super::{InitArgs, InitError};
 use crate::admin::api::Status;
 use crate::cli::admin_client::call;
+use crate::cli::doctor::About;
 use crate::cli::env_file;
 use crate::cli::output::text;
 use crate::cli::progress::Progress;
@@ -134,10 +135,10 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     let Checked {
         failures,
         other_nodes,
+        has_failure_beside_log,
     } = run_doctor()?;
     // The brokers may need settings that `init` has no options for.
-    let is_of_brokers = |line: &String| args.dual.has_broker() && line.starts_with("intake log:");
-    if !failures.iter().all(is_of_brokers) {
+    if has_failure_beside_log || !failures.is_empty() && !args.dual.has_broker() {
         return Err(InitError::Check(failures.join("\n")));
     }
     if let Some(nodes) = other_nodes {
@@ -272,6 +273,7 @@ pub(super) fn check_as_service() -> Result<(), InitError> {
 #[derive(Default)]
 struct Checked {
     failures: Vec<String>,
+    has_failure_beside_log: bool,
     /// The nodes in the store, if this one has no backup there.
     other_nodes: Option<String>,
 }
@@ -295,17 +297,18 @@ fn run_doctor() -> Result<Checked, InitError> {
         if check["result"] == "ok" || name == "node" {
             continue;
         }
-        // A new node has no backup yet.
-        if name == "restore" && check["result"] == "warning" {
-            let Some((_, nodes)) = line.split_once("Other nodes in the store: ") else {
+        let about = serde_json::from_value(check["about"].clone()).ok();
+        if let Some(About::NewNode { other_nodes }) = &about {
+            if other_nodes.is_empty() {
                 continue;
-            };
-            checked.other_nodes = Some(nodes.into());
+            }
+            checked.other_nodes = Some(other_nodes.join(", "));
         }
-        let is_consumer = name.starts_with("sink ") || name.starts_with("broker ");
-        match check["result"] == "failed" && !is_consumer {
-            true => checked.failures.push(line),
-            false => eprintln!("warning: {line}"),
+        if check["result"] == "failed" && about != Some(About::Consumer) {
+            checked.has_failure_beside_log |= about != Some(About::IntakeLog);
+            checked.failures.push(line);
+        } else {
+            eprintln!("warning: {line}");
         }
     }
     Ok(checked)

@@ -20,6 +20,7 @@ use crate::config::managed::as_written;
 use crate::config::{self, Config, Env, Fault, Origin, Problem};
 use crate::health::problems::Code;
 use crate::operations::reload::requests::{Report, file_sha256};
+use crate::platform::states::PeerState;
 
 /// Other commands that change the file wait until this is dropped.
 pub(in crate::cli) struct LockedFile<'a> {
@@ -197,7 +198,7 @@ impl<'a> LockedFile<'a> {
                 nodes
                     .items
                     .iter()
-                    .all(|node| node.id == nodes.node || node.state == "retired")
+                    .all(|node| node.id == nodes.node || node.state == PeerState::Retired)
             })
     }
 

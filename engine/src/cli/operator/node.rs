@@ -11,6 +11,7 @@ use crate::admin::api::{FleetNode, Nodes, Rescue};
 use crate::cli::admin_client::Response;
 use crate::cli::output::{date, duration, escape, table, text};
 use crate::cli::progress::Progress;
+use crate::platform::states::{PeerState, RescueState};
 
 const ROUTE: &str = "/v1/fleet/nodes";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -100,14 +101,14 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: NodeCommand) -> Re
                 .items
                 .iter()
                 .find(|node| node.id == id)
-                .map(|node| node.state.as_str());
+                .and_then(|node| node.state.known());
             let request = json!({ "node": id, "drain_ms": drain });
             let retire =
                 |context: &Context<'_>| context.call::<Nodes>("POST", "/v1/fleet/retire", &request);
             let nodes = match state {
                 _ if id == nodes.node => retire(context).map(|_| await_retirement(context))??,
-                Some("live") => return Err(NodeError::Running(id).into()),
-                Some("retired" | "rescued") => retire(context)?,
+                Some(PeerState::Live) => return Err(NodeError::Running(id).into()),
+                Some(PeerState::Retired | PeerState::Rescued) => retire(context)?,
                 _ => {
                     start_rescue(context, &id, false)?;
                     await_rescue(context, &id, false)?;
@@ -147,13 +148,13 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: NodeCommand) -> Re
 
 fn list(nodes: &Nodes) -> String {
     let row = |node: &FleetNode| {
-        let mut state = node.state.replace('_', " ");
+        let mut state = node.state.to_string().replace('_', " ");
         if let Some(ms) = node.silent_ms {
             state += &format!(" for {}", duration(ms));
         }
         let notes = [
             (node.id == nodes.node).then(|| "this node".to_owned()),
-            (node.stopped && node.state != "retired").then(|| "stopped cleanly".into()),
+            (node.stopped && node.state != PeerState::Retired).then(|| "stopped cleanly".into()),
             node.sources_differ.then(|| "other sources".into()),
             node.rescue.as_ref().map(describe),
             node.error.clone(),
@@ -163,10 +164,12 @@ fn list(nodes: &Nodes) -> String {
             text(&node.id),
             state,
             text(&node.version),
-            text(
-                node.undelivered
-                    .filter(|_| !matches!(&*node.state, "rescued" | "retired")),
-            ),
+            text(node.undelivered.filter(|_| {
+                !matches!(
+                    node.state.known(),
+                    Some(PeerState::Rescued | PeerState::Retired)
+                )
+            })),
             text(
                 node.backup_at
                     .map(|at| duration(nodes.now.saturating_sub(at))),
@@ -253,17 +256,23 @@ fn await_rescue(
         let has_warnings = rescue
             .as_ref()
             .is_some_and(|rescue| !rescue.warnings.is_empty());
-        match rescue.as_ref().map(|rescue| rescue.state.as_str()) {
-            Some("complete") if allow_gap && has_warnings => drop(start_rescue(context, id, true)?),
-            Some("complete") => return Ok(nodes),
-            Some("incomplete") if allow_gap => drop(start_rescue(context, id, true)?),
-            Some("incomplete") => {
+        // The rescue of a node that is back in service is not listed.
+        let state = rescue
+            .as_ref()
+            .map_or(Some(RescueState::Reopened), |rescue| rescue.state.known());
+        match state {
+            Some(RescueState::Complete) if allow_gap && has_warnings => {
+                drop(start_rescue(context, id, true)?)
+            }
+            Some(RescueState::Complete) => return Ok(nodes),
+            Some(RescueState::Incomplete) if allow_gap => drop(start_rescue(context, id, true)?),
+            Some(RescueState::Incomplete) => {
                 let rescue = rescue.unwrap_or_default();
                 let faults = rescue.faults.join("; ");
                 let next_step = rescue.next_step(id);
                 return Err(NodeError::Incomplete { faults, next_step }.into());
             }
-            None | Some("reopened") if nodes.error.is_none() => {
+            Some(RescueState::Reopened) if nodes.error.is_none() => {
                 return Err(NodeError::Running(id.into()).into());
             }
             _ => watcher.show(rescue, nodes.body.error),
@@ -280,12 +289,14 @@ fn await_retirement(context: &Context<'_>) -> Result<Response<Nodes>, Failure> {
         let is_alone = nodes
             .items
             .iter()
-            .all(|n| n.id == nodes.node || n.state != "live");
+            .all(|n| n.id == nodes.node || n.state != PeerState::Live);
         match (step.state.as_str(), step.error) {
             ("done", _) => return Ok(nodes),
             (_, Some(error)) => return Err(NodeError::NotRetired(error).into()),
             _ => {
-                let is_requested = rescue.as_ref().is_some_and(|r| r.state == "requested");
+                let is_requested = rescue
+                    .as_ref()
+                    .is_some_and(|r| r.state == RescueState::Requested);
                 let advice = format!("run `ankusa node rescue {}` on another node", nodes.node);
                 let reason = match step.state.as_str() {
                     "draining" => {

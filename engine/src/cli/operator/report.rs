@@ -22,6 +22,7 @@ use crate::cli::output::{date, escape, path, table};
 use crate::cli::scope;
 use crate::jobs::scan::unfinished::RUNNING_MS;
 use crate::platform::gaps::{Cause, UNNAMED};
+use crate::records::counts::marks::Cause as Inexact;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PAGE_SOURCES: usize = 500;
@@ -430,14 +431,16 @@ fn down(period: &DownPeriod) -> String {
 
 fn inexact(period: &InexactPeriod) -> String {
     let node = node_name(period.node.as_deref());
-    let cause = match period.cause.as_str() {
-        "crash" => {
+    let cause = match period.cause.known() {
+        Some(Inexact::Crash) => {
             "crashed. The counts of duplicates, refusals, filtered hooks and ends in quarantine may be too low"
         }
-        "host_loss" => {
+        Some(Inexact::HostLoss) => {
             "was restored or rescued from a backup. Later hooks may be lost, uncounted or counted twice"
         }
-        "data_loss" => "lost stored data, as in a repair. Hooks may be missing or counted twice",
+        Some(Inexact::DataLoss) => {
+            "lost stored data, as in a repair. Hooks may be missing or counted twice"
+        }
         _ => "has no complete counts of this period, as before an upgrade",
     };
     escape(&format!(

@@ -11,7 +11,7 @@ mod adapter;
 pub(crate) mod bucket;
 mod lazy_publisher;
 mod memory;
-mod status;
+pub(crate) mod status;
 mod topic;
 
 pub use adapter::Adapter;
@@ -25,6 +25,7 @@ use ankusa_intake::Readiness;
 
 use crate::commit::dual::{DualSettings, NodeLog};
 use crate::config::Config;
+use crate::platform::states::LogState;
 
 /// The node's intake log.
 pub struct Intake {
@@ -63,7 +64,11 @@ impl Intake {
 
     /// The state that `/ready` reports: `up`, `recovering` or `down`.
     pub fn word(&self) -> &'static str {
-        self.status.word(&self.log)
+        self.state().word()
+    }
+
+    pub(crate) fn state(&self) -> LogState {
+        self.status.state(&self.log)
     }
 
     /// Why the log keeps the node unready, or `None` if it does not.

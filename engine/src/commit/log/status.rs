@@ -6,8 +6,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use ankusa_intake::Readiness;
+use ankusa_recovery::{PortError, Refusal};
 
 use crate::commit::dual::{BreakerState, NodeLog};
+use crate::platform::states::LogState;
 use crate::platform::system::lock;
 
 /// The progress of startup recovery.
@@ -20,6 +22,27 @@ pub enum Phase {
     Serving = 1,
     /// Recovery refused to continue and needs an operator.
     Refused = 2,
+}
+
+/// Why the node does not serve, if the reason has an error code and its own advice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Truncated,
+    Recreated,
+    Other,
+}
+
+impl Obstacle {
+    pub(crate) fn of(refusal: &Refusal) -> Option<Obstacle> {
+        match refusal {
+            Refusal::Truncated { .. } => Some(Obstacle::Truncated),
+            Refusal::Recreated { .. } => Some(Obstacle::Recreated),
+            Refusal::NodeMismatch { .. }
+            | Refusal::NotRecovered
+            | Refusal::Node(PortError::Unconfirmed(_)) => Some(Obstacle::Other),
+            _ => None,
+        }
+    }
 }
 
 /// Sentinels for an unknown partition and an unknown position.
@@ -35,6 +58,7 @@ pub struct Status {
     lacks_replicas: AtomicBool,
     /// Why startup is waiting or has refused to continue.
     boot: Mutex<Option<String>>,
+    obstacle: Mutex<Option<Obstacle>>,
     /// What is wrong with the topic.
     topic: Mutex<Option<String>>,
 }
@@ -47,6 +71,7 @@ impl Default for Status {
             earliest: AtomicU64::new(NOWHERE),
             lacks_replicas: AtomicBool::new(false),
             boot: Mutex::default(),
+            obstacle: Mutex::default(),
             topic: Mutex::default(),
         }
     }
@@ -90,6 +115,16 @@ impl Status {
     /// Records why startup is waiting or has refused to continue. Returns true if the reason
     /// changed.
     pub fn set_boot_reason(&self, why: Option<String>) -> bool {
+        self.set_obstacle(None, why)
+    }
+
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        lock(&self.obstacle).filter(|_| self.phase() != Phase::Serving)
+    }
+
+    /// Like [`Status::set_boot_reason`].
+    pub(crate) fn set_obstacle(&self, obstacle: Option<Obstacle>, why: Option<String>) -> bool {
+        *lock(&self.obstacle) = obstacle;
         let mut now = lock(&self.boot);
         let is_changed = *now != why;
         *now = why;
@@ -117,8 +152,8 @@ impl Status {
     pub fn reason(&self, log: &NodeLog, adapter: Readiness) -> Option<String> {
         let boot = lock(&self.boot).clone();
         let topic = lock(&self.topic).clone();
-        match self.word(log) {
-            "up" => None,
+        match self.state(log) {
+            LogState::Up => None,
             _ if self.phase() != Phase::Serving => boot.or(topic),
             _ if topic.is_none()
                 && log.breaker() == BreakerState::Closed
@@ -140,19 +175,23 @@ impl Status {
 
     /// The state that `/ready` reports: `up`, `recovering` or `down`.
     pub fn word(&self, log: &NodeLog) -> &'static str {
+        self.state(log).word()
+    }
+
+    pub(crate) fn state(&self, log: &NodeLog) -> LogState {
         let takes_hooks = log.breaker() == BreakerState::Closed && !log.is_backlogged();
-        word(self.phase(), log.is_verified(), takes_hooks)
+        state(self.phase(), log.is_verified(), takes_hooks)
     }
 }
 
 /// The log is `up` only while hooks are admitted. An idle node still becomes ready after an outage,
 /// because the log monitor closes the breaker with a probe record.
-fn word(phase: Phase, is_verified: bool, takes_hooks: bool) -> &'static str {
+fn state(phase: Phase, is_verified: bool, takes_hooks: bool) -> LogState {
     match phase {
-        Phase::Refused => "down",
-        Phase::Recovering => "recovering",
-        Phase::Serving if is_verified && takes_hooks => "up",
-        Phase::Serving => "down",
+        Phase::Refused => LogState::Down,
+        Phase::Recovering => LogState::Recovering,
+        Phase::Serving if is_verified && takes_hooks => LogState::Up,
+        Phase::Serving => LogState::Down,
     }
 }
 
@@ -164,11 +203,14 @@ mod tests {
     fn every_row_of_readiness() {
         for verified in [true, false] {
             for takes_hooks in [true, false] {
-                let of = |phase| word(phase, verified, takes_hooks);
-                assert_eq!(of(Phase::Refused), "down");
-                assert_eq!(of(Phase::Recovering), "recovering");
+                let of = |phase| state(phase, verified, takes_hooks);
+                assert_eq!(of(Phase::Refused), LogState::Down);
+                assert_eq!(of(Phase::Recovering), LogState::Recovering);
                 let up = verified && takes_hooks;
-                assert_eq!(of(Phase::Serving), if up { "up" } else { "down" });
+                assert_eq!(
+                    of(Phase::Serving),
+                    if up { LogState::Up } else { LogState::Down }
+                );
             }
         }
     }

@@ -19,10 +19,11 @@ use futures_util::StreamExt;
 
 use self::auth::{Clock, Nonces};
 use super::keys::random_id;
-use super::registry::{Heartbeat, NodeState};
+use super::registry::Heartbeat;
 use super::{Fleet, lock, within};
 use crate::config::{Config, UrlHost, parse_url};
 use crate::cores::Core;
+use crate::platform::states::PeerState;
 
 pub(crate) const HEADER: &str = "x-ankusa-peer";
 /// The limit on concurrent requests for one admin request.
@@ -126,7 +127,7 @@ impl Fleet {
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let view = self.registry.view();
         let peers = view.iter().filter(|(id, node)| {
-            **id != self.id && matches!(node.state(), NodeState::Live | NodeState::Silent)
+            **id != self.id && matches!(node.state(), PeerState::Live | PeerState::Silent)
         });
         let peer = |(id, node): (&String, &super::registry::Node)| Peer {
             id: id.clone(),

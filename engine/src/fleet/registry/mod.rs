@@ -12,9 +12,9 @@ mod unfinished;
 pub(crate) use absence::{WATCH_MS, was_stopped_long};
 pub(super) use heartbeat::run;
 pub(crate) use heartbeat::stop;
-pub(crate) use node::{Heartbeat, Node, NodeState, has_newer};
+pub(crate) use node::{Heartbeat, Node, has_newer};
 pub(crate) use profile::Setting;
-pub(crate) use search::Presence;
+
 pub(crate) use unfinished::Unfinished;
 
 use std::collections::BTreeMap;
@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use self::directory::{Directory, Names, Read};
 use super::objects::StoreError;
 use super::{Fleet, Signal, lock};
+use crate::platform::states::PeerState;
 
 /// The limit on the nodes that are tracked.
 const NODES_MAX: usize = 10_000;
@@ -62,7 +63,7 @@ impl Registry {
         let view = self.view();
         let mut live = view
             .values()
-            .filter(|node| node.state() == NodeState::Live)
+            .filter(|node| node.state() == PeerState::Live)
             .flat_map(|node| &node.heartbeat);
         !self.has_listed()
             || lock(&self.error).is_some()
@@ -119,7 +120,7 @@ impl Registry {
         }
         // A node whose objects were deleted is forgotten, unless its hooks may still need a rescue.
         view.retain(|id, node| {
-            let needs_rescue = matches!(node.state(), NodeState::Live | NodeState::Silent);
+            let needs_rescue = matches!(node.state(), PeerState::Live | PeerState::Silent);
             listing.contains_key(id) || needs_rescue || !node.backups.is_empty()
         });
         let none = Names::default();
@@ -202,7 +203,7 @@ impl Fleet {
     /// The ids of the live nodes, in order. This node is among them.
     pub(crate) fn live_nodes(&self) -> Vec<String> {
         let view = self.registry.view();
-        let live = view.iter().filter(|(_, n)| n.state() == NodeState::Live);
+        let live = view.iter().filter(|(_, n)| n.state() == PeerState::Live);
         let mut ids: Vec<_> = live.map(|(id, _)| id.clone()).collect();
         if let Err(at) = ids.binary_search(&self.id) {
             ids.insert(at, self.id.clone());

@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::hour_of;
 use super::profile::{LogName, Profile};
-use super::search::{Activity, Presence};
+use super::search::Activity;
 use super::{Unfinished, View};
 use crate::fleet::rescue::record::{Record, Stage};
 use crate::fleet::retire::Retirement;
 use crate::host_loss::recent_losses::RecentLoss;
+use crate::platform::states::{PeerState, Presence};
 
 /// A node is silent after it has missed this many heartbeats.
 const MISSED_MAX: u32 = 4;
@@ -97,15 +98,6 @@ pub(crate) struct Node {
     pub(super) invalid: [Option<String>; 4],
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NodeState {
-    Live,
-    Silent,
-    Rescued,
-    Retired,
-    NoHeartbeat,
-}
-
 impl Heartbeat {
     pub(super) fn digest(&self) -> String {
         let (url, version, sources) = (&self.url, &self.version, &self.sources);
@@ -158,7 +150,7 @@ impl Heartbeat {
 }
 
 impl Node {
-    pub(crate) fn state(&self) -> NodeState {
+    pub(crate) fn state(&self) -> PeerState {
         let is_current = |beat: u64, backups: &[Option<u64>]| {
             beat >= self.beat && !has_newer(backups, &self.backups)
         };
@@ -168,21 +160,21 @@ impl Node {
                 && is_current(record.heartbeat, &record.backups)
         };
         if (self.retirement.as_ref()).is_some_and(|r| is_current(r.heartbeat, &r.backups)) {
-            NodeState::Retired
+            PeerState::Retired
         } else if self.rescue.as_ref().is_some_and(is_rescued) {
-            NodeState::Rescued
+            PeerState::Rescued
         } else if self.beat == 0 {
-            NodeState::NoHeartbeat
+            PeerState::NoHeartbeat
         } else if self.is_silent() {
-            NodeState::Silent
+            PeerState::Silent
         } else {
-            NodeState::Live
+            PeerState::Live
         }
     }
 
     /// Whether the node can send a heartbeat without an announcement. See [`must_announce`].
     pub(super) fn may_run(&self) -> bool {
-        matches!(self.state(), NodeState::Live | NodeState::Silent)
+        matches!(self.state(), PeerState::Live | PeerState::Silent)
             && !self.heartbeat.as_ref().is_some_and(|beat| beat.is_stopped)
     }
 
@@ -190,13 +182,13 @@ impl Node {
     pub(crate) fn seems_to_serve(&self) -> bool {
         match self.presence() {
             Some(presence) => presence != Presence::Absent,
-            None => self.state() == NodeState::Live && self.may_run(),
+            None => self.state() == PeerState::Live && self.may_run(),
         }
     }
 
     /// Whether the node is retired, and cannot acknowledge a hook without deleting its retirement.
     pub(crate) fn has_left(&self) -> bool {
-        self.state() == NodeState::Retired
+        self.state() == PeerState::Retired
             && self.retirement.as_ref().is_some_and(|r| !r.is_watched)
     }
 
@@ -206,16 +198,16 @@ impl Node {
             return false;
         };
         match self.state() {
-            NodeState::Silent => {
+            PeerState::Silent => {
                 self.silent_for
                     > Duration::from_millis(heartbeat.interval_ms).saturating_mul(2 * MISSED_MAX)
             }
-            NodeState::Rescued => true,
-            NodeState::Retired => self
+            PeerState::Rescued => true,
+            PeerState::Retired => self
                 .retirement
                 .as_ref()
                 .is_some_and(|retirement| retirement.is_automatic),
-            NodeState::Live | NodeState::NoHeartbeat => false,
+            PeerState::Live | PeerState::NoHeartbeat => false,
         }
     }
 
@@ -231,13 +223,13 @@ impl Node {
 
     /// Whether the node can be the leader.
     pub(in crate::fleet) fn can_lead(&self) -> bool {
-        self.state() == NodeState::Live && self.heartbeat.as_ref().is_some_and(|h| !h.is_unready)
+        self.state() == PeerState::Live && self.heartbeat.as_ref().is_some_and(|h| !h.is_unready)
     }
 
     /// Why an object of the node cannot be used. The heartbeats and backups of a node that has left
     /// keep the signature of a key that may have been removed since.
     pub(crate) fn error(&self) -> Option<&String> {
-        let has_left = matches!(self.state(), NodeState::Rescued | NodeState::Retired);
+        let has_left = matches!(self.state(), PeerState::Rescued | PeerState::Retired);
         let first = self.invalid.iter().flatten().next();
         first.filter(|_| !has_left || self.beat > 0)
     }
@@ -274,7 +266,7 @@ pub(super) fn must_announce(view: &View, id: &str, number: u64, digest: &str) ->
         return true;
     };
     let is_old = |node: &Node| {
-        node.state() == NodeState::Live
+        node.state() == PeerState::Live
             && (node.heartbeat.as_ref()).is_some_and(Heartbeat::is_of_release_0_3)
     };
     hour_of(*last) != hour_of(number)
@@ -347,7 +339,7 @@ mod tests {
     #[test]
     fn state_follows_heartbeats_rescues_and_retirements() {
         let mut node = Node::default();
-        assert_eq!(node.state(), NodeState::NoHeartbeat);
+        assert_eq!(node.state(), PeerState::NoHeartbeat);
         node.heartbeat = Some(Heartbeat {
             interval_ms: 1000,
             // A wrong clock has no effect.
@@ -355,11 +347,11 @@ mod tests {
             ..Heartbeat::default()
         });
         node.observe(5, SECOND * 100);
-        assert_eq!(node.state(), NodeState::Live);
+        assert_eq!(node.state(), PeerState::Live);
         node.observe(5, SECOND * 4);
-        assert_eq!(node.state(), NodeState::Live);
+        assert_eq!(node.state(), PeerState::Live);
         node.observe(4, SECOND);
-        assert_eq!(node.state(), NodeState::Silent);
+        assert_eq!(node.state(), PeerState::Silent);
         let mut record = Record {
             stage: Stage::Complete,
             heartbeat: 5,
@@ -367,10 +359,10 @@ mod tests {
             ..Record::default()
         };
         node.rescue = Some(record.clone());
-        assert_eq!(node.state(), NodeState::Silent);
+        assert_eq!(node.state(), PeerState::Silent);
         record.is_gap_allowed = true;
         node.rescue = Some(record);
-        assert_eq!(node.state(), NodeState::Rescued);
+        assert_eq!(node.state(), PeerState::Rescued);
         assert!(node.is_missed());
         node.retirement = Some(Retirement {
             heartbeat: 5,
@@ -378,16 +370,16 @@ mod tests {
             is_watched: false,
             is_automatic: false,
         });
-        assert_eq!(node.state(), NodeState::Retired);
+        assert_eq!(node.state(), PeerState::Retired);
         assert!(!node.is_missed());
         node.retirement
             .iter_mut()
             .for_each(|retirement| retirement.is_automatic = true);
         assert!(node.is_missed());
         node.observe(6, SECOND);
-        assert_eq!(node.state(), NodeState::Live);
+        assert_eq!(node.state(), PeerState::Live);
         node.observe(6, SECOND * 5);
-        assert_eq!(node.state(), NodeState::Silent);
+        assert_eq!(node.state(), PeerState::Silent);
         assert!(node.current_rescue().is_none());
     }
 }

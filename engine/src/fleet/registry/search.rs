@@ -10,12 +10,13 @@ use ankusa_intake::AskError;
 use ankusa_recovery::backup::{Manifest, owner};
 
 use super::node::BackupSummary;
-use super::{NODES_MAX, Node, NodeState, Registry, View};
+use super::{NODES_MAX, Node, Registry, View};
 use crate::commit::log::bucket::{BucketLog, ROOT};
 use crate::fleet::place::{Backup, Place};
 use crate::fleet::{Fleet, is_node_id, lock, rescue};
 use crate::host_loss::backup::last_run::is_registered;
 use crate::host_loss::log_trim::first_needed;
+use crate::platform::states::{PeerState, Presence};
 
 /// The interval between searches, in heartbeats. A node without writes for less time is not absent.
 const SEARCH_HEARTBEATS: u32 = 30;
@@ -23,15 +24,6 @@ const SEARCH_HEARTBEATS: u32 = 30;
 const RETRY_HEARTBEATS: u32 = 3;
 /// A node is absent after it has missed this many backups.
 const MISSED_BACKUPS: u64 = 3;
-
-/// Whether a node without heartbeats runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Presence {
-    Running,
-    /// It has stopped recently, or this node may be its replacement.
-    Unknown,
-    Absent,
-}
 
 /// What the searches have seen of a node's writes. Times are by this node's clock.
 #[derive(Clone, Debug, Default)]
@@ -186,7 +178,7 @@ impl Node {
     /// Set for a node without heartbeats, unless it is rescued or known to have no hooks.
     pub(crate) fn presence(&self) -> Option<Presence> {
         self.presence
-            .filter(|_| self.state() == NodeState::NoHeartbeat)
+            .filter(|_| self.state() == PeerState::NoHeartbeat)
     }
 }
 

@@ -4,8 +4,9 @@ use ankusa_recovery::backup::catalog;
 
 use super::record::Record;
 use super::{RescueError, has_records};
-use crate::fleet::registry::{Node, NodeState};
+use crate::fleet::registry::Node;
 use crate::fleet::{Fleet, retire};
+use crate::platform::states::PeerState;
 
 /// Names an absent node whose log has hooks, or cannot be read.
 pub(crate) fn find(fleet: &Fleet) -> Option<String> {
@@ -16,7 +17,7 @@ pub(crate) fn find(fleet: &Fleet) -> Option<String> {
         has_records(&fleet.system, &log, id, 0, bounds.earliest..bounds.head)
     };
     for (id, node) in fleet.registry.view().iter() {
-        let is_absent = *id != fleet.id && node.state() != NodeState::Live && !node.has_left();
+        let is_absent = *id != fleet.id && node.state() != PeerState::Live && !node.has_left();
         let has_log = node.intake_log() == fleet.intake_log().as_ref();
         if is_absent && has_log && has_hooks(id).unwrap_or(true) {
             return Some(format!(
@@ -29,7 +30,7 @@ pub(crate) fn find(fleet: &Fleet) -> Option<String> {
 
 /// Once any hook is erased, trims the log of a retired node before its watch ends.
 pub(super) fn trim(fleet: &Fleet, id: &str, node: &Node) {
-    let is_due = node.state() == NodeState::Retired && !fleet.erasures.ids().is_empty();
+    let is_due = node.state() == PeerState::Retired && !fleet.erasures.ids().is_empty();
     let is_safe = |record: &Record| record.faults.is_empty() && is_in_every_backup(fleet, record);
     if is_due && node.current_rescue().is_some_and(is_safe) {
         retire::remove_rescued_log(fleet, id, node);

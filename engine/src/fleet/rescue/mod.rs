@@ -27,12 +27,13 @@ use ankusa_intake::AskError;
 
 use self::record::{Record, Stage};
 use super::objects::StoreError;
+use super::registry::Node;
 use super::registry::directory::Directory;
-use super::registry::{Node, NodeState};
 use super::{Fleet, Signal, Timeout, lock};
 use crate::commit::rows::RowError;
 use crate::host_loss::backup::text::size;
 use crate::host_loss::lost_periods::{self, Loss};
+use crate::platform::states::PeerState;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RescueError {
@@ -162,7 +163,7 @@ pub(crate) fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), Re
         return Err(RescueError::UnknownNode);
     }
     let mut lease = Lease::after(fleet, id, &node);
-    let is_live = |id: &str| view.get(id).is_some_and(|n| n.state() == NodeState::Live);
+    let is_live = |id: &str| view.get(id).is_some_and(|n| n.state() == PeerState::Live);
     match node.current_rescue() {
         Some(record) if record.stage == Stage::Running && record.holder == fleet.id => {}
         Some(record)

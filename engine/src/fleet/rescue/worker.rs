@@ -10,9 +10,10 @@ use super::record::{OwnBackup, Record, Stage};
 use super::signs::{Mark, Sign};
 use super::{Lease, RescueError, pass, scratch};
 use crate::fleet::registry::directory::Directory;
-use crate::fleet::registry::{Node, NodeState, View, WATCH_MS};
+use crate::fleet::registry::{Node, View, WATCH_MS};
 use crate::fleet::{Fleet, lock, peers, retire};
 use crate::host_loss::lost_periods::LostPeriods;
+use crate::platform::states::PeerState;
 
 /// The interval of retries and checks, and the delay between one candidate rescuer and the next, in
 /// heartbeats.
@@ -74,7 +75,7 @@ fn duty(own: Own<'_>, node: &Node) -> Option<Duty> {
     match record.map(|record| (record.stage, record)) {
         Some((Stage::Running, record)) if record.holder == own.id => return Some(Duty::Rescue),
         _ if node.has_left() => return None,
-        _ if state == NodeState::Retired && mutations::is("retired_node_not_watched") => {
+        _ if state == PeerState::Retired && mutations::is("retired_node_not_watched") => {
             return None;
         }
         Some((Stage::Requested, _)) => return own.is_shared.then_some(Duty::Rescue),
@@ -96,7 +97,7 @@ fn duty(own: Own<'_>, node: &Node) -> Option<Duty> {
     }
     let after = own
         .after
-        .filter(|_| own.is_shared && state == NodeState::Silent)?;
+        .filter(|_| own.is_shared && state == PeerState::Silent)?;
     // The next candidate steps in if the first is busy or cannot reach the log.
     let silent_for = node.silent_for.saturating_sub(own.step * rank as u32);
     (silent_for >= after / 2).then_some(Duty::Probe {
@@ -203,7 +204,7 @@ fn round(fleet: &Fleet, view: &View, memories: &mut BTreeMap<String, Memory>, st
         if result.is_err() || duty == Duty::Watch {
             // A node that has stopped cleanly almost always returns with a heartbeat, which needs no watch.
             let is_stopped = node.heartbeat.as_ref().is_some_and(|beat| beat.is_stopped);
-            let steps = if (is_stopped || node.state() == NodeState::Retired) && result.is_ok() {
+            let steps = if (is_stopped || node.state() == PeerState::Retired) && result.is_ok() {
                 STOPPED_STEPS
             } else {
                 1
@@ -319,8 +320,8 @@ fn probe(
 /// Whether the watch of a node has lasted long enough to end with its retirement. Pure.
 fn is_watch_over(node: &Node, record: &Record, now_ms: u64) -> bool {
     let has_nothing_to_report = match node.state() {
-        NodeState::Retired => true,
-        NodeState::Rescued => {
+        PeerState::Retired => true,
+        PeerState::Rescued => {
             (record.warnings.is_empty() || record.is_gap_allowed)
                 && (node.heartbeat.as_ref()).is_some_and(|beat| !beat.is_of_release_0_3())
         }
@@ -353,7 +354,7 @@ fn watch(lease: &mut Lease<'_>, node: &Node, memory: &mut Memory) -> Result<(), 
             node = lease.id,
             "the node has run since its rescue, which is open again"
         );
-        if node.state() == NodeState::Retired {
+        if node.state() == PeerState::Retired {
             Directory::of(&fleet.place()).remove_retirements(&lease.id)?;
         }
     } else if fleet.is_shared && is_watch_over(node, record, now_ms) {

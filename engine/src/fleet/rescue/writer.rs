@@ -14,8 +14,8 @@ use super::record::{Missing, Stage, Step};
 use super::scratch::Scratch;
 use super::store::{self, Copy, Limit, Written};
 use super::{Lease, RescueError};
-use crate::fleet::registry::NodeState;
 use crate::host_loss::{lost_periods, recent_losses};
+use crate::platform::states::PeerState;
 
 /// A group of copies is small, so that it delays a group of new hooks only briefly.
 const GROUP_HOOKS: usize = 8;
@@ -222,7 +222,7 @@ impl<'a, 'f> Writer<'a, 'f> {
             let record = &self.lease.record;
             if record.is_automatic
                 && node.beat > record.heartbeat
-                && node.state() == NodeState::Live
+                && node.state() == PeerState::Live
             {
                 return Err(RescueError::Returned);
             }

@@ -22,6 +22,7 @@ use super::heal::{self, Healing};
 use super::shard::{Part, ShardRecovery};
 use super::{HomeKeeper, failed, options, with_polling};
 use crate::commit::log::Intake;
+use crate::commit::log::status::Obstacle;
 use crate::cores::Core;
 use crate::cores::message::Message;
 use crate::platform::disk::NodeDisk;
@@ -258,7 +259,11 @@ impl RecoveryTarget for MeshTarget {
         match progress {
             Progress::Waiting(refusal) => {
                 let why = self.intake.topic.way_on(&refusal);
-                if self.intake.status.set_boot_reason(Some(why.clone())) {
+                if self
+                    .intake
+                    .status
+                    .set_obstacle(Obstacle::of(&refusal), Some(why.clone()))
+                {
                     tracing::warn!("not ready: {why}");
                 }
             }

@@ -10,8 +10,10 @@ use super::prefix::{Note, PrefixClient, PrefixError, Survey};
 use super::verdict::{Superseded, judge};
 use super::watch::Watch;
 use super::{OVERLAP_US, adopt};
+use crate::commit::log::status::Obstacle;
 use crate::commit::log::{Intake, Phase};
 use crate::cores::Core;
+use crate::cores::backups::Conflict;
 use crate::platform::flag_file::FlagFile;
 use crate::platform::metrics::Metric;
 
@@ -60,7 +62,9 @@ pub(crate) async fn stop_acking(
         .metrics
         .registry()
         .node_set(Metric::IntakeSuperseded, 1);
-    intake.status.set_boot_reason(Some(message.clone()));
+    intake
+        .status
+        .set_obstacle(Some(Obstacle::Other), Some(message.clone()));
     intake.status.set_phase(Phase::Refused);
     loop {
         tracing::error!("not ready: {message}");
@@ -109,11 +113,9 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
 /// Whether the last backup found another copy of this store in the secondary. A replacement that was
 /// restored while the primary is unavailable shows only there.
 fn has_lost_secondary(core: &Core) -> bool {
-    let error = core
-        .backups
+    core.backups
         .secondary()
-        .and_then(|store| store.runs().2.error);
-    matches!(error, Some(("prefix_shared", _)))
+        .is_some_and(|store| store.runs().2.conflict() == Some(Conflict::Shared))
 }
 
 impl Ownership {
@@ -127,7 +129,7 @@ impl Ownership {
         };
         // IMPORTANT: both are sampled before the owner is read, or a stale owner could look new.
         let (head, (.., last)) = (log.head(), core.backups.runs());
-        self.was_owner |= last.number.is_some() || matches!(last.error, Some(("prefix_shared", _)));
+        self.was_owner |= last.number.is_some() || last.conflict() == Some(Conflict::Shared);
         let (config, own) = (Arc::clone(&core.config.borrow()), writer.clone());
         let dir = config.node.data_dir.clone();
         let is_first = self.notes_due_us == 0;

@@ -4,8 +4,8 @@ use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
 
 use crate::cores::Core;
-use crate::fleet::registry::NodeState;
 use crate::jobs::scan::dead_letters::received_ms;
+use crate::platform::states::PeerState;
 use crate::records::archive::layout::{DAY_MS, HOUR_MS};
 use crate::records::archive::{Archive, retention};
 
@@ -49,7 +49,7 @@ pub(crate) fn kept_by(core: &Core) -> Vec<String> {
         }
         let view = fleet.registry.view();
         let mut others = view.iter().filter(|(id, _)| **id != fleet.id);
-        if others.any(|(_, node)| node.state() != NodeState::Live) {
+        if others.any(|(_, node)| node.state() != PeerState::Live) {
             found.push("the disks and backups of absent nodes, until you delete them".into());
         }
     }

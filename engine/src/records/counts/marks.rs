@@ -54,17 +54,6 @@ pub(crate) struct Marks {
     pub(crate) unverified: Vec<(u32, Unverified, u64)>,
 }
 
-impl Cause {
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Cause::Crash => "crash",
-            Cause::HostLoss => "host_loss",
-            Cause::NotCounted => "not_counted",
-            Cause::DataLoss => "data_loss",
-        }
-    }
-}
-
 impl Marks {
     pub(crate) fn read(state: &State, now: u32) -> Marks {
         let own = tally::of_shard(state);

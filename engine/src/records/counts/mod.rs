@@ -1,7 +1,7 @@
 //! The hourly counts behind `ankusa report`. The store keeps them (`ankusa_wal::internal::tally`); this
 //! module reads, checks and expires them.
 
-mod marks;
+pub(crate) mod marks;
 mod refusals;
 mod sum;
 pub(crate) mod upkeep;

@@ -2,8 +2,10 @@
 
 use super::{backlog_of, last_cause, remedy};
 use crate::admin::api::SinkStatus;
+use crate::delivery::dispatch::outcome::Cause;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::metrics::added::ReplyResult;
+use crate::platform::states::SinkBreaker;
 
 /// For how long a missed reply is reported.
 const MISSED_REPLY_MS: u64 = 15 * 60_000;
@@ -31,7 +33,7 @@ pub(super) fn problems(view: &SinkStatus, now_ms: u64) -> impl Iterator<Item = P
 
 /// A paused or failing sink has a problem already.
 fn is_active(view: &SinkStatus) -> bool {
-    view.breaker == "closed" && !view.paused
+    view.breaker == SinkBreaker::Closed && !view.paused
 }
 
 fn rejecting(view: &SinkStatus) -> Option<Problem> {
@@ -86,8 +88,10 @@ fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
 
 /// One redirect is reported, because each retry of an intended one runs the handler again.
 fn redirecting(view: &SinkStatus) -> Option<Problem> {
-    let (kind, status) = remedy::last_failure(view);
-    (view.redirecting && kind == "redirect" && is_active(view)).then(|| {
+    let Cause::Redirect(status) = view.failure.cause? else {
+        return None;
+    };
+    (view.redirecting && is_active(view)).then(|| {
         let sink = view.names().full_name();
         let target = remedy::last_response(view);
         Problem::warning(
@@ -128,7 +132,7 @@ fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
     if view.failing_event_types.is_empty()
         || view.waiting + view.dead == 0
         || view.rejecting
-        || view.breaker != "closed"
+        || view.breaker != SinkBreaker::Closed
     {
         return None;
     }

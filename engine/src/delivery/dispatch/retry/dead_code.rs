@@ -47,9 +47,11 @@ fn causes() -> impl Iterator<Item = Cause> {
 }
 
 /// The cause that is shown as `text`, such as `status:502`.
+#[cfg(test)]
 pub(crate) fn cause_named(text: &str) -> Option<Cause> {
-    match text.strip_prefix("status:") {
-        Some(status) => status.parse().ok().map(Cause::Status),
+    match text.split_once(':') {
+        Some(("redirect", status)) => status.parse().ok().map(Cause::Redirect),
+        Some((_, status)) => status.parse().ok().map(Cause::Status),
         None => causes().find(|cause| cause.word() == text),
     }
 }

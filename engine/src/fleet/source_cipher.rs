@@ -15,7 +15,7 @@ const PREFIX: &str = "ankusa-encrypted 1 ";
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error(
     "cannot decrypt the managed source {0}; add its key to secrets.kek. If the key is lost, set \
-     secrets.skip_unreadable (see docs/reference/encrypted-sources.md)"
+     secrets.skip_unreadable (see docs/guides/tenants.md#a-lost-key)"
 )]
 pub(crate) struct Unreadable(String);
 

@@ -9,9 +9,9 @@ const KEY_BYTES_MIN: usize = 32;
 
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::secrets("secrets.kek", "[Encrypts managed sources](encrypted-sources.md) in the store and its backups. A random string of at least 32 characters. In a list, the first key encrypts and all decrypt."),
+    Key::secrets("secrets.kek", "[Encrypts managed sources](../guides/tenants.md#encrypted-sources) in the store and its backups. A random string of at least 32 characters. In a list, the first key encrypts and all decrypt."),
     Key::boolean("secrets.encrypt", "If false, `secrets.kek` only decrypts, and the node stores its sources unencrypted again.").or("true"),
-    Key::boolean("secrets.skip_unreadable", "Starts the node without the sources whose [key is lost](encrypted-sources.md#a-lost-key).").or("false"),
+    Key::boolean("secrets.skip_unreadable", "Starts the node without the sources whose [key is lost](../guides/tenants.md#a-lost-key).").or("false"),
 ];
 
 #[derive(Clone, Debug, Default, PartialEq)]

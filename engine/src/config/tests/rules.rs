@@ -314,7 +314,7 @@ fn a_described_signature_holds_together() {
     );
     assert_eq!(
         of("signed: '{boddy}'"),
-        "signed: \"{boddy}\" is not a template such as {ts}.{body}: unknown placeholder; see docs/reference/verification.md"
+        "signed: \"{boddy}\" is not a template such as {ts}.{body}: unknown placeholder; see docs/guides/verification.md"
     );
 }
 

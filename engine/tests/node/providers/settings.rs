@@ -114,7 +114,6 @@ fn the_examples_in_the_documentation_are_valid() {
     let jwks = jwks.to_string().replace('"', "\\\"");
     for page in [
         include_str!("../../../../docs/guides/verification.md"),
-        include_str!("../../../../docs/reference/verification.md"),
         include_str!("../../../../docs/reference/ingest-api.md"),
     ] {
         let blocks: Vec<_> = page.split("\n```yaml\n").skip(1).collect();

@@ -1,4 +1,4 @@
-"""Follows docs/operate/dual-mode.md to brokers that need TLS and SASL, with a running node and then with a new one.
+"""Follows docs/operate/kafka.md to brokers that need TLS and SASL, with a running node and then with a new one.
 
 `drills/install kafka` runs it in a container's network, which has only loopback. The argument is the process ID of the
 container's systemd.
@@ -23,7 +23,7 @@ def kafka(*arguments: str) -> None:
 
 
 def page_block(language: str, word: str) -> str:
-    (block,) = (text for text in map("\n".join, code_blocks("dual-mode.md", language)) if word in text)
+    (block,) = (text for text in map("\n".join, code_blocks("kafka.md", language)) if word in text)
     return textwrap.dedent(block).strip()
 
 

@@ -1,5 +1,5 @@
 # Dual mode on the three brokers of `drills/kafka`: an acked hook is on this disk and on at least two
-# brokers. For testing only: everything runs on one host. For production, see docs/operate/dual-mode.md.
+# brokers. For testing only: everything runs on one host. For production, see docs/operate/kafka.md.
 node: { data_dir: ./data-dual }
 http: { ip: 127.0.0.1 }
 wal: { type: dual }

@@ -191,7 +191,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("intake.fleet", &text::LOG_NAME, "The name shared by all nodes that use one topic or stream.").or("default"),
     Key::text("intake.topic", &text::TOPIC, "The Kafka topic. The node never creates it.").or_computed("ankusa.intake.<fleet>"),
     Key::texts("intake.kafka.brokers", &text::BROKER, "The bootstrap brokers."),
-    Key::word("intake.kafka.compression", Compression::WORDS, "How the node [compresses](../operate/dual-mode.md#compression) its records. Every reader of the topic needs the codec.").or("none"),
+    Key::word("intake.kafka.compression", Compression::WORDS, "How the node [compresses](../operate/kafka.md#compression) its records. Every reader of the topic needs the codec.").or("none"),
     Key::map_or("intake.kafka.ssl", "enabled", "TLS settings. `true` uses the system's CA certificates."),
     Key::boolean("intake.kafka.ssl.enabled", "Whether to use TLS.").or("true"),
     Key::text("intake.kafka.ssl.ca", &text::PATH, "PEM file of trusted CA certificates. Default: the system's."),

@@ -4,8 +4,9 @@
 Usage: links.py [REPOSITORY]
 
 In Markdown, each relative link must lead to a tracked file or directory, and its anchor to a
-heading. In other files, so must each path of a page below `docs/`, with its anchor or with the
-heading that is quoted before it. Each page must be reachable from the index of the manual.
+heading or an `<a id="…">`. In other files, so must each path of a page below `docs/`, with its
+anchor or with the heading that is quoted before it.
+Each page must be reachable from the index of the manual.
 Each table must have a delimiter row, and the same number of cells in every row.
 External URLs are not checked. The exit code is 1 if anything is broken.
 """
@@ -27,6 +28,7 @@ INCLUDED_IN = {"engine/src/config/reference_intro.md": "docs/reference/configura
 FENCED = re.compile(r"^ *(`{3,}).*?^ *\1 *$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]+`")
 HEADING = re.compile(r"^#{1,6} +(.+)$", re.MULTILINE)
+HTML_ANCHOR = re.compile(r'<a id="([^"]+)">')
 LINK = re.compile(r"\]\(([^)\s]+)[^)]*\)|^ *\[[^\]]+\]: +(\S+)", re.MULTILINE)
 TABLE = re.compile(r"(?:^ *\|.*\n?)+", re.MULTILINE)
 DELIMITER = re.compile(r"\|(?: *:?-+:? *\|)+")
@@ -62,8 +64,10 @@ def slug(heading: str) -> str:
 
 def anchors(markdown: str) -> set[str]:
     """All anchors of a page. A repeated heading gets the suffixes -1, -2 and so on."""
-    counts = Counter(slug(heading) for heading in HEADING.findall(FENCED.sub(blank, markdown)))
-    return {f"{name}-{n}" if n else name for name, count in counts.items() for n in range(count)}
+    prose = FENCED.sub(blank, markdown)
+    counts = Counter(slug(heading) for heading in HEADING.findall(prose))
+    headings = {f"{name}-{n}" if n else name for name, count in counts.items() for n in range(count)}
+    return headings | set(HTML_ANCHOR.findall(CODE.sub(blank, prose)))
 
 
 def links(page: str, markdown: str) -> Iterator[Reference]:

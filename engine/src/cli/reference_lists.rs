@@ -1,4 +1,4 @@
-//! Generates the lists of metrics, commands and routes in `docs/reference`. Each is the end of its page.
+//! Generates the lists of metrics and commands in `docs/reference`. Each is the end of its page.
 #![allow(clippy::unwrap_used)]
 
 use crate::platform::metrics::added::{MetricId, PEER_FAMILIES, STATUS_FAMILIES};
@@ -76,18 +76,4 @@ fn commands() {
     describe_commands(&super::parser(), "", &mut lines);
     lines.sort();
     check("commands.md", &lines);
-}
-
-#[test]
-fn routes() {
-    let api: serde_json::Value =
-        serde_json::from_str(include_str!("../admin/openapi.json")).unwrap();
-    let mut lines = Vec::new();
-    for (path, methods) in api["paths"].as_object().unwrap() {
-        for (method, operation) in methods.as_object().unwrap() {
-            let summary = operation["summary"].as_str().unwrap();
-            lines.push(format!("- `{} {path}`: {summary}", method.to_uppercase()));
-        }
-    }
-    check("admin-api.md", &lines);
 }

@@ -155,9 +155,8 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Part>, &'static str> {
             return Ok(parts);
         }
         let (name, tail) = tail[1..].split_once('}').ok_or("a { has no closing }")?;
-        parts.push(
-            Part::parse(name).ok_or("unknown placeholder; see docs/guides/verification.md")?,
-        );
+        parts
+            .push(Part::parse(name).ok_or("unknown placeholder; see docs/guides/verification.md")?);
         rest = tail;
     }
 }

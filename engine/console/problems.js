@@ -8,9 +8,9 @@ import { button, buttonLink, card, empty, markdown, row, small, toast } from "./
 
 const SUBJECTS_SHOWN = 3;
 const ACKNOWLEDGED_MS = 4 * 3_600_000;
-/** A sentence with one of these commands is replaced by a control. */
+/** The console has a control for each of these commands. */
 const CONSOLE_COMMAND =
-  /`ankusa (dlq|quarantine|hook|replay|reload|report|sink (resume|retry)|backup now|node (list|rescue [\w.-]+(?=`)))\b/;
+  /^ankusa (dlq|quarantine|hook|replay|reload|report|source (show|list)|sink (resume|retry)|backup now|node (list|rescue [\w.-]+$))\b/;
 /** @type {Tone[]} */
 const BY_URGENCY = ["bad", "warn", "muted"];
 
@@ -87,22 +87,22 @@ function acknowledgement(context, { id, severity, acknowledged_until }) {
 }
 
 /**
- * The next step without the commands that the console replaces. Only the node's operators can run the others.
+ * The likely cause and the steps, without the commands that the console replaces or that a tenant cannot run.
  * @param {Status} status
  * @param {Problem} problem
  */
-function adviceOf({ tenants }, { next_step }) {
-  const text = next_step.replace(/`ankusa source show .*? --reveal` prints/, "Show URLs on the source's page gives");
-  const sentences = text.split(/(?<=\.) (?=[A-Z])/).map((sentence) => {
-    if (sentence.includes("`ankusa hook cancel")) return "If an event cannot be processed, cancel it under Waiting.";
-    if (!CONSOLE_COMMAND.test(sentence)) return sentence;
-    const [before, after] = sentence.split(/,? (?:then|or|and) run /);
-    if (after && !CONSOLE_COMMAND.test(before)) return `${before}.`;
-    return sentence.includes("ankusa report") ? sentence.replace(/with `.*?`/, "in the counts") : "";
+function adviceOf({ tenants }, { advice, next_step }) {
+  // Nodes of earlier releases send only the text.
+  if (!advice?.steps.length) return small(markdown(next_step));
+  const steps = advice.steps.map(({ text, command }) => {
+    if (!command) return h("li", {}, markdown(text));
+    const isHidden = CONSOLE_COMMAND.test(command) || (tenants && command === "ankusa doctor");
+    return h("li", {}, markdown(text), isHidden ? "." : [":", h("code", { class: "command" }, command)]);
   });
-  return markdown(
-    sentences.filter((sentence) => sentence && !(tenants && sentence.includes("`ankusa doctor"))).join(" "),
-  );
+  return [
+    !!advice.likely_cause && h("p", {}, `Likely cause: ${advice.likely_cause}`),
+    h("ul", { class: "advice" }, steps),
+  ];
 }
 
 /** @param {Problem} problem */
@@ -154,13 +154,12 @@ function subjectRow(context, status, problems) {
       "li",
       {},
       messages[index].map((message) => h("p", {}, markdown(message))),
-      small([
-        adviceOf(status, problem),
-        !!problem.acknowledged_until && ` Acknowledged until ${localTime(problem.acknowledged_until)}.`,
-      ]),
+      adviceOf(status, problem),
+      !!problem.acknowledged_until && small(`Acknowledged until ${localTime(problem.acknowledged_until)}.`),
       row(index > 0 && controlOf(context, status, problem), acknowledgement(context, problem)),
     ),
   );
+  const cause = first.advice?.likely_cause;
   const title = subjectOf(first) || nodesOf(problems) || status.instance;
   const summary = h(
     "summary",
@@ -170,10 +169,10 @@ function subjectRow(context, status, problems) {
       "span",
       { class: "muted" },
       " ",
-      first.acknowledged_until ? "acknowledged" : first.severity,
+      first.acknowledged_until ? "acknowledged" : first.note ? "note" : first.severity,
       distinct.length > 1 && ` and ${distinct.length - 1} more`,
     ),
-    h("small", { class: "clamp" }, messages.flat().join(" ")),
+    h("small", { class: "gist" }, messages[0][0], cause && ` Likely cause: ${cause}`),
   );
   return h(
     "div",

@@ -75,7 +75,7 @@ export async function waiting(context) {
       ["Waits for", (item) => words(item.waits_for)],
       ["Attempts", (item) => number(Math.max(item.requests ?? 0, item.attempts))],
       ["Received", (item) => time(item.received_at)],
-      ["Due", (item) => time(item.due_at)],
+      ["Due", (item) => ((item.due_at ?? Infinity) <= context.status.now ? "due" : time(item.due_at))],
     ],
     whenEmpty: filters.isSet ? "No deliveries match this filter." : "No deliveries are waiting.",
     actions: context.canAct

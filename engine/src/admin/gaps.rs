@@ -1,11 +1,12 @@
 //! Puts the gaps of one node into its report. Runs on the admin core.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::api::{DownPeriod, MissedEvents, MissedPeriod, Report, WatchedSource};
 use super::verdict::missed::{self, Rule};
+use crate::config::Routing;
 use crate::config::providers::facts;
 use crate::cores::Core;
 use crate::health::gaps::{has_fault, settled};
@@ -19,6 +20,8 @@ use crate::records::uptime;
 use crate::routing::yield_if_due;
 
 const WATCHED_MAX: usize = 1000;
+/// The most existing paths that the advice for a wrong one names.
+const PATHS_MAX: usize = 5;
 
 /// The node whose gaps are judged.
 #[derive(Clone, Copy)]
@@ -70,12 +73,28 @@ pub(super) async fn sources(
             .traffic
             .is_some_and(|own| own.continuing.contains(&names)),
         continuing: continuing.clone(),
+        paths: Vec::new(),
         names,
     };
     let mut found = Vec::new();
+    let mut paths = BTreeMap::from_iter(
+        with_gaps
+            .iter()
+            .map(|names| (names.tenant.clone(), Vec::new())),
+    );
     for source in config.catalog().iter() {
         let names = SourceId::owned(source.id().tenant, source.id().source);
         let options = source.options();
+        if let Some(own) = paths
+            .get_mut(&names.tenant)
+            .filter(|own| own.len() <= PATHS_MAX)
+        {
+            let prefix = &config.http.prefix;
+            own.push(match config.http.routing {
+                Routing::Path => format!("{prefix}/{}", names.source),
+                Routing::TenantPath => format!("{prefix}/{}/{}", names.tenant, names.source),
+            });
+        }
         if with_gaps.remove(&names) || affects_all || options.expect_every_ms.is_some() {
             let rule = Rule {
                 facts: facts(&options.sender),
@@ -87,7 +106,17 @@ pub(super) async fn sources(
         }
         yield_if_due(&*core.host).await;
     }
-    found.extend(with_gaps.into_iter().map(|names| (absent(names), None)));
+    paths.retain(|_, own| own.len() <= PATHS_MAX);
+    for names in with_gaps {
+        let paths = paths.get(&names.tenant).cloned().unwrap_or_default();
+        found.push((
+            Rule {
+                paths,
+                ..absent(names)
+            },
+            None,
+        ));
+    }
     found
 }
 

@@ -68,7 +68,7 @@ pub(super) fn placement_warnings(config: &config::Config) -> Vec<Warning> {
         .map(|(key, problem)| Warning {
             path: key.into(),
             place: Place::Default,
-            text: format!("{} {}", problem.message, problem.next_step),
+            text: format!("{} {}", problem.message, problem.advice),
         })
         .collect()
 }

@@ -3,6 +3,8 @@
 //! May import: every other module.
 
 mod admin_client;
+#[cfg(test)]
+mod advised_commands;
 mod args;
 mod backup_commands;
 mod config_commands;

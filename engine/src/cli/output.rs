@@ -11,6 +11,7 @@ pub(super) use crate::host_loss::backup::text::duration;
 
 use crate::admin::api::{LastAttempt, to_value};
 use crate::host_loss::backup::text::time;
+use crate::platform::advice::wrap;
 use crate::platform::escape;
 
 /// Columns up to this width are never wrapped, so that ids and times can be copied.
@@ -75,6 +76,26 @@ pub(super) fn is_narrow() -> bool {
 /// `None` if standard output is not a terminal.
 pub(super) fn terminal_width() -> Option<u16> {
     terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0)
+}
+
+/// In a pipe, a sentence stays on one line, so that a script can search for it.
+pub(super) fn prose_width() -> usize {
+    terminal_width().map_or(usize::MAX, usize::from)
+}
+
+/// Wraps escaped text for the terminal.
+pub(super) fn prose(text: &str) -> String {
+    wrap(text, "", prose_width())
+}
+
+/// Whether standard output and standard error go to the same terminal, journal or file.
+pub(super) fn has_one_reader() -> bool {
+    let [out, error] = [
+        rustix::fs::fstat(io::stdout()),
+        rustix::fs::fstat(io::stderr()),
+    ]
+    .map(|file| file.ok().map(|file| (file.st_dev, file.st_ino)));
+    out.is_some() && out == error
 }
 
 /// Joins a tenant, a source and a sink with slashes, without the default tenant.

@@ -91,6 +91,10 @@ fn client(matches: &ArgMatches) -> Result<Client, InvalidOption> {
     }
     Ok(Client {
         has_sudo: variable("SUDO_USER").is_some(),
+        finds_local_file: url.is_none()
+            && variable(URL_VARIABLE)
+                .or(variable(crate::config::FILE_VARIABLE))
+                .is_none(),
         url: url.transpose().map_err(InvalidOption::Url)?,
         token: token.map(|token| Secret::new(token.to_vec())),
     })

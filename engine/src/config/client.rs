@@ -35,6 +35,8 @@ pub(crate) struct Client {
     pub(crate) token: Option<Secret>,
     /// Whether the command runs under `sudo`.
     pub(crate) has_sudo: bool,
+    /// Whether the user's next command reads `./ankusa.yml` without `--config`.
+    pub(crate) finds_local_file: bool,
 }
 
 impl Client {

@@ -19,6 +19,11 @@ impl Config {
         let text = with_url.as_deref().unwrap_or(text);
         match &self.origin {
             Origin::File(file) if super::inline::is_named_by(file) => text.to_owned(),
+            Origin::File(file)
+                if self.client().finds_local_file && file == Path::new(super::load::LOCAL_FILE) =>
+            {
+                text.to_owned()
+            }
             Origin::File(file) if file != Path::new(DEFAULT_FILE) => with_file(text, file),
             // Other users cannot read the file of the service.
             Origin::File(_) if self.client().has_sudo => text.replace("`ankusa ", "`sudo ankusa "),

@@ -17,7 +17,7 @@ use super::{Config, Loaded, Origin, effective, inline, notes, rules, tree, warni
 
 /// The configuration file used when neither a flag nor a variable names one, and there is no `./ankusa.yml`.
 pub const DEFAULT_FILE: &str = "/etc/ankusa/ankusa.yml";
-const LOCAL_FILE: &str = "ankusa.yml";
+pub(super) const LOCAL_FILE: &str = "ankusa.yml";
 /// The variable that names the file.
 pub const FILE_VARIABLE: &str = "ANKUSA_CONFIG";
 

@@ -13,6 +13,7 @@ use crate::config::fit::memory::{HOOK_BYTES, SINK_BYTES};
 use crate::config::memory::{self, MemoryLimit};
 use crate::cores::Core;
 use crate::cores::node_state::NodeState;
+use crate::platform::advice::Advice;
 use crate::platform::budget::headroom::{HOOKS_MIN, PAUSE_PERCENT};
 use crate::platform::budget::{Amount, Resource};
 use crate::platform::metrics::added::AddedMetric;
@@ -86,7 +87,9 @@ impl Limits {
                 self.memory.origin,
                 self.memory.bytes >> 20
             ),
-            "Fix failing sinks and replay their dead letters, or add memory and restart. `ankusa doctor` names settings that need too much.",
+            Advice::new()
+                .step("Fix failing sinks and replay their dead letters, or add memory and restart.")
+                .run("Find the settings that need too much", "ankusa doctor"),
         ))
     }
 }

@@ -10,6 +10,7 @@ use super::NO_SOURCE;
 use crate::config::Config;
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
+use crate::platform::advice::Advice;
 use crate::platform::names::SinkId;
 
 /// How long a core may take to report its counts.
@@ -127,7 +128,7 @@ pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<
                 backlog.tenant,
                 names.source_id().name_options()
             ),
-            None => replay_step(names),
+            None => replay_step(names).to_string(),
         };
         let count = backlog.hooks();
         let plural = if count == 1 { "" } else { "s" };
@@ -152,14 +153,21 @@ pub(crate) fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<
 }
 
 /// Tells how to deliver the dead letters of a sink that is not configured.
-pub(crate) fn replay_step(names: SinkId<&str>) -> String {
-    let source = format!("ankusa replay start {}", names.source_id().name_options());
-    let sink = format!("ankusa replay start {}", names.name_options());
+pub(crate) fn replay_step(names: SinkId<&str>) -> Advice {
+    let source_options = names.source_id().name_options();
+    let options = names.name_options();
     let same_source = match names.sink.as_bytes() == NO_SOURCE {
-        true => format!("If the source is configured again, run `{source} --skip-decisions`."),
-        false => format!("If the sink was renamed, run `{sink} --to-sink NEW --skip-decisions`."),
+        true => Advice::new().run(
+            "If the source is configured again, replay them",
+            format!("ankusa replay start {source_options} --skip-decisions"),
+        ),
+        false => Advice::new().run(
+            "If the sink was renamed, replay them to the new one",
+            format!("ankusa replay start {options} --to-sink NEW --skip-decisions"),
+        ),
     };
-    format!(
-        "{same_source} If the source was renamed, run `{source} --to-source NEW --skip-decisions`."
+    same_source.run(
+        "If the source was renamed, replay them to the new one",
+        format!("ankusa replay start {source_options} --to-source NEW --skip-decisions"),
     )
 }

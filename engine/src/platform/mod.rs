@@ -3,6 +3,7 @@
 //!
 //! May import: no other module of this crate.
 
+pub(crate) mod advice;
 pub(crate) mod backoff;
 pub mod budget;
 pub(crate) mod build;

@@ -63,7 +63,7 @@ pub(super) async fn watch(core: Rc<Core>, port: Arc<Port>) {
             let warnings = super::warnings(&core);
             let key = |warning: &Problem| (warning.code, warning.subject.clone());
             for new in warnings.iter().filter(|own| !logged.contains(&key(own))) {
-                tracing::warn!(code = new.code.word(), "{} {}", new.message, new.next_step);
+                tracing::warn!(code = new.code.word(), "{} {}", new.message, new.advice);
             }
             logged = warnings.iter().map(key).collect();
         }

@@ -7,6 +7,7 @@ use super::Port;
 use crate::cores::Core;
 use crate::delivery::sinks::pull::{Queue, idle_time};
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::advice::Advice;
 use crate::platform::system::lock;
 
 /// Busy consumers can reach the limit on leases for a moment.
@@ -33,11 +34,20 @@ fn blocked(port: &Port, queue: &Queue, now: Instant) -> Option<Problem> {
         .backlog()
         .saturating_sub(queue.demand.leased() as u64);
     (waiting > 0 && queue.demand.received.count() >= limit).then(|| {
+        let options = queue.name.name_options();
         Problem::warning(
             Code::SinkLeasesFull,
             Subject::Sink(queue.name.clone()),
-            format!("Receives from the sink {} return nothing, because it has reached its limit of {limit} leases. Waiting hooks: {waiting}.", queue.name.full_name()),
-            "Check that the consumers delete their messages. If the sink sets concurrency, raise or remove it. `ankusa sink retry` ends all leases.",
+            format!(
+                "Receives from the sink {} return nothing, because it has reached its limit of {limit} leases. Waiting hooks: {waiting}.",
+                queue.name.full_name()
+            ),
+            Advice::new()
+                .step("Check that the consumers delete their messages. If the sink sets concurrency, raise or remove it.")
+                .run(
+                    "If they have stopped, end all leases",
+                    format!("ankusa sink retry {options}"),
+                ),
         )
     })
 }

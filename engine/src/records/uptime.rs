@@ -18,6 +18,7 @@ use crate::health::gaps::note_sources;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::{duration, time};
 use crate::host_loss::lost_periods::WARNING_MS;
+use crate::platform::advice::Advice;
 use crate::platform::gaps::{Cause, Gap, Gaps, Record};
 use crate::platform::system::{System, lock};
 use crate::platform::trusted_time::{CONFIRM_MS, JUMP_MS, TrustedClock, TrustedTime};
@@ -356,12 +357,14 @@ impl Uptime {
             ),
             (_, None) => return None,
         };
-        let next_step = "Check the clock with `timedatectl`. If it was wrong at the node's start, correct it and restart the node. If it is right, no action is needed.";
+        let advice = Advice::new()
+            .run("Check the clock", "timedatectl")
+            .step("If it was wrong at the node's start, correct it and restart the node. If it is right, no action is needed.");
         Some(Problem::warning(
             Code::ClockJumped,
             Subject::Node,
             message,
-            next_step,
+            advice,
         ))
     }
 }

@@ -164,7 +164,7 @@ fn a_wrong_signature_fails_the_strict_check_and_a_stray_request_does_not() {
 
     (0..10).for_each(|_| assert_eq!(send("pay", &wrong), 401));
     expect(&node, "status", 1, &[]);
-    expect(&node, STRICT, 1, &["Compare the source's secret"]);
+    expect(&node, STRICT, 1, &["rotate-secret --source"]);
     expect(&node, &format!("{STRICT} --source shop"), 0, &[]);
 }
 

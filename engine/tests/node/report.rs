@@ -55,8 +55,7 @@ fn every_end_is_counted_and_listed_and_survives_a_stop_and_a_crash() {
         "wal: {{ segment_bytes: 2 MiB }}\npull: {{ port: {} }}\narchive: {{ store: {{ type: local, root: ./archive }} }}\n",
         free_port().port()
     );
-    let sources = format!(
-        "  shop:
+    let sources = format!("  shop:
     verify: none
     split: {{ json: events }}
     dedupe: {{ json: id }}
@@ -73,8 +72,7 @@ fn every_end_is_counted_and_listed_and_survives_a_stop_and_a_crash() {
     dedupe: {{ json: id }}
     sinks: [{{ name: out, type: log, when: body.id == 1 }}]
   strict: {{ verify: {{ type: bearer, secret: sixteen-byte-key }}, sinks: [{{ name: out, type: log }}] }}
-"
-    );
+");
     let mut node = Node::start_as(rejecting.address, &[], &settings, &sources);
     expect(&node, "report", 0, &["No requests were counted"]);
     let send = |path: &str, body: Value| {
@@ -171,16 +169,15 @@ fn every_end_is_counted_and_listed_and_survives_a_stop_and_a_crash() {
     println!("{text}");
     let commands = Vec::from_iter(
         text.lines()
-            .filter_map(|line| line.split_once(": `ankusa ")),
+            .zip(text.lines().skip(1))
+            .filter(|(_, command)| command.contains("ankusa hook list")),
     );
     assert_eq!(commands.len(), 27);
     for (count, command) in commands {
-        let mut words = Vec::from_iter(command.trim_end_matches('`').split(' '));
-        let config = words.iter().position(|word| *word == "--config").unwrap();
-        words.drain(config..config + 2);
+        let words = Vec::from_iter(command.split_whitespace().skip(1));
         let listed = node.ask(&words)["items"].as_array().unwrap().len();
         assert!(
-            count.starts_with(&format!("{listed} ")),
+            count.starts_with(&format!("  - {listed} ")),
             "{count}, but {listed} from {command}"
         );
     }

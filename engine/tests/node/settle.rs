@@ -25,12 +25,9 @@ fn send(node: &Node, source: &str, headers: &str, times: usize) {
 
 /// The arguments of the `--settle` command in a text.
 fn command_in(text: &str) -> String {
-    let (_, rest) = text.split_once("`ankusa report --settle").unwrap();
-    let (options, _) = rest.split_once('`').unwrap();
-    SETTLE.to_owned()
-        + &options
-            .replace(" --config ankusa.yml", "")
-            .replace('\'', "")
+    let (_, rest) = text.split_once("ankusa report --settle").unwrap();
+    let (options, _) = rest.split_once(['`', '\n']).unwrap();
+    SETTLE.to_owned() + &options.replace('\'', "")
 }
 
 #[test]

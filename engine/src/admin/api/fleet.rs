@@ -1,5 +1,6 @@
 //! Responses about the nodes of a fleet.
 
+use crate::platform::advice::Advice;
 use crate::platform::states::{PeerState, Presence, Reported, RescueState, SettingsState};
 
 responses! {
@@ -127,15 +128,17 @@ responses! {
 
 impl Rescue {
     /// What to do if the rescue of the node `id` is incomplete.
-    pub(crate) fn next_step(&self, id: &str) -> String {
+    pub(crate) fn advice(&self, id: &str) -> Advice {
         let first = match self.lacks_log {
-            true => format!(
-                "Run `ankusa node rescue {id}` on a node in dual mode that has the same intake log. If that log is gone,"
+            true => Advice::new().run(
+                "On a node in dual mode that has the same intake log, repeat the rescue",
+                format!("ankusa node rescue {id}"),
             ),
-            false => "Start that node if its disk is intact. Otherwise".into(),
+            false => "Start that node if its disk is intact.".into(),
         };
-        format!(
-            "{first} ask the providers to resend the events, and run `ankusa node rescue {id} --allow-gap`."
+        first.run(
+            "If that is not possible, ask the providers to resend the events, and accept the gap",
+            format!("ankusa node rescue {id} --allow-gap"),
         )
     }
 }

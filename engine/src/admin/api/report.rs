@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use crate::health::problems::Loss;
 pub(crate) use crate::jobs::scan::unfinished::Unfinished;
+use crate::platform::advice::Advice;
 use crate::platform::gaps::Cause;
 use crate::platform::states::Reported;
 use crate::records::counts::marks;
@@ -121,6 +122,8 @@ responses! {
         pub periods: Vec<MissedPeriod>,
         pub resend: Resend,
         pub next_step: String,
+        /// `next_step` as separate steps.
+        pub advice: Advice,
         pub causes: Vec<Cause>,
         /// When a report of the last 24 hours no longer includes these periods.
         pub daily_until: u64,
@@ -201,6 +204,8 @@ responses! {
         pub message: String,
         /// Can be empty.
         pub next_step: String,
+        /// `next_step` as separate steps.
+        pub advice: Advice,
         pub loss: Option<Loss>,
     }
 

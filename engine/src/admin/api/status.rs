@@ -8,6 +8,7 @@ use super::SinkFailure;
 use crate::commit::log::status::Obstacle;
 pub(crate) use crate::health::problems::Severity;
 use crate::health::problems::{Listed, Loss};
+use crate::platform::advice::Advice;
 use crate::platform::names::SinkId;
 use crate::platform::states::{BackupState, LogState, Mode, Reported, SinkBreaker, StoreState};
 
@@ -227,7 +228,11 @@ responses! {
         pub severity: Severity,
         pub code: String,
         pub message: String,
+        /// `advice` on one line.
         pub next_step: String,
+        pub advice: Advice,
+        /// True for a warning about an outage whose events the provider should resend by itself.
+        pub note: bool,
         /// The code and the name of the subject. It names the problem in an acknowledgement.
         pub id: String,
         /// Who has the problem: this node, a source and its provider, a sink and its consumer, or another node.
@@ -303,7 +308,9 @@ impl From<Listed> for Problem {
             severity: problem.severity,
             code: problem.code.word().into(),
             message: problem.message,
-            next_step: problem.next_step,
+            next_step: problem.advice.to_string(),
+            advice: problem.advice,
+            note: problem.is_note,
             scope: problem.code.scope().word().into(),
             acknowledged_until,
             former_id: problem.former_id,
@@ -321,6 +328,13 @@ impl From<Listed> for Problem {
                 .is_some_and(|cause| cause.is_redundant),
             follows: problem.cause.map(|cause| cause.id),
         }
+    }
+}
+
+impl Status {
+    pub(crate) fn has_only_default_tenant(&self) -> bool {
+        self.sinks_total == self.sinks.len()
+            && self.sinks.iter().all(|sink| sink.tenant == "default")
     }
 }
 

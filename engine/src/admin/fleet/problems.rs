@@ -9,6 +9,7 @@ use crate::admin::api::{FleetNode, Nodes, SettingsLog};
 use crate::fleet::registry::Setting;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
+use crate::platform::advice::Advice;
 use crate::platform::metrics::added::PEER_FAMILIES;
 use crate::platform::names::SourceId;
 use crate::platform::states::{PeerState, Presence, RescueState, SettingsState};
@@ -33,7 +34,7 @@ pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
             Code::HeartbeatFailing,
             Subject::Node,
             format!("This node cannot exchange heartbeats ({error}). Others may deliver its hooks a second time."),
-            "Check backup.store with `ankusa doctor`.",
+            Advice::check("backup.store"),
         ));
     }
     if let Some(error) = &nodes.erasures_error {
@@ -41,7 +42,9 @@ pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
             Code::ErasuresNotApplied,
             Subject::Node,
             format!("This node cannot apply the list of erased hooks ({error}). It may deliver hooks that were erased."),
-            "Check backup.store with `ankusa doctor`. If an object is named, add its key to backup.signing_key, or delete it if it is forged.",
+            Advice::new()
+                .run("Check backup.store", "ankusa doctor")
+                .step("If an object is named, add its key to backup.signing_key, or delete it if it is forged."),
         ));
     }
     found.extend(others(nodes).flat_map(of_node));
@@ -51,7 +54,15 @@ pub(in crate::admin) fn find(nodes: &Nodes) -> Vec<Problem> {
             Code::PeerSourcesDiffer,
             Subject::Peer(id.clone()),
             format!("The sources in the configuration file of {id} differ from those of other nodes."),
-            "Give every node the same sources and secrets, and run `ankusa reload` there. On joined hosts, run `sudo ankusa config pull` on the one that reports configuration_outdated.",
+            Advice::new()
+                .run(
+                    "Give every node the same sources and secrets, and reload it",
+                    "ankusa reload",
+                )
+                .run(
+                    "If the hosts are joined, run this instead on the one that reports configuration_outdated",
+                    "sudo ankusa config pull",
+                ),
         ));
     }
     found.extend(nodes.items.iter().filter_map(differing_settings));
@@ -71,7 +82,10 @@ pub(in crate::admin) fn last_node(fleet: &crate::fleet::Fleet) -> Vec<Problem> {
             Code::PeerMissing,
             Subject::Peer(id.clone()),
             format!("The fleet is down to one host, because node {id} is not running."),
-            format!("Start or replace it. If it is not needed, run `ankusa node retire {id}`."),
+            Advice::new().step("Start or replace it.").run(
+                "If it is not needed, retire it",
+                format!("ankusa node retire {id}"),
+            ),
         )
     }))
 }
@@ -110,9 +124,12 @@ fn stranded(nodes: &Nodes, node: &FleetNode) -> Option<Problem> {
         Code::PeerHooksStranded,
         Subject::Peer(id.clone()),
         format!("Node {id} {facts}. No other node delivers its hooks."),
-        format!(
-            "If it is not running, start it or run `ankusa node rescue {id}`. A replacement recovers the hooks by itself only if it has the same node ID."
-        ),
+        Advice::new()
+            .run(
+                "If it is not running, start it or rescue its hooks",
+                format!("ankusa node rescue {id}"),
+            )
+            .step("A replacement recovers the hooks by itself only if it has the same node ID."),
     ))
 }
 
@@ -182,30 +199,31 @@ fn of_settings(log: &SettingsLog) -> Vec<Problem> {
         );
     }
     let message = format!("This node cannot follow the settings log: {error}. {effects}");
-    let (severity, code, next_step) = match log.state.known() {
+    let (severity, code, advice) = match log.state.known() {
         Some(SettingsState::Forked) => (
             Severity::Error,
             Code::SettingsForked,
-            "Run `ankusa node rejoin` on this node.",
+            Advice::new().run("Rejoin the fleet on this node", "ankusa node rejoin"),
         ),
         Some(SettingsState::Invalid) => (
             Severity::Error,
             Code::SettingsInvalid,
-            "Give every node the same backup.signing_key list and release, or restore the object.",
+            "Give every node the same backup.signing_key list and release, or restore the object."
+                .into(),
         ),
         _ if log.deliveries_held => (
             Severity::Error,
             Code::SettingsUnavailable,
-            "Check backup.store with `ankusa doctor`.",
+            Advice::check("backup.store"),
         ),
         _ => (
             Severity::Warning,
             Code::SettingsUnavailable,
-            "Check backup.store with `ankusa doctor`.",
+            Advice::check("backup.store"),
         ),
     };
     let fault = (log.state != SettingsState::Current)
-        .then(|| Problem::new(severity, code, Subject::Node, message, next_step));
+        .then(|| Problem::new(severity, code, Subject::Node, message, advice));
     let conflict = (!log.conflicts.is_empty()).then(|| {
         let shown = &log.conflicts[..log.conflicts.len().min(10)];
         Problem::error(
@@ -224,16 +242,10 @@ fn of_settings(log: &SettingsLog) -> Vec<Problem> {
 fn of_node(node: &FleetNode) -> Vec<Problem> {
     let (id, hooks, mut found) = (&node.id, node.undelivered.unwrap_or(0), Vec::new());
     let rescue = node.rescue.clone().unwrap_or_default();
-    let if_incomplete = rescue.next_step(id);
+    let if_incomplete = rescue.advice(id);
     let (by, paused) = (rescue.by.unwrap_or_default(), rescue.paused);
-    let mut add = |severity, code, message: String, next_step: String| {
-        let mut problem = Problem::new(
-            severity,
-            code,
-            Subject::Peer(id.clone()),
-            message,
-            next_step,
-        );
+    let mut add = |severity, code, message: String, advice: Advice| {
+        let mut problem = Problem::new(severity, code, Subject::Peer(id.clone()), message, advice);
         match code {
             Code::PeerRescueRunning => problem.former_id = Some(format!("{}:{by}", code.word())),
             Code::PeerRescueIncomplete | Code::PeerRescueWarning => {
@@ -244,19 +256,21 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
         found.push(problem);
     };
     if let Some(error) = &node.error {
-        let next_step =
-            "Check backup.signing_key on both nodes, and who can write to backup.store.";
+        let advice = "Check backup.signing_key on both nodes, and who can write to backup.store.";
         add(
             Severity::Error,
             Code::PeerInvalid,
             format!("Node {id}: {error}."),
-            next_step.into(),
+            advice.into(),
         );
     }
     let deadline = node.log_covers_until.filter(|_| !node.stopped);
     let deadline = deadline.map(|at| format!(" The intake log covers it until {}.", time(at)));
     let deadline = deadline.unwrap_or_default();
-    let start = format!("Start or replace it, or run `ankusa node rescue {id}`.");
+    let start = Advice::new().run(
+        "Start or replace it, or rescue its hooks",
+        format!("ankusa node rescue {id}"),
+    );
     if !rescue.warnings.is_empty()
         && matches!(
             rescue.state.known(),
@@ -272,8 +286,9 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
                 "After the rescue of node {id}: {}.{likely}",
                 rescue.warnings.join("; ")
             ),
-            format!(
-                "When that is done, run `ankusa node rescue {id} --allow-gap` to clear this problem."
+            Advice::new().run(
+                "When that is done, clear this problem",
+                format!("ankusa node rescue {id} --allow-gap"),
             ),
         );
     }
@@ -295,7 +310,10 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
                 "The rescue of node {id} is paused after {} hooks: {why}.{deadline}",
                 rescue.copied
             ),
-            format!("Remove the cause, or run `ankusa node rescue {id}` on another node."),
+            Advice::new().run(
+                "Remove the cause, or start the rescue on another node",
+                format!("ankusa node rescue {id}"),
+            ),
         ),
         (_, Some(RescueState::Running), _) => add(
             Severity::Warning,
@@ -304,7 +322,7 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
                 "Node {by} is rescuing node {id}: {} of at most {} hooks.",
                 rescue.copied, rescue.total
             ),
-            "Follow it with `ankusa node list`.".into(),
+            Advice::new().run("Follow its progress", "ankusa node list"),
         ),
         (Some(PeerState::Silent), ..) if node.stopped && hooks == 0 => {}
         (Some(PeerState::Silent), ..) => {
@@ -329,7 +347,10 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
             Severity::Warning,
             Code::PeerRescueReopened,
             format!("Node {id} has received hooks since its rescue."),
-            format!("If it is not running now, run `ankusa node rescue {id}` again."),
+            Advice::new().run(
+                "If it is not running now, rescue it again",
+                format!("ankusa node rescue {id}"),
+            ),
         ),
         (Some(PeerState::NoHeartbeat), ..)
             if node.backup_at.is_some() && (hooks > 0 || !node.stopped) =>
@@ -340,8 +361,9 @@ fn of_node(node: &FleetNode) -> Vec<Problem> {
                 format!(
                     "Node {id} has backups but no heartbeat, so it shares no settings and is not rescued automatically.{deadline}"
                 ),
-                format!(
-                    "Upgrade it and set fleet.shared. If it is gone, run `ankusa node rescue {id}`."
+                Advice::new().step("Upgrade it and set fleet.shared.").run(
+                    "If it is gone, rescue its hooks",
+                    format!("ankusa node rescue {id}"),
                 ),
             )
         }

@@ -5,6 +5,7 @@ use ankusa_wal::Host;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::duration;
 use crate::operations::backfill::{GIVEN_UP_MAX, Worker};
+use crate::platform::advice::Advice;
 
 /// The failed runs in a row that make an error.
 const FAILURES_MAX: u32 = 3;
@@ -12,14 +13,14 @@ const FAILURES_MAX: u32 = 3;
 pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
     let now_ms = host.wall_ms();
     let (position, mut found) = (worker.position.borrow(), Vec::new());
-    let mut add = |severity, code, text: String, next_step: &str| {
+    let mut add = |severity, code, text: String, advice: Advice| {
         let message = format!("Source {}: {text}.", worker.name.full_name());
         found.push(Problem::new(
             severity,
             code,
             Subject::Source(worker.name.clone()),
             message,
-            next_step,
+            advice,
         ));
     };
     if let Some(error) = worker
@@ -28,17 +29,13 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
         .as_ref()
         .and_then(|run| run.error.as_ref())
     {
-        let severity = if worker.failures.get() >= FAILURES_MAX {
-            Severity::Error
-        } else {
-            Severity::Warning
-        };
-        let next_step = "Check the webhook, the token and its permissions in the source's backfill, and the egress rules.";
+        let severity = Severity::error_if(worker.failures.get() >= FAILURES_MAX);
+        let advice = "Check the webhook, the token and its permissions in the source's backfill, and the egress rules.".into();
         add(
             severity,
             Code::BackfillFailing,
             format!("the backfill failed: {error}"),
-            next_step,
+            advice,
         );
     }
     if let pause_ms @ 1.. = worker.paused_until_us.get().saturating_sub(host.mono_us()) / 1000 {
@@ -50,7 +47,7 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
             Severity::Warning,
             Code::BackfillRateLimited,
             text,
-            "If this recurs, lower backfill.rate or use a token that nothing else uses.",
+            "If this recurs, lower backfill.rate or use a token that nothing else uses.".into(),
         );
     }
     if let Some(oldest_ms) = position.given_up.values().min() {
@@ -60,18 +57,19 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
         } else {
             ""
         };
-        let (names, hours) = (
-            worker.name.name_options(),
-            now_ms.saturating_sub(*oldest_ms) / 3_600_000 + 2,
-        );
-        let next_step = format!(
-            "Read the responses in the webhook's recent deliveries at GitHub and remove the cause. Then run `ankusa source backfill {names} --since {hours}h`."
-        );
+        let source_options = worker.name.name_options();
+        let hours = now_ms.saturating_sub(*oldest_ms) / 3_600_000 + 2;
+        let advice = Advice::new()
+            .step("Read the responses in the webhook's recent deliveries at GitHub and remove the cause.")
+            .run(
+                "Then repeat the backfill",
+                format!("ankusa source backfill {source_options} --since {hours}h"),
+            );
         add(
             Severity::Warning,
             Code::BackfillGaveUp,
             format!("events that the backfill gave up on: {count}{or_more}"),
-            &next_step,
+            advice,
         );
     }
     if let Some(gap_ms) = worker.recent_gap_ms(now_ms) {
@@ -81,7 +79,7 @@ pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {
             Severity::Warning,
             Code::BackfillGap,
             text,
-            "Hooks that failed in that period are missing. Read the current state from GitHub's API.",
+            "Hooks that failed in that period are missing. Read the current state from GitHub's API.".into(),
         );
     }
     found

@@ -158,8 +158,8 @@ mod tests {
             "node: { memory_bytes: 1GiB }\nsources: { a: { verify: none, dedupe: github, sinks: [{ type: log }] } }",
         );
         config.fit_memory(None);
-        let advice =
-            dedupe(Some(HookId([0; 16])), &config, DAY_MS).map(|problem| problem.next_step);
+        let advice = dedupe(Some(HookId([0; 16])), &config, DAY_MS)
+            .map(|problem| problem.advice.to_string());
         assert!(
             advice.is_some_and(|text| text.contains("of memory, but node.memory_bytes allows"))
         );
@@ -178,7 +178,7 @@ mod tests {
                 history: Some(kept),
                 ..Status::default()
             };
-            history(&status, peak << 20, &config).map(|problem| problem.next_step)
+            history(&status, peak << 20, &config).map(|problem| problem.advice.to_string())
         };
         assert_eq!(
             [

@@ -159,6 +159,14 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         super::intake::explain(intake, &mut all);
     }
     super::credentials::advise(&config, &mut all);
+    let mut tenants = all
+        .iter()
+        .filter_map(|own| own.problem.subject.owners().tenant);
+    if view.has_only_default_tenant() && tenants.all(|name| name == "default") {
+        for listed in &mut all {
+            listed.problem.advice.omit_default_tenant();
+        }
+    }
     crate::health::problems::causes::link(
         &mut all,
         &super::circumstances::of(core, &config, view).await,

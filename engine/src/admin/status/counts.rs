@@ -2,6 +2,7 @@
 
 use crate::cores::Core;
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::advice::Advice;
 use crate::platform::names::SinkId;
 
 /// The differences in this core's shards.
@@ -27,17 +28,15 @@ pub(super) fn problems(core: &Core) -> Vec<Problem> {
                     ),
                 ),
             };
-            let next_step = format!(
-                "Find their hours with `ankusa report {} --since 90d --hourly`, and have the provider resend those. Unless the WAL was repaired, report this as a bug.",
-                names.source_id().name_options()
-            );
+            let source_options = names.source_id().name_options();
+            let advice = Advice::new()
+                .run(
+                    "Find their hours",
+                    format!("ankusa report {source_options} --since 90d --hourly"),
+                )
+                .step("Have the provider resend those. Unless the WAL was repaired, report this as a bug.");
             let message = format!("{what}: at least {count}. They may be lost.");
-            found.push(Problem::error(
-                Code::CountsDiffer,
-                subject,
-                message,
-                next_step,
-            ));
+            found.push(Problem::error(Code::CountsDiffer, subject, message, advice));
         }
     }
     found

@@ -4,11 +4,12 @@
 use crate::config::Config;
 use crate::config::resolved::Store;
 use crate::health::problems::{Code, Listed, Problem, Subject};
+use crate::platform::advice::Advice;
 
 pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Problem> {
     let expiring = config.expiry_warning(now_ms).map(|message| {
-        let next_step = "Replace the credential, and run `ankusa reload`.";
-        Problem::warning(Code::CredentialExpiring, Subject::Node, message, next_step)
+        let advice = Advice::new().run("Replace the credential, and reload", "ankusa reload");
+        Problem::warning(Code::CredentialExpiring, Subject::Node, message, advice)
     });
     let stores = config.extensions().stores_on_trial.join(", ");
     let pending = (!stores.is_empty()).then(|| {
@@ -16,7 +17,9 @@ pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Pro
             Code::CredentialsPending,
             Subject::Node,
             format!("The new credentials of {stores} have not worked yet. The node keeps trying."),
-            "Do not revoke the old ones, which are in use. `ankusa reload` shows the cause.",
+            Advice::new()
+                .step("Do not revoke the old ones, which are in use.")
+                .run("See the cause", "ankusa reload"),
         )
     });
     expiring.into_iter().chain(pending)
@@ -32,8 +35,10 @@ pub(super) fn advise(config: &Config, all: &mut [Listed]) {
             _ => continue,
         };
         if !matches!(config.store(key), None | Some(Store::Directory(_))) {
-            problem.next_step += " If the bucket refuses the key, correct it in /etc/ankusa/ankusa.env or the file \
-                that has it, and run `sudo ankusa reload`; the node keeps the old key until then.";
+            problem.advice = std::mem::take(&mut problem.advice).run(
+                "If the bucket refuses the key, correct it in /etc/ankusa/ankusa.env or the file that has it; the node keeps the old key until you reload",
+                "sudo ankusa reload",
+            );
         }
     }
 }

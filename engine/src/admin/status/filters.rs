@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::config::resolved::SourceOptions;
 use crate::config::routing::SinkRouting;
 use crate::health::problems::{Code, Problem, Set, Subject};
+use crate::platform::advice::Advice;
 use crate::platform::names::{SinkId, SourceId};
 use crate::routing::yield_if_due;
 
@@ -89,7 +90,12 @@ fn matches_nothing(names: SinkId<&str>, sink: &SinkRouting, has_archive: bool) -
         Subject::sink(names),
         format!("The filter of sink {sink} has matched none of the hooks since it was loaded. Skipped: {skipped}.{example}"),
         match has_archive {
-            true => format!("If that is unexpected, run `ankusa sink test {options} --last 5`, correct the filter, and replay from the archive with --sink and --skip-decisions."),
+            true => Advice::new()
+                .run(
+                    "If that is unexpected, try the filter",
+                    format!("ankusa sink test {options} --last 5"),
+                )
+                .step("After you have corrected it, replay from the archive with --sink and --skip-decisions."),
             false => "If that is unexpected, correct the filter. Without the archive, skipped hooks are lost.".into(),
         },
     ))
@@ -106,7 +112,10 @@ fn errors(names: SinkId<&str>, sink: &SinkRouting, now_ms: u64) -> Option<Proble
             Code::FilterErrors,
             Subject::sink(names),
             format!("Hooks that were queued for sink {sink} because its filter could not be evaluated: {count}. The latest error: {error}."),
-            format!("Try the filter on such a hook with `ankusa sink test {options} --id ID`."),
+            Advice::new().run(
+                "Try the filter on such a hook",
+                format!("ankusa sink test {options} --id ID"),
+            ),
         )
     })
 }

@@ -21,6 +21,7 @@ use crate::health::problems::drops::{self, Cause};
 use crate::health::problems::{Code, Effect, Loss, Problem, Severity, Subject};
 use crate::host_loss::lost_periods::MARGIN_MS;
 use crate::ingest::counts::{DUPLICATES, REFUSED};
+use crate::platform::advice::Advice;
 use crate::platform::gaps;
 use crate::platform::names::{SinkId, SourceId};
 use crate::platform::states::{Presence, Reported, RescueState};
@@ -119,6 +120,7 @@ fn view(who: &Principal, own_id: &str, verdict: Verdict, problem: Problem) -> Op
             id: problem.code.word().into(),
             message: "A problem of a node may affect these hooks.".into(),
             next_step: "Ask the operator.".into(),
+            advice: "Ask the operator.".into(),
             ..Finding::default()
         });
     }
@@ -129,7 +131,8 @@ fn view(who: &Principal, own_id: &str, verdict: Verdict, problem: Problem) -> Op
         id: problem.id(),
         node: (problem.subject == Subject::Node).then(|| own_id.into()),
         message: problem.message,
-        next_step: problem.next_step,
+        next_step: problem.advice.to_string(),
+        advice: problem.advice,
         loss: problem.loss,
     })
 }
@@ -145,7 +148,7 @@ async fn search_store(core: &Core) -> Option<(Verdict, Problem)> {
         Code::BackupFailed,
         Subject::Node,
         "This node has not been able to search backup.store for the hooks of other nodes.",
-        "Check backup.store with `ankusa doctor`.",
+        Advice::check("backup.store"),
     );
     fleet
         .is_search_current()
@@ -184,16 +187,15 @@ fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
         return None;
     };
     let message = format!("After the rescue of node {id}: {causes}.");
-    let next_step = match rescue.state.known() {
-        Some(RescueState::Incomplete) => rescue.next_step(id),
-        _ if loss.until.is_none() && rescue.completed_at.is_some() => {
-            format!(
-                "If that node stays off, run `ankusa node rescue {id} --allow-gap` to end this note."
-            )
-        }
-        _ => String::new(),
+    let advice = match rescue.state.known() {
+        Some(RescueState::Incomplete) => rescue.advice(id),
+        _ if loss.until.is_none() && rescue.completed_at.is_some() => Advice::new().run(
+            "If that node stays off, end this note",
+            format!("ankusa node rescue {id} --allow-gap"),
+        ),
+        _ => Advice::new(),
     };
-    let problem = Problem::warning(code, Subject::Peer(id.clone()), message, next_step);
+    let problem = Problem::warning(code, Subject::Peer(id.clone()), message, advice);
     Some((verdict, problem.with_loss(loss)))
 }
 
@@ -225,7 +227,7 @@ fn of_takeover(core: &Core) -> Option<(Verdict, Problem)> {
             Code::IntakeUnavailable,
             Subject::Node,
             "Another process has taken over this node's ID. This node refuses all hooks, and does not count those that the other has accepted.",
-            "Run `ankusa status`.",
+            Advice::new().run("See what to do", "ankusa status"),
         );
         (Verdict::Pending, problem)
     })
@@ -281,7 +283,7 @@ fn of_backups(core: &Core) -> impl Iterator<Item = (Verdict, Problem)> {
         let message = format!("The backups may hold hooks that this node lacks: {text}.");
         Some((
             verdict,
-            Problem::error(Code::BackupFailed, Subject::Node, message, ""),
+            Problem::error(Code::BackupFailed, Subject::Node, message, Advice::new()),
         ))
     })
 }

@@ -1,6 +1,7 @@
 //! Reports that Redis has recently lost dedupe keys.
 
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::advice::Advice;
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
 
@@ -16,8 +17,12 @@ pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
             Subject::Node,
             format!("Redis may have lost dedupe keys {age_s} seconds ago, in an eviction, restart, failover \
              or flush. No hook is lost, but a retry at another node may be delivered again."),
-            "Read the cause in the node's log and run `ankusa doctor`. Redis needs enough \
-                    maxmemory, maxmemory-policy noeviction and appendonly yes.",
+            Advice::new()
+                .run(
+                    "Read the cause in the node's log, and check Redis",
+                    "ankusa doctor",
+                )
+                .step("Redis needs enough maxmemory, maxmemory-policy noeviction and appendonly yes."),
         )
     })
 }

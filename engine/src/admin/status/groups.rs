@@ -5,6 +5,7 @@ use crate::config::routing::RoutingConfig;
 use crate::cores::Core;
 use crate::delivery::dispatch::driver::GroupStatus;
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::advice::Advice;
 use crate::platform::names::{SinkId, SourceId};
 
 /// The problems of a source that have occurred after `since_ms`.
@@ -16,9 +17,10 @@ pub(super) fn of_source(
 ) -> Vec<Problem> {
     let mut found = Vec::new();
     let try_it = || {
-        format!(
-            "Try such a request with `ankusa sink test {} --last 5`.",
-            names.name_options()
+        let source_options = names.name_options();
+        Advice::new().run(
+            "Try such a request",
+            format!("ankusa sink test {source_options} --last 5"),
         )
     };
     if let Some((count, error)) = routing
@@ -34,9 +36,8 @@ pub(super) fn of_source(
             Code::BatchUnsplit,
             Subject::source(names),
             text,
-            format!(
-                "{} After you have corrected split, a replay or a resend of these hooks splits them.",
-                try_it()
+            try_it().step(
+                "After you have corrected split, a replay or a resend of these hooks splits them.",
             ),
         ));
     }
@@ -89,12 +90,10 @@ fn problem(status: GroupStatus) -> Option<Problem> {
         Problem::error(
             Code::SinkGroupsBlocked,
             Subject::Sink(names),
-            format!(
-                "Groups of sink {sink} that wait behind a dead letter: {count}. The oldest such hook is {id}."
-            ),
-            format!(
-                "See the cause with `ankusa dlq list {options}`. A replay of a dead letter lets its group continue; so does a purge, which deletes the event."
-            ),
+            format!("Groups of sink {sink} that wait behind a dead letter: {count}. The oldest such hook is {id}."),
+            Advice::new()
+                .run("See the cause", format!("ankusa dlq list {options}"))
+                .step("A replay of a dead letter lets its group continue; so does a purge, which deletes the event."),
         )
     } else if status.is_full {
         Problem::warning(

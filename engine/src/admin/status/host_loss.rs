@@ -45,12 +45,11 @@ impl Report {
 
 pub(super) fn problems(status: &Status) -> impl Iterator<Item = Problem> {
     status.restored_replays.iter().map(|id| {
-        let (message, next_step) = (restored::message(id), restored::next_step(id));
         Problem::warning(
             Code::ReplayRestored,
             Subject::Replay(id.clone()),
-            message,
-            next_step,
+            restored::message(id),
+            restored::advice(id),
         )
     })
 }

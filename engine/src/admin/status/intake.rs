@@ -3,6 +3,7 @@
 use crate::commit::log::Intake;
 use crate::health::problems::{Code, Listed, Problem, Subject};
 use crate::host_loss::backup::text::size;
+use crate::platform::advice::Advice;
 
 /// An idle node would notice this only with its next hook.
 pub(super) fn missing_replicas(intake: &Intake) -> Option<Problem> {
@@ -37,10 +38,10 @@ pub(super) fn explain(intake: &Intake, all: &mut [Listed]) {
                     " Hooks arrived faster than the upload to backup.store, which carried {} per second.",
                     size(rate)
                 );
-                problem.next_step.insert_str(
-                    0,
-                    "Use a closer bucket, add a host, or move the intake log to Kafka. ",
+                let first = Advice::from(
+                    "Use a closer bucket, add a host, or move the intake log to Kafka.",
                 );
+                problem.advice = first.then(std::mem::take(&mut problem.advice));
             }
             _ => {}
         }

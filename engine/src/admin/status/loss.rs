@@ -6,6 +6,7 @@ use crate::cores::Core;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
 use crate::host_loss::recent_losses::{self, RecentLoss};
+use crate::platform::advice::Advice;
 use crate::platform::states::PeerState;
 
 /// A planned replacement is no problem; only the report mentions it.
@@ -46,37 +47,27 @@ fn problem(loss: &RecentLoss, id: &str, is_own: bool) -> Problem {
     };
     let [since, until, end] = [loss.from, loss.until_ms(), loss.shown_until_ms()].map(time);
     let likely = if loss.is_likely { LIKELY_LOSS } else { "" };
-    let (message, next_step) = match (loss.only_quarantined, loss.from) {
+    let (message, advice) = match (loss.only_quarantined, loss.from) {
         _ if loss.after_clean_stop => (
-            format!(
-                "The store of {node} was restored from its clean stop at {since}. Nothing is lost, unless it ran again after that without reaching backup.store."
-            ),
-            String::new(),
+            format!("The store of {node} was restored from its clean stop at {since}. Nothing is lost, unless it ran again after that without reaching backup.store."),
+            Advice::new(),
         ),
         (true, _) => (
-            format!(
-                "If {node} quarantined any hooks between {since} and its restore, they are lost.{likely} This is shown until {end}."
-            ),
-            format!(
-                "If a source was failing to verify genuine hooks, ask its provider to resend the events since {since}."
-            ),
+            format!("If {node} quarantined any hooks between {since} and its restore, they are lost.{likely} This is shown until {end}."),
+            format!("If a source was failing to verify genuine hooks, ask its provider to resend the events since {since}.").into(),
         ),
         (false, 0) => (
-            format!(
-                "Undelivered hooks of any age may be lost on {node}. This warning ends at {end}."
-            ),
-            "Ask the providers to resend the events that the consumers lack.".to_owned(),
+            format!("Undelivered hooks of any age may be lost on {node}. This warning ends at {end}."),
+            "Ask the providers to resend the events that the consumers lack.".into(),
         ),
         (false, _) => (
-            format!(
-                "Hooks that {node} acknowledged between {since} and {until} may be lost. This warning ends at {end}."
-            ),
-            format!("Ask the providers to resend all events since {since}."),
+            format!("Hooks that {node} acknowledged between {since} and {until} may be lost. This warning ends at {end}."),
+            format!("Ask the providers to resend all events since {since}.").into(),
         ),
     };
     let (severity, code) = (
         Severity::error_if(loss.is_likely),
         codes[usize::from(loss.only_quarantined)],
     );
-    Problem::new(severity, code, subject, message, next_step).with_loss(loss.of_node(id))
+    Problem::new(severity, code, subject, message, advice).with_loss(loss.of_node(id))
 }

@@ -13,6 +13,7 @@ use crate::health::traffic;
 use crate::host_loss::backup::text::time;
 use crate::host_loss::lost_periods::WARNING_MS;
 use crate::ingest::counts::MINUTE_MS;
+use crate::platform::advice::Advice;
 use crate::platform::gaps::{Cause, join};
 use crate::routing::yield_if_due;
 
@@ -205,7 +206,9 @@ fn problem(outage: &Range<u64>, sources: &[&str]) -> Problem {
         Code::EventsMayBeMissed,
         Subject::Outage(outage.start / 1000),
         format!("Events may have been missed between {from} and {until}, when the node was down or refused hooks. The providers of these sources may not resend them: {names}. This warning ends at {end}, or when the gaps are settled."),
-        format!("Resend the failed deliveries at each provider. Find the periods with `ankusa report --since {from}`."),
+        Advice::new()
+            .run("Find the periods", format!("ankusa report --since {from}"))
+            .step("Resend the failed deliveries at each provider."),
     )
     .with_count(outage.end.saturating_sub(outage.start) / MINUTE_MS)
 }
@@ -227,6 +230,7 @@ mod tests {
             settled: Vec::new(),
             is_refusing: false,
             continuing: Vec::new(),
+            paths: Vec::new(),
         };
         let mut record = Record::default();
         gaps.iter().for_each(|gap| record.add(None, *gap));

@@ -12,6 +12,7 @@ use crate::delivery::dispatch::outcome::Cause;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::{duration, size, time};
 use crate::jobs::backlog;
+use crate::platform::advice::Advice;
 use crate::platform::metrics::Metric;
 use crate::platform::states::{BackupState, LogState, Mode, SinkBreaker, StoreState};
 
@@ -101,22 +102,17 @@ pub(super) fn without_pull_port(sink: &SinkStatus) -> Option<Problem> {
 }
 
 impl Problems {
-    fn error(&mut self, code: Code, message: &str, next_step: &str) {
-        self.add(Severity::Error, code, message, next_step);
+    fn error(&mut self, code: Code, message: &str, advice: impl Into<Advice>) {
+        self.add(Severity::Error, code, message, advice);
     }
 
-    fn warning(&mut self, code: Code, message: &str, next_step: &str) {
-        self.add(Severity::Warning, code, message, next_step);
+    fn warning(&mut self, code: Code, message: &str, advice: impl Into<Advice>) {
+        self.add(Severity::Warning, code, message, advice);
     }
 
-    fn add(&mut self, severity: Severity, code: Code, message: &str, next_step: &str) {
-        self.0.push(Problem::new(
-            severity,
-            code,
-            Subject::Node,
-            message,
-            next_step,
-        ));
+    fn add(&mut self, severity: Severity, code: Code, message: &str, advice: impl Into<Advice>) {
+        self.0
+            .push(Problem::new(severity, code, Subject::Node, message, advice));
     }
 
     fn check_store(
@@ -127,12 +123,10 @@ impl Problems {
         has_large_quarantine: bool,
     ) {
         let free_space = match has_large_quarantine {
-            true => {
-                "The quarantine takes much of the store. Run `ankusa quarantine list`, and release its hooks. Purge only those that are not genuine."
-            }
-            false => {
-                "Enlarge the volume, or fix failing sinks and replay their dead letters. Delete no file in the data directory."
-            }
+            true => Advice::because("The quarantine takes much of the store.")
+                .run("List its hooks", "ankusa quarantine list")
+                .step("Release them. Purge only those that are not genuine."),
+            false => "Enlarge the volume, or fix failing sinks and replay their dead letters. Delete no file in the data directory.".into(),
         };
         let (free, min_free) = (store.free_bytes, store.min_free_bytes);
         let usable = free.saturating_sub(min_free);
@@ -140,15 +134,15 @@ impl Problems {
         let is_filled = live_bytes >= store.disk_bytes / 4;
         match store.state.known() {
             Some(StoreState::Full) => {
-                let (cause, next_step) = match limit {
+                let (cause, advice) = match limit {
                     Limit::Disk => ("the disk is full", free_space),
-                    Limit::Memory => ("the memory is full", FREE_MEMORY),
-                    Limit::Hooks => ("wal.max_live_hooks is reached", FREE_HOOKS),
+                    Limit::Memory => ("the memory is full", FREE_MEMORY.into()),
+                    Limit::Hooks => ("wal.max_live_hooks is reached", FREE_HOOKS.into()),
                 };
                 self.error(
                     Code::StoreFull,
                     &format!("Hooks are refused: {cause}."),
-                    next_step,
+                    advice,
                 );
             }
             Some(StoreState::Up) if free > 0 && free / 2 < min_free => self.warning(
@@ -181,15 +175,17 @@ impl Problems {
                 .map(|reason| format!(" ({reason})"))
                 .unwrap_or_default();
             // A refused recovery begins with its error code, and is not a fault of the brokers.
-            let next_step = if intake.obstacle.is_some() {
-                "Follow the message. docs/operate/host-loss.md explains its error code."
+            let advice = if intake.obstacle.is_some() {
+                "Follow the message. docs/operate/host-loss.md explains its error code.".into()
             } else {
-                "Check the intake log with `ankusa doctor`. Do not restart the node during an outage: it recovers by itself, but cannot start without the log."
+                Advice::new()
+                    .run("Check the intake log", "ankusa doctor")
+                    .step("Do not restart the node during an outage: it recovers by itself, but cannot start without the log.")
             };
             self.error(
                 Code::IntakeUnavailable,
                 &format!("Hooks are refused: the intake log is {state}{reason}."),
-                next_step,
+                advice,
             );
         }
         if let stuck @ 1.. = intake.stuck {
@@ -202,13 +198,14 @@ impl Problems {
     }
 
     fn check_backup(&mut self, backup: &BackupStatus) {
-        let next_step =
-            "Check the backup stores with `ankusa doctor`, then run `ankusa backup now`.";
+        let advice = Advice::new()
+            .run("Check the backup stores", "ankusa doctor")
+            .run("Then take a backup", "ankusa backup now");
         if backup.state == BackupState::Stale {
             self.error(
                 Code::BackupStale,
                 "The newest backup is older than backup.max_age_ms.",
-                next_step,
+                advice.clone(),
             );
         }
         if let Some(error) = &backup.error {
@@ -217,7 +214,7 @@ impl Problems {
                 severity,
                 Code::BackupFailed,
                 &format!("The last backup failed: {error}"),
-                next_step,
+                advice,
             );
         }
     }
@@ -236,7 +233,10 @@ impl Problems {
                 Code::ReplayBlocked,
                 Subject::Replay(id.clone()),
                 format!("Replay {id} is blocked: {error}."),
-                format!("The node keeps retrying it. Check it with `ankusa replay show {id}`."),
+                Advice::new().run(
+                    "The node keeps retrying it. Check its state",
+                    format!("ankusa replay show {id}"),
+                ),
             ));
         }
         if let Some(error) = &status.archive_error {
@@ -254,14 +254,16 @@ impl Problems {
             self.error(
                 Code::FleetDedupeDown,
                 "Redis is unavailable. Hooks with a new dedupe key are refused with 503, unless their source has dedupe.on_fleet_down: node.",
-                "Check Redis with `ankusa doctor`.",
+                Advice::check("Redis"),
             );
         }
         if gauge(Metric::ConfigReloadFailed) > 0 {
             self.warning(
                 Code::ReloadFailed,
                 "The last reload failed. The previous configuration is in effect.",
-                "Run `ankusa check-config`, fix the file and reload.",
+                Advice::new()
+                    .run("Find the error", "ankusa check-config")
+                    .run("Fix the file and reload", "ankusa reload"),
             );
         }
         if let age_ms @ BACKLOG_AGE_MS.. = gauge(Metric::OldestUndeliveredAge) {
@@ -277,34 +279,34 @@ impl Problems {
                     age_ms / 60_000,
                     backlog_text(status.queue.waiting, until_ms)
                 ),
-                "Run `ankusa hook waiting`.",
+                Advice::new().run("See what the hooks wait for", "ankusa hook waiting"),
             );
         }
         if let age_ms @ BACKLOG_AGE_MS.. = gauge(Metric::ArchiveOldestPending) {
             self.warning(
                 Code::ArchiveBehind,
                 &format!("The archive is {} minutes behind.", age_ms / 60_000),
-                "Check the archive store with `ankusa doctor`.",
+                Advice::check("the archive store"),
             );
         }
         for (metric, name, owner) in [
             (Metric::IngestCertificateEnd, "ingest", "ingest port"),
             (Metric::IntakeCertificateEnd, "intake", "intake client"),
         ] {
-            let next_step = "Replace the certificate files.";
+            let advice = "Replace the certificate files.";
             match gauge(metric) {
                 0 => {}
                 end_s if end_s <= now_s => self.0.push(Problem::error(
                     Code::CertificateExpired,
                     Subject::Certificate(name.into()),
                     format!("The certificate of the {owner} has expired."),
-                    next_step,
+                    advice,
                 )),
                 end_s if end_s < now_s + CERTIFICATE_WARNING_S => self.0.push(Problem::warning(
                     Code::CertificateExpiring,
                     Subject::Certificate(name.into()),
                     format!("The certificate of the {owner} expires within 14 days."),
-                    next_step,
+                    advice,
                 )),
                 _ => {}
             }
@@ -323,13 +325,14 @@ impl Problems {
                 Code::SinkFailing,
                 Subject::sink(view.names()),
                 message,
-                "Check the sink with `ankusa doctor`.",
+                Advice::check("the sink"),
             ));
         }
     }
 
     fn check_sink(&mut self, view: &SinkStatus, now_ms: u64) {
-        let (sink, flags) = (view.names().full_name(), view.names().name_options());
+        let sink = view.names().full_name();
+        let options = view.names().name_options();
         if let Some(address) = &view.forbidden_broker {
             self.0.push(Problem::error(
                 Code::SinkForbidden,
@@ -345,7 +348,7 @@ impl Problems {
                     0 => format!("Sink {sink} is paused."),
                     waiting => format!("Sink {sink} is paused. Waiting hooks: {waiting}."),
                 },
-                format!("Run `ankusa sink resume {flags}`."),
+                Advice::new().run("Resume it", format!("ankusa sink resume {options}")),
             ));
         } else if view.breaker != SinkBreaker::Closed && view.kind.is_some() {
             let cause = last_cause(view).unwrap_or("cause unknown");
@@ -359,7 +362,7 @@ impl Problems {
                     "Sink {sink} is failing ({cause}).{response}{}",
                     backlog_of(view)
                 ),
-                remedy::next_step(view),
+                remedy::advice(view),
             ));
         } else if waits_for_token(view, now_ms) {
             let cause = last_cause(view).unwrap_or("cause unknown");
@@ -383,26 +386,31 @@ impl Problems {
                     duration(pause_ms),
                     backlog_of(view)
                 ),
-                format!("If that is too long, set the sink's max_retry_after_ms, then run `ankusa sink retry {flags}`."),
+                Advice::new().run(
+                    "If that is too long, set the sink's max_retry_after_ms, reload, and retry",
+                    format!("ankusa sink retry {options}"),
+                ),
             ));
         }
         if let dead @ 1.. = view.dead {
-            let mut next_step = format!(
-                "Run `ankusa dlq list {flags}` to see why they failed. After the repair, run the commands that `ankusa dlq causes` prints."
-            );
-            if view.kind.is_none() {
-                let replay = backlog::replay_step(view.names());
-                next_step += &format!(
-                    " The sink is not configured. {replay} If its tenant was changed, configure \
-                     the source in its old tenant again and replay."
+            let mut advice = Advice::new()
+                .run("See why they failed", format!("ankusa dlq list {options}"))
+                .run(
+                    "After the repair, replay them by cause",
+                    "ankusa dlq causes",
                 );
+            if view.kind.is_none() {
+                advice = Advice::because("The sink is not configured.")
+                    .then(advice)
+                    .then(backlog::replay_step(view.names()))
+                    .step("If its tenant was changed, configure the source in its old tenant again and replay.");
             }
             self.0.push(
                 Problem::warning(
                     Code::DeadLetters,
                     Subject::sink(view.names()),
                     format!("Dead letters of sink {sink}: {dead}."),
-                    next_step,
+                    advice,
                 )
                 .with_count(dead),
             );
@@ -480,9 +488,9 @@ mod tests {
             ("the intake log: no broker answers", true),
         ] {
             let status = json!({ "intake": { "state": "down", "reason": reason } });
-            let next_step = &find(&status_with(&status), 0, |_| 0)[0].next_step;
+            let advice = &find(&status_with(&status), 0, |_| 0)[0].advice.to_string();
             assert_eq!(
-                next_step.contains("Check the intake log"),
+                advice.contains("Check the intake log"),
                 names_brokers,
                 "{reason}"
             );
@@ -499,7 +507,7 @@ mod tests {
                 .message
                 .ends_with("It redirects to \"https://a.example/login\".")
         );
-        assert!(found[0].next_step.contains("--reveal"));
+        assert!(found[0].advice.to_string().contains("--reveal"));
         assert!(
             found[1].message.contains("Retry-After, which ends in 20"),
             "{found:?}"
@@ -513,7 +521,7 @@ mod tests {
             "failing_event_types": types, "unused_event_types": types, "partly_accepted_event_types": types });
         let found = &find(&status_with(&json!({ "sinks": [sink] })), 0, |_| 0)[0];
         assert!(
-            found.message.contains('@') && !found.next_step.contains('@'),
+            found.message.contains('@') && !found.advice.to_string().contains('@'),
             "{found:?}"
         );
     }
@@ -541,7 +549,7 @@ mod tests {
                 Metric::StoreLiveBytes => 100,
                 _ => 0,
             });
-            assert_eq!(found[0].next_step.contains("quarantine"), is_named);
+            assert_eq!(found[0].advice.to_string().contains("quarantine"), is_named);
         }
     }
 

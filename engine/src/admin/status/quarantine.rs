@@ -1,13 +1,15 @@
 //! Reports the quarantined hooks of each source. Pure.
 
-use crate::config::notes::SECOND_SENDER;
+use super::wrong_secret;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::health::traffic::Report;
+use crate::platform::advice::Advice;
 use crate::platform::names::SourceId;
 use crate::records::quarantine::by_source::Quarantined;
 
 pub(super) fn problem(count: &Quarantined) -> Problem {
     let names = count.names();
+    let source_options = names.name_options();
     Problem::warning(
         Code::Quarantined,
         Subject::source(names),
@@ -16,7 +18,10 @@ pub(super) fn problem(count: &Quarantined) -> Problem {
             names.full_name(),
             count.hooks
         ),
-        format!("Run `ankusa quarantine list {}`.", names.name_options()),
+        Advice::new().run(
+            "List them",
+            format!("ankusa quarantine list {source_options}"),
+        ),
     )
 }
 
@@ -24,6 +29,7 @@ pub(super) fn problem(count: &Quarantined) -> Problem {
 pub(super) fn failing_source(names: SourceId<&str>, traffic: &Report) -> Option<Problem> {
     let key = SourceId::owned(names.tenant, names.source);
     let requests = traffic.quarantining.get(&key)?;
+    let source_options = names.name_options();
     Some(Problem::error(
         Code::SourceQuarantining,
         Subject::source(names),
@@ -31,9 +37,9 @@ pub(super) fn failing_source(names: SourceId<&str>, traffic: &Report) -> Option<
             "Source {} accepts no hooks: its last {requests} failed verification and were quarantined. The provider got 202 and does not retry.",
             names.full_name()
         ),
-        format!(
-            "{SECOND_SENDER} Otherwise correct the source's secret and reload, then run `ankusa quarantine release {}`.",
-            names.name_options()
+        wrong_secret::advice(names, false).run(
+            "Then release the hooks",
+            format!("ankusa quarantine release {source_options}"),
         ),
     ))
 }

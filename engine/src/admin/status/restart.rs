@@ -4,6 +4,7 @@ use crate::admin::api::Status;
 use crate::config::Config;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::operations::reload::data_dir;
+use crate::platform::advice::Advice;
 
 pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {
     let keys = status.restart_needed.join(", ");
@@ -12,7 +13,12 @@ pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {
         Code::RestartNeeded,
         Subject::Node,
         format!("These keys were changed and are not in effect until a restart: {keys}."),
-        "Restart the node if `ankusa doctor` passes, or change the file back and run `ankusa reload`.",
+        Advice::new()
+            .run("Restart the node if this check passes", "ankusa doctor")
+            .run(
+                "If the change was a mistake, undo it and reload",
+                "ankusa reload",
+            ),
     );
     if !unsafe_keys.is_empty() {
         problem.severity = Severity::Error;
@@ -25,7 +31,7 @@ pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {
         let queue = &status.queue;
         let counts = [queue.waiting, queue.dead, queue.quarantined];
         problem.message += &format!(" {}", data_dir::message(&dir, Some(counts)));
-        problem.next_step = data_dir::NEXT_STEP.into();
+        problem.advice = data_dir::NEXT_STEP.into();
     }
     (!keys.is_empty()).then_some(problem)
 }

@@ -1,6 +1,7 @@
 //! Limits what the sender of a request can put into a notification. Pure.
 
 use crate::health::problems::{Code, Listed, Problem, Scope, Subject};
+use crate::platform::advice::Advice;
 
 /// The problems as notifications report them. Anyone can choose a path, so one problem that quotes none stands
 /// for all unknown paths. `problems` has the most urgent first.
@@ -21,7 +22,9 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
                 problem.code,
                 Subject::Node,
                 "Hooks got 404, because no source on this node has their path.",
-                "Run `ankusa status` to see the paths. If a provider uses one, correct its URL or add the source.",
+                Advice::new()
+                    .run("See the paths", "ankusa status")
+                    .step("If a provider uses one, correct its URL or add the source."),
             );
             problem.cause = cause;
         } else if matches!(problem.code.scope(), Scope::Source | Scope::Sink) {

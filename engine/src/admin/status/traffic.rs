@@ -3,14 +3,17 @@
 use std::cmp::Reverse;
 
 use crate::admin::api::{self, Refusals, SourceRefusals};
+use crate::admin::verdict::advice::wrong_path;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::health::traffic::{Finding, Report, Silent, UnknownPath, WINDOW_MS};
 use crate::host_loss::backup::text::duration;
+use crate::platform::advice::Advice;
 use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
 use crate::platform::names::SourceId;
 
 const SOURCES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;
+const RESEND: &str = "Then resend what the provider does not retry.";
 
 /// The `refusals` member of the view. Sources with the most refusals come first.
 pub(super) fn view(report: &Report) -> Refusals {
@@ -77,53 +80,54 @@ fn dropped_requests(report: &Report) -> Option<Problem> {
 }
 
 fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
-    let wrong_secret = super::wrong_secret::next_step(found.others_verify);
     let (code, result, remedy) = match found.cause {
         Cause::Verification => (
             Code::VerificationFailing,
             format!("failed verification ({}) and got 401", found.reason.word()),
             match found.reason {
                 Refusal::TimestampTooOld | Refusal::TimestampInFuture => {
-                    "Check this host's clock and the source's verify.tolerance_seconds."
+                    "Check this host's clock and the source's verify.tolerance_seconds.".into()
                 }
                 Refusal::AddressNotAllowed => {
-                    "Compare the client address in the log with the source's allow_from. If it is that of a proxy, set http.trusted_proxies."
+                    "Compare the client address in the log with the source's allow_from. If it is that of a proxy, set http.trusted_proxies.".into()
                 }
                 Refusal::MissingSignature | Refusal::MalformedSignature | Refusal::BadScheme => {
-                    "Check that the source has the right provider, that the provider signs its hooks, and that no proxy removes the signature."
+                    "Check that the source has the right provider, that the provider signs its hooks, and that no proxy removes the signature.".into()
                 }
-                _ => wrong_secret.as_str(),
+                _ => super::wrong_secret::advice(names.as_deref(), found.others_verify),
             },
         ),
         Cause::TooLarge => (
             Code::HooksTooLarge,
             "exceeded the body limit and got 413".into(),
-            "The node cannot verify such a request. If the provider shows a 413, raise the limit that the node's log names.",
+            "The node cannot verify such a request. If the provider shows a 413, raise the limit that the node's log names.".into(),
         ),
         Cause::RateLimited => (
             Code::HooksRateLimited,
             "exceeded a limit and got 429".into(),
-            "Raise the limit in rate_limits; the node's log names its scope.",
+            "Raise the limit in rate_limits; the node's log names its scope.".into(),
         ),
         Cause::ProviderUnavailable => (
             Code::ProviderUnavailable,
             "got 503, because the node could not download the provider's certificate or key, or confirm a subscription".into(),
-            "Search the node's log for \"cannot download\" or \"cannot confirm\"; it names the cause.",
+            "Search the node's log for \"cannot download\" or \"cannot confirm\"; it names the cause.".into(),
         ),
         Cause::QuarantineLimit => (
             Code::QuarantineRefusing,
             "failed verification and were refused, because the quarantine is at a limit or the tenant has used its share".into(),
-            "Check the source's secret. Release the quarantined hooks and purge only those that are not genuine, or raise the limits in quarantine if the disk has room.",
+            "Check the source's secret. Release the quarantined hooks and purge only those that are not genuine, or raise the limits in quarantine if the disk has room.".into(),
         ),
         Cause::DeliveryLoop => (
             Code::DeliveryLoop,
             "got 422, because a sink delivers hooks back to this source in a loop".into(),
-            "Run `ankusa dlq causes` to find the sink. Correct its URL, and replay its dead letters.",
+            Advice::new()
+                .run("Find the sink", "ankusa dlq causes")
+                .step("Correct its URL, and replay its dead letters."),
         ),
         Cause::Unavailable => (
             Code::HooksUnavailable,
             "got 503 or 409, because the node could not commit them".into(),
-            "Look in the node's log for an outage or overload.",
+            "Look in the node's log for an outage or overload.".into(),
         ),
     };
     let (name, refused) = (names.full_name(), found.refused);
@@ -135,24 +139,19 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
             "Source {name}: since its last accepted hook, {refused} of its requests {result}."
         ),
     };
-    let severity = match found.is_ongoing {
-        true => Severity::Error,
-        false => Severity::Warning,
-    };
-    let next_step = match found.cause {
-        Cause::DeliveryLoop => remedy.into(),
+    let severity = Severity::error_if(found.is_ongoing);
+    let advice = match found.cause {
+        Cause::DeliveryLoop => remedy,
         // The hooks may have been kept.
-        Cause::Unavailable => {
-            format!("{remedy} `ankusa report` says whether events must be resent.")
-        }
-        _ => format!("{remedy} Then resend from the provider what it does not retry."),
+        Cause::Unavailable => remedy.run("See whether events must be resent", "ankusa report"),
+        _ => remedy.step(RESEND),
     };
     Problem::new(
         severity,
         code,
         Subject::Source(names.clone()),
         message,
-        next_step,
+        advice,
     )
 }
 
@@ -177,6 +176,6 @@ fn unknown_path(unknown: &UnknownPath, accepted: u64) -> Problem {
         Code::UnknownSource,
         Subject::Path(unknown.path.clone()),
         format!("{requests} hooks for \"{path}\" got 404: no source on this node has that path."),
-        "Correct the URL at the provider, or add the source on every node. Then resend from the provider what it does not retry.",
+        wrong_path(&[]).step(RESEND),
     )
 }

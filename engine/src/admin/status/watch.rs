@@ -128,7 +128,7 @@ pub(super) fn notice(node: &str, listed: Listed) -> Notice {
             "node": node, "id": problem.id, "code": problem.code, "scope": problem.scope,
             "severity": problem.severity, "message": problem.message, "next_step": problem.next_step,
             "subject": problem.subject, "loss": problem.loss, "summary": problem.message,
-            "follows": problem.follows, "redundant": problem.redundant,
+            "follows": problem.follows, "redundant": problem.redundant, "advice": problem.advice.for_chat(),
         }),
     }
 }

@@ -6,12 +6,13 @@ use std::ops::Range;
 
 use ankusa_wal::internal::tally::HOUR_MS;
 
+use super::advice::{self, own_step};
 use crate::admin::api::{ListedGaps, MissedEvents, MissedPeriod, Resend, Verdict};
 use crate::admin::status::PROBLEMS_MAX;
 use crate::config::providers::{Facts, Retries};
 use crate::health::gaps::settled::{self, Cover};
-use crate::host_loss::backup::text::duration;
 use crate::ingest::counts::MINUTE_MS;
+use crate::platform::advice::Advice;
 use crate::platform::gaps::{Cause, Gap, Record, UNNAMED, join, overlap, subtract};
 use crate::platform::names::SourceId;
 
@@ -33,6 +34,8 @@ pub(in crate::admin) struct Rule {
     pub(in crate::admin) is_refusing: bool,
     /// The causes that continue on the whole node.
     pub(in crate::admin) continuing: Vec<Cause>,
+    /// For a source that does not exist, the paths of its tenant's sources if they are few.
+    pub(in crate::admin) paths: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -127,29 +130,6 @@ impl Rule {
         }
     }
 
-    fn next_step(&self, resend: Resend) -> String {
-        let rule = match self.facts.retries {
-            Retries::Unknown => "It is not known whether the provider retries".into(),
-            Retries::Never => "The provider does not retry".into(),
-            Retries::For { period_ms } => {
-                format!("The provider retries for {}", duration(period_ms))
-            }
-        };
-        match resend {
-            Resend::Provider => format!("{rule}, so it should resend them by itself."),
-            Resend::Backfill => "The source's backfill asks the provider to resend them.".into(),
-            Resend::Peer => format!(
-                "{rule}, but another node was running. Only requests that were sent to the absent node have failed; resend those at the provider."
-            ),
-            Resend::Unknown => {
-                format!("{rule}. Look for failed deliveries at the provider, and resend them.")
-            }
-            Resend::Manual => format!(
-                "{rule}. Resend the failed deliveries at the provider, or read the current state from its API."
-            ),
-        }
-    }
-
     /// The open gaps of `period`, and the settled ones. Both count toward the length of an outage.
     pub(in crate::admin) fn gaps_in(
         &self,
@@ -170,28 +150,17 @@ impl Rule {
     /// What the source may have missed in these gaps.
     pub(in crate::admin) fn missed(&self, judged: &[Judged]) -> Option<MissedEvents> {
         let worst = judged.iter().max_by_key(|own| own.resend)?;
-        let next_step =
-            own_step(worst.gap.cause).map_or_else(|| self.next_step(worst.resend), String::from);
         let gaps = Vec::from_iter(judged.iter().map(|own| own.gap));
-        let mut missed = describe(&self.names, &gaps, worst.resend, &next_step);
-        let repair = if missed
+        let mut missed = describe(&self.names, &gaps, worst.resend);
+        let is_of_node = missed
             .causes
             .iter()
-            .any(|cause| self.continuing.contains(cause))
-        {
-            "The cause continues, so first repair what `ankusa status` reports."
-        } else if self.is_refusing {
-            "The refusals continue until a hook is accepted. First repair their cause, which `ankusa hook list --state refused` shows."
-        } else {
-            // Accepted hooks do not show that every sender has the right secret.
-            if missed.causes.contains(&Cause::Verification) {
-                missed.next_step += " A request with another secret is refused again, so check at the provider that the deliveries have succeeded.";
-            }
-            return Some(missed);
-        };
-        missed.continues = true;
-        missed.next_step = format!("{repair} {next_step}");
-        Some(missed)
+            .any(|cause| self.continuing.contains(cause));
+        missed.continues = is_of_node || self.is_refusing;
+        let resend = own_step(worst.gap.cause)
+            .map_or_else(|| advice::resend(self.facts.retries, &missed), String::from);
+        let advice = advice::repair(&missed, is_of_node, &self.paths).step(resend);
+        Some(missed.with_advice(advice))
     }
 }
 
@@ -214,86 +183,37 @@ impl MissedEvents {
         }
     }
 
+    /// The node cannot tell whether the retries of a refused request are refused too.
+    pub(super) fn may_continue(&self) -> bool {
+        self.continues || self.causes.iter().any(|cause| cause.is_refusal())
+    }
+
     pub(crate) fn needs_no_action(&self) -> bool {
-        self.resend <= Resend::Backfill && !self.continues
+        self.resend <= Resend::Backfill && !self.may_continue()
+    }
+
+    pub(super) fn with_advice(self, advice: Advice) -> MissedEvents {
+        MissedEvents {
+            next_step: advice.to_string(),
+            advice,
+            ..self
+        }
     }
 
     pub(in crate::admin) fn into_settled(self) -> MissedEvents {
         MissedEvents {
-            next_step: String::new(),
             continues: false,
             listed: Vec::new(),
-            ..self
+            ..self.with_advice(Advice::new())
         }
     }
-}
-
-/// The command that settles the gaps of one source, and none from `before_ms` on.
-pub(crate) fn settle_command(missed: &MissedEvents, since_ms: u64, before_ms: u64) -> String {
-    let names = SourceId::new(&missed.tenant, &missed.source).name_options();
-    let [since, before] = [since_ms, before_ms]
-        .map(|ms| jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default());
-    format!("ankusa report --settle {names} --since {since} --before {before}")
 }
 
 fn length_ms(period: &Range<u64>) -> u64 {
     period.end.saturating_sub(period.start)
 }
 
-/// The next step for a cause that the provider's retries do not repair.
-pub(super) fn own_step(cause: Cause) -> Option<&'static str> {
-    Some(match cause {
-        Cause::TooLarge => {
-            "If the provider shows a 413, raise the body limit and resend those deliveries."
-        }
-        Cause::Silence => {
-            "Look for failed deliveries at the provider, and resend them. If the silence is normal, raise expect_every_ms."
-        }
-        Cause::QuarantineExpired => {
-            "The provider got 202 for them. If they were genuine, resend them there."
-        }
-        Cause::MissingSink => {
-            "If the sink is still wanted, restore it, and resend the hooks of this period to it from the archive."
-        }
-        _ => return None,
-    })
-}
-
-/// What happened, as clauses.
-pub(crate) fn explain_all(causes: &[Cause]) -> String {
-    Vec::from_iter(causes.iter().map(|cause| explain(*cause))).join("; ")
-}
-
-fn explain(cause: Cause) -> &'static str {
-    match cause {
-        Cause::Restart => "a restart took longer than the provider waits",
-        Cause::Stop => "a node was stopped",
-        Cause::Crash => "a node crashed",
-        Cause::Restore => "a lost host left no record after its last backup",
-        Cause::Stall => "a node was suspended",
-        Cause::Certificate => "a node had no valid certificate",
-        Cause::Unready => "a node was not ready",
-        Cause::Dropped => "requests were dropped at a limit",
-        Cause::Refused => "verified requests were refused",
-        Cause::RateLimited => "requests exceeded the rate limit of their address",
-        Cause::Verification => "requests failed verification",
-        Cause::ProviderKey => "the provider's key was unavailable",
-        Cause::TooLarge => "requests were too large",
-        Cause::UnknownSource => "requests got 404, because no source had their path",
-        Cause::InvalidRequest => "requests had a wrong method, or were invalid or incomplete",
-        Cause::Silence => "no hook arrived within expect_every_ms",
-        Cause::QuarantineExpired => "hooks expired in quarantine",
-        Cause::MissingSink => "the node's file lacked a sink",
-        Cause::Other => "a newer release recorded a gap",
-    }
-}
-
-pub(super) fn describe(
-    names: &SourceId,
-    gaps: &[Gap],
-    resend: Resend,
-    next_step: &str,
-) -> MissedEvents {
+pub(super) fn describe(names: &SourceId, gaps: &[Gap], resend: Resend) -> MissedEvents {
     let last_ms = gaps.iter().map(|gap| gap.until_ms).max().unwrap_or(0);
     MissedEvents {
         name: format!("{}/{}", names.tenant, names.source),
@@ -303,7 +223,8 @@ pub(super) fn describe(
         continues: false,
         periods: shorten(gaps.iter().map(Gap::period).collect()),
         resend,
-        next_step: next_step.into(),
+        next_step: String::new(),
+        advice: Advice::new(),
         causes: Vec::from_iter(BTreeSet::from_iter(gaps.iter().map(|gap| gap.cause))),
         listed: listed(gaps),
         // The period of a report starts at a whole hour.
@@ -366,6 +287,7 @@ pub(in crate::admin) fn merge(all: &mut Vec<MissedEvents>, others: Vec<MissedEve
         own.causes.dedup();
         if (other.continues, other.resend) > (own.continues, own.resend) {
             own.next_step = other.next_step;
+            own.advice = other.advice;
         }
         own.resend = own.resend.max(other.resend);
         own.continues |= other.continues;

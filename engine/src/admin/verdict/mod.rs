@@ -3,6 +3,7 @@
 //! Each count, loss and gap of a report is a [`Reason`] that allows at best some verdict. A verdict is that of
 //! its worst reason. [`missed`] turns the gaps of a source into such a limit and a next step.
 
+pub(crate) mod advice;
 pub(crate) mod missed;
 pub(super) mod silence;
 #[cfg(test)]
@@ -119,14 +120,6 @@ impl Report {
         self.expected_verdict = Some(expected_verdict);
         assert!(self.expected_verdict <= self.strict_verdict);
 
-        // Only the gaps keep the check from passing, and their events will arrive.
-        let has_nothing_to_do = expected_verdict == Pending
-            && expected.is_none()
-            && reasons.len() == 1
-            && !self.missed.is_empty()
-            && self.missed.iter().all(MissedEvents::needs_no_action)
-            && self.findings.is_empty()
-            && !self.is_unrecorded(coverage);
         let mut texts = expected
             .into_iter()
             .chain(reasons.iter().map(|own| (own.strict, own.text.clone())));
@@ -139,19 +132,6 @@ impl Report {
         };
         let shown = if self.before.is_some() { strict } else { plain };
         self.summary = self.summarize(shown.map(|(_, text)| text), reasons);
-        if has_nothing_to_do {
-            self.summary += match self
-                .missed
-                .iter()
-                .flat_map(|own| &own.causes)
-                .any(|cause| cause.is_refusal())
-            {
-                true => {
-                    " Make sure with `ankusa status` that the cause has ended, or the retries are refused too. There is nothing else to do."
-                }
-                false => " There is nothing to do.",
-            };
-        }
     }
 
     pub(crate) fn period_of_gaps(&self) -> Range<u64> {
@@ -295,8 +275,13 @@ impl Report {
         let is_refusing = self.findings.iter().any(|found| found.fails_strict)
             || self.unverified.dropped_of_verified_clients > 0
                 && !self.has_settled(|cause| cause == Cause::Dropped);
+        let may_fail_again = self.missed.iter().any(|missed| missed.may_continue());
         let (verdict, text) = match of_gaps {
             _ if is_refusing || of_gaps == Failed => (Failed, "Events may have been missed."),
+            Pending if may_fail_again => (
+                Pending,
+                "Requests have failed. Their retries arrive only if the cause has ended.",
+            ),
             Pending => (
                 Pending,
                 "There was an outage, but its events should arrive without a manual resend.",

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::missed::{describe, is_open, own_step};
+use super::advice::own_step;
+use super::missed::{describe, is_open};
 use crate::admin::api::{MissedEvents, MissedPeriod, Resend, WatchedSource};
 use crate::platform::gaps::{Cause, Gap, overlap, subtract};
 use crate::platform::names::SourceId;
@@ -86,13 +87,13 @@ pub(in crate::admin) fn of_all_nodes(watched: &[WatchedSource], period: &Range<u
         if !open.is_empty() {
             found.open.push(MissedEvents {
                 continues: own.is_silent == Some(true) && !receiving.contains(&names),
-                ..describe(&names, &open, Resend::Manual, next_step)
+                ..describe(&names, &open, Resend::Manual).with_advice(next_step.into())
             });
         }
         if !settled.is_empty() {
             found
                 .settled
-                .push(describe(&names, &settled, Resend::Manual, "").into_settled());
+                .push(describe(&names, &settled, Resend::Manual).into_settled());
         }
     }
     found

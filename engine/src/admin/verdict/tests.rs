@@ -219,6 +219,7 @@ fn rule(provider: &str) -> Rule {
         settled: Vec::new(),
         is_refusing: false,
         continuing: Vec::new(),
+        paths: Vec::new(),
     }
 }
 
@@ -414,31 +415,32 @@ fn a_settled_gap_counts_toward_its_outage_and_a_later_refusal_opens_it() {
 }
 
 #[test]
-fn there_is_nothing_to_do_only_if_every_event_arrives_by_itself() -> serde_json::Result<()> {
+fn the_summary_promises_nothing_after_refusals() -> serde_json::Result<()> {
     for (members, expected) in [
         (r#""missed":[{"resend":"provider"}]"#, true),
         (
-            r#""missed":[{"resend":"provider"},{"resend":"peer"}]"#,
-            false,
+            r#""missed":[{"resend":"provider","causes":["stop"]}]"#,
+            true,
         ),
         (
             r#""missed":[{"resend":"provider","continues":true}]"#,
             false,
         ),
         (
-            r#""missed":[{"resend":"provider"}],"older":{"waiting":1}"#,
+            r#""missed":[{"resend":"provider","causes":["invalid_request"]}]"#,
             false,
         ),
         (
-            r#""missed":[{"resend":"provider"}],"down_kept_since":1"#,
+            r#""missed":[{"resend":"provider","causes":["stop","verification"]}]"#,
             false,
         ),
     ] {
         let mut report: Report = serde_json::from_str(&format!("{{{members}}}"))?;
         report.judge(Coverage::Whole);
         assert_eq!(report.strict_verdict, Some(Pending));
+        assert!(!report.summary.contains("to do"), "{members}");
         assert_eq!(
-            report.summary.contains("nothing to do."),
+            report.summary.contains("should arrive"),
             expected,
             "{members}"
         );

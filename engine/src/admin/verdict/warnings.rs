@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use super::missed::{explain_all, settle_command};
+use super::advice::{explain_all, settle};
 use crate::admin::api::MissedEvents;
 use crate::health::problems::{Code, Effect, Problem, Subject};
 use crate::host_loss::backup::text::time;
+use crate::platform::advice::Advice;
 use crate::platform::gaps::Cause;
 use crate::platform::names::SourceId;
 
@@ -54,33 +55,27 @@ impl Shown {
 
 /// `since_ms` is the start of the daily check's period.
 pub(in crate::admin) fn of_source(missed: &MissedEvents, since_ms: u64) -> Problem {
-    let mut next_step = missed.next_step.clone();
+    let mut advice = missed.advice.clone();
     if let Some(last) = missed.periods.last().filter(|_| !missed.continues) {
-        let command = settle_command(missed, since_ms, last.until);
-        next_step += &format!(" Settle the gap with `{command}`.");
+        advice = advice.then(settle(missed, since_ms, last.until));
     }
     let subject = Subject::Source(SourceId::owned(&missed.tenant, &missed.source));
-    Problem::warning(
-        Code::HooksGap,
-        subject,
-        message(&missed.subject(), missed),
-        next_step,
-    )
+    warning(subject, &missed.subject(), missed, advice)
 }
 
 /// One warning for the gaps that affect every source. `worst` has the most serious of them.
 pub(in crate::admin) fn of_node(worst: &MissedEvents) -> Problem {
-    let next_step = match worst.needs_no_action() {
+    let text = match worst.needs_no_action() {
         true => {
-            "The events should arrive by themselves. Find the gaps to settle with `ankusa report`."
+            "The events should arrive by themselves. To pass the daily check now, find the gaps to settle"
         }
-        false => "Find the next step for each source with `ankusa report`.",
+        false => "Find the next step for each source",
     };
-    Problem::warning(
-        Code::HooksGap,
+    warning(
         Subject::Node,
-        message("The node", worst),
-        next_step,
+        "The node",
+        worst,
+        Advice::new().run(text, "ankusa report"),
     )
 }
 
@@ -96,15 +91,17 @@ pub(in crate::admin) fn unrecorded(until_ms: u64) -> Problem {
     )
 }
 
-fn message(subject: &str, missed: &MissedEvents) -> String {
+fn warning(subject: Subject, name: &str, missed: &MissedEvents, advice: Advice) -> Problem {
     let from = time(missed.periods.first().map_or(0, |period| period.from));
     let until = time(missed.periods.last().map_or(0, |period| period.until));
     let period = match from == until {
         true => format!("at {from}"),
         false => format!("between {from} and {until}"),
     };
-    format!(
-        "{subject} may have missed events {period}: {}.",
-        explain_all(&missed.causes)
-    )
+    let causes = explain_all(&missed.causes);
+    let message = format!("{name} may have missed events {period}: {causes}.");
+    Problem {
+        is_note: missed.needs_no_action(),
+        ..Problem::warning(Code::HooksGap, subject, message, advice)
+    }
 }

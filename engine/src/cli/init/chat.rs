@@ -13,7 +13,7 @@ const SINK: &str = "  sinks:
       events: [io.ankusa.problem.*]
       when: not body.data.redundant # omits what follows from another open problem";
 
-const MESSAGE: &str = r#"(body.data.severity ~ " on " ~ body.data.node ~ ": " ~ body.data.message ~ "\nNext step: " ~ body.data.next_step
+const MESSAGE: &str = r#"(body.data.severity ~ " on " ~ body.data.node ~ ": " ~ body.data.message ~ "\n" ~ (body.data.advice or "Next step: " ~ body.data.next_step)
                   if event == "io.ankusa.problem.raised"
                   else "cleared on " ~ body.data.node ~ ": " ~ (body.data.summary or body.data.message))"#;
 

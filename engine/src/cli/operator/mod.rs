@@ -9,6 +9,7 @@ mod filters;
 pub(super) mod hook;
 mod hook_view;
 pub(super) mod node;
+mod problems;
 pub(super) mod quarantine;
 mod removal;
 pub(super) mod replay;
@@ -76,8 +77,13 @@ impl Format {
 pub(super) enum Failure {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("not every hook is known to have arrived yet")]
-    Pending,
+    /// The verdict of a check. `is_shown` if the reader of standard error has seen it already.
+    #[error("{summary}")]
+    Check {
+        summary: String,
+        is_pending: bool,
+        is_shown: bool,
+    },
     #[error(transparent)]
     Admin(#[from] CallError),
     #[error(transparent)]
@@ -143,13 +149,18 @@ pub(super) fn run<A>(
         Ok(()) => Ok(Exit::Ok),
         Err(Failure::Io(error)) => Err(error),
         Err(failure) => {
-            eprintln!("ankusa: {}", config.in_commands(&failure.to_string()));
+            if !matches!(failure, Failure::Check { is_shown: true, .. }) {
+                eprintln!("ankusa: {}", config.in_commands(&failure.to_string()));
+            }
             Ok(match failure {
                 Failure::Usage(_) | Failure::SeveralTenants(_) => Exit::Usage,
                 Failure::NoHook(_) | Failure::NoKey(_) if super::scope::is_partial() => {
                     SpecialExit::Partial.into()
                 }
-                Failure::Pending | Failure::StillRunning => SpecialExit::Partial.into(),
+                Failure::Check {
+                    is_pending: true, ..
+                }
+                | Failure::StillRunning => SpecialExit::Partial.into(),
                 _ => Exit::Failure,
             })
         }

@@ -269,7 +269,7 @@ fn await_rescue(
             Some(RescueState::Incomplete) => {
                 let rescue = rescue.unwrap_or_default();
                 let faults = rescue.faults.join("; ");
-                let next_step = rescue.next_step(id);
+                let next_step = rescue.advice(id).to_string();
                 return Err(NodeError::Incomplete { faults, next_step }.into());
             }
             Some(RescueState::Reopened) if nodes.error.is_none() => {

@@ -10,17 +10,18 @@ use serde_json::Value;
 
 use super::filters::{HookFilter, time};
 use super::requests::Filter;
-use super::{Context, Failure, Format};
+use super::{Context, Failure, Format, problems};
 use crate::admin::api::{
     DownPeriod, Finding, InexactPeriod, MissedEvents, Report, Verdict, to_value,
 };
 use crate::admin::verdict::Coverage;
-use crate::admin::verdict::missed::{explain_all, settle_command};
+use crate::admin::verdict::advice::{self, explain_all};
 use crate::cli::admin_client::{CallError, Response};
 use crate::cli::args::{sink_name, source_name};
-use crate::cli::output::{date, escape, path, table};
+use crate::cli::output::{date, escape, has_one_reader, path, prose, table};
 use crate::cli::scope;
 use crate::jobs::scan::unfinished::RUNNING_MS;
+use crate::platform::advice::Advice;
 use crate::platform::gaps::{Cause, UNNAMED};
 use crate::records::counts::marks::Cause as Inexact;
 
@@ -120,18 +121,16 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result
     if report.items.iter().all(|item| item.sinks.is_empty()) {
         context.warn_if_unknown(&filter.names);
     }
-    let text = context.config.in_commands(&render(&report, args.filters));
+    let text = render(context, &report, args.filters);
     context.print(args.format, &report.json, text)?;
     match report.requests.difference + report.deliveries.difference {
         0 if !args.check => Ok(()),
-        0 => match verdict {
-            Verdict::Delivered => Ok(()),
-            Verdict::Pending => Err(Failure::Pending),
-            Verdict::Failed if args.strict => Err(Failure::Failed(
-                "some hooks have failed, or events may have been missed",
-            )),
-            Verdict::Failed => Err(Failure::Failed("some hooks have failed or may be lost")),
-        },
+        0 if verdict == Verdict::Delivered => Ok(()),
+        0 => Err(Failure::Check {
+            summary: escape(&report.summary),
+            is_pending: verdict == Verdict::Pending,
+            is_shown: !args.format.json && has_one_reader(),
+        }),
         _ => Err(Failure::Failed(
             "the counts do not add up, so hooks may be lost; see `ankusa status`",
         )),
@@ -276,7 +275,16 @@ fn deliveries_table(title: &str, rows: impl Iterator<Item = (String, Value)>) ->
     )
 }
 
-fn render(report: &Report, has_all_filters: bool) -> String {
+fn render(context: &Context<'_>, report: &Report, has_all_filters: bool) -> String {
+    let has_one_tenant = report.items.iter().all(|item| item.tenant == "default")
+        && report.missed.iter().all(|own| own.tenant == "default")
+        && context.has_only_default_tenant();
+    let advise = |message: &str, mut advice: Advice| {
+        if has_one_tenant {
+            advice.omit_default_tenant();
+        }
+        problems::render(context.config, "", message, &advice)
+    };
     let mut parts = vec![format!(
         "Hooks received from {} to {}",
         date(report.since),
@@ -306,8 +314,9 @@ fn render(report: &Report, has_all_filters: bool) -> String {
             "HOUR",
             hours().map(|hour| (date(hour.at), to_value(&hour.deliveries))),
         ),
-        commands(report, has_all_filters),
     ]);
+    let lists = commands(report, has_all_filters);
+    parts.extend((!lists.steps.is_empty()).then(|| advise("To list the hooks:", lists)));
     let mut notes = Vec::from_iter(report.inexact.iter().map(inexact));
     notes.extend(report.down.iter().map(down));
     if report.kept_since > report.since {
@@ -341,10 +350,23 @@ fn render(report: &Report, has_all_filters: bool) -> String {
             .iter()
             .map(|own| format!("Settled: {}", describe_gap(own))),
     );
-    notes.extend(report.missed.iter().map(|own| open_gap(report, own)));
-    notes.extend(report.findings.iter().map(finding));
-    notes.push(escape(&report.summary));
-    parts.push(notes.join("\n"));
+    parts.push(Vec::from_iter(notes.iter().map(|note| prose(note))).join("\n"));
+    for missed in &report.missed {
+        let advice = missed
+            .advice
+            .or_text(&context.config.in_commands(&missed.next_step));
+        parts.push(advise(
+            &open_gap(missed),
+            advice.then(settle_step(report, missed)),
+        ));
+    }
+    for found in &report.findings {
+        let advice = found
+            .advice
+            .or_text(&context.config.in_commands(&found.next_step));
+        parts.push(advise(&finding(found), advice));
+    }
+    parts.push(prose(&escape(&report.summary)));
     parts.retain(|part| !part.trim().is_empty());
     parts.join("\n\n")
 }
@@ -369,29 +391,30 @@ fn describe_gap(missed: &MissedEvents) -> String {
     ))
 }
 
-fn open_gap(report: &Report, missed: &MissedEvents) -> String {
-    let mut text = missed.next_step.clone();
+fn open_gap(missed: &MissedEvents) -> String {
+    let mut text = describe_gap(missed);
     if missed.daily_until > 0 {
         text += &format!(
             " This leaves the daily check at {}.",
             date(missed.daily_until)
         );
     }
-    if !missed.continues && report.now > 0 {
-        let command = settle_command(
-            missed,
-            report.since,
-            report.now.min(report.period_of_gaps().end),
-        );
-        let command = format!("{command} {}", options(""));
-        let when = if missed.needs_no_action() {
-            "To end that now"
-        } else {
-            "Once you have dealt with it"
-        };
-        text += &format!(" {when}, run `{}`.", command.trim_end());
+    text
+}
+
+fn settle_step(report: &Report, missed: &MissedEvents) -> Advice {
+    if missed.continues || report.now == 0 {
+        return Advice::new();
     }
-    format!("{} {}", describe_gap(missed), escape(&text))
+    let mut advice = advice::settle(
+        missed,
+        report.since,
+        report.now.min(report.period_of_gaps().end),
+    );
+    for command in advice.steps.iter_mut().flat_map(|step| &mut step.command) {
+        *command = format!("{command} {}", options("")).trim_end().into();
+    }
+    advice
 }
 
 fn finding(found: &Finding) -> String {
@@ -404,7 +427,7 @@ fn finding(found: &Finding) -> String {
         .as_ref()
         .map(|id| format!(" on {id}"))
         .unwrap_or_default();
-    escape(format!("{label}{node}: {} {}", found.message, found.next_step).trim_end())
+    format!("{label}{node}: {}", found.message)
 }
 
 fn node_name(id: Option<&str>) -> String {
@@ -451,8 +474,8 @@ fn inexact(period: &InexactPeriod) -> String {
 }
 
 /// The commands that list the hooks behind the counts.
-fn commands(report: &Report, has_all: bool) -> String {
-    let mut lines = Vec::new();
+fn commands(report: &Report, has_all: bool) -> Advice {
+    let mut lists = Advice::new();
     for item in &report.items {
         let sinks = item
             .sinks
@@ -468,34 +491,37 @@ fn commands(report: &Report, has_all: bool) -> String {
                         .contains(&member.as_str())
                 {
                     let (count, name) = (&counts[member], member.replace('_', " "));
-                    lines.push(escape(&format!(
-                        "{count} {name}: `ankusa hook list {}`",
-                        options(query)
-                    )));
+                    let options = options(query);
+                    lists = lists.run(
+                        format!("{count} {name}"),
+                        format!("ankusa hook list {options}"),
+                    );
                 }
             }
         }
     }
-    if !has_all && lines.len() > COMMANDS_MAX {
-        lines.truncate(COMMANDS_MAX);
-        lines.push("For the other counts, add --filters.".into());
+    if !has_all && lists.steps.len() > COMMANDS_MAX {
+        lists.steps.truncate(COMMANDS_MAX);
+        lists = lists.step("For the other counts, add --filters.");
     }
     for (count, name, command) in [
-        (report.older.waiting, "waiting", "hook waiting"),
-        (report.older.dead, "dead", "dlq list"),
+        (report.older.waiting, "waiting", "ankusa hook waiting"),
+        (report.older.dead, "dead", "ankusa dlq list"),
     ] {
-        lines.extend(
-            (count > 0)
-                .then(|| format!("{count} {name} from before this period: `ankusa {command}`")),
-        );
+        if count > 0 {
+            lists = lists.run(format!("{count} {name} from before this period"), command);
+        }
     }
     if report
         .unfinished
         .is_some_and(|own| own.in_quarantine > report.requests.in_quarantine)
     {
-        lines.push("In quarantine from before this period: `ankusa quarantine list`".into());
+        lists = lists.run(
+            "In quarantine from before this period",
+            "ankusa quarantine list",
+        );
     }
-    lines.join("\n")
+    lists
 }
 
 /// The options of `hook list` for a query of `GET /v1/events`.

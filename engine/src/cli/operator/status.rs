@@ -1,19 +1,18 @@
 //! `status`: the health of the node on one screen.
 
 use super::filters::counted;
-use super::{Context, Failure, Format};
+use super::{Context, Failure, Format, problems};
 use crate::admin::api::{
     AckLatency, Acknowledgement, BackupStatus, Counters, IntakeStatus, NodeStatus,
     NotificationTest, Pace, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
 };
 use crate::cli::admin_client::call;
-use crate::cli::output::{date, duration, fields, path, table, text};
+use crate::cli::output::{date, duration, fields, path, prose, table, text};
 use crate::cli::scope::node_of;
 use crate::host_loss::backup::text::size;
 
 const SINKS_SHOWN: usize = 12;
 const REFUSALS_SHOWN: usize = 6;
-const PROBLEMS_SHOWN: usize = 6;
 
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
@@ -106,7 +105,9 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
     };
     let nodes: Vec<NodeStatus> =
         serde_json::from_value(status.json["nodes"].clone()).unwrap_or_default();
-    let mut screen = summary(&status, &nodes);
+    let mut screen = problems::verdict(&status);
+    screen += &problems::list(context.config, &status, &status.json);
+    screen += &format!("\n\n{}", summary(&status, &nodes));
     if !nodes.is_empty() {
         let headings = ["NODE", "STATE", "WAITING", "DEAD", "QUARANTINED"];
         let unanswered = status.json["scope"]["unanswered"]
@@ -154,49 +155,14 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
         screen += &format!("\n\n{}", table(headings, paces));
     }
     if let Some(sink) = sinks.iter().find(|sink| needs_auto_concurrency(sink)) {
-        screen += &format!(
-            "\nThe fixed concurrency of {} causes a backlog. If its consumer can take more, set `concurrency: auto`.",
+        let advice = format!(
+            "The fixed concurrency of {} causes a backlog. If its consumer can take more, set `concurrency: auto`.",
             path([&sink.tenant, &sink.source, &sink.sink])
         );
+        screen += &format!("\n{}", prose(&advice));
     }
     screen += &refusals(&status.refusals);
-    let problems = &status.problems;
-    screen += if problems.is_empty() {
-        "\n\nNo action is needed."
-    } else {
-        "\n"
-    };
-    let incidents = incidents(&status, &status.json)
-        .into_iter()
-        .take(PROBLEMS_SHOWN);
-    let shown = Vec::from_iter(
-        incidents.flat_map(|rows| rows.into_iter().take(PROBLEMS_SHOWN).enumerate()),
-    );
-    for &(place, row) in &shown {
-        let problem = &problems[row];
-        let node = status.json["problems"][row]["node"].as_str();
-        let node = node.filter(|_| !problem.code.starts_with("peer_"));
-        let node = node
-            .map(|node| format!(" on {}", text(node)))
-            .unwrap_or_default();
-        let next_step = context.config.in_commands(&text(&problem.next_step));
-        let id = Some(&problem.id).filter(|id| !id.is_empty());
-        let id = id.map(|id| format!(" [{}]", text(id))).unwrap_or_default();
-        let message = text(&problem.message);
-        let lines = match problem.acknowledged_until {
-            Some(until) => format!("\nacknowledged until {}{node}: {message}{id}", date(until)),
-            None => format!(
-                "\n{}{node}: {message}{id}\n  {next_step}",
-                text(problem.severity)
-            ),
-        };
-        screen += &if place == 0 {
-            lines
-        } else {
-            lines.replace('\n', "\n    ")
-        };
-    }
-    screen += &omitted(problems.len().max(status.problems_total), shown.len());
+
     let printed = context.print(format, &status.json, screen);
     // A closed pipe must not hide the exit code.
     let is_node_healthy = status.node_healthy.unwrap_or(status.healthy);
@@ -204,7 +170,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
         printed
     } else if is_node_healthy {
         Err(Failure::Failed(
-            "a source, a sink or another node has an error. To accept it for a time, run `ankusa status --ack ID`",
+            "a source, a sink or another node has an error; --ack ID accepts it",
         ))
     } else if !nodes.is_empty() {
         Err(Failure::Failed("the fleet is unhealthy"))
@@ -253,7 +219,7 @@ fn refusals(refusals: &Refusals) -> String {
     )
 }
 
-fn omitted(count: usize, shown: usize) -> String {
+pub(super) fn omitted(count: usize, shown: usize) -> String {
     if count > shown {
         format!("\n({} more; use --json)", count - shown)
     } else {
@@ -304,7 +270,7 @@ fn summary(status: &Status, nodes: &[NodeStatus]) -> String {
 fn health(health: (bool, Option<bool>)) -> &'static str {
     match health {
         (true, _) => "healthy",
-        (false, Some(true)) => "healthy, but has errors below",
+        (false, Some(true)) => "healthy, but has errors above",
         (false, _) => "UNHEALTHY",
     }
 }
@@ -423,27 +389,6 @@ fn drain_time(pace: &Pace) -> String {
             duration((drain_ms as f64 * pace.per_second / (pace.per_second - arrivals)) as u64)
         }
     }
-}
-
-/// The positions of the problems, each cause before those that follow from it. The most urgent group comes first.
-fn incidents(status: &Status, json: &serde_json::Value) -> Vec<Vec<usize>> {
-    let problems = &status.problems;
-    let node = |row: usize| &json["problems"][row]["node"];
-    let mut groups = Vec::<Vec<usize>>::new();
-    for (row, problem) in problems.iter().enumerate() {
-        let is_cause = |at: &usize| {
-            problems[*at].follows.is_none() && Some(&problems[*at].id) == problem.follows.as_ref()
-        };
-        let cause = (0..problems.len())
-            .filter(is_cause)
-            .min_by_key(|at| node(*at) != node(row));
-        let first = cause.unwrap_or(row);
-        match groups.iter_mut().find(|group| group[0] == first) {
-            Some(group) => group.extend(cause.map(|_| row)),
-            None => groups.push(cause.into_iter().chain([row]).collect()),
-        }
-    }
-    groups
 }
 
 fn per_second(rate: f64) -> f64 {

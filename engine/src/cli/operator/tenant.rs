@@ -50,6 +50,13 @@ impl Context<'_> {
         self.resolve_tenant(request)
     }
 
+    /// Asks only this node, so that an absent one causes no delay.
+    pub(super) fn has_only_default_tenant(&self) -> bool {
+        let tenants =
+            admin_client::call::<Tenants>(self.config, "GET", "/v1/tenants?limit=2", None);
+        tenants.is_ok_and(|all| all.items.iter().all(|own| own.tenant == "default"))
+    }
+
     /// Points out that a list covers the same name in several tenants.
     pub(super) fn note_tenants(&self, filter: &Names) {
         if let Ok(tenants) = self.tenants(filter)

@@ -18,6 +18,7 @@ use super::{Fleet, Signal, lock};
 use crate::config::Config;
 use crate::cores::retention::{Hold, RetentionHold};
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::advice::Advice;
 use crate::platform::flag_file::FlagFile;
 use crate::platform::gaps::Missing;
 use crate::platform::objects::StoreError;
@@ -66,19 +67,20 @@ impl Service {
             .filter_map(|problem| lock(problem).clone())
     }
 
-    fn set_outdated(&self, hold: Hold, cause: String, remedy: &str) {
+    fn set_outdated(&self, hold: Hold, cause: String, remedy: Advice) {
         self.retention.set(hold);
         let message = format!(
             "{cause}. Meanwhile the longer retention applies, and this node's configuration is not stored."
         );
-        let next_step = format!(
-            "{remedy} Only if this node's configuration is the right one, run `ankusa config keep` on its host, which discards the stored one and applies this node's retentions."
+        let advice = remedy.run(
+            "Only if this node's configuration is the right one, keep it with this command on its host, which discards the stored one and applies this node's retentions",
+            "ankusa config keep",
         );
         let problem = Problem::warning(
             Code::ConfigurationOutdated,
             Subject::Node,
             message.clone(),
-            next_step,
+            advice,
         );
         if lock(&self.outdated).replace(problem).is_none() {
             tracing::warn!("{message}");
@@ -91,10 +93,14 @@ impl Service {
             differences.push(format!("and {more} more"));
         }
         let remedy = match stored.snapshot.bundle {
-            Some(_) => {
-                "Run `sudo ankusa config pull` on this node's host; it lists what it replaces, and keeps a copy."
-            }
-            None => "Correct the file and its secrets, and run `ankusa reload`.",
+            Some(_) => Advice::new().run(
+                "On this node's host, pull the stored configuration. The command lists what it replaces, and keeps a copy",
+                "sudo ankusa config pull",
+            ),
+            None => Advice::new().run(
+                "Correct the file and its secrets, and reload",
+                "ankusa reload",
+            ),
         };
         let cause = format!(
             "This node differs from {stored}: {}",
@@ -128,7 +134,7 @@ pub(super) fn run(fleet: &Fleet) {
                 Code::ConfigurationNotStored,
                 Subject::Node,
                 format!("A replacement may get an outdated configuration, because this one cannot be stored: {error}."),
-                "Check backup.store with `ankusa doctor`.",
+                Advice::check("backup.store"),
             )
         });
         if result.is_err() {
@@ -189,7 +195,7 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
             service.set_outdated(
                 Hold::Everything,
                 cause,
-                "Check backup.signing_key and the release.",
+                "Check backup.signing_key and the release.".into(),
             );
             return Ok(());
         }

@@ -7,6 +7,7 @@ pub(crate) mod drops;
 mod set;
 mod subject;
 
+use crate::platform::advice::Advice;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use code::{Code, Effect, Scope};
@@ -45,7 +46,7 @@ pub(crate) struct Problem {
     pub(crate) code: Code,
     pub(crate) subject: Subject,
     pub(crate) message: String,
-    pub(crate) next_step: String,
+    pub(crate) advice: Advice,
     pub(crate) loss: Option<Loss>,
     /// Its ID in release 0.4.0, if that differs. An acknowledgement of either ID applies.
     pub(crate) former_id: Option<String>,
@@ -53,6 +54,8 @@ pub(crate) struct Problem {
     pub(crate) count: u64,
     /// Its cause may have been repaired. It keeps an alert open, but raises none.
     pub(crate) may_be_repaired: bool,
+    /// The events should arrive without the operator.
+    pub(crate) is_note: bool,
     /// For a sink that cannot reach its server, its tenant and that server. One alert can name all such sinks.
     pub(crate) server: Option<String>,
     /// Set when all problems are known.
@@ -79,17 +82,18 @@ impl Problem {
         code: Code,
         subject: Subject,
         message: impl Into<String>,
-        next_step: impl Into<String>,
+        advice: impl Into<Advice>,
     ) -> Problem {
         Problem {
             severity,
             code,
             subject,
             message: message.into(),
-            next_step: next_step.into(),
+            advice: advice.into(),
             loss: None,
             count: 0,
             may_be_repaired: false,
+            is_note: false,
             server: None,
             cause: None,
             former_id: code.was_an_id().then(|| code.word().into()),
@@ -100,18 +104,18 @@ impl Problem {
         code: Code,
         subject: Subject,
         message: impl Into<String>,
-        next_step: impl Into<String>,
+        advice: impl Into<Advice>,
     ) -> Problem {
-        Problem::new(Severity::Error, code, subject, message, next_step)
+        Problem::new(Severity::Error, code, subject, message, advice)
     }
 
     pub(crate) fn warning(
         code: Code,
         subject: Subject,
         message: impl Into<String>,
-        next_step: impl Into<String>,
+        advice: impl Into<Advice>,
     ) -> Problem {
-        Problem::new(Severity::Warning, code, subject, message, next_step)
+        Problem::new(Severity::Warning, code, subject, message, advice)
     }
 
     pub(crate) fn with_loss(self, loss: Loss) -> Problem {

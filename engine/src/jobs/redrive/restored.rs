@@ -7,6 +7,7 @@
 use ankusa_wal::{Record, State};
 
 use super::{Part, Pause, RESTORED, ReplayId, ReplayState, fields, number, parts};
+use crate::platform::advice::Advice;
 
 /// The `reason` of a job that a restore has paused.
 pub(crate) const REASON: &str = "restored";
@@ -50,8 +51,14 @@ pub(crate) fn message(id: &str) -> String {
 }
 
 /// The operator's choices for a job.
-pub(crate) fn next_step(id: &str) -> String {
-    format!(
-        "Run `ankusa replay resume {id}`, which may send some hooks again, or `ankusa replay cancel {id}`."
-    )
+pub(crate) fn advice(id: &str) -> Advice {
+    Advice::new()
+        .run(
+            "Resume it, which may send some hooks again",
+            format!("ankusa replay resume {id}"),
+        )
+        .run(
+            "If it is no longer needed, cancel it instead",
+            format!("ankusa replay cancel {id}"),
+        )
 }

@@ -74,7 +74,7 @@ pub fn start<D: Disk>(host: &Rc<dyn Host>, shard: Rc<Shard<D>>, shards: u64, sou
 pub(crate) async fn supervise(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, replayers: Replayers) {
     for id in restored::jobs(&shard.store.state()) {
         let id = id.to_string();
-        let text = format!("{} {}", restored::message(&id), restored::next_step(&id));
+        let text = format!("{} {}", restored::message(&id), restored::advice(&id));
         let text = core.config.borrow().in_commands(&text);
         tracing::warn!(replay = %id, shard = %shard.id, "replay_restored: {text}");
     }

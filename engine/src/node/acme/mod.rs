@@ -21,6 +21,7 @@ use crate::config::acme::Acme;
 use crate::config::certificate::{CertificateError, PemFiles};
 use crate::fleet::Fleet;
 use crate::health::problems::{CertificateProblem, Code, Problem, Severity, Subject};
+use crate::platform::advice::Advice;
 use crate::platform::escape;
 use crate::platform::system::{System, lock};
 use schedule::{Schedule, renewal_s};
@@ -266,6 +267,7 @@ impl Renewal {
             ),
             None => format!("has no certificate for {domains}, so providers cannot connect"),
         };
+        let retry = time(self.schedule.pause.end);
         let is_urgent =
             validity.is_none_or(|validity| now_s >= renewal_s(&validity).midpoint(validity.end));
         Some(Problem::new(
@@ -273,12 +275,12 @@ impl Renewal {
             Code::AcmeFailing,
             Subject::Node,
             format!("The node {state}: {reason}."),
-            format!(
-                "Check that each name's A and AAAA records point to this host, that port 443 reaches the node \
-                 through no proxy that ends TLS, and that the node can reach the CA. It tries again at {}, or \
-                 after `ankusa reload` if the CA's limits allow.",
-                time(self.schedule.pause.end)
-            ),
+            Advice::new()
+                .step("Check that each name's A and AAAA records point to this host, that port 443 reaches the node through no proxy that ends TLS, and that the node can reach the CA.")
+                .run(
+                    format!("It tries again at {retry}, or after a reload if the CA's limits allow"),
+                    "ankusa reload",
+                ),
         ))
     }
 }

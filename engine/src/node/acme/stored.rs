@@ -6,6 +6,7 @@ use super::shared::Shared;
 use super::{AcmeError, Renewal, write_private};
 use crate::config::certificate::PemFiles;
 use crate::health::problems::{Code, Problem, Subject};
+use crate::platform::advice::Advice;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -31,7 +32,7 @@ impl State {
             format!(
                 "A replacement may need the CA, because the certificate cannot be stored: {error}."
             ),
-            "Check backup.store with `ankusa doctor`.",
+            Advice::check("backup.store"),
         ))
     }
 }

@@ -21,13 +21,11 @@ pub(super) fn scripted_sink() -> SocketAddr {
 #[test]
 fn each_outcome_is_reported_and_a_purged_hook_is_never_called_delivered() {
     let sink = scripted_sink();
-    let source = format!(
-        "  pay:
+    let source = format!("  pay:
     verify: {{ type: none }}
     dedupe: {{ json: id }}
     sinks: [ {{ type: log }}, {{ name: api, type: http, url: 'http://{sink}/', allow_unsigned: true }} ]
-"
-    );
+");
     let mut node = Node::start_as(sink, &[], "", &source);
     let event =
         |status| json!({ "id": format!("evt/{status}&"), "status": status, "note": HOSTILE });
@@ -163,7 +161,7 @@ fn status_names_a_failing_sink_and_its_next_step_repairs_the_node() {
     node.until("an open breaker", || {
         json_of(&node, "status")["sinks"][0]["breaker"] == "open"
     });
-    let next_step = "sink retry --tenant default --source app --sink out";
+    let next_step = "sink retry --source app --sink out";
     expect(
         &node,
         "status",

@@ -152,7 +152,9 @@ fn a_source_is_added_without_a_restart_or_not_at_all() {
     });
     node.until_ready();
     expect(&node, "status --test-notification", 0, &["delivered"]);
-    assert!(String::from_utf8_lossy(&chat.seen.lock().unwrap()[0].1).contains(r"\nNext step: "));
+    assert!(
+        String::from_utf8_lossy(&chat.seen.lock().unwrap()[0].1).contains(r"\nNext steps:\n- ")
+    );
 
     let path = |name: &str| node.dir.path().join(name);
     fs::write(path("env"), "GITHUB_SECRET=00112233445566778899aabb").unwrap();

@@ -48,8 +48,10 @@ fn node_with_dead_letters(sink: &Sink) -> Node {
 /// Runs the command that `status` suggests for a problem in a shell, and returns its JSON output.
 pub(crate) fn follow_next_step(node: &Node, message: &str) -> Value {
     let screen = expect(node, "status", 0, &[message]);
-    let step = screen.split_once(message).unwrap().1.split('`').nth(1);
-    let arguments = step.unwrap().strip_prefix("ankusa ").unwrap();
+    let mut lines = screen.split_once(message).unwrap().1.lines();
+    let arguments = lines
+        .find_map(|line| line.trim().strip_prefix("ankusa "))
+        .unwrap();
     let output = Command::new("sh")
         .args(["-c", &format!("\"$0\" {arguments} --json")])
         .arg(env!("CARGO_BIN_EXE_ankusa"))

@@ -92,19 +92,18 @@ fn test_mode(site: &mut Site) -> Result<()> {
     site.provider.state().is_sending = true;
     let step = next_step(&site.node, "verification_failing")?;
     ensure!(
-        step.starts_with(WARNING),
+        step.split("rotate-secret")
+            .next()
+            .is_some_and(|before| before.contains(WARNING)),
         "this does not warn first: {step}"
     );
-    require(
-        &step,
-        &["rotate-secret --source NAME`", "Add `--replace` if"],
-    )?;
+    require(&step, &["rotate-secret --source code`", "add --replace if"])?;
 
     site.provider.state().endpoint.secrets = [SECRET, TEST_SECRET];
     until("the advice for a second sender", || {
         let step = next_step(&site.node, "verification_failing")?;
-        Ok(step.starts_with(WARNING)
-            && step.contains("source add")
+        Ok(step.contains(WARNING)
+            && step.contains("second endpoint")
             && !step.contains("rotate-secret"))
     })?;
     let rotate =

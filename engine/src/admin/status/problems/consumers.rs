@@ -48,7 +48,7 @@ fn rejecting(view: &SinkStatus) -> Option<Problem> {
                 "Sink {sink} rejects most hooks ({cause}).{response}{}",
                 backlog_of(view)
             ),
-            remedy::next_step(view),
+            remedy::advice(view),
         )
     })
 }
@@ -68,11 +68,11 @@ fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
     if let count @ 1.. = view.repeatedly_failed {
         message += &format!(" With three or more failed attempts: {count}.");
     }
-    let next_step = match view.still_failing {
-        true => remedy::next_step(view),
-        false => format!(
-            "The node retries them. To do that now, run `ankusa sink retry {}`.",
-            view.names().name_options()
+    let advice = match view.still_failing {
+        true => remedy::advice(view),
+        false => remedy::retry(
+            "The node retries them. To do that now, retry the sink",
+            view,
         ),
     };
     Some(Problem {
@@ -81,7 +81,7 @@ fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
             Code::SinkRetrying,
             Subject::sink(view.names()),
             message,
-            next_step + &remedy::cancel(view),
+            advice.then(remedy::cancel(view)),
         )
     })
 }
@@ -101,7 +101,7 @@ fn redirecting(view: &SinkStatus) -> Option<Problem> {
                 "Sink {sink} responds with {status}, which does not deliver a hook.{target}{}",
                 backlog_of(view)
             ),
-            remedy::next_step(view),
+            remedy::advice(view),
         )
     })
 }
@@ -118,11 +118,9 @@ fn rejected_test(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
             format!(
                 "Sink {sink} has rejected a test hook ({cause}), which is not retried.{response}"
             ),
-            format!(
-                "{}, then send another.{} This warning ends after two minutes.",
-                remedy::repair(view),
-                remedy::public_url(view)
-            ),
+            remedy::repair(view)
+                .then(remedy::public_url(view))
+                .step("Then send another. This warning ends after two minutes."),
         )
     })
 }
@@ -138,19 +136,19 @@ fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
     }
     let sink = view.names().full_name();
     let types = view.failing_event_types.join(", ");
-    let mut next_step = format!(
-        "Look for the error in the handler's log, repair it, then run `ankusa sink retry {}`.{}",
-        view.names().name_options(),
-        remedy::intended_status(view)
-    );
-    next_step += &remedy::cancel(view);
+    let mut advice = remedy::retry(
+        "Look for the error in the handler's log, repair it, and retry",
+        view,
+    )
+    .then(remedy::intended_status(view))
+    .then(remedy::cancel(view));
     let mut unused = String::new();
     if !view.unused_event_types.is_empty() {
         unused = format!(
             " It has only ever declined these: {}.",
             view.unused_event_types.join(", ")
         );
-        next_step += " Only if the handler has no use for the types that it has only declined, list the other types in the sink's `events`; that discards the events of every unlisted type.";
+        advice = advice.step("Only if the handler has no use for the types that it has only declined, list the other types in the sink's `events`; that discards the events of every unlisted type.");
     }
     Some(Problem::warning(
         Code::SinkEventTypesFailing,
@@ -159,7 +157,7 @@ fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
             "Sink {sink} accepts some event types, but not these: {types}.{unused}{}",
             backlog_of(view)
         ),
-        next_step,
+        advice,
     ))
 }
 
@@ -171,7 +169,7 @@ fn queueing(view: &SinkStatus) -> Option<Problem> {
             Code::SinkTimingOut,
             Subject::sink(view.names()),
             format!("Requests to sink {sink} time out while others succeed slowly. The consumer may process them twice.{backlog}"),
-            remedy::next_step(view),
+            remedy::advice(view),
         )
     })
 }
@@ -228,7 +226,7 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
             "If your success page needs the handler's result, make the handler respond sooner, or raise the sink's reply_timeout_ms. If bursts overload the handler, set the sink's concurrency to its share of the handler's workers. Otherwise no action is needed.",
         ));
     }
-    let next_step = match ReplyResult::from_word(&missed.last_reason) {
+    let advice = match ReplyResult::from_word(&missed.last_reason) {
         Some(ReplyResult::Timeout) => {
             "Make the consumer respond sooner, or raise the sink's reply_timeout_ms or rate. During a backlog, set its concurrency to the number of the consumer's workers."
         }
@@ -250,6 +248,6 @@ fn missed_replies(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
             missed.count - missed.checkouts,
             missed.last_reason
         ),
-        next_step,
+        advice,
     ))
 }

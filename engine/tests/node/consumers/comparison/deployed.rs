@@ -50,7 +50,7 @@ fn a_rejected_test_hook_is_not_kept_and_its_advice_gives_the_handler_its_public_
     }
     let event: Value = serde_json::from_slice(&last_request(&pair).body).unwrap();
     assert!(event["livemode"] == false && event["data"]["object"].is_object());
-    let advice = "source set-url --tenant default --source app --sink app --handler-public-url";
+    let advice = "source set-url --source app --sink app --handler-public-url";
     expect(node, "status", 0, &["rejected a test hook", advice]);
     expect(
         node,

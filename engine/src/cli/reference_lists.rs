@@ -56,6 +56,11 @@ fn metrics() {
     check("metrics.md", &lines);
 }
 
+#[test]
+fn problems() {
+    check("problems.md", &crate::health::problems::manual_table());
+}
+
 fn describe_commands(parent: &clap::Command, prefix: &str, lines: &mut Vec<String>) {
     for command in parent
         .get_subcommands()

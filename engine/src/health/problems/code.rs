@@ -238,8 +238,45 @@ impl Code {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// The lines of the manual's table. `manual.txt` must describe every code, with the alerts that fire for it.
+    pub(crate) fn manual_table() -> Vec<String> {
+        let rules = include_str!("../../../../docs/ops/alerts.yml");
+        let lines = Vec::from_iter(include_str!("manual.txt").lines());
+        assert_eq!(lines.len(), Code::ALERTS.len());
+        let mut rows = Vec::new();
+        for (line, (code, alert)) in lines.into_iter().zip(Code::ALERTS) {
+            let [word, meaning, step, alerts] = Vec::from_iter(line.split(" | "))[..] else {
+                panic!("expected four fields: {line}");
+            };
+            assert_eq!(word, code.word());
+            assert_eq!(alerts == "-", *alert == Alert::Never, "{word}");
+            assert_eq!(
+                alerts == "AnkusaProblem",
+                *alert == Alert::General,
+                "{word}"
+            );
+            for name in alerts.split(", ").filter(|name| *name != "-") {
+                assert!(rules.contains(&format!("alert: {name}\n")), "{name}");
+            }
+            let alerts = match alert {
+                Alert::Never => alerts.into(),
+                _ => format!("`{}`", alerts.replace(", ", "`, `")),
+            };
+            let scope = code.scope().word();
+            rows.push(format!(
+                "| `{word}` | {scope} | {meaning} | {step} | {alerts} |"
+            ));
+        }
+        rows.sort_by_key(|row| row.replace('`', " "));
+        rows.insert(
+            0,
+            "| Code | Scope | Meaning | Step | Alert |\n|---|---|---|---|---|".into(),
+        );
+        rows
+    }
 
     /// The alternatives of a regular expression that has only groups, `|`, and `.*` at its ends.
     fn alternatives(pattern: &mut std::str::Chars<'_>) -> Vec<String> {

@@ -10,6 +10,8 @@ mod subject;
 use crate::platform::advice::Advice;
 use serde::{Deserialize, Serialize};
 
+#[cfg(test)]
+pub(crate) use code::tests::manual_table;
 pub(crate) use code::{Code, Effect, Scope};
 pub(crate) use set::{Listed, Set};
 pub(crate) use subject::{Subject, is_in_name};

@@ -27,6 +27,7 @@ mod restore_command;
 mod scope;
 mod send;
 mod service;
+mod table;
 mod take_over;
 #[cfg(test)]
 mod tests;

@@ -3,23 +3,16 @@
 
 use std::io;
 
-use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::Value;
 
+pub(super) use super::table::{fields, table, table_with_optional};
 pub(super) use crate::host_loss::backup::text::duration;
 
 use crate::admin::api::{LastAttempt, to_value};
 use crate::host_loss::backup::text::time;
 use crate::platform::advice::wrap;
 use crate::platform::escape;
-
-/// Columns up to this width are never wrapped, so that ids and times can be copied.
-const UNWRAPPED_WIDTH: u16 = 36;
-const NARROW_WIDTH: u16 = 110;
-/// A table is printed as a list if a wrapped column would be narrower.
-const WRAPPED_WIDTH_MIN: u16 = 20;
-const GAP: u16 = 2;
 
 /// One line of text that a terminal displays and does not interpret.
 pub(super) fn escape(text: &str) -> String {
@@ -61,16 +54,6 @@ fn json_text(value: &Value) -> String {
 /// A time in milliseconds since 1970, in UTC.
 pub(super) fn date(ms: impl Into<Option<u64>>) -> String {
     ms.into().map_or_else(|| "-".into(), time)
-}
-
-/// The month, day, hour and minute of a time, in UTC.
-pub(super) fn short_date(ms: u64) -> String {
-    time(ms).get(5..16).unwrap_or_default().replace('T', " ")
-}
-
-/// Whether standard output is a terminal on which a list must leave out columns.
-pub(super) fn is_narrow() -> bool {
-    terminal_width().is_some_and(|width| width < NARROW_WIDTH)
 }
 
 /// `None` if standard output is not a terminal.
@@ -119,87 +102,4 @@ pub(super) fn last_result<'a>(last: impl Into<Option<&'a LastAttempt>>) -> Strin
     let last = last.into().cloned().unwrap_or_default();
     last.last_status
         .map_or_else(|| text(last.last_failure), text)
-}
-
-/// A table without the columns that are `-` in every row.
-pub(super) fn table<const N: usize>(
-    header: [&str; N],
-    rows: impl IntoIterator<Item = [String; N]>,
-) -> String {
-    let rows: Vec<_> = rows.into_iter().collect();
-    let columns: Vec<usize> = (0..N)
-        .filter(|&at| rows.iter().any(|row| row[at] != "-"))
-        .collect();
-    let mut table = Table::new();
-    table.set_header(columns.iter().map(|&at| header[at]));
-    table.add_rows(
-        rows.iter()
-            .map(|row| columns.iter().map(move |&at| escape(&row[at]))),
-    );
-    match terminal_width().filter(|width| usize::from(*width) < width_needed(&table)) {
-        Some(width) => {
-            let mut list = Table::new();
-            list.add_rows(rows.iter().map(|row| [entry(&header, row, width.into())]));
-            render(list)
-        }
-        None => render(table),
-    }
-}
-
-/// A row as its first cell and labelled values. The lines after the first are indented.
-fn entry(header: &[&str], row: &[String], width: usize) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for (label, cell) in header.iter().zip(row).filter(|(_, cell)| *cell != "-") {
-        let part = format!("  {}: {}", label.to_lowercase(), escape(cell));
-        match lines.last_mut() {
-            None => lines.push(escape(cell)),
-            Some(line) if line.chars().chain(part.chars()).count() <= width => *line += &part,
-            Some(_) => lines.push(part),
-        }
-    }
-    lines.join("\n")
-}
-
-/// The width of a table whose wide columns are wrapped as far as possible.
-fn width_needed(table: &Table) -> usize {
-    let widths = table.column_max_content_widths().into_iter();
-    let narrowest = widths.map(|width| {
-        if width <= UNWRAPPED_WIDTH {
-            width
-        } else {
-            WRAPPED_WIDTH_MIN
-        }
-    });
-    narrowest
-        .map(|width| usize::from(width + GAP))
-        .sum::<usize>()
-        .saturating_sub(GAP.into())
-}
-
-/// Labelled values, without those that are `-`.
-pub(super) fn fields<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
-    let rows = rows.into_iter().filter(|(_, value)| value != "-");
-    let mut table = Table::new();
-    table.add_rows(rows.map(|(label, value)| [format!("{}:", escape(label)), escape(&value)]));
-    render(table)
-}
-
-/// Wraps wide columns to fit the terminal. In a pipe, each row is one line.
-fn render(mut table: Table) -> String {
-    table.load_style(presets::NOTHING);
-    let widths = table.column_max_content_widths();
-    let fits = terminal_width().is_none_or(|width| width_needed(&table) <= usize::from(width));
-    for (column, width) in table.column_iter_mut().zip(widths) {
-        column.set_padding((0, GAP));
-        if width <= UNWRAPPED_WIDTH && fits {
-            column.set_constraint(ColumnConstraint::ContentWidth);
-        }
-    }
-    if let Some(width) = terminal_width() {
-        // The gap after the last column is trimmed.
-        table
-            .set_content_arrangement(ContentArrangement::Dynamic)
-            .set_width(width.saturating_add(GAP));
-    }
-    table.trim_fmt()
 }

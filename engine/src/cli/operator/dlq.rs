@@ -8,7 +8,7 @@ use super::{Context, Failure, Format};
 use crate::admin::api::{DeadLetter, DeadLetterCause, DeadLetterCauses, DeadLetterPurge, Names};
 use crate::cli::admin_client::CallError;
 use crate::cli::args::{name, source_name};
-use crate::cli::output::{date, is_narrow, last_result, path, short_date, table, text};
+use crate::cli::output::{date, last_result, path, table_with_optional, text};
 use crate::cli::progress::Progress;
 use crate::cli::scope::node_of;
 use crate::config::name_options;
@@ -63,8 +63,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
             };
             let page = context.list::<DeadLetter>("/v1/dlq", query, &page)?;
             // The list is sorted by the time of failure. Scripts expect the time of receipt.
-            let (is_piped, is_narrow) = (format.is_key_value(), is_narrow());
-            let unless_narrow = |cell: String| if is_narrow { "-".into() } else { cell };
+            let is_piped = format.is_key_value();
             let rows = page.items.iter().enumerate().map(|(row, item)| {
                 let failure = match item.last.last_failure {
                     Some(_) if item.reason.as_deref() != Some("cancelled") => {
@@ -76,22 +75,19 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                     text(&item.id),
                     node_of(&page.json, "items", row),
                     path(item.names.parts()),
-                    match (is_piped, is_narrow) {
-                        (true, _) => date(item.received_at),
-                        (_, true) => short_date(item.died_at),
-                        _ => date(item.died_at),
+                    match is_piped {
+                        true => date(item.received_at),
+                        false => date(item.died_at),
                     },
-                    unless_narrow(text(crate::admin::api::Details::requests(
+                    text(crate::admin::api::Details::requests(
                         item.details.as_ref(),
                         item.attempts,
-                    ))),
+                    )),
                     failure,
-                    unless_narrow(
-                        format.key(
-                            item.details
-                                .as_ref()
-                                .and_then(|details| details.dedupe_key.as_deref()),
-                        ),
+                    format.key(
+                        item.details
+                            .as_ref()
+                            .and_then(|details| details.dedupe_key.as_deref()),
                     ),
                     text(
                         item.details
@@ -101,7 +97,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                     ),
                 ]
             });
-            let table = table(
+            let table = table_with_optional(
                 [
                     "ID",
                     "NODE",
@@ -112,6 +108,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                     "KEY",
                     "KIND",
                 ],
+                &["KIND", "SINK", "FAILED", "ATTEMPTS", "NODE", "KEY"],
                 rows,
             );
             context.print_list(format, &page, &filter.names, table)

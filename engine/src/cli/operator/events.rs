@@ -11,7 +11,7 @@ use super::search::{collect, note_other_writers, warn_of_gaps};
 use super::{Context, Failure, Format};
 use crate::admin::api::{Erasure, Event, Events};
 use crate::cli::admin_client::{CallError, Response};
-use crate::cli::output::{date, last_result, path, table, text};
+use crate::cli::output::{date, last_result, path, table, table_with_optional, text};
 use crate::cli::progress::Progress;
 use crate::cli::scope::{self, node_of};
 use crate::platform::escape;
@@ -75,9 +75,12 @@ pub(super) fn list(
             kind,
         ]
     });
-    let table = table(
+    let table = table_with_optional(
         [
             "ID", "NODE", "RECEIVED", "SOURCE", "TYPE", "STATE", "RESULT", "CLIENT", "KEY", "KIND",
+        ],
+        &[
+            "KIND", "RECEIVED", "SOURCE", "RESULT", "TYPE", "CLIENT", "KEY", "NODE",
         ],
         rows,
     );

@@ -16,7 +16,7 @@ use super::{Context, Failure, Format, List, events, hook_view};
 use crate::admin::api::{HookHistory, Names, Search, WaitingDelivery};
 use crate::cli::admin_client::{CallError, Response, key_value_lines};
 use crate::cli::args::{hook_id, sink_name};
-use crate::cli::output::{block, date, last_result, path, table, text};
+use crate::cli::output::{block, date, last_result, path, table_with_optional, text};
 use crate::cli::progress::Progress;
 
 /// The most hooks that a search by key returns.
@@ -393,7 +393,7 @@ pub(super) fn waiting_table(items: &[WaitingDelivery], response: &Value) -> Stri
             text(item.details.as_ref().map(|details| &details.dedupe_key)),
         ]
     });
-    table(
+    table_with_optional(
         [
             "ID",
             "NODE",
@@ -404,6 +404,7 @@ pub(super) fn waiting_table(items: &[WaitingDelivery], response: &Value) -> Stri
             "WAITS FOR",
             "KEY",
         ],
+        &["SINK", "FAILURE", "RECEIVED", "ATTEMPTS", "NODE", "KEY"],
         rows,
     )
 }

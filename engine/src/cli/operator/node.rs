@@ -9,7 +9,7 @@ use super::filters::counted;
 use super::{Context, Failure, Format};
 use crate::admin::api::{FleetNode, Nodes, Rescue};
 use crate::cli::admin_client::Response;
-use crate::cli::output::{date, duration, escape, table, text};
+use crate::cli::output::{date, duration, escape, table_with_optional, text};
 use crate::cli::progress::Progress;
 use crate::platform::states::{PeerState, RescueState};
 
@@ -187,7 +187,11 @@ fn list(nodes: &Nodes) -> String {
         "LOG COVERS UNTIL",
         "NOTES",
     ];
-    table(header, nodes.items.iter().map(row))
+    table_with_optional(
+        header,
+        &["LOG COVERS UNTIL", "BACKUP AGE", "VERSION"],
+        nodes.items.iter().map(row),
+    )
 }
 
 fn describe(rescue: &Rescue) -> String {

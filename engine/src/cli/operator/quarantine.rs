@@ -9,7 +9,7 @@ use super::requests::{Filter, Query, ReplayRequest};
 use super::{Context, Failure, Format, List};
 use crate::admin::api::{QuarantinePurge, Quarantined};
 use crate::cli::admin_client::CallError;
-use crate::cli::output::{date, path, table, text};
+use crate::cli::output::{date, path, table_with_optional, text};
 use crate::cli::progress::Progress;
 use crate::cli::scope::node_of;
 use crate::ingest::verify::reason_labels;
@@ -89,8 +89,9 @@ pub(in crate::cli) fn run(
                     text(item.size),
                 ]
             });
-            let table = table(
+            let table = table_with_optional(
                 ["ID", "NODE", "SOURCE", "RECEIVED", "REASON", "BYTES"],
+                &["SOURCE", "RECEIVED", "NODE", "BYTES"],
                 rows,
             );
             context.print_list(format, &page, &filter.names, table)

@@ -16,7 +16,7 @@ use super::{Context, Failure, Format};
 use crate::admin::api::{DryRun, Replay, Replays};
 use crate::cli::admin_client::{CallError, Response, key_value_lines};
 use crate::cli::args::{hook_id, name};
-use crate::cli::output::{date, fields, table, text};
+use crate::cli::output::{date, fields, table_with_optional, text};
 use crate::cli::progress::Progress;
 use crate::jobs::redrive::{RATE_AUTO, restored};
 
@@ -389,7 +389,7 @@ fn list(context: &mut Context<'_>, format: Format) -> Result<(), Failure> {
             text(&job.error),
         ]
     });
-    let table = table(
+    let table = table_with_optional(
         [
             "ID",
             "KIND",
@@ -400,6 +400,7 @@ fn list(context: &mut Context<'_>, format: Format) -> Result<(), Failure> {
             "SELECTION",
             "ERROR",
         ],
+        &["QUEUED", "STARTED", "KIND", "SKIPPED", "SELECTION"],
         rows,
     );
     context.print(

@@ -16,7 +16,7 @@ use crate::cli::admin_client::CallError;
 use crate::cli::args::{name, source_name};
 use crate::cli::init::source_change::{Change, Target};
 use crate::cli::init::{InitError, add};
-use crate::cli::output::{block, fields, path, safe_json, table, text};
+use crate::cli::output::{block, fields, path, safe_json, table, table_with_optional, text};
 use crate::config::managed::{WrittenSource, read_sources, redact_literals};
 use crate::config::{ConfigError, Env, REDACTED};
 
@@ -207,8 +207,9 @@ fn list(
             origin(source.revision),
         ]
     });
-    let table = table(
+    let table = table_with_optional(
         ["SOURCE", "PATH", "VERIFICATION", "SINKS", "DEFINED IN"],
+        &["VERIFICATION", "DEFINED IN"],
         rows,
     );
     context.print_list(format, &page, &names, table)

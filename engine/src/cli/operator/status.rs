@@ -7,7 +7,7 @@ use crate::admin::api::{
     NotificationTest, Pace, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
 };
 use crate::cli::admin_client::call;
-use crate::cli::output::{date, duration, fields, path, prose, table, text};
+use crate::cli::output::{date, duration, fields, path, prose, table, table_with_optional, text};
 use crate::cli::scope::node_of;
 use crate::host_loss::backup::text::size;
 
@@ -130,7 +130,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
             .map(|(row, sink)| sink_row(sink, node_of(&status.json, "sinks", row), status.now));
         screen += &format!(
             "\n\n{}",
-            table(
+            table_with_optional(
                 [
                     "SINK",
                     "NODE",
@@ -140,6 +140,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
                     "DEAD",
                     "LAST FAILURE"
                 ],
+                &["TYPE"],
                 rows
             )
         );

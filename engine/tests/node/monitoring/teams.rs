@@ -260,5 +260,9 @@ fn tables_fit_the_terminal() {
             text.lines().all(|line| line.chars().count() <= width),
             "{text}"
         );
+        assert!(
+            width < 80 || !text.contains("STATE:") && !text.contains("SINK:"),
+            "{text}"
+        );
     }
 }

@@ -365,7 +365,37 @@ fn write_local(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), 
     // The configuration is private too, because the URL of the sink may contain a token.
     changes.create(file, &yaml, Access::PRIVATE)?;
     secrets.write(&mut changes, Access::PRIVATE)?;
-    write!(out, "{}", changes.commit())?;
+    let written = changes.commit();
+    let options = &args.options;
+    write!(
+        out,
+        "{}",
+        options
+            .url_notes(&Config::tryout(), args.source())
+            .trim_start()
+    )?;
+    writeln!(
+        out,
+        "\nNext, set the values that you share with the provider and start the node:"
+    )?;
+    let variables = options.variables().map(|(_, variable)| variable);
+    for variable in variables.chain(args.dual.variable().map(String::from)) {
+        writeln!(out, "  export {variable}=...")?;
+    }
+    let is_found = file == Path::new("ankusa.yml") && std::env::var_os(FILE_VARIABLE).is_none();
+    let config = match is_found {
+        true => String::new(),
+        false => format!(" --config {}", shell_word(&file.to_string_lossy())),
+    };
+    writeln!(out, "  ankusa serve{config}")?;
+    if let Some(Destination::Pull) = options.to {
+        writeln!(
+            out,
+            "  ankusa listen{config} --forward-to {}",
+            request::listen_url(options).unwrap_or("URL")
+        )?;
+    }
+    write!(out, "\n{written}")?;
     if args.dual.is_on() {
         writeln!(
             out,
@@ -379,33 +409,10 @@ fn write_local(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), 
         args.dual
             .prerequisites(args.record_bytes(), "start it with this configuration")
     )?;
-    let options = &args.options;
     for (_, name) in options.variables() {
         secrets::variable(&name).inspect(|value| secrets::note_mistake(&name, value));
     }
     write!(out, "{}", options.notes(args.room_mib()))?;
-    write!(
-        out,
-        "{}",
-        options.url_notes(&Config::tryout(), args.source())
-    )?;
-    writeln!(
-        out,
-        "\nNext, set the values that you share with the provider and start the node:"
-    )?;
-    let variables = options.variables().map(|(_, variable)| variable);
-    for variable in variables.chain(args.dual.variable().map(String::from)) {
-        writeln!(out, "  export {variable}=...")?;
-    }
-    let file = file.to_string_lossy();
-    writeln!(out, "  ankusa serve --config {}", shell_word(&file))?;
-    if let Some(Destination::Pull) = options.to {
-        writeln!(
-            out,
-            "  ankusa listen --config {} --forward-to {}",
-            shell_word(&file),
-            request::listen_url(options).unwrap_or("URL")
-        )?;
-    }
+
     Ok(())
 }

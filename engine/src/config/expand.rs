@@ -151,6 +151,13 @@ impl Given {
         }
     }
 
+    /// The `${…}` in the file, unless text beside it or its default could be part of a secret.
+    pub fn reference(&self) -> Option<String> {
+        let name = self.raw.as_ref()?.strip_prefix("${")?.strip_suffix('}')?;
+        (!name.contains(":-") && !name.contains('}'))
+            .then(|| format!("${{{}}}", name.escape_debug()))
+    }
+
     /// Formats the value for an error message, shortened and on one line. Never reveals an expanded value.
     pub fn show(&self) -> String {
         match &self.raw {

@@ -77,6 +77,8 @@ pub(super) struct Placeholder {
     pub place: Place,
     /// What the value looks like. Never the value.
     pub form: &'static str,
+    /// Names the variable or file that has the value.
+    pub origin: Option<String>,
     /// False for a header that may be meant literally.
     pub is_secret: bool,
 }

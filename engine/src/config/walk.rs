@@ -389,12 +389,15 @@ impl<'a> Walker<'a> {
             self.values.published.push(published);
         }
         if matches!(key.kind, Kind::Secret | Kind::Secrets)
-            && let Some(form) = given.iter().find_map(|g| placeholder::in_secret(&g.text))
+            && let Some((given, form)) = given
+                .iter()
+                .find_map(|g| Some((g, placeholder::in_secret(&g.text)?)))
         {
             self.values.placeholders.push(Placeholder {
                 path: path.to_string(),
                 place: place.clone(),
                 form,
+                origin: given.reference(),
                 is_secret: true,
             });
         }
@@ -468,6 +471,7 @@ impl<'a> Walker<'a> {
                                 path: below.clone(),
                                 place: Place::File(node.at),
                                 form,
+                                origin: given.reference(),
                                 is_secret,
                             });
                         }

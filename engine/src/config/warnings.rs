@@ -48,10 +48,10 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         text: format!(
             "looks like {}, but is used literally{}",
             found.form,
-            match env.is_literal() {
-                true => "",
-                false =>
-                    "; to read the value from elsewhere, write ${NAME} or ${file:/absolute/path}",
+            match &found.origin {
+                Some(origin) => format!("; put the real value into {origin}"),
+                None if env.is_literal() => String::new(),
+                None => "; to read the value from elsewhere, write ${NAME} or ${file:/absolute/path}".into(),
             }
         ),
     }));
@@ -149,9 +149,11 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         for name in source.forward_headers.iter().flatten().filter(never) {
             let why = match name.as_str() {
                 "*" => "lists no header: omit the key to forward all allowed headers".to_owned(),
-                "authorization" | "cookie" | "x-api-key" => format!(
-                    "`{name}` is never forwarded by this key; add forward: [credentials] to the sink"
-                ),
+                "authorization" | "cookie" | "x-api-key" => {
+                    format!(
+                        "`{name}` is never forwarded by this key; add forward: [credentials] to the sink"
+                    )
+                }
                 name => format!("`{name}` is never forwarded"),
             };
             warn(format!("sources.{}.forward_headers", source.name), why);
@@ -170,12 +172,18 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
             );
         }
         if source.dedupe.is_none() && source.routing().is_some_and(|own| own.split.is_some()) {
-            warn(format!("sources.{}.split", source.name), "has no dedupe key, so the retry of a partly stored batch repeats those elements; add dedupe if the events have unique IDs".into());
+            warn(
+                format!("sources.{}.split", source.name),
+                "has no dedupe key, so the retry of a partly stored batch repeats those elements; add dedupe if the events have unique IDs".into(),
+            );
         }
         for (i, sink) in source.sinks().enumerate() {
             let routing = sink.routing.map(|(routing, index)| &routing.sinks[index]);
             if routing.is_some_and(|own| own.sequence.is_ordered) && c.sharing().is_shared {
-                warn(format!("sources.{}.sinks[{i}].ordered", source.name), "holds only within each node; make the load balancer send this source to one node".into());
+                warn(
+                    format!("sources.{}.sinks[{i}].ordered", source.name),
+                    "holds only within each node; make the load balancer send this source to one node".into(),
+                );
             }
             for (key, text) in routing.into_iter().flat_map(|routing| routing.warnings()) {
                 warn(format!("sources.{}.sinks[{i}].{key}", source.name), text);

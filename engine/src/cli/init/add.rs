@@ -74,8 +74,8 @@ pub(in crate::cli) fn run(
     write!(
         out,
         "{}{}",
-        options.notes(room_mib),
-        options.url_notes(config, name)
+        options.url_notes(config, name),
+        options.notes(room_mib)
     )?;
     Ok(())
 }

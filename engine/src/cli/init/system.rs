@@ -149,7 +149,12 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     }
     let (changes, last_run) = written;
     last_run.commit();
-    write!(out, "\n{}", changes.commit())?;
+    let written = changes.commit();
+    write!(
+        out,
+        "{}\n{written}",
+        args.options.url_notes(&config, args.source())
+    )?;
     write!(out, "{}", args.options.notes(args.room_mib()))?;
     if args.dual.is_on() {
         writeln!(
@@ -158,7 +163,6 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
             file.with_extension("signing-key").display()
         )?;
     }
-    write!(out, "{}", args.options.url_notes(&config, args.source()))?;
 
     if !failures.is_empty() {
         return Err(InitError::Brokers(failures.join("\n")));

@@ -1,7 +1,7 @@
 //! The state that all cores and threads of one node share.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ankusa_net::client::CallError;
 use ankusa_wal::HookId;
@@ -24,8 +24,8 @@ pub(crate) struct NodeState {
     /// How the cores hash several bodies at once, if that is faster on this CPU.
     pub(crate) hashing: Option<ankusa_sha256::Method>,
     pub(crate) limits: NodeLimits,
-    /// Set if the node has several shards.
-    pub(crate) order: Option<Arc<NodeOrder>>,
+    /// Set when the number of shards is known. `None` with only one.
+    pub(super) order: OnceLock<Option<Arc<NodeOrder>>>,
     pub(crate) retention: Arc<RetentionHold>,
     pub(crate) erased: Arc<ErasedIds>,
     pub(crate) gaps: Arc<Gaps>,
@@ -56,7 +56,7 @@ impl NodeState {
             backend: Backend::default(),
             hashing: None,
             limits: NodeLimits::new(config, shards),
-            order: (config.has_wal() && shards > 1).then(|| Arc::new(NodeOrder::new(shards))),
+            order: OnceLock::new(),
             retention: RetentionHold::new(config.backup.enabled && config.has_wal()).into(),
             erased: Arc::default(),
             gaps: Arc::default(),
@@ -70,6 +70,10 @@ impl NodeState {
             network: None,
             services: http::Extensions::new(),
         }
+    }
+
+    pub(crate) fn order(&self) -> Option<&Arc<NodeOrder>> {
+        self.order.get()?.as_ref()
     }
 
     pub(crate) fn headroom(&self) -> &Arc<Headroom> {

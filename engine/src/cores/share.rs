@@ -12,6 +12,7 @@ use crate::delivery::sinks::CoreSinks;
 use crate::ingest::limits::{Limiter, RateLimits};
 use crate::platform::budget::Budgets;
 use crate::platform::disk::NodeDisk;
+use crate::routing::order::NodeOrder;
 use crate::shard::Shard;
 use crate::shard::dedupe_files::DedupeFiles;
 
@@ -73,12 +74,23 @@ impl Core {
     pub(crate) fn share_limits(&self, shard: &Shard<NodeDisk>) {
         let limits = &self.node.limits;
         shard.share_limits(&limits.budgets, self.config.borrow().wal.max_live_hooks);
-        if let Some(order) = &self.node.order {
-            shard.dispatch.share_order(order);
-        }
         let host = Rc::clone(&self.host) as Rc<dyn Host>;
         let trim = Arc::clone(&limits.dedupe_files).trim(host, shard.store.clone());
         self.host.start(TaskClass::Maintenance, trim);
+    }
+
+    /// Connects this core's shards to the order of the node. The first call fixes the number of shards, so with a
+    /// new or restored store it must follow the recovery, which can add some.
+    pub(crate) fn share_order(&self) {
+        let create = || {
+            let shards = usize::from(self.keeper.facts().shards);
+            (shards > 1).then(|| Arc::new(NodeOrder::new(shards)))
+        };
+        for shard in self.shards.borrow().iter() {
+            if let Some(order) = self.node.order.get_or_init(create) {
+                shard.dispatch.share_order(order);
+            }
+        }
     }
 
     /// The rate limits of the node.

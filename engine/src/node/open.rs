@@ -179,6 +179,7 @@ pub(super) async fn restore_claims(core: &Rc<Core>) -> Result<(), StartError> {
 
 /// Announces that this core has sent all its dedupe rows, and waits until every core has.
 pub(super) async fn all_claims(core: &Rc<Core>) {
+    core.share_order();
     let now_s = core.host.steady_ms() / 1000;
     let shards = core.shards.borrow().clone();
     for shard in shards {

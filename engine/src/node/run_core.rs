@@ -325,6 +325,7 @@ fn create_publisher(core: &Rc<Core>, intake: &Arc<Intake>) {
 
 /// Starts deliveries on every shard. Has no effect on shards that already deliver.
 fn start_dispatch(core: &Core) {
+    core.share_order();
     for shard in core.shards.borrow().iter() {
         shard.dispatch.start();
     }
@@ -440,7 +441,7 @@ async fn serve(
         arrivals: home.and_then(|home| home.arrivals()),
         metrics: Some(Rc::clone(metrics)),
         limiter: Some(core.limiter()),
-        order: core.node.order.clone(),
+        order: core.node.order().cloned(),
         gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
     };
     let ingest = Rc::new(Ingest::with_acceptor(parts, services));

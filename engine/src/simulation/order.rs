@@ -80,6 +80,12 @@ struct Site {
 
 impl Site {
     fn start(seed: u64, resolver: &ResolverThreads, skews_ms: &'static [i64], sink: Value) -> Site {
+        let site = Site::new(seed, resolver, skews_ms, sink);
+        site.boot();
+        site
+    }
+
+    fn new(seed: u64, resolver: &ResolverThreads, skews_ms: &'static [i64], sink: Value) -> Site {
         let mode = if skews_ms == SKEWS_MS {
             Fault::DiskCrash
         } else {
@@ -96,14 +102,12 @@ impl Site {
             },
             resolver,
         );
-        let site = Site {
+        Site {
             consumers: Rc::clone(world.consumers.get_or_init(Rc::default)),
             world,
             config,
             sending: Rc::default(),
-        };
-        site.boot();
-        site
+        }
     }
 
     fn consumer(&self) -> &Consumer {
@@ -112,12 +116,19 @@ impl Site {
 
     /// Returns after the process's first backup.
     fn boot(&self) {
+        let is_first = self.world.last_process(0).is_none();
+        let cores = self
+            .world
+            .pick(if is_first { &[2, 3, 4] } else { &[1, 2, 3, 4] });
+        self.boot_with(File {
+            cores: cores.unwrap(),
+            ..FILE
+        });
+    }
+
+    fn boot_with(&self, file: File) {
         let world = &self.world;
-        let is_first = world.last_process(0).is_none();
-        let cores = world
-            .pick(if is_first { &[2, 3, 4] } else { &[1, 2, 3, 4] })
-            .unwrap();
-        world.start_with(0, File { cores, ..FILE }, self.config.clone());
+        world.start_with(0, file, self.config.clone());
         world.run_until("a backup", || {
             let has_backup = |core: &Rc<crate::cores::Core>| core.backups.runs().2.number.is_some();
             world
@@ -242,6 +253,34 @@ fn groups_keep_their_order_through_host_losses() {
                 .run_until("the acknowledgements", || site.sending.get() == 0);
         }
         site.finish(900, &format!("seed {seed}"));
+    });
+}
+
+#[test]
+fn shards_that_the_recovery_adds_keep_the_order() {
+    with_seeds(|seed, resolver| {
+        let site = Site::new(seed, resolver, &[0], json!({ "ordered": true }));
+        let world = &site.world;
+        let small = File {
+            cores: world.pick(&[1, 2]).unwrap(),
+            ..FILE
+        };
+        site.boot_with(small);
+        world.hosts[0].process().unwrap().kill();
+        // No backup has the further shards.
+        let next = world.processes.borrow().len();
+        world.freeze(next, |key| {
+            key.contains("manifest") && !super::world().serving().is_empty()
+        });
+        world.start_with(0, File { cores: 4, ..FILE }, site.config.clone());
+        site.send(0..90);
+        world.run_until("the acknowledgements", || site.sending.get() == 0);
+        world.lose(0);
+        site.boot_with(small);
+        let core = Rc::clone(&world.serving()[0].cores.borrow()[0]);
+        assert!(core.facts.shards < core.keeper.facts().shards);
+        drop(core);
+        site.finish(90, &format!("seed {seed}"));
     });
 }
 

@@ -308,8 +308,7 @@ fn pause_order(parts: &Parts) -> Result<Option<Token>, RunError> {
     call(&parts.system, &parts.mesh, ShardId(0), move |core| {
         let order = core
             .node
-            .order
-            .as_ref()
+            .order()
             .filter(|_| !mutations::is("order_ignores_backups"));
         let _ = reply.try_send(order.filter(|own| own.is_in_use()).map(|own| own.pause()));
     });

@@ -313,8 +313,7 @@ impl Resend {
         let order = self
             .core
             .node
-            .order
-            .as_ref()
+            .order()
             .filter(|_| is_ordered && !dead.is_empty());
         let pause = order.map(|order| order.pause());
         retry(&self.core, dead.into(), &page, &mut step).await?;

@@ -135,7 +135,7 @@ impl NodeOrder {
         successor(stamp)
     }
 
-    /// False for a shard that recovery has added since the node started.
+    /// False for a shard that was added after deliveries had begun. It has only hooks that another host has accepted.
     pub(crate) fn has_shard(&self, shard: ShardId) -> bool {
         usize::from(shard.0) < self.progress.len()
     }

@@ -71,7 +71,7 @@ impl Watch {
 impl<B: Backlog + 'static> Dispatch<B> {
     /// Keeps the order together with the other shards of `node`. Call it before `start`.
     pub(crate) fn share_order(&self, node: &Arc<NodeOrder>) {
-        if !node.has_shard(self.inner.shard.get()) {
+        if self.inner.order.get().is_some() || !node.has_shard(self.inner.shard.get()) {
             return;
         }
         self.inner.order.get_or_init(|| ShardOrder {
@@ -82,6 +82,12 @@ impl<B: Backlog + 'static> Dispatch<B> {
             checkpoint: Cell::new(None),
             released: RefCell::default(),
         });
+        // A command can have used a sink during the recovery.
+        let in_use = Vec::from_iter(self.inner.sequences.borrow().keys().copied());
+        for sink in in_use {
+            self.inner.set_grouping(sink, None);
+            self.inner.learn(sink);
+        }
     }
 
     /// Makes new IDs exceed those of the unfinished hooks of ordered sinks, even if the clock has been set back.

@@ -70,8 +70,13 @@ pub(super) fn setup(rig: &Rig<'_>, source: Value, sink: Value) -> Setup {
 
 /// Signed requests with `events` new events of one shop.
 pub(super) fn requests(shop: usize, events: usize) -> Result<Vec<Vec<u8>>> {
+    requests_of((0..events).map(|n| (shop, n)))
+}
+
+/// The same for events with these shops and numbers.
+pub(super) fn requests_of(events: impl Iterator<Item = (usize, usize)>) -> Result<Vec<Vec<u8>>> {
     let signer = Signer::new(Scheme::Github, PROVIDER_SECRET).map_err(|why| anyhow!(why))?;
-    let element = |n| {
+    let element = |(shop, n)| {
         let start = format!(r#"{{"id":"{shop:016}-{n:016}","shop":{shop},"p":""#);
         format!("{start:x<0$}\"}}", ELEMENT_BYTES - 2)
     };
@@ -85,7 +90,7 @@ pub(super) fn requests(shop: usize, events: usize) -> Result<Vec<Vec<u8>>> {
         signer.append_headers(&mut head, b"", 0, body.as_bytes());
         [&head, &b"\r\n"[..], body.as_bytes()].concat()
     };
-    Ok(Vec::from_iter((0..events).map(element))
+    Ok(Vec::from_iter(events.map(element))
         .chunks(ELEMENTS)
         .map(request)
         .collect())

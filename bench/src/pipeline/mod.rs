@@ -21,6 +21,7 @@ mod kafka;
 mod latency;
 mod modes;
 mod nginx;
+mod order;
 pub(crate) mod page;
 mod pull;
 mod replies;
@@ -80,6 +81,8 @@ enum Part {
     Fleet,
     /// Batches beside single requests, the wait of a quiet group, and the memory of group_by with --hooks hooks
     Groups,
+    /// How fast an ordered sink drains 1,000 groups and one group, on one core and on two
+    Order,
     /// Startup after SIGKILL with --hooks waiting hooks and dedupe keys
     Boot,
     /// The longest stall of a core during each operator action, with --hooks waiting hooks
@@ -256,6 +259,7 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::Sustained => sustained::run(&rig, &mut report, args),
         Part::NewStore => sustained::new_store(&rig, &mut report, args.hold),
         Part::Modes => modes::run(&rig, &mut report, args),
+        Part::Order => order::run(&rig, &mut report),
         Part::Instructions => instructions::run(&rig, &mut report),
         Part::Latency => latency::delivering(&rig, &mut report, &rig.args.rates).map(drop),
         Part::Backlog => latency::backlog(&rig, &mut report, &rig.args.rates),

@@ -1,0 +1,85 @@
+//! How fast an ordered sink drains a backlog, on one core and on two.
+
+use std::time::Instant;
+
+use ankusa_harness::http;
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::groups::{requests_of, send, setup};
+use super::ratio;
+use super::rig::{Rig, Running, TIMEOUT, drain};
+use crate::report::Report;
+
+const SINK: &str = "/v1/tenants/default/sources/demo/sinks/app";
+/// Each has its own connection and one hook of every group, so a group changes its core at random.
+const REQUESTS: usize = 100;
+
+pub(super) fn run(rig: &Rig<'_>, report: &mut Report) -> Result<()> {
+    let mut subjects = vec![("two cores", 2, None), ("one core", 1, None)];
+    subjects.extend(
+        rig.args
+            .baseline
+            .as_ref()
+            .map(|program| ("baseline, one core", 1, Some(program))),
+    );
+    let mut nodes = Vec::new();
+    for (_, cores, program) in &subjects {
+        let source = json!({ "split": "$", "group_by": "body.shop" });
+        let mut setup = setup(rig, source, json!({ "ordered": true }));
+        setup.plan.is_floating = true;
+        for key in ["ANKUSA_NODE_CORES", "ANKUSA_NODE_SHARDS"] {
+            setup.plan.env.push((key.into(), cores.to_string()));
+        }
+        if let Some(program) = program {
+            setup.plan.program.clone_from(program);
+        }
+        nodes.push(rig.node(setup)?);
+    }
+    let mut first = 0;
+    for (label, groups, requests) in [
+        ("1000 groups", 1000, REQUESTS),
+        ("one group", 1, 10 * REQUESTS),
+    ] {
+        let mut rates = vec![Vec::new(); nodes.len()];
+        for _ in rig.rounds() {
+            let mut backlog = Vec::new();
+            for number in first..first + requests {
+                backlog.extend(requests_of((0..groups).map(|shop| (shop, number)))?);
+            }
+            first += requests;
+            for (running, rates) in nodes.iter().zip(&mut rates) {
+                rates.push((groups * requests) as f64 / seconds_to_drain(running, &backlog)?);
+            }
+        }
+        for ((name, ..), own) in subjects.iter().zip(&rates) {
+            report.add(format!("ordered, {label}: {name}"), "1/s", own);
+        }
+        for ((name, ..), own) in subjects.iter().zip(&rates).skip(1) {
+            report.figure(ratio(
+                format!("ordered, {label}: two cores over {name}"),
+                &rates[0],
+                own,
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn seconds_to_drain(running: &Running, backlog: &[Vec<u8>]) -> Result<f64> {
+    let node = running.node()?;
+    let set_paused = |is_paused: bool| {
+        let body = json!({ "paused": is_paused }).to_string();
+        let (status, text) = http::request(node.admin, "PATCH", SINK, &body, TIMEOUT)?;
+        ensure!(status == 200, "cannot change the sink: {text}");
+        Ok(())
+    };
+    set_paused(true)?;
+    for request in backlog.chunks(1) {
+        send(running.subject.address, request)?;
+    }
+    let began = Instant::now();
+    set_paused(false)?;
+    drain(node)?;
+    Ok(began.elapsed().as_secs_f64())
+}

@@ -5,6 +5,7 @@
 //! incident was harmless.
 
 mod advice;
+mod aged;
 mod alerts;
 pub(super) mod comparison;
 mod gaps;
@@ -14,6 +15,7 @@ mod node;
 mod on_call;
 mod provider;
 mod rejections;
+mod screens;
 mod site;
 
 use anyhow::{Result, ensure};
@@ -30,6 +32,7 @@ const TABLES: &[&[Row]] = &[
     advice::ROWS,
     alerts::ROWS,
     rejections::ROWS,
+    screens::ROWS,
 ];
 
 struct Row {

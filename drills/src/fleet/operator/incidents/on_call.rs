@@ -132,10 +132,17 @@ pub(super) fn next_step(node: &Node, code: &str) -> Result<String> {
             .find(|problem| problem["code"] == code);
         Ok(found.is_some())
     })?;
-    Ok(found.unwrap_or_default()["next_step"]
-        .as_str()
-        .unwrap_or_default()
-        .into())
+    let found = found.unwrap_or_default();
+    let steps = found["advice"]["steps"]
+        .as_array()
+        .context("the problem has no steps")?;
+    for text in steps.iter().filter_map(|step| step["text"].as_str()) {
+        ensure!(
+            !text.contains("`ankusa "),
+            "this command lacks its own line: {text}"
+        );
+    }
+    Ok(found["next_step"].as_str().unwrap_or_default().into())
 }
 
 pub(super) fn until_gone(node: &Node, code: &str) -> Result<()> {

@@ -32,6 +32,8 @@ pub(super) struct Scenario {
     pub(super) settings: &'static str,
     /// Every sink has `ordered: true`, which needs one core up to 0.9.0.
     pub(super) is_ordered: bool,
+    /// The node starts with full lists of gaps.
+    pub(super) is_aged: bool,
 }
 
 /// All sources deliver to one application.
@@ -149,6 +151,7 @@ const DEPLOY: Scenario = Scenario {
     invoices: 0,
     settings: "",
     is_ordered: false,
+    is_aged: false,
 };
 const SALE: Scenario = Scenario {
     senders: [Sender::StripeCheckout; 3],
@@ -159,7 +162,7 @@ const SALE: Scenario = Scenario {
 };
 
 /// Ordinary sites that every comparison includes.
-pub(super) const ROWS: [(&str, Scenario); 20] = [
+pub(super) const ROWS: [(&str, Scenario); 21] = [
     ("deploy-script", DEPLOY),
     (
         "broken-script",
@@ -169,6 +172,17 @@ pub(super) const ROWS: [(&str, Scenario); 20] = [
         },
     ),
     ("sale", SALE),
+    (
+        "aged-restarts",
+        Scenario {
+            sources: 3,
+            handler: SHOP,
+            incident: Incident::Restart,
+            events: 30,
+            is_aged: true,
+            ..DEPLOY
+        },
+    ),
     (
         "slow-checkouts",
         Scenario {
@@ -417,6 +431,7 @@ impl Scenario {
             memory_mib: pick(rng, &[None, Some(512), Some(1_024)]),
             wal: pick(rng, &[Wal::Disk, Wal::Disk, Wal::Dual]),
             keeps_old_file: rng.one_in(2),
+            is_aged: rng.one_in(2),
             handler,
             incident,
             events,

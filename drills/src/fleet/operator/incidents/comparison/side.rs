@@ -8,6 +8,7 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
+use super::super::aged;
 use super::super::node::Node;
 use super::super::on_call::Recorder;
 use super::super::provider::SECRET;
@@ -102,7 +103,13 @@ impl Side {
         };
         side.write_file()?;
         side.node.binary = binary.canonicalize()?;
-        side.node.start()?;
+        match scenario.is_aged {
+            true => aged::start(
+                &mut side.node,
+                &Vec::from_iter((0..scenario.sources).map(source_name)),
+            )?,
+            false => side.node.start()?,
+        }
         Ok(side)
     }
 
@@ -364,6 +371,9 @@ impl Side {
             .remove("ANKUSA_WAL_ALLOW_UNSAFE_FILESYSTEM");
         for command in ["check-config --strict", "report --check"] {
             self.count_exit(command, "")?;
+        }
+        if self.scenario.is_aged {
+            self.count_exit("report --check --strict", "")?;
         }
         let dead = self.queue("dead")?;
         self.counts.add(Measure::DeadLetters, dead);

@@ -12,19 +12,32 @@ use super::{check, problems, run_check, settle};
 use crate::fleet::until;
 
 /// The only node restarts during a long delivery, and the balancer obeys `/ready`.
-pub(super) fn lone_drain(site: &mut Site) -> Result<()> {
-    const CAUSE: &str = "was not ready";
+fn restart_during_delivery(site: &mut Site) -> Result<()> {
     site.provider.state().endpoint.obeys_ready = true;
     site.start()?;
     site.handler().delay = Duration::from_secs(5);
     site.provider.await_events(5)?;
     site.handler().delay = Duration::ZERO;
-    site.node.restart()?;
+    site.node.restart()
+}
+
+/// Without `drain_ms`, the node stays ready, and requests wait on its socket.
+pub(super) fn monitored_restart(site: &mut Site) -> Result<()> {
+    restart_during_delivery(site)?;
+    site.must_pass("after the restart")
+}
+
+pub(super) fn lone_drain(site: &mut Site) -> Result<()> {
+    const CAUSE: &str = "was not ready";
+    site.node
+        .variables
+        .insert("ANKUSA_NODE_DRAIN_MS", "3000".into());
+    restart_during_delivery(site)?;
     site.must_fail("after the restart", CAUSE)?;
     settle(&site.node, CAUSE)
 }
 
-fn until_both_answer(node: &Node) -> Result<()> {
+pub(super) fn until_both_answer(node: &Node) -> Result<()> {
     until("both nodes", || {
         let status: serde_json::Value =
             serde_json::from_str(&http::get(node.admin, "/v1/status?scope=fleet")?.1)?;

@@ -52,7 +52,11 @@ impl Calendar<'_> {
     }
 
     pub(super) fn advance(&mut self, seconds: u64) -> Result<()> {
-        self.offset_s += seconds;
+        self.set_offset(self.offset_s + seconds)
+    }
+
+    pub(super) fn set_offset(&mut self, seconds: u64) -> Result<()> {
+        self.offset_s = seconds;
         let dir = &self.site.node.dir;
         fs::write(dir.join("clock.new"), format!("+{}", self.offset_s))?;
         Ok(fs::rename(dir.join("clock.new"), dir.join("clock"))?)

@@ -109,8 +109,8 @@ fn judge_day(site: &Site, day: Day) -> Result<()> {
     if day != Day::WrongPath {
         let text = check(node, OF_STRIPE, 75)?;
         let advice = match day {
-            Day::Reboot => "There is nothing to do.",
-            _ => "that the cause has ended",
+            Day::Reboot => "should arrive without a manual resend",
+            _ => "only if the cause has ended",
         };
         ensure!(
             text.contains(advice),
@@ -127,7 +127,11 @@ pub(super) fn broken_connections(site: &mut Site) -> Result<()> {
     for _ in 0..6 {
         calendar.next_day()?;
         calendar.send_event(STRIPE, true)?;
-        check(&calendar.site.node, "", 75)?;
+        let text = check(&calendar.site.node, "", 75)?;
+        ensure!(
+            !text.contains("should") && !text.contains("to do"),
+            "an event that always breaks looks harmless: {text}"
+        );
     }
     calendar.stop_for(20)?;
     check(&site.node, OF_STRIPE, 75)?;

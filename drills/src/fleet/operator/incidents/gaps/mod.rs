@@ -3,6 +3,7 @@
 mod absences;
 mod calendar;
 mod days;
+mod record;
 mod requests;
 
 use std::io::Write;
@@ -28,6 +29,17 @@ pub(super) const ROWS: &[Row] = &[
     Row::disk("omitted-credential", requests::omitted_credential),
     Row::disk("repaired-signature", requests::repaired_signature),
     Row::dual("full-record", requests::full_record),
+    Row::disk("interrupted-silence", record::interrupted_silence),
+    Row::dual("settled-on-one-node", record::settled_on_one_node),
+    Row::disk("settled-ahead", record::settled_ahead),
+    Row::disk("aged-record", record::aged_record),
+    Row::disk("cancelled-and-purged", record::cancelled_and_purged),
+    Row::disk("basic-challenge", requests::basic_challenge),
+    Row::disk("moved-sender", requests::moved_sender),
+    Row::disk("many-tokens", requests::many_tokens),
+    Row::disk("mistyped-path", requests::mistyped_path),
+    Row::disk("late-notification", requests::late_notification),
+    Row::disk("monitored-restart", absences::monitored_restart),
     Row::disk("lone-drain", absences::lone_drain),
     Row::dual("rolling-restart", absences::rolling_restart),
     Row::dual("unready-unasked", absences::unready_unasked),
@@ -70,7 +82,8 @@ fn settle(node: &Node, cause: &str) -> Result<()> {
         "the status does not say {cause:?}: {before}"
     );
     for command in report
-        .split('`')
+        .lines()
+        .map(str::trim)
         .filter(|text| text.starts_with("ankusa report --settle"))
     {
         type_in(node, command, "y")?;

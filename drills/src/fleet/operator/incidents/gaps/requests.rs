@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
+use super::super::on_call::Chat;
 use super::super::provider::SECRET;
 use super::super::site::Site;
 use super::{add_source, check, problems, request, run_check, send, settle};
@@ -155,4 +156,98 @@ pub(super) fn full_record(site: &mut Site) -> Result<()> {
         "the gap has vanished: {text}"
     );
     Ok(())
+}
+
+/// The client sends its password only after a 401.
+pub(super) fn basic_challenge(site: &mut Site) -> Result<()> {
+    add_source(&site.node, "bills", CHARGEBEE)?;
+    site.start()?;
+    let event = |number: u32, credential| {
+        let body = json!({ "id": number.to_string(), "event_type": "a" }).to_string();
+        request("POST /webhooks/bills", credential, &body)
+    };
+    for number in 0..20 {
+        send(&site.node, &event(number, ""), 401)?;
+        send(&site.node, &event(number, PASSWORD), 200)?;
+    }
+    // Longer than the node waits for the second request.
+    site.provider.await_events(60)?;
+    site.must_pass("after answered challenges")?;
+    let found = problems(&site.node)?;
+    ensure!(
+        !found.contains("bills"),
+        "a challenge causes a warning: {found}"
+    );
+    send(&site.node, &event(20, ""), 401)?;
+    send(&site.node, &event(21, PASSWORD), 200)?;
+    until("the gap of an unanswered challenge", || {
+        Ok(run_check(&site.node, "")?.0 != 0)
+    })
+}
+
+/// A sender without a body or a signature has a new address.
+pub(super) fn moved_sender(site: &mut Site) -> Result<()> {
+    add_source(&site.node, "ping", "verify: none, allow_from: [192.0.2.1]")?;
+    site.start()?;
+    for _ in 0..3 {
+        send(&site.node, &request("POST /webhooks/ping", "", ""), 401)?;
+    }
+    site.node.problem("verification_failing").map(drop)
+}
+
+/// Among 1,000 tokens, only a real one shows that a request for a wrong path is an event.
+pub(super) fn many_tokens(site: &mut Site) -> Result<()> {
+    for number in 0..1000 {
+        add_source(
+            &site.node,
+            &format!("s{number}"),
+            &format!("verify: {{ type: bearer, secret: SECRET-{number} }}"),
+        )?;
+    }
+    site.start()?;
+    let with_token = |number: u32| {
+        request(
+            "POST /hook",
+            &format!("authorization: Bearer {SECRET}-{number}\r\n"),
+            "{}",
+        )
+    };
+    repeat(site, &with_token(1000), 404)?;
+    site.must_pass("with a guessed token")?;
+    repeat(site, &with_token(500), 404)?;
+    settle(&site.node, "unknown_source")
+}
+
+/// Too few events for a problem of their own.
+pub(super) fn mistyped_path(site: &mut Site) -> Result<()> {
+    site.start()?;
+    for _ in 0..3 {
+        send(
+            &site.node,
+            &request("POST /webhooks/github", SIGNED, "{}"),
+            404,
+        )?;
+    }
+    let text = check(&site.node, "", 1)?;
+    let step = text
+        .lines()
+        .skip_while(|line| !line.contains("got 404"))
+        .nth(1);
+    ensure!(step.is_some_and(|step| step.contains("Correct the URL") && step.contains("/webhooks/code")), "the first step is not the repair: {text}");
+    settle(&site.node, "got 404")
+}
+
+/// A second sender has an old secret for a moment, and the chat is told only of problems that last two minutes.
+pub(super) fn late_notification(site: &mut Site) -> Result<()> {
+    let chat = Chat::connect(site)?;
+    site.node
+        .edit("problem_delay_ms: 10s", "problem_delay_ms: 2m")?;
+    site.start()?;
+    site.provider.state().endpoint.secrets = [SECRET, "an-old-secret"];
+    site.provider.await_events(24)?;
+    site.provider.state().endpoint.secrets = [SECRET; 2];
+    site.provider.await_events(2)?;
+    site.provider.state().is_sending = false;
+    std::thread::sleep(std::time::Duration::from_secs(110));
+    chat.await_alert(UNVERIFIED)
 }

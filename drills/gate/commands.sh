@@ -100,7 +100,7 @@ provider_tests() {
 with_release() {
   local old=$PWD/target/release-$1
   mkdir -p "$old" && git archive "$1" | tar -x -C "$old" &&
-    (cd "$old" && cargo build --locked --bin ankusa --target-dir target) &&
+    (cd "$old" && cargo build --locked --profile test --bin ankusa --target-dir target) &&
     ANKUSA_OLD_BINARY=$old/target/debug/ankusa "${@:2}"
 }
 
@@ -130,7 +130,7 @@ count_instructions() {
     EXPECTED_IO_BACKEND=epoll target/release/ankusa-bench pipeline --parts instructions --data target/bench-data --out $logs/instructions
 }
 
-readme_build() {
+quick_build() {
   cargo build --locked --profile quick --no-default-features &&
     ANKUSA_BINARY=target/quick/ankusa some_tests on_backend python3 -B -m unittest discover --verbose --start-directory drills/manual
 }

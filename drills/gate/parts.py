@@ -269,7 +269,7 @@ LAST = Lane([
          paths=r"[^/]*/(examples|benches)/.*\.rs"),
     # These build with other features, and the second replaces the node binary, so they come last.
     Part("fuzzing", LONG, 'env ANKUSA_FUZZ_SEED="${ANKUSA_FUZZ_SEED:-1}" drills/fuzz'),
-    Part("quick build", LONG, "readme_build", on_epoll=True, needs="node stripe"),
+    Part("quick build", LONG, "quick_build", on_epoll=True, needs="node stripe"),
     Part("default features", LONG, "default_features", on_epoll=True),
 ])
 

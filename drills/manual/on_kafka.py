@@ -40,14 +40,14 @@ class OnKafka(unittest.TestCase):
         _, page = (REPOSITORY / "README.md").read_text().split("\n## Lose the host\n")
         loss, result, preparation, *_ = blocks(page)
         build, *commands = preparation.text.splitlines()
-        self.assertEqual(build, "cargo build --profile quick")
+        self.assertEqual(build, "cargo build")
         self.assertLessEqual(len(commands), 2)
         count = f'drills/kafka java org.apache.kafka.tools.GetOffsetShell --bootstrap-server {BROKER} --topic "$ANKUSA_INTAKE_TOPIC"'
         require_free(4000)
         before = topics()
         with scratch_directory() as clone:
-            (clone / "target/quick").mkdir(parents=True)
-            (clone / "target/quick/ankusa").symlink_to(BINARY)
+            (clone / "target/debug").mkdir(parents=True)
+            (clone / "target/debug/ankusa").symlink_to(BINARY)
             for name in ("docs", "drills"):
                 (clone / name).symlink_to(REPOSITORY / name)
             environment = {"PATH": os.environ["PATH"], "ANKUSA_KAFKA_DIR": str(Path(kafka("where").strip()).parent)}

@@ -12,7 +12,7 @@ from terminal import BINARY, REPOSITORY, Terminal, wait_until
 
 PORTS = {"node": (4000, 4002), "consumer": (8080,)}
 SERVERS = {"node": r"(\S*/)?ankusa serve\b", "consumer": r"(python3|node) \S*(consumer|handler)\."}
-BUILD = 'mkdir -p target/quick && ln -sf "$ANKUSA_BINARY" target/quick/ankusa'
+BUILD = 'mkdir -p target/debug && ln -sf "$ANKUSA_BINARY" target/debug/ankusa'
 INSTRUCTION = re.compile(
     r"[Ii]n (?:a|the) (?P<terminal>first|second|third) terminal|[Ss]top the (?P<server>node|consumer) with Ctrl-C"
 )
@@ -126,11 +126,11 @@ class Reader:
             # CI runs this command before the gate.
             assert command in (REPOSITORY / ".ci/run").read_text()
             return
-        if build := re.fullmatch(r"cargo (?:build|run) --profile quick --no-default-features(?: -- (.*))?", command):
+        if build := re.fullmatch(r"cargo (?:build|run) --no-default-features(?: -- (.*))?", command):
             self.terminal.run(BUILD)
             if not build[1]:
                 return
-            command = f"target/quick/ankusa {build[1]}"
+            command = f"target/debug/ankusa {build[1]}"
         for server, pattern in SERVERS.items():
             if re.match(pattern, command) and not command.endswith(" &"):
                 self.terminal.serve(command)

@@ -36,7 +36,7 @@ class Pages(unittest.TestCase):
     def test_the_first_hook_of_the_readme_keeps_its_body_and_can_be_resent(self) -> None:
         start, _ = (REPOSITORY / "README.md").read_text().split("\n## Lose the host\n")
         lines = [
-            'export PATH="$PWD/target/quick:$PATH"',
+            'export PATH="$PWD/target/debug:$PATH"',
             "until ankusa status --json | grep -Eq '\"hooks\": ?0,'; do sleep 0.1; done",
             "ankusa hook resend --where \"body.hello == 'world'\" --yes --wait",
             "until [ $(wc -l < delivered.ndjson) = 2 ]; do sleep 0.1; done",

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Child;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, Command};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -135,4 +136,17 @@ fn acknowledged_hooks_survive_a_host_loss_in_dual_mode() {
     site.kill_with_a_backlog();
     fs::remove_dir_all(site.dir.path().join("data")).unwrap();
     site.deliver_everything();
+}
+
+/// `eprintln!` panics if it cannot write.
+#[test]
+fn a_panic_aborts_the_process() {
+    let dir = TempDir::new().unwrap();
+    let status = Command::new(env!("CARGO_BIN_EXE_ankusa"))
+        .args(["check-config", "--config", "missing.yml"])
+        .current_dir(&dir)
+        .stderr(fs::File::options().write(true).open("/dev/full").unwrap())
+        .status()
+        .unwrap();
+    assert_eq!(status.signal(), Some(libc::SIGABRT));
 }

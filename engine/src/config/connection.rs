@@ -12,7 +12,7 @@ use ankusa_intake::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
 use crate::config::KafkaConfig;
 use crate::config::{JetstreamConfig, Secret};
 
-pub(crate) const NO_KAFKA: &str = "this binary was built without the kafka feature. To add it, build without --no-default-features: `cargo build --profile quick`, or `cargo build --release`";
+pub(crate) const NO_KAFKA: &str = "this binary was built without the kafka feature. To add it, build without --no-default-features: `cargo build`, or `cargo build --release`";
 
 /// Settings without a fleet. `node` is part of the client name.
 pub(crate) fn jetstream(nats: &JetstreamConfig, node: &str, timeout_ms: u64) -> JetstreamSettings {

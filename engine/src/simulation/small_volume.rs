@@ -82,6 +82,8 @@ impl World {
         self.note("large volume", process.id());
         self.are_backups_slow.set(false);
         self.pause_all(false).await;
+        // The quarantine opens again when the node has read its free space.
+        self.sleep_ms(1_100).await;
     }
 
     async fn pause_all(&self, paused: bool) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ankusa_wal::{Seq, ShardId};
 
+use super::trim_limit::TrimLimit;
 use crate::config::Config;
 use crate::platform::states::BackupState;
 use crate::platform::system::System;
@@ -99,6 +100,7 @@ pub(crate) struct Shared {
     pub(crate) oldest_run: AtomicU64,
     /// The intake log in this store has no records below this position.
     pub(crate) log_floor: AtomicU64,
+    pub(crate) trim_limit: Mutex<TrimLimit>,
     /// The bytes that this process has read for uploads.
     pub(crate) copied_bytes: AtomicU64,
     /// Makes the worker skip its pauses between pieces.

@@ -17,6 +17,7 @@ pub(crate) mod ready;
 pub(crate) mod reload;
 pub(crate) mod retention;
 pub(crate) mod share;
+mod trim_limit;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

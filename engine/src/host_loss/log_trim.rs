@@ -12,9 +12,9 @@ use ankusa_wal::mutations;
 use super::backup::stores::Stores;
 use crate::commit::log::bucket::BucketLog;
 use crate::cores::Core;
-use crate::cores::backups::Backups;
+use crate::cores::backups::{Backups, LastRun};
 use crate::health::problems::{Code, Problem, Subject};
-use crate::platform::system::System;
+use crate::platform::system::{System, lock};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -45,12 +45,12 @@ pub(crate) fn run(system: &System, log: &BucketLog, backups: &Backups) {
     let (mut trimmer, mut seen, mut error) = (Trimmer::default(), None, None);
     loop {
         system.sleep(POLL_INTERVAL);
-        let number = backups.runs().2.number;
+        let (.., LastRun { number, run, .. }) = backups.runs();
         if std::mem::replace(&mut seen, number) != number && number.is_some() {
-            error = trimmer
-                .trim(system, log)
-                .err()
-                .map(|error| error.to_string());
+            let limit = || lock(&backups.shared.trim_limit);
+            let trimmed = trimmer.trim(system, log, |floor| limit().begin_trim(floor, run));
+            limit().end_trim();
+            error = trimmed.err().map(|error| error.to_string());
             backups
                 .shared
                 .log_floor
@@ -82,7 +82,13 @@ pub(crate) fn problem(core: &Core) -> Option<Problem> {
 }
 
 impl Trimmer {
-    fn trim(&mut self, system: &System, log: &BucketLog) -> Result<(), Box<dyn Error>> {
+    /// `limit` can lower the floor that the backups allow.
+    fn trim(
+        &mut self,
+        system: &System,
+        log: &BucketLog,
+        limit: impl FnOnce(u64) -> u64,
+    ) -> Result<(), Box<dyn Error>> {
         let (config, prefix) = (log.config(), log.prefix());
         let (stores, identity) = (
             Stores::open(system, &config, None)?,
@@ -109,6 +115,7 @@ impl Trimmer {
             }
             floor = floor.min(needed.into_iter().min().unwrap_or(0));
         }
+        let floor = limit(floor);
         let target = (identity, floor);
         if floor == 0 || self.done == target {
             return Ok(());

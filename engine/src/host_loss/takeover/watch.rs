@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ankusa_intake::{AskError, From, ReplayRequest};
 use ankusa_wal::Host;
@@ -17,6 +18,7 @@ use crate::cores::Core;
 use crate::host_loss::recovery::with_polling;
 use crate::platform::metrics::Metric;
 use crate::platform::runtime::next_tick;
+use crate::platform::system::lock;
 use crate::shard::observe::SWEEP;
 
 const READ_INTERVAL_US: u64 = 1_000_000;
@@ -70,11 +72,14 @@ impl Watch {
         self.rewinds.set(self.rewinds.get() + 1);
         self.set_next(position);
         // An offset below the start of the log would make a restore report a gap.
+        let backups = &self.core.backups.shared;
+        let position = lock(&backups.trim_limit).begin_rewind(position);
         let bounds = self.intake.adapter.log().bounds(self.partition());
         let earliest = with_polling(&*self.core.host, bounds)
             .await
             .map_or(0, |bounds| bounds.earliest);
         adopt::rewind(&self.core, position.max(earliest)).await;
+        lock(&backups.trim_limit).end_rewind(backups.begun.load(Ordering::SeqCst));
     }
 
     pub(super) async fn run(&self) {

@@ -105,6 +105,11 @@ pub fn defer_pruning_when(prefix: &mut Prefix, flag: Arc<AtomicBool>) {
     prefix.defers_pruning = flag;
 }
 
+/// Sets `flag` before this process takes the prefix from another one with the same store and incarnation.
+pub fn report_own_incarnation(prefix: &mut Prefix, flag: Arc<AtomicBool>) {
+    prefix.follows_own_incarnation = flag;
+}
+
 /// Whether the last complete backup has deleted all expired ones, with their objects.
 pub fn is_pruned(prefix: &Prefix) -> bool {
     prefix.is_pruned

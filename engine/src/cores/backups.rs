@@ -107,6 +107,8 @@ pub(crate) struct Shared {
     pub(crate) is_hurried: AtomicBool,
     /// The node is stopping, and a later process can delete the expired backups.
     pub(crate) expects_restart: Arc<AtomicBool>,
+    /// The previous owner of the prefix had this store's incarnation, as after every restart.
+    pub(crate) follows_own_incarnation: Arc<AtomicBool>,
     /// Makes the worker abort the running backup.
     pub(crate) is_given_up: AtomicBool,
     pub(crate) last: Mutex<LastRun>,

@@ -41,6 +41,8 @@ pub(crate) struct NodeState {
     pub(crate) is_unannounced: Arc<AtomicBool>,
     /// Whether a release after 0.3.0 has created the store.
     pub(crate) is_recent_store: bool,
+    /// Whether this process has found its data directory empty.
+    pub(crate) was_empty: bool,
     /// The tenant and name of each source with an ordered sink that has recently accepted a hook.
     pub(crate) recent_sources: Mutex<std::collections::BTreeSet<SourceId>>,
     /// Replaces the sockets in a simulation.
@@ -66,6 +68,7 @@ impl NodeState {
             busy_cores: AtomicU64::new(0),
             is_unannounced: Arc::default(),
             is_recent_store: false,
+            was_empty: false,
             recent_sources: Mutex::default(),
             network: None,
             services: http::Extensions::new(),

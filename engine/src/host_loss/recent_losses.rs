@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ankusa_wal::{Host, State};
@@ -18,6 +19,8 @@ use crate::platform::metrics::added::AddedMetric;
 
 const KEY: &str = "restores";
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Until the first backup of a planned replacement, which can find a loss.
+const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -107,11 +110,30 @@ pub(crate) fn of_core(core: &Core) -> Vec<RecentLoss> {
             });
         }
     }
-    let planned = core.service::<RecentLoss>();
+    let planned = core
+        .service::<RecentLoss>()
+        .map(|loss| match has_had_twin(core) {
+            true => RecentLoss {
+                after_clean_stop: false,
+                from: loss.from.saturating_sub(MARGIN_MS),
+                ..*loss
+            },
+            false => *loss,
+        });
     all.extend(
         planned.filter(|loss| !loss.only_quarantined || core.config.borrow().may_quarantine()),
     );
     merge(all, core.host.wall_ms())
+}
+
+/// Whether another host has restored the same backup, and has run before this one. Its hooks are in no backup.
+fn has_had_twin(core: &Core) -> bool {
+    core.node.was_empty
+        && core
+            .backups
+            .shared
+            .follows_own_incarnation
+            .load(Ordering::SeqCst)
 }
 
 /// Whether the restore of this store has probably lost hooks. Runs on any core.
@@ -134,6 +156,9 @@ pub(crate) async fn store(core: Rc<Core>) {
         return;
     };
     while !core.is_stopping() {
+        let may_find_twin = core.node.was_empty
+            && core.service::<RecentLoss>().is_some()
+            && core.backups.runs().1 == 0;
         let current = of_core(&core);
         let is_new = !current.is_empty() && current != stored(&home.store.state());
         if is_new && drops::may_write_unasked(&core) {
@@ -141,6 +166,12 @@ pub(crate) async fn store(core: Rc<Core>) {
             batch.put(table::DROPS, KEY, serde_json::json!(current).to_string());
             let _ = home.commit.write_rows(batch).await;
         }
-        core.host.sleep(INTERVAL).await;
+        core.host
+            .sleep(if may_find_twin {
+                FIRST_INTERVAL
+            } else {
+                INTERVAL
+            })
+            .await;
     }
 }

@@ -218,6 +218,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         &config,
         if config.has_wal() { shards } else { cores },
     );
+    state.was_empty = was_empty;
     state.hashing = ankusa_sha256::Method::fastest();
     let data_dir = &config.node.data_dir;
     let backup = was_empty.then(|| LostPeriods::read(data_dir).restored_from);

@@ -66,6 +66,7 @@ pub(crate) fn serve(
         files: FileWriters::with_endpoints(Box::new(machine.network)),
     };
     let (mut state, config) = (NodeState::new(system, &config, shards), Arc::new(config));
+    state.was_empty = was_empty;
     let data_dir = &config.node.data_dir;
     let backup = LostPeriods::read(data_dir)
         .restored_from

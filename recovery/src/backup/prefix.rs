@@ -37,6 +37,7 @@ pub struct Prefix {
     pub(super) is_clean: bool,
     /// The last complete backup has deleted all expired ones, with their objects.
     pub(crate) is_pruned: bool,
+    pub(crate) follows_own_incarnation: Arc<AtomicBool>,
     /// While it is set, the deletion of expired backups is left to a later backup.
     pub(crate) defers_pruning: Arc<AtomicBool>,
     /// Another process took the prefix. This one never takes it back.
@@ -65,6 +66,7 @@ impl Prefix {
             is_behind: false,
             is_clean: false,
             is_pruned: false,
+            follows_own_incarnation: Arc::default(),
             defers_pruning: Arc::default(),
             lost: false,
             node_name: None,
@@ -197,6 +199,14 @@ impl Prefix {
         };
         if !self.claimed || self.is_row_old {
             folder.make_dir("").map_err(|e| io("creating", e))?;
+            if found.as_ref().is_some_and(|owner| {
+                owner.store == self.me.store
+                    && owner.incarnation == self.me.incarnation
+                    && owner.writer != self.me.writer
+            }) {
+                self.follows_own_incarnation
+                    .store(true, std::sync::atomic::Ordering::SeqCst);
+            }
             owner::replace(folder, found.as_ref(), &self.me)?;
             folder.make_dir(MANIFESTS).map_err(|e| io("creating", e))?;
             if let Some(name) = self.node_name.as_deref().map(str::as_bytes)

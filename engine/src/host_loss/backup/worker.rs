@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ankusa_recovery::backup::{
     MANIFEST_FORMAT, Manifest, Owner, Prefix, SendError, Sent, SigningKey, hex,
 };
-use ankusa_recovery::internal::{copy_ahead, defer_pruning_when};
+use ankusa_recovery::internal::{copy_ahead, defer_pruning_when, report_own_incarnation};
 use ankusa_recovery::restore::search::newest_in_other_prefix;
 use ankusa_wal::{Seq, mutations};
 
@@ -168,6 +168,10 @@ impl Worker {
         prefix.set_rollback_file(parts.config.node.data_dir.join(file));
         prefix.set_node_name(&parts.config.node.name);
         defer_pruning_when(&mut prefix, Arc::clone(&parts.shared.expects_restart));
+        report_own_incarnation(
+            &mut prefix,
+            Arc::clone(&parts.shared.follows_own_incarnation),
+        );
         Worker {
             last_ends: Vec::new(),
             kept_runs: VecDeque::new(),

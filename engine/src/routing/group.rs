@@ -36,12 +36,37 @@ impl GroupKey {
         self.0.is_empty()
     }
 
-    /// Puts the bucket into the random part of a new id. All nodes must use the same hash.
+    /// All nodes must use the same hash.
+    fn hash(&self) -> u64 {
+        siphasher::sip::SipHasher13::new().hash(&self.0)
+    }
+
+    /// Puts the bucket into the random part of a new id.
     pub(crate) fn mark(&self, mut id: HookId) -> HookId {
-        let hash = siphasher::sip::SipHasher13::new().hash(&self.0) as u16;
+        let hash = self.hash() as u16;
         let bits = u16::from_be_bytes([id.0[10], id.0[11]]) & !BUCKET_MASK | hash & BUCKET_MASK;
         id.0[10..12].copy_from_slice(&bits.to_be_bytes());
         id
+    }
+}
+
+/// A group as the key of a tree. A lookup compares the hashes, and only one text. Keys with equal hashes stay distinct.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HashedGroup {
+    hash: u64,
+    key: GroupKey,
+}
+
+impl HashedGroup {
+    pub(crate) fn new(key: GroupKey) -> HashedGroup {
+        HashedGroup {
+            hash: key.hash(),
+            key,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.key.is_empty()
     }
 }
 

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::NOT_STARTED;
 use crate::platform::system::lock;
-use crate::routing::GroupKey;
+use crate::routing::HashedGroup;
 
 /// A hook's place in the order of its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,12 +51,12 @@ type Claims = SmallVec<[(u64, Claim); 1]>;
 struct Occupant {
     unread: Arc<AtomicU64>,
     /// The groups in which it has the lowest claim, and which another shard has changed.
-    changed: BTreeSet<GroupKey>,
+    changed: BTreeSet<HashedGroup>,
 }
 
 #[derive(Default)]
 struct State {
-    groups: BTreeMap<GroupKey, Claims>,
+    groups: BTreeMap<HashedGroup, Claims>,
     seats: BTreeMap<u64, Occupant>,
     last_seat: u64,
 }
@@ -137,7 +137,7 @@ impl Seat {
     }
 
     /// Sets or withdraws the shard's claim. Returns whether another shard has one.
-    pub(crate) fn set_claim(&self, key: &GroupKey, claim: Option<Claim>) -> bool {
+    pub(crate) fn set_claim(&self, key: &HashedGroup, claim: Option<Claim>) -> bool {
         let State { groups, seats, .. } = &mut *lock(&self.board.state);
         let claims = groups.entry(key.clone()).or_default();
         claims.retain(|(no, _)| *no != self.no);
@@ -155,7 +155,7 @@ impl Seat {
         has_others
     }
 
-    pub(crate) fn next_changed(&self) -> Option<GroupKey> {
+    pub(crate) fn next_changed(&self) -> Option<HashedGroup> {
         lock(&self.board.state)
             .seats
             .get_mut(&self.no)?
@@ -164,7 +164,7 @@ impl Seat {
     }
 
     /// Compares a hook of this shard with the claims of the others.
-    pub(crate) fn others(&self, key: &GroupKey, rank: Rank) -> Others {
+    pub(crate) fn others(&self, key: &HashedGroup, rank: Rank) -> Others {
         let state = lock(&self.board.state);
         state
             .groups
@@ -186,7 +186,7 @@ impl Seat {
     }
 
     /// The shard must have a claim on the group.
-    pub(crate) fn take_turn(&self, key: &GroupKey, rank: Rank) -> Turn {
+    pub(crate) fn take_turn(&self, key: &HashedGroup, rank: Rank) -> Turn {
         let mut state = lock(&self.board.state);
         let claims = state.groups.get_mut(key).expect("the group is claimed");
         let others = self.compare(claims, rank);

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use ankusa_wal::{HookId, Seq, mutations};
 
 use crate::config::grouping::SequenceRules;
-use crate::routing::GroupKey;
+use crate::routing::{GroupKey, HashedGroup};
 
 /// Limit on the bursts of a sink on one shard, and on its chains. A further burst ends the one that would end
 /// next. At the limit of chains, later rows wait unread.
@@ -21,7 +21,7 @@ const GROUPS_MAX: usize = 100_000;
 /// A burst ends early at this many hooks.
 const BURST_HOOKS_MAX: usize = 10_000;
 
-pub(super) type Key = Rc<GroupKey>;
+pub(super) type Key = Rc<HashedGroup>;
 
 /// An event that other shards must learn of.
 pub(super) struct Change {
@@ -92,7 +92,7 @@ impl Sequence {
         }
     }
 
-    pub(super) fn first(&self, key: &GroupKey) -> First {
+    pub(super) fn first(&self, key: &HashedGroup) -> First {
         let chain = self.chains.get(key);
         First {
             of_chain: chain.map(|own| {
@@ -204,6 +204,7 @@ impl Sequence {
             return;
         };
         let is_new = entry.remove();
+        let key = HashedGroup::new(key);
         let known = self.chains.get_key_value(&key).map(|(known, _)| known);
         let known = known.or(self.bursts.get_key_value(&key).map(|(known, _)| known));
         let key = known.cloned().unwrap_or_else(|| Rc::new(key));

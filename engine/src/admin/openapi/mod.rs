@@ -24,7 +24,7 @@ fn openapi_json_is_up_to_date() {
     }
     assert!(
         generated == super::OPENAPI,
-        "{FILE} is out of date; run `UPDATE_OPENAPI=1 cargo test --lib openapi`"
+        "{FILE} is out of date; run `UPDATE_OPENAPI=1 drills/test unit openapi`"
     );
 }
 

@@ -143,7 +143,7 @@ fn acknowledged_hooks_survive_a_host_loss_in_dual_mode() {
 fn a_panic_aborts_the_process() {
     let dir = TempDir::new().unwrap();
     let status = Command::new(env!("CARGO_BIN_EXE_ankusa"))
-        .args(["check-config", "--config", "missing.yml"])
+        .args(["--env-file", "missing.env", "check-config"])
         .current_dir(&dir)
         .stderr(fs::File::options().write(true).open("/dev/full").unwrap())
         .status()

@@ -17,6 +17,8 @@ use ankusa_wal::{HookId, ShardId};
 use self::board::Board;
 pub(crate) use self::board::{Claim, Rank, Seat, Turn};
 use self::replays::Replays;
+use crate::config::grouping::SequenceRules;
+use crate::config::routing::RoutingConfig;
 use crate::platform::names::SinkId;
 use crate::platform::system::lock;
 use crate::platform::trusted_time::JUMP_MS;
@@ -27,6 +29,22 @@ pub(crate) const CAUGHT_UP: u64 = u64::MAX;
 pub(crate) const NOT_STARTED: u64 = 0;
 /// The version of a UUIDv7, and the lowest value of a request's counter.
 const FIRST_IN_MS: u64 = 0x7800;
+
+/// How a sink treats the groups of its hooks. Not offered to other programs.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct Grouping {
+    pub(crate) routing: Arc<RoutingConfig>,
+    pub(crate) rules: SequenceRules,
+}
+
+impl PartialEq for Grouping {
+    fn eq(&self, other: &Grouping) -> bool {
+        let [own, other] =
+            [self, other].map(|of| (of.rules, &of.routing.group_by, &of.routing.event_type));
+        own == other
+    }
+}
 
 /// An element of a batch has the stamp of its request.
 pub(crate) fn stamp_of(id: HookId) -> u64 {

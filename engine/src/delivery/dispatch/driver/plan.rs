@@ -190,20 +190,7 @@ impl Plan {
     }
 }
 
-/// How a sink treats the groups of its hooks. Not offered to other programs.
-#[doc(hidden)]
-pub struct Grouping {
-    pub(crate) routing: Arc<crate::config::routing::RoutingConfig>,
-    pub(crate) rules: crate::config::grouping::SequenceRules,
-}
-
-impl PartialEq for Grouping {
-    fn eq(&self, other: &Grouping) -> bool {
-        let [own, other] =
-            [self, other].map(|of| (of.rules, &of.routing.group_by, &of.routing.event_type));
-        own == other
-    }
-}
+pub use crate::routing::order::Grouping;
 
 /// The currently configured sinks.
 pub trait SinkTable {

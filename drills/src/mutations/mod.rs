@@ -198,6 +198,16 @@ const ADDED: &[Mutation] = &[
         "ignores the hooks that other shards have not read",
     ),
     of(
+        "order_ignores_reloads",
+        ORDER_SIM,
+        "gives turns while the shards have different settings",
+    ),
+    of(
+        "order_ignores_removals",
+        ORDER_SIM,
+        "withdraws its claims while other shards deliver to a removed sink",
+    ),
+    of(
         "order_before_sync",
         ORDER_SIM,
         "lets another shard continue before a result is synced",

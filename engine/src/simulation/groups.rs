@@ -94,19 +94,21 @@ fn configs(fault: Fault, sinks: &Value) -> Vec<Config> {
     configs_with(fault, "split: $, group_by: body.g", sinks)
 }
 
+pub(super) fn file_with(at: usize, fault: Fault, keys: &str, sinks: &Value) -> String {
+    let node = to_yaml(&node_settings(
+        at,
+        fault != Fault::DiskCrash,
+        fault == Fault::Rescue,
+    ));
+    format!(
+        "{node}sources:
+  app: {{ verify: none, {keys}, dedupe: {{ json: n }}, on_no_match: discard, retry: {{ base_ms: 10 }}, sinks: {sinks} }}"
+    )
+}
+
 /// The configuration of each node. `keys` are those of the source.
 pub(super) fn configs_with(fault: Fault, keys: &str, sinks: &Value) -> Vec<Config> {
-    let parse = |at| {
-        let node = to_yaml(&node_settings(
-            at,
-            fault != Fault::DiskCrash,
-            fault == Fault::Rescue,
-        ));
-        super::hosts::parse_text(&format!(
-            "{node}sources:
-  app: {{ verify: none, {keys}, dedupe: {{ json: n }}, on_no_match: discard, retry: {{ base_ms: 10 }}, sinks: {sinks} }}"
-        ))
-    };
+    let parse = |at| super::hosts::parse_text(&file_with(at, fault, keys, sinks));
     (0..=usize::from(fault == Fault::Rescue))
         .map(parse)
         .collect()

@@ -11,12 +11,12 @@ use std::rc::Rc;
 use ankusa_net::dns::ResolverThreads;
 use serde_json::{Value, json};
 
-use super::groups::{Consumers, FILE, Fault, configs_with};
+use super::groups::{Consumers, FILE, Fault, configs_with, file_with};
 use super::setup::{File, SKEWS_MS, Setup, http_sink};
 use super::stored::Stage;
 use super::tests::{on_executor, setting};
 use super::{World, provider, world};
-use crate::config::Config;
+use crate::config::{Config, Origin};
 
 pub(super) const SINK: &str = "in-order";
 const GROUPS: u64 = 3;
@@ -102,6 +102,7 @@ impl Site {
             },
             resolver,
         );
+        config.origin = Origin::File(world.file_path(0));
         Site {
             consumers: Rc::clone(world.consumers.get_or_init(Rc::default)),
             world,
@@ -178,6 +179,15 @@ impl Site {
             .world
             .command("POST", "/v1/replays", json!({ "kind": "dlq" }));
         assert!(self.world.sim.block_on(job).unwrap().unwrap()["id"].is_string());
+    }
+
+    fn reload(&self, group_by: &str, sink: Value) {
+        let keys = format!("split: $, group_by: {group_by}");
+        let text = file_with(0, Fault::Crash, &keys, &json!([sink]));
+        std::fs::write(self.world.file_path(0), text).unwrap();
+        let reload = self.world.command("POST", "/v1/config/reload", json!({}));
+        let response = self.world.sim.block_on(reload).unwrap().unwrap();
+        assert!(response["error"].is_null(), "{response}");
     }
 
     /// Checks the promise, and that the last delivery of each group was its last event.
@@ -281,6 +291,40 @@ fn shards_that_the_recovery_adds_keep_the_order() {
         assert!(core.facts.shards < core.keeper.facts().shards);
         drop(core);
         site.finish(90, &format!("seed {seed}"));
+    });
+}
+
+#[test]
+fn groups_keep_their_order_while_reloads_change_their_keys() {
+    with_seeds(|seed, resolver| {
+        let ordered = json!({ "ordered": true });
+        let site = Site::start(seed, resolver, &[0], ordered.clone());
+        site.consumer().fails_one_in.set(5);
+        site.send(0..150);
+        for round in 1..=8 {
+            site.run_for_ms(5 + site.world.below(30));
+            site.reload(
+                &format!("body.g + {round}0"),
+                http_sink(SINK, ordered.clone()),
+            );
+        }
+        site.finish(150, &format!("seed {seed}"));
+    });
+}
+
+#[test]
+fn a_removed_sink_gets_no_hook_of_a_blocked_group() {
+    with_seeds(|seed, resolver| {
+        let blocking = json!({ "ordered": true, "on_dead_letter": "block" });
+        let site = Site::start(seed, resolver, &[0], blocking.clone());
+        site.consumer().rejected.replace(3..4);
+        site.send(0..30);
+        site.until_all_are(|stage| matches!(stage, Stage::Dead | Stage::Blocked));
+        site.reload("body.g", http_sink("renamed", blocking.clone()));
+        site.until_all_are(|stage| stage == Stage::Dead);
+        site.reload("body.g", http_sink(SINK, blocking));
+        site.replay();
+        site.finish(30, &format!("seed {seed}"));
     });
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use ankusa_wal::mutations;
 use smallvec::SmallVec;
 
-use super::NOT_STARTED;
+use super::{Grouping, NOT_STARTED};
 use crate::platform::system::lock;
 use crate::routing::HashedGroup;
 
@@ -49,6 +49,7 @@ pub(crate) struct Others {
 type Claims = SmallVec<[(u64, Claim); 1]>;
 
 struct Occupant {
+    grouping: Grouping,
     unread: Arc<AtomicU64>,
     /// The groups in which it has the lowest claim, and which another shard has changed.
     changed: BTreeSet<HashedGroup>,
@@ -59,6 +60,17 @@ struct State {
     groups: BTreeMap<HashedGroup, Claims>,
     seats: BTreeMap<u64, Occupant>,
     last_seat: u64,
+    /// A reload has reached only some shards, so claims may be missing or have other keys.
+    is_mixed: bool,
+}
+
+impl State {
+    fn compare_groupings(&mut self) {
+        let mut groupings = self.seats.values().map(|own| &own.grouping);
+        let first = groupings.next();
+        self.is_mixed =
+            groupings.any(|other| Some(other) != first) && !mutations::is("order_ignores_reloads");
+    }
 }
 
 pub(super) struct Board {
@@ -90,9 +102,10 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    pub(super) fn at(board: &Arc<Board>) -> Seat {
+    pub(super) fn at(board: &Arc<Board>, grouping: Grouping) -> Seat {
         let unread = Arc::new(AtomicU64::new(NOT_STARTED));
         let occupant = Occupant {
+            grouping,
             unread: Arc::clone(&unread),
             changed: BTreeSet::new(),
         };
@@ -100,6 +113,7 @@ impl Seat {
         state.last_seat += 1;
         let no = state.last_seat;
         state.seats.insert(no, occupant);
+        state.compare_groupings();
         Seat {
             board: Arc::clone(board),
             no,
@@ -109,7 +123,10 @@ impl Seat {
 
     /// Call it after all claims have been withdrawn.
     pub(crate) fn leave(&self) {
-        let occupant = lock(&self.board.state).seats.remove(&self.no);
+        let mut state = lock(&self.board.state);
+        let occupant = state.seats.remove(&self.no);
+        state.compare_groupings();
+        drop(state);
         drop(occupant);
     }
 
@@ -129,6 +146,9 @@ impl Seat {
     /// The lowest such stamp of the other shards.
     pub(crate) fn unread_of_others(&self) -> u64 {
         let state = lock(&self.board.state);
+        if state.is_mixed {
+            return NOT_STARTED;
+        }
         let others = state.seats.iter().filter(|(no, _)| **no != self.no);
         others
             .map(|(_, own)| own.unread.load(SeqCst))
@@ -188,6 +208,9 @@ impl Seat {
     /// The shard must have a claim on the group.
     pub(crate) fn take_turn(&self, key: &HashedGroup, rank: Rank) -> Turn {
         let mut state = lock(&self.board.state);
+        if state.is_mixed {
+            return Turn::Paused;
+        }
         let claims = state.groups.get_mut(key).expect("the group is claimed");
         let others = self.compare(claims, rank);
         if others.has_earlier || others.has_turn {

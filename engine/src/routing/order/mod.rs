@@ -182,13 +182,13 @@ impl NodeOrder {
     }
 
     /// Adds a shard to the board of a sink. The others then wait until it calls [`Seat::set_unread`].
-    pub(crate) fn join(&self, sink: SinkId) -> Seat {
+    pub(crate) fn join(&self, sink: SinkId, grouping: Grouping) -> Seat {
         let mut boards = lock(&self.boards);
         if !boards.contains_key(&sink) && boards.len().is_power_of_two() {
             boards.retain(|_, board| board.has_seats());
         }
         let new = || Arc::new(Board::new(Arc::clone(&self.pauses)));
-        Seat::at(boards.entry(sink).or_insert_with(new))
+        Seat::at(boards.entry(sink).or_insert_with(new), grouping)
     }
 }
 

@@ -9,7 +9,7 @@ use super::*;
 use crate::delivery::dispatch::queue::sequence::Sequence;
 use crate::delivery::dispatch::queue::shared_order::{Late, Local, SharedOrder};
 use crate::platform::names::SinkId;
-use crate::routing::order::{CAUGHT_UP, NOT_STARTED, NodeOrder, stamp_of};
+use crate::routing::order::{CAUGHT_UP, Grouping, NOT_STARTED, NodeOrder, stamp_of};
 use crate::routing::yield_if_due;
 
 /// The range of the time between two looks at the other shards. It is a sixteenth of the time without a change.
@@ -283,18 +283,30 @@ impl<B: Backlog + 'static> Inner<B> {
         order.have_all_started.get()
     }
 
-    pub(super) fn join_order(&self, sink: SinkNo, sequence: &mut Sequence) -> Option<SharedOrder> {
+    pub(super) fn join_order(
+        &self,
+        sink: SinkNo,
+        grouping: &Grouping,
+        sequence: &mut Sequence,
+    ) -> Option<SharedOrder> {
         let ShardOrder { node, shard, .. } = self.order.get()?;
         let name = SinkId::of(&self.backlog.sink_name(sink)?);
-        Some(SharedOrder::join(node, *shard, name, sequence))
+        let seat = node.join(name, grouping.clone());
+        Some(SharedOrder::join(node, *shard, seat, sequence))
     }
 
+    /// Withdraws the claims of a replaced sequence. Those of a removed sink stay while other shards may still deliver to it.
     pub(super) async fn leave_order(&self, own: &Sequenced) {
-        while own
-            .shared
-            .as_ref()
-            .is_some_and(|shared| shared.borrow_mut().withdraw())
+        let Some(shared) = &own.shared else { return };
+        let until_ms = self.now_ms() + 2 * removal::GRACE_MS;
+        while self.sequence(own.sink).is_none()
+            && self.now_ms() < until_ms
+            && !self.is_stopping.get()
+            && !ankusa_wal::mutations::is("order_ignores_removals")
         {
+            self.host.sleep(Duration::from_millis(LOOK_MS_MAX)).await;
+        }
+        while shared.borrow_mut().withdraw() {
             yield_if_due(&*self.host).await;
         }
     }

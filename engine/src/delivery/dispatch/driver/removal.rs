@@ -6,7 +6,7 @@
 use super::*;
 
 /// How long a removed sink still takes hooks.
-const GRACE_MS: u64 = 5_000;
+pub(super) const GRACE_MS: u64 = 5_000;
 /// A sink counts as failing for this long after a failed attempt.
 const FAILING_MS: u64 = 60_000;
 

@@ -182,7 +182,7 @@ impl<B: Backlog + 'static> Inner<B> {
         let was_in_use = self.scheduler.borrow().sink(sink) != LaneState::Unknown;
         let mut sequence = Sequence::new(grouping.rules);
         let shared = is_ordered
-            .then(|| self.join_order(sink, &mut sequence))
+            .then(|| self.join_order(sink, &grouping, &mut sequence))
             .flatten();
         let own = Rc::new(Sequenced {
             sink,
@@ -358,6 +358,13 @@ impl<B: Backlog + 'static> Inner<B> {
         while let Some(at) = from.filter(|_| !own.is_replaced.get()) {
             from = self.backlog.with_state(|state| scan(state, at));
             self.host.yield_now().await;
+        }
+        if own.is_adopting.get() && self.is_started.get() {
+            while !self.released.borrow().is_empty() && !self.is_stopping.get() {
+                self.host.sleep(Duration::from_millis(1)).await;
+            }
+            // A row that has just ended looks due until the store has applied its result.
+            self.backlog.sync().await;
         }
         own.is_adopting.set(false);
         own.has_adopted.set(true);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use ankusa_wal::{Seq, ShardId, mutations};
 
 use super::sequence::{Change, Key, Sequence};
-use crate::platform::names::SinkId;
 use crate::routing::order::{CAUGHT_UP, Claim, NodeOrder, Rank, Seat, Token, Turn};
 
 /// The limit on the resent rows that are recognized by their mark. It is below the limit on chains, or two shards
@@ -81,12 +80,12 @@ impl SharedOrder {
     pub(crate) fn join(
         node: &Arc<NodeOrder>,
         shard: ShardId,
-        sink: SinkId,
+        seat: Seat,
         sequence: &mut Sequence,
     ) -> SharedOrder {
         sequence.changes = Some(VecDeque::new());
         SharedOrder {
-            seat: node.join(sink),
+            seat,
             counter: Some(node.hold_counter()),
             node: Arc::clone(node),
             shard,

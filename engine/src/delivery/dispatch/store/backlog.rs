@@ -307,6 +307,6 @@ impl<D: Disk> Backlog for StoreBacklog<D> {
     fn sync(&self) -> LocalFuture<bool> {
         self.sync
             .as_ref()
-            .expect("a shard that shares an order can sync")()
+            .expect("the backlog of an ordered sink can sync")()
     }
 }

@@ -22,6 +22,8 @@ use crate::shard::Shard;
 
 /// How long a result is cached.
 const CACHE_US: u64 = 1_000_000;
+/// How long a check on the ingest port waits for the other cores to start.
+const START_US: u64 = 1_000_000;
 /// In each such period, the first check makes one core test the disk.
 const PROBE_PERIOD_MS: u64 = 60_000;
 /// A failed write in the last five seconds makes the node unready.
@@ -41,6 +43,7 @@ pub struct Whole {
 pub(crate) struct Checked {
     pub(crate) is_ready: bool,
     pub(crate) store: StoreState,
+    is_starting: bool,
     cores: Vec<Result<StoreState, NoAnswer>>,
 }
 
@@ -87,6 +90,7 @@ pub(crate) async fn check(core: &Rc<Core>, is_response: bool) -> Checked {
     }
     Checked {
         is_ready: is_in_service && is_up,
+        is_starting: is_starting && !core.is_stopping(),
         store,
         cores,
     }
@@ -138,11 +142,24 @@ pub fn ask(core: &Rc<Core>) -> LocalFuture<Readiness> {
             core.host.sleep(Duration::from_millis(5)).await;
         }
         let guard = CheckGuard::begin(&cache.is_checking);
-        let answer = answer(&core, &for_response(&core).await);
+        let answer = answer(&core, &check_after_start(&core).await.into_words());
         *cache.node.borrow_mut() = Some((core.host.mono_us(), answer.clone()));
         drop(guard);
         answer
     })
+}
+
+/// The first core to start takes the requests that have waited on a kept socket. A 503 would make the balancer withhold
+/// hooks, so the response waits for the other cores.
+async fn check_after_start(core: &Rc<Core>) -> Checked {
+    let until_us = core.host.mono_us() + START_US;
+    loop {
+        let checked = check(core, true).await;
+        if !checked.is_starting || core.host.mono_us() >= until_us {
+            return checked;
+        }
+        core.host.sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// Marks a check as running. Dropping it clears the mark, even if the caller was cancelled.
@@ -187,6 +204,7 @@ async fn own(core: Rc<Core>) -> Own {
     let now_us = core.host.mono_us();
     if let Some((at_us, own)) = core.ready.own.get()
         && now_us.saturating_sub(at_us) < CACHE_US
+        && (own.serves || !core.is_serving() || core.is_stopping())
     {
         return own;
     }

@@ -27,6 +27,7 @@ pub(super) fn monitored_restart(site: &mut Site) -> Result<()> {
     site.must_pass("after the restart")
 }
 
+/// Only a node with backups knows that it is alone.
 pub(super) fn lone_drain(site: &mut Site) -> Result<()> {
     const CAUSE: &str = "was not ready";
     site.node

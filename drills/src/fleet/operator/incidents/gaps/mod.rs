@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::disk("mistyped-path", requests::mistyped_path),
     Row::disk("late-notification", requests::late_notification),
     Row::disk("monitored-restart", absences::monitored_restart),
-    Row::disk("lone-drain", absences::lone_drain),
+    Row::dual("lone-drain", absences::lone_drain),
     Row::dual("rolling-restart", absences::rolling_restart),
     Row::dual("unready-unasked", absences::unready_unasked),
     Row::dual("moved-address", absences::moved_address),

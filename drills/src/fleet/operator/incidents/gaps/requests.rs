@@ -92,6 +92,10 @@ pub(super) fn omitted_credential(site: &mut Site) -> Result<()> {
     ] {
         let line = format!("POST /webhooks/{source}");
         repeat(site, &request(&line, "", body), 401)?;
+        // The node first waits for the answer to its challenge.
+        if credential == PASSWORD {
+            until("the gap", || Ok(run_check(&site.node, "")?.0 == 1))?;
+        }
         check(&site.node, "", 1)?;
         ensure!(
             site.node.run("report --settle --yes").is_err(),

@@ -7,6 +7,8 @@ use crate::platform::advice::Advice;
 use crate::platform::gaps::Cause;
 use crate::platform::names::SourceId;
 
+const COMPARE_SECRETS: &str = "A request with another secret is refused again, so compare the source's secret with the provider's.";
+
 /// `paths` are those that exist. If it is empty, a command lists them.
 pub(in crate::admin) fn wrong_path(paths: &[String]) -> Advice {
     let step = "Correct the URL at the provider, or add the source on every node.";
@@ -19,19 +21,22 @@ pub(in crate::admin) fn wrong_path(paths: &[String]) -> Advice {
 /// What precedes a resend. `is_of_node` says that a cause continues on the whole node.
 pub(super) fn repair(missed: &MissedEvents, is_of_node: bool, paths: &[String]) -> Advice {
     if is_of_node {
-        Advice::new().run("The cause continues, so first repair it", "ankusa status")
-    } else if missed.causes.contains(&Cause::UnknownSource) {
-        wrong_path(paths)
-    } else if missed.continues {
-        Advice::new().run(
+        return Advice::new().run("The cause continues, so first repair it", "ankusa status");
+    }
+    let advice = match missed.causes.contains(&Cause::UnknownSource) {
+        true => wrong_path(paths),
+        false => Advice::new(),
+    };
+    if missed.continues && missed.causes != [Cause::UnknownSource] {
+        advice.run(
             "The refusals continue until a hook is accepted. First repair their cause",
             "ankusa hook list --state refused",
         )
     } else if missed.causes.contains(&Cause::Verification) {
         // Accepted hooks do not show that every sender has the right secret.
-        "A request with another secret is refused again, so compare the source's secret with the provider's.".into()
+        advice.step(COMPARE_SECRETS)
     } else {
-        Advice::new()
+        advice
     }
 }
 

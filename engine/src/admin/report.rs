@@ -343,12 +343,17 @@ fn add_row(item: &mut ReportSource, sink: String, counts: &Counts, period: &str)
         return;
     }
     let own = deliveries(counts);
+    // A rejected test hook counts as filtered, but the history has it as discarded.
+    let filtered = match counts.ended(End::Filtered) {
+        0 => "outcome=discarded",
+        _ => "outcome=filtered",
+    };
     let filters = filters(&[
         ("accepted", own.accepted, "outcome=accepted"),
         ("delivered", own.delivered, "outcome=delivered"),
         ("waiting", own.waiting, "outcome=waiting"),
         ("dead", own.dead, "outcome=dead"),
-        ("filtered", own.filtered, "outcome=filtered"),
+        ("filtered", own.filtered, filtered),
         ("superseded", own.superseded, "outcome=superseded"),
         ("discarded", own.discarded, "outcome=discarded"),
         ("purged", own.purged, "outcome=purged"),

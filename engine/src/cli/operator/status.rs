@@ -7,12 +7,16 @@ use crate::admin::api::{
     NotificationTest, Pace, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
 };
 use crate::cli::admin_client::call;
-use crate::cli::output::{date, duration, fields, path, prose, table, table_with_optional, text};
+use crate::cli::output::{
+    date, duration, fields, path, prose, table, table_with_optional, terminal_width, text,
+};
 use crate::cli::scope::node_of;
 use crate::host_loss::backup::text::size;
 
 const SINKS_SHOWN: usize = 12;
 const REFUSALS_SHOWN: usize = 6;
+/// A terminal omits these during an error, which would otherwise scroll out of view.
+const DETAILS: [&str; 5] = ["Guarantee", "I/O", "Requests", "Ack latency", "Deliveries"];
 
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
@@ -171,7 +175,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
         printed
     } else if is_node_healthy {
         Err(Failure::Failed(
-            "a source, a sink or another node has an error; --ack ID accepts it",
+            "a source, a sink or another node has an error",
         ))
     } else if !nodes.is_empty() {
         Err(Failure::Failed("the fleet is unhealthy"))
@@ -243,7 +247,7 @@ fn summary(status: &Status, nodes: &[NodeStatus]) -> String {
     let uptime = duration(status.now.saturating_sub(status.started_at));
     let own = nodes.first().map(|own| (own.healthy, own.node_healthy));
     let health = health(own.unwrap_or((status.healthy, status.node_healthy)));
-    fields([
+    let rows = [
         (
             "Node",
             format!(
@@ -264,7 +268,12 @@ fn summary(status: &Status, nodes: &[NodeStatus]) -> String {
         ("Ack latency", latency(&status.ack_latency)),
         ("Deliveries", deliveries(&status.counters)),
         ("Backlog", backlog(status)),
-    ])
+    ];
+    let is_brief = !status.healthy && terminal_width().is_some();
+    fields(
+        rows.into_iter()
+            .filter(|(label, _)| !(is_brief && DETAILS.contains(label))),
+    )
 }
 
 /// The arguments are `healthy` and `node_healthy`.

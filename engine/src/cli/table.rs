@@ -24,6 +24,12 @@ impl Column {
             .map_or(0, |width| usize::from(*width))
     }
 
+    /// The value that several rows all have.
+    fn constant(&self) -> Option<&str> {
+        let (first, rest) = self.0[1..].split_first()?;
+        (!rest.is_empty() && rest.iter().all(|cell| cell == first)).then_some(first.as_str())
+    }
+
     fn narrowest(&self) -> usize {
         let words = self.0.iter().flat_map(|cell| cell.split(' '));
         let lengths = words.map(|word| word.chars().count());
@@ -64,17 +70,35 @@ pub(super) fn table_with_optional<const N: usize>(
 
 fn fit(mut columns: Vec<Column>, optional: &[&str], width: usize) -> String {
     columns.retain(|column| column.0[1..].iter().any(|cell| cell != "-"));
+    let mut constants = Vec::new();
     if !optional.is_empty() && total(columns.iter().map(Column::width)) > width {
         columns
             .iter_mut()
             .flat_map(|column| &mut column.0)
             .for_each(shorten_time);
+        columns.retain(|column| {
+            let heading = column.0[0].as_str();
+            let value = column.constant().filter(|_| optional.contains(&heading));
+            constants.extend(value.map(|value| format!("{heading} {value}")));
+            value.is_none()
+        });
     }
+    let common = match constants.is_empty() {
+        true => String::new(),
+        false => format!(
+            "\n{}",
+            wrap(
+                &format!("In every row: {}", constants.join(", ")),
+                "",
+                width
+            )
+        ),
+    };
     let required = columns
         .iter()
         .filter(|column| !optional.contains(&&*column.0[0]));
     let Some(mut room) = width.checked_sub(total(required.map(Column::narrowest))) else {
-        return records(&columns, width);
+        return records(&columns, width) + &common;
     };
     let mut omitted = Vec::new();
     for name in optional {
@@ -89,7 +113,7 @@ fn fit(mut columns: Vec<Column>, optional: &[&str], width: usize) -> String {
             }
         }
     }
-    let mut text = render(&columns, width);
+    let mut text = render(&columns, width) + &common;
     if !omitted.is_empty() {
         let note = format!("(No room for {}; use --json)", omitted.join(", "));
         text += &format!("\n{}", wrap(&note, "", width));
@@ -163,6 +187,21 @@ mod tests {
         ];
         let columns = columns.map(|cells| Column(cells.map(String::from).into()));
         fit(columns.into(), &["RECEIVED", "TYPE", "KEY"], width)
+    }
+
+    #[test]
+    fn a_constant_column_makes_room_for_those_that_differ() {
+        let columns = [
+            ["ID", ID, ID],
+            ["SINK", "payments/app", "payments/app"],
+            ["KEY", "evt_1", "evt_2"],
+        ];
+        let columns = columns.map(|cells| Column(cells.map(String::from).into()));
+        let text = fit(columns.into(), &["SINK", "KEY"], 52);
+        assert!(
+            text.ends_with("evt_2\nIn every row: SINK payments/app"),
+            "{text}"
+        );
     }
 
     #[test]

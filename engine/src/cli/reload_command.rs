@@ -99,7 +99,7 @@ fn request(config: &Config) -> Result<Outcome, RequestError> {
             ..
         }) => Ok(Err(ReloadError::Refused(reason))),
         Err(error @ (CallError::Unreachable(..) | CallError::Refused { status: 401, .. }))
-            if *config.client() == Default::default() =>
+            if config.client().url.is_none() && config.client().token.is_none() =>
         {
             let local = file_of(config).zip(last_pid(config));
             local

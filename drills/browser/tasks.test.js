@@ -68,7 +68,9 @@ const steps = {
     await see("error", page.locator("#node .badge.bad"));
     await screenshot("tasks-overview");
     await problem.locator("summary").press("Enter");
-    assert.doesNotMatch(await problem.innerText(), /ankusa /);
+    // The console has controls for the other steps.
+    const commands = (await problem.innerText()).match(/ankusa .*/g);
+    assert.deepEqual(commands, ["ankusa source rotate-secret --tenant default --source github"]);
     await screenshot("tasks-problem");
     await press("Acknowledge for 4 hours");
     await see("Acknowledged until", problem);

@@ -321,7 +321,9 @@ fn a_removed_sink_gets_no_hook_of_a_blocked_group() {
         site.send(0..30);
         site.until_all_are(|stage| matches!(stage, Stage::Dead | Stage::Blocked));
         site.reload("body.g", http_sink("renamed", blocking.clone()));
+        let removed_ms = site.world.now_ms();
         site.until_all_are(|stage| stage == Stage::Dead);
+        assert!(site.world.now_ms() < removed_ms + 1_000, "seed {seed}");
         site.reload("body.g", http_sink(SINK, blocking));
         site.replay();
         site.finish(30, &format!("seed {seed}"));

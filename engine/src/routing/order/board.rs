@@ -49,6 +49,8 @@ pub(crate) struct Others {
 type Claims = SmallVec<[(u64, Claim); 1]>;
 
 struct Occupant {
+    /// Its shard has removed the sink.
+    is_abandoned: bool,
     grouping: Grouping,
     unread: Arc<AtomicU64>,
     /// The groups in which it has the lowest claim, and which another shard has changed.
@@ -105,6 +107,7 @@ impl Seat {
     pub(super) fn at(board: &Arc<Board>, grouping: Grouping) -> Seat {
         let unread = Arc::new(AtomicU64::new(NOT_STARTED));
         let occupant = Occupant {
+            is_abandoned: false,
             grouping,
             unread: Arc::clone(&unread),
             changed: BTreeSet::new(),
@@ -119,6 +122,22 @@ impl Seat {
             no,
             unread,
         }
+    }
+
+    pub(crate) fn abandon(&self) {
+        let mut state = lock(&self.board.state);
+        state
+            .seats
+            .get_mut(&self.no)
+            .expect("the shard has not left")
+            .is_abandoned = true;
+    }
+
+    pub(crate) fn is_any_abandoned(&self) -> bool {
+        lock(&self.board.state)
+            .seats
+            .values()
+            .any(|own| own.is_abandoned)
     }
 
     /// Call it after all claims have been withdrawn.

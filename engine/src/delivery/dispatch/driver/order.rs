@@ -304,6 +304,7 @@ impl<B: Backlog + 'static> Inner<B> {
             && !self.is_stopping.get()
             && !ankusa_wal::mutations::is("order_ignores_removals")
         {
+            shared.borrow().seat().abandon();
             self.host.sleep(Duration::from_millis(LOOK_MS_MAX)).await;
         }
         while shared.borrow_mut().withdraw() {
@@ -393,6 +394,11 @@ impl<B: Backlog + 'static> Inner<B> {
         let Some(shared) = &own.shared else {
             return false;
         };
+        // The whole backlog becomes dead letters together, so that one replay keeps its order.
+        if self.is_leaving(own.sink) && shared.borrow().seat().is_any_abandoned() {
+            self.end_grace(own.sink);
+            return true;
+        }
         self.publish_claims(own);
         let advance = |shared: &mut SharedOrder, local: Local<'_>| {
             shared.advance(local, now_ms, SLICE_ROWS as usize, &mut watch.due)

@@ -29,6 +29,12 @@ impl<B: Backlog + 'static> Inner<B> {
         self.leaving.borrow().contains_key(&sink)
     }
 
+    pub(super) fn end_grace(&self, sink: SinkNo) {
+        self.leaving.borrow_mut().insert(sink, 0);
+        self.learn(sink);
+        self.wake();
+    }
+
     /// Whether the lane of a sink that is no longer configured keeps its settings for now.
     pub(super) fn defers_removal(&self, sink: SinkNo) -> bool {
         if let Some(end_ms) = self.leaving.borrow().get(&sink) {

@@ -106,6 +106,10 @@ impl SharedOrder {
         }
     }
 
+    pub(crate) fn seat(&self) -> &Seat {
+        &self.seat
+    }
+
     /// Withdraws one claim of a sequence that has been replaced. Returns false after the last.
     pub(crate) fn withdraw(&mut self) -> bool {
         let Some((key, _)) = self.groups.pop_first() else {

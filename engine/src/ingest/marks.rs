@@ -105,6 +105,15 @@ impl Source {
         self.marks.get_or_init(|| Marks::of(self))
     }
 
+    /// The values of the headers that have the dedupe key or the event type of a source with Basic credentials.
+    pub(super) fn event_headers<'a>(&self, head: &Head<'a>) -> Vec<&'a [u8]> {
+        let value = |field: &Field| match field {
+            Field::Header(name) if !name.eq_ignore_ascii_case("authorization") => head.header(name),
+            _ => None,
+        };
+        self.marks().any.iter().filter_map(value).collect()
+    }
+
     /// Whether the head of a request shows if it is stray.
     pub(crate) fn marks_heads(&self) -> bool {
         !self.marks().needs_body

@@ -1,33 +1,35 @@
 //! The requests without Basic credentials that their sender may still repeat with them. Pure.
 
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, Hash};
 use std::net::IpAddr;
 
-/// Identifies a request apart from its headers.
+/// Identifies a request apart from its credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestKey {
     client: IpAddr,
-    target_hash: u64,
+    /// Of the target, and of the headers that name the event.
+    head_hash: u64,
     body_bytes: Option<u64>,
     /// `None` if the request was refused before its body was read.
     body_hash: Option<u64>,
 }
 
-fn hash(bytes: &[u8]) -> u64 {
-    foldhash::quality::FixedState::default().hash_one(bytes)
+fn hash(value: impl Hash) -> u64 {
+    foldhash::quality::FixedState::default().hash_one(value)
 }
 
 impl RequestKey {
     pub(crate) fn new(
         client: IpAddr,
         target: &[u8],
+        event_headers: &[&[u8]],
         body_bytes: Option<u64>,
         body: Option<&[u8]>,
     ) -> RequestKey {
         RequestKey {
             client,
-            target_hash: hash(target),
+            head_hash: hash((target, event_headers)),
             body_bytes,
             body_hash: body.map(hash),
         }
@@ -91,9 +93,19 @@ mod tests {
         RequestKey::new(
             [127, 0, 0, client].into(),
             b"/s",
+            &[],
             bytes,
             is_read.then_some(body),
         )
+    }
+
+    #[test]
+    fn another_event_does_not_answer_a_challenge() {
+        let key = |id: &[u8]| RequestKey::new([127, 0, 0, 1].into(), b"/s", &[id], None, None);
+        let mut challenges = Challenges::default();
+        challenges.add(key(b"1"));
+        challenges.answer(key(b"2"));
+        assert!(!challenges.end(key(b"1")));
     }
 
     #[test]

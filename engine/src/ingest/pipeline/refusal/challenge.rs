@@ -56,7 +56,18 @@ impl<D: Disk> Ingest<D> {
         if !is_challenge || waiting.len() >= WAITING_MAX {
             return false;
         }
-        let key = RequestKey::new(client, head.target(), head.content_length(), refusal.body);
+        let event_headers = source.event_headers(head);
+        // Nothing would tell the repeated request from another event.
+        if event_headers.is_empty() && head.content_length().is_none() && refusal.body.is_none() {
+            return false;
+        }
+        let key = RequestKey::new(
+            client,
+            head.target(),
+            &event_headers,
+            head.content_length(),
+            refusal.body,
+        );
         self.services
             .gaps
             .node
@@ -80,6 +91,7 @@ impl<D: Disk> Ingest<D> {
             let key = RequestKey::new(
                 request.peer.ip(),
                 head.target(),
+                &source.event_headers(&head),
                 head.content_length(),
                 Some(&request.body),
             );

@@ -301,7 +301,7 @@ impl SourceArgs {
                 "\nHooks with the same {expression} are delivered one at a time, so one that fails delays\nthe later ones. Hooks without that value wait for each other; see docs/guides/groups.md.\n"
             );
         }
-        notes + &handler::notes(self) + request::notes(self)
+        crate::cli::output::paragraphs(&(notes + &handler::notes(self) + request::notes(self)))
     }
 
     fn url_notes(&self, config: &Config, source: &str) -> String {

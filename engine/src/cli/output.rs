@@ -71,6 +71,20 @@ pub(super) fn prose(text: &str) -> String {
     wrap(text, "", prose_width())
 }
 
+/// Wraps again the paragraphs that are too wide for the terminal, unless they have an indented line.
+pub(super) fn paragraphs(text: &str) -> String {
+    let width = prose_width();
+    let fit = |paragraph: &str| {
+        let words = paragraph.trim_matches('\n');
+        let is_too_wide = words.lines().any(|line| line.len() > width);
+        match is_too_wide && !words.lines().any(|line| line.starts_with(' ')) {
+            true => paragraph.replace(words, &wrap(&words.replace('\n', " "), "", width)),
+            false => paragraph.into(),
+        }
+    };
+    Vec::from_iter(text.split("\n\n").map(fit)).join("\n\n")
+}
+
 /// Whether standard output and standard error go to the same terminal, journal or file.
 pub(super) fn has_one_reader() -> bool {
     let [out, error] = [

@@ -8,7 +8,7 @@ use super::senders::Sender;
 const CHECKOUT_WAIT_MS: u64 = 1_900;
 
 struct Listed {
-    /// The releases that were better.
+    /// The releases that differ.
     releases: &'static [&'static str],
     measures: &'static [Measure],
     applies: fn(&Scenario) -> bool,
@@ -20,6 +20,8 @@ struct Listed {
 #[derive(Clone, Copy)]
 enum Allowance {
     All,
+    /// Only the exit code 0. A missing event is a difference of its own.
+    Success,
     /// As long again as the outage, because delays double.
     Outage,
     /// One early retry of each event that always fails.
@@ -39,6 +41,13 @@ pub(super) struct Circumstances<'a> {
 }
 
 const LISTED: &[Listed] = &[
+    Listed {
+        releases: &["0.9.0"],
+        measures: &[Measure::Exit("report --check --strict")],
+        applies: |scenario| scenario.is_aged && scenario.incident == Incident::Restart,
+        allowance: Allowance::Success,
+        note: "Two short restarts no longer count as one outage",
+    },
     Listed {
         releases: &["0.8.0"],
         measures: &[
@@ -121,6 +130,7 @@ pub(super) fn note(difference: &Difference, seen: &Circumstances<'_>) -> Option<
     let version = seen.old_version.split_whitespace().nth(1)?;
     let is_within = |allowance| match allowance {
         Allowance::All => true,
+        Allowance::Success => difference.new == 0,
         Allowance::Outage => {
             difference.is_explained_by(seen.scenario.incident.duration().as_secs())
         }

@@ -44,7 +44,17 @@ const LISTED: &[Listed] = &[
     Listed {
         releases: &["0.9.0"],
         measures: &[Measure::Exit("report --check --strict")],
-        applies: |scenario| scenario.is_aged && scenario.incident == Incident::Restart,
+        applies: |scenario| {
+            scenario.is_aged
+                && matches!(
+                    scenario.incident,
+                    Incident::Restart
+                        | Incident::Outage {
+                            restarts_node: true,
+                            ..
+                        }
+                )
+        },
         allowance: Allowance::Success,
         note: "Two short restarts no longer count as one outage",
     },

@@ -161,11 +161,15 @@ impl ContentFilter {
         let key = compare(&self.key, &trace.key, has_key, &|| {
             self.key_plan(trace).is_some() || is_unknown()
         });
-        // With `keep_envelope`, the paths of the type and the key read only the first event of a whole batch.
+        // With `keep_envelope` or `lines`, the paths of the type and the key read only the first event of a whole batch.
         let is_of_all_events = |wanted: &Option<String>| {
             wanted.is_none()
                 || trace.batch.is_some()
-                || !has(|own| own.split.as_ref().is_some_and(|split| split.keeps_envelope))
+                || !has(|own| {
+                    own.split
+                        .as_ref()
+                        .is_some_and(|split| split.keeps_envelope || split.is_by_lines())
+                })
         };
         [
             compare(&s.event_type, &trace.event_type, has_type, &|| {

@@ -155,6 +155,23 @@ fn each_line_is_a_hook_unless_one_is_broken() {
 }
 
 #[test]
+fn lines_that_are_stored_whole_are_not_erased_for_the_first() {
+    let sink = Sink::start(200);
+    let node = start_with(
+        &sink,
+        "",
+        "verify: none, split: { lines: true }",
+        "paused: true",
+    );
+    let body = b"{\"id\":1,\"type\":\"a\"}\n{\"id\":2,\"type\":\"b\"}\n{";
+    assert_eq!(post_raw(&node, "pay", "", body).0, 201);
+    for kind in ["a", "b"] {
+        let command = format!("hook erase --yes --source pay --type {kind}");
+        expect(&node, &command, 1, &["Erased 0 hooks", "stored whole"]);
+    }
+}
+
+#[test]
 fn batches_that_overlap_and_exceed_the_queue_are_stored_once() {
     let sink = Sink::start(200);
     let node = start_with(

@@ -128,7 +128,7 @@ fn hooks_for_an_unknown_path_are_reported_until_the_source_exists() {
     assert_eq!(node.metric("ankusa_ingest_unknown_paths"), 1.0);
     node.config("  orders: { verify: { type: none }, sinks: [ { type: log } ] }\n");
     node.reload();
-    let existing = "These paths exist: /webhooks/orders.";
+    let existing = "These paths exist: /webhooks/app, /webhooks/orders.";
     let status = expect(&node, "status", 1, &[existing]);
     assert!(
         !status.replace(existing, "").contains("/webhooks/orders"),

@@ -52,7 +52,9 @@ pub(crate) enum SplitError {
     TooMany(usize),
     #[error("line {0} is not one JSON value")]
     Line(usize),
-    #[error("line {0} is an array of objects; if the sender sends arrays, set split.json to $")]
+    #[error(
+        "line {0} is an array of objects; if the sender sends arrays, remove split.lines and set split.json to $"
+    )]
     ArrayLine(usize),
     #[error("the body has more than {0} lines")]
     TooManyLines(usize),

@@ -58,6 +58,8 @@ enum Fault {
     },
     /// The handler succeeds after this time, even if its caller has left.
     Slow(u64),
+    /// Four events in a row exceed the timeout of a proxy, and the others almost reach it.
+    SlowWithFourTimeouts,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +109,10 @@ impl Row {
             Fault::HangUntil(until_ms) if at_ms >= until_ms => Some((200, 1)),
             Fault::Hang | Fault::HangUntil(_) | Fault::HangOfHalf => Some((500, DAY)),
             Fault::Slow(ms) => Some((200, ms)),
+            Fault::SlowWithFourTimeouts => Some(match event {
+                2..=5 => (504, PROXY_TIMEOUT_MS),
+                _ => (200, PROXY_TIMEOUT_MS - 1_000),
+            }),
         }
     }
 

@@ -88,6 +88,21 @@ fn a_reply_in_time_is_returned_in_a_burst_and_beside_events_that_hang() {
 }
 
 #[test]
+fn timeouts_of_a_proxy_do_not_delay_the_events_for_free_workers() {
+    let row = Row {
+        fault: Fault::SlowWithFourTimeouts,
+        fault_ms: 2 * MINUTE,
+        interval_ms: 2_000,
+        ..DEPLOY
+    };
+    let runs = on_executor(|| through_node(row)).runs;
+    for (event, sent_ms) in row.events().skip(6) {
+        let is_prompt = |&(own, at_ms): &(usize, u64)| own == event && at_ms < sent_ms + 1_000;
+        assert!(runs.iter().any(is_prompt), "event {event} of {runs:?}");
+    }
+}
+
+#[test]
 fn a_fixed_concurrency_ends_the_repeats_behind_the_timeout_of_a_proxy() {
     // Four workers finish 24 requests within the proxy's timeout, and the automatic limit is 32.
     let row = Row {

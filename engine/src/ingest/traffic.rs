@@ -29,7 +29,9 @@ pub(crate) struct Counts {
     /// By [`Refusal`].
     refused: [u32; Refusal::ALL.len()],
     /// The refused requests that look like a provider's and not like a scanner's, by [`Cause`].
-    plausible: [u32; Cause::ALL.len()],
+    marked: [u32; Cause::ALL.len()],
+    /// The other requests from outside `allow_from`.
+    strays_outside: u32,
     /// Requests that were put in quarantine, which are neither accepted nor refused.
     pub quarantined: u64,
     /// Those of them that look like a provider's.
@@ -37,11 +39,13 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    pub(crate) fn refuse(&mut self, refusal: Refusal, is_plausible: bool) {
+    pub(crate) fn refuse(&mut self, refusal: Refusal, is_marked: bool) {
         let add = |count: &mut u32, by| *count = count.saturating_add(by);
         add(&mut self.refused[refusal as usize], 1);
         let cause = refusal.cause() as usize;
-        add(&mut self.plausible[cause], is_plausible.into());
+        add(&mut self.marked[cause], is_marked.into());
+        let is_stray_outside = !is_marked && refusal == Refusal::AddressNotAllowed;
+        add(&mut self.strays_outside, is_stray_outside.into());
     }
 
     pub(crate) fn add(&mut self, other: &Counts) {
@@ -49,8 +53,9 @@ impl Counts {
         self.tests += other.tests;
         self.quarantined += other.quarantined;
         self.quarantined_plausible += other.quarantined_plausible;
-        let ours = self.refused.iter_mut().chain(&mut self.plausible);
-        for (sum, count) in ours.zip(other.refused.iter().chain(&other.plausible)) {
+        self.strays_outside = self.strays_outside.saturating_add(other.strays_outside);
+        let ours = self.refused.iter_mut().chain(&mut self.marked);
+        for (sum, count) in ours.zip(other.refused.iter().chain(&other.marked)) {
             *sum = sum.saturating_add(*count);
         }
     }
@@ -69,8 +74,17 @@ impl Counts {
         of_cause.map(|(_, count)| count).sum()
     }
 
+    /// The refusals that have made their own gap, unless the request was kept.
+    pub(crate) fn marked(&self, cause: Cause) -> u64 {
+        self.marked[cause as usize].into()
+    }
+
+    /// The refusals that count towards a warning. A source with `allow_from` may expect no mark, not even a body.
     pub(crate) fn plausible(&self, cause: Cause) -> u64 {
-        self.plausible[cause as usize].into()
+        match cause {
+            Cause::Verification => self.marked(cause) + u64::from(self.strays_outside),
+            _ => self.marked(cause),
+        }
     }
 
     pub(crate) fn requests(&self) -> u64 {
@@ -177,8 +191,8 @@ impl Traffic {
         });
     }
 
-    pub(super) fn refused(&self, source: &Rc<Source>, refusal: Refusal, is_plausible: bool) {
-        self.not_accepted(source, |counts| counts.refuse(refusal, is_plausible));
+    pub(super) fn refused(&self, source: &Rc<Source>, refusal: Refusal, is_marked: bool) {
+        self.not_accepted(source, |counts| counts.refuse(refusal, is_marked));
     }
 
     fn not_accepted(&self, source: &Rc<Source>, count: impl Fn(&mut Counts)) {

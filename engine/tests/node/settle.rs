@@ -145,13 +145,19 @@ fn a_gap_that_a_slower_clock_puts_before_a_settlement_is_open() {
 }
 
 #[test]
-fn hooks_without_a_body_from_a_new_address_cause_a_warning() {
+fn hooks_without_a_body_from_a_new_address_cause_a_warning_and_then_a_gap() {
     let source = "  ping: { verify: none, allow_from: [192.0.2.1], sinks: [{ type: log }] }\n";
     let node = Node::start_as(free_port(), &[], "", source);
-    for _ in 0..3 {
-        assert_eq!(post_to(node.ingest, "/webhooks/ping", "", b"").0, 401);
-    }
+    let ping = |times| {
+        for _ in 0..times {
+            assert_eq!(post_to(node.ingest, "/webhooks/ping", "", b"").0, 401);
+        }
+    };
+    ping(3);
     expect(&node, "status", 0, &["allow_from"]);
+    expect(&node, STRICT, 0, &[]);
+    ping(7);
+    expect(&node, STRICT, 1, &["Source ping"]);
 }
 
 #[test]

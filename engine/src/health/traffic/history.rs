@@ -183,18 +183,18 @@ impl History {
         let is_idle = window.accepted == 0;
         let refused = Cause::ALL
             .iter()
-            .map(|&cause| (cause, streak.refused(cause), streak.plausible(cause)));
+            .map(|&cause| (cause, streak.refused(cause), streak.marked(cause)));
         refused
             .chain([(
                 Cause::Verification,
                 streak.quarantined,
                 streak.quarantined_plausible,
             )])
-            .filter(move |&(cause, all, plausible)| {
+            .filter(move |&(cause, all, marked)| {
                 cause != Cause::Unavailable
                     && is_idle
                     && all >= MANY
-                    && !is_failing(0, plausible, is_idle, self.is_lasting())
+                    && !is_failing(0, marked, is_idle, self.is_lasting())
             })
             .map(|(cause, ..)| (cause, self.streak_ms..self.updated_ms))
     }
@@ -400,6 +400,18 @@ mod tests {
             (vec![unavailable(500)], Some(false)),
         ] {
             assert_eq!(verdict(&deltas), expected, "{deltas:?}");
+        }
+    }
+
+    #[test]
+    fn ten_refusals_at_an_idle_source_make_a_gap_if_none_has_made_its_own() {
+        for refusal in [Refusal::MissingSignature, Refusal::AddressNotAllowed] {
+            for (is_marked, count, gaps) in [(false, 9, 0), (false, 10, 1), (true, 10, 0)] {
+                let mut history = History::default();
+                history.record(0, &bad(refusal, is_marked, count), 0);
+                let found = history.failing_strays(&history.window()).count();
+                assert_eq!(found, gaps, "{refusal:?} {is_marked} {count}");
+            }
         }
     }
 

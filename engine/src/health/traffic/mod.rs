@@ -270,7 +270,7 @@ impl TrafficMonitor {
         }
         let mut findings = history.findings(now_ms);
         findings.retain(|found| {
-            let is_of_strays = found.requests.is_some() && window.plausible(found.cause) == 0;
+            let is_of_strays = found.requests.is_some() && window.marked(found.cause) == 0;
             found.is_ongoing || is_of_strays || !self.is_settled(name)
         });
         findings

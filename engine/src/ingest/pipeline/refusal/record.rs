@@ -161,10 +161,8 @@ impl<D: Disk> Ingest<D> {
             (Kind::TooLarge { .. }, Some(head)) => source.rejects_head(head, &*self.host).is_some(),
             _ => counted_as == SourceRefusal::QuarantineLimit,
         };
-        // A source with `allow_from` may expect no other mark, not even a body.
-        let is_plausible =
-            (!is_stray || counted_as == SourceRefusal::AddressNotAllowed) && !is_disproved;
-        self.traffic.refused(source, counted_as, is_plausible);
+        self.traffic
+            .refused(source, counted_as, !is_stray && !is_disproved);
     }
 
     fn count_refusal(&self, refusal: &Refusal<'_>) {

@@ -22,6 +22,7 @@ mod batch;
 mod flusher;
 mod head;
 mod keeper;
+mod openssl;
 pub(crate) mod producer;
 mod publisher;
 mod raw;

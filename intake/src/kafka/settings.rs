@@ -105,8 +105,9 @@ pub(super) const BATCH_RECORDS_MAX: usize = 10_000;
 pub(super) const LINGER_MS: i32 = 1;
 
 impl KafkaSettings {
-    /// The settings shared by all clients.
+    /// The settings shared by all clients. Every client starts here, so this also initializes OpenSSL.
     pub(super) fn common(&self, role: &str) -> ClientConfig {
+        super::openssl::init_without_cleanup();
         let mut config = ClientConfig::new();
         let mut set = |key: &str, value: &str| {
             config.set(key, value);

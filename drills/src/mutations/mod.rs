@@ -199,12 +199,12 @@ const ADDED: &[Mutation] = &[
     ),
     of(
         "order_ignores_reloads",
-        ORDER_SIM,
+        Test("simulation::order::groups_keep_their_order_while_reloads_change_their_keys"),
         "gives turns while the shards have different settings",
     ),
     of(
         "order_ignores_removals",
-        ORDER_SIM,
+        Test("simulation::order::a_removed_sink_gets_no_hook_of_a_blocked_group"),
         "withdraws its claims while other shards deliver to a removed sink",
     ),
     of(

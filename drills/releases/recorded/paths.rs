@@ -400,3 +400,7 @@ paths!(ankusa_harness::stopped_thread { StoppedThread });
 paths!(ankusa_harness { azurite store_proxy });
 paths!(ankusa_harness::azurite { Azurite URL });
 paths!(ankusa_harness::store_proxy { Action StoreProxy });
+
+// Since 0.10.0
+paths!(ankusa_engine::delivery::dispatch::outcome { RETRY_AFTER_MS_MAX });
+paths!(ankusa_engine::dispatch::outcome { RETRY_AFTER_MS_MAX });

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use super::host::Store;
 use super::provider::{Attempt, Provider};
 use super::refusals::Refusals;
 use super::replace::{Loss, lose_host};
-use super::verdict::{Outcome, in_flight};
+use super::verdict::{Outcome, in_flight, repeated_across};
 use super::{Wal, in_directory, shared, until};
 use crate::again::{Asked, ask_again};
 use crate::client::post;
@@ -23,6 +24,8 @@ use crate::sink::Sink;
 
 /// A node marks a key as committed in Redis after the ack. This is the time allowed for that.
 const PROMOTION_LAG: Duration = Duration::from_secs(1);
+/// The other node reads the lost periods every second. This allows a further second for that request.
+const LOST_PERIOD_LAG: Duration = Duration::from_secs(2);
 
 /// Options of the `fleet` drill.
 #[derive(Clone, Debug, clap::Args)]
@@ -75,9 +78,9 @@ struct Drill {
     wal: Wal,
     hooks: usize,
     losses: Vec<Loss>,
-    /// The first event that was created after the last replacement became ready.
-    first_after_restore: u64,
-    redis_killed: Option<std::ops::Range<Instant>>,
+    /// From the start of each replacement until both nodes know its lost period.
+    lost_periods_published: Vec<Range<Instant>>,
+    redis_killed: Option<Range<Instant>>,
 }
 
 /// Causes a fault, repairs it and describes what happened.
@@ -103,7 +106,7 @@ fn run_in(options: &FleetOptions, dir: &Path) -> Result<bool> {
         wal,
         hooks,
         losses: Vec::new(),
-        first_after_restore: 0,
+        lost_periods_published: Vec::new(),
         redis_killed: None,
     };
     let achieved = drill.provider.until_acked(hooks)?;
@@ -155,10 +158,9 @@ impl Drill {
 
     fn host_loss(&mut self) -> Result<String> {
         let lost = self.lose(0, Store::Primary)?;
-        let host = &mut self.cluster.hosts[0];
-        host.set_cores(2);
-        host.serve()?;
-        host.backup_now(Store::Primary)?;
+        self.cluster.hosts[0].set_cores(2);
+        self.serve_replacement(0)?;
+        self.cluster.hosts[0].backup_now(Store::Primary)?;
         self.sink.resume();
         Ok(format!("{lost}; replaced with `serve` alone"))
     }
@@ -197,10 +199,8 @@ impl Drill {
             Wal::Dual => "recover",
             Wal::Disk => "restore --from secondary",
         };
-        let host = &mut self.cluster.hosts[1];
-        let printed = host.command(command)?;
-        host.serve()?;
-        self.first_after_restore = self.provider.next_event();
+        let printed = self.cluster.hosts[1].command(command)?;
+        self.serve_replacement(1)?;
         self.sink.resume();
         self.cluster.minio.create_bucket("primary")?;
         for host in &self.cluster.hosts {
@@ -225,6 +225,16 @@ impl Drill {
         let summary = loss.summary.clone();
         self.losses.push(loss);
         Ok(summary)
+    }
+
+    fn serve_replacement(&mut self, index: usize) -> Result<()> {
+        let started = Instant::now();
+        self.cluster.hosts[index].serve()?;
+        if self.wal == Wal::Disk {
+            let known = Instant::now() + LOST_PERIOD_LAG;
+            self.lost_periods_published.push(started..known);
+        }
+        Ok(())
     }
 
     fn redis_failover(&mut self) -> Result<String> {
@@ -265,6 +275,10 @@ impl Drill {
             .redis_killed
             .iter()
             .flat_map(|period| in_flight(&attempts, period));
+        let at_restore = self
+            .lost_periods_published
+            .iter()
+            .flat_map(|period| repeated_across(&attempts, period));
         let exceptions = [
             ("node killed before it settled the claim", at_kill.collect()),
             (
@@ -272,6 +286,7 @@ impl Drill {
                 at_failover.collect(),
             ),
             ("commit stuck past its deadline", stuck(&attempts)),
+            ("a lost period invalidated the key", at_restore.collect()),
         ];
         println!("fleet: responses: {:?}", self.provider.ledger().answers());
         let outcome = Outcome::new(&self.provider, &self.sink, &self.losses);
@@ -283,7 +298,10 @@ impl Drill {
             return Ok(self.knows_keys("all events", &rows) && passed);
         }
         // A restore publishes a lost period, which invalidates the keys of all earlier events of the run.
-        let later = rows.split_off(&self.first_after_restore);
+        let last = self.lost_periods_published.last().context("no restore")?;
+        let earlier = attempts.iter().filter(|attempt| attempt.sent <= last.end);
+        let newest_earlier = earlier.map(|attempt| attempt.event).max().unwrap_or(0);
+        let later = rows.split_off(&(newest_earlier + 1));
         passed &= self.knows_keys("events after the last restore", &later);
         Ok(self.resend_lost(outcome.missing())? && passed)
     }

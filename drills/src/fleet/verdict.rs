@@ -20,6 +20,21 @@ pub(super) fn in_flight(attempts: &[Attempt], period: &Range<Instant>) -> BTreeS
     attempts.iter().filter(overlaps).map(|a| a.event).collect()
 }
 
+/// The events that were acked before the end of `period`, and sent again after its start.
+pub(super) fn repeated_across(attempts: &[Attempt], period: &Range<Instant>) -> BTreeSet<u64> {
+    let mut acked = BTreeSet::new();
+    let mut repeated = BTreeSet::new();
+    for attempt in attempts {
+        if acked.contains(&attempt.event) && attempt.ended >= period.start {
+            repeated.insert(attempt.event);
+        }
+        if attempt.is_ack() && attempt.sent <= period.end {
+            acked.insert(attempt.event);
+        }
+    }
+    repeated
+}
+
 /// Everything that was sent and delivered in a run.
 pub(super) struct Outcome {
     sent: BTreeMap<u64, Sent>,
@@ -110,22 +125,27 @@ impl Outcome {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::ledger::{Answer, Ledger, body, content_type, mark};
+
+    fn accepted(id: &str) -> Answer {
+        Answer {
+            status: 201,
+            id: Some(id.into()),
+            duplicate: false,
+            error: None,
+            retry_after: None,
+        }
+    }
 
     /// Event 1 is acked as `a` before the backup, and event 2 as `b` after it.
     fn passes(wal: Wal, delivered: &[(u64, &str)], excepted: &[u64]) -> bool {
         let ledger = Ledger::default();
         for (event, id) in [(1, "a"), (2, "b")] {
             ledger.sending(event, &body(event, 64), Some(&event.to_string()));
-            let answer = Answer {
-                status: 201,
-                id: Some(id.into()),
-                duplicate: false,
-                error: None,
-                retry_after: None,
-            };
-            ledger.ended(event, Some(answer));
+            ledger.ended(event, Some(accepted(id)));
         }
         let delivery = |&(event, id): &(u64, &str)| Delivered {
             id: id.into(),
@@ -158,5 +178,27 @@ mod tests {
         assert!(passes(Wal::Dual, &doubled, &[2]));
         assert!(!passes(Wal::Dual, &doubled, &[1]));
         assert!(!passes(Wal::Dual, &[(1, "a"), (2, "c")], &[2]));
+    }
+
+    #[test]
+    fn only_an_acked_event_that_is_sent_again_counts_as_repeated_across_a_period() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let is_repeated = |seconds: &[u64], answer: Option<Answer>| {
+            let attempts = Vec::from_iter(seconds.iter().map(|&second| Attempt {
+                event: 1,
+                sent: at(second),
+                ended: at(second + 1),
+                answer: answer.clone(),
+            }));
+            repeated_across(&attempts, &(at(10)..at(20))).contains(&1)
+        };
+        for seconds in [[5, 25], [5, 15], [15, 25]] {
+            assert!(is_repeated(&seconds, Some(accepted("a"))), "{seconds:?}");
+        }
+        for seconds in [&[2, 5][..], &[22, 25], &[15]] {
+            assert!(!is_repeated(seconds, Some(accepted("a"))), "{seconds:?}");
+        }
+        assert!(!is_repeated(&[5, 25], None));
     }
 }

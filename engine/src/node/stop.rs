@@ -100,7 +100,10 @@ pub(super) async fn shut_down(
     }
     core.begin_stop();
     uptime::get(&core.node).inspect(|uptime| uptime.set_stopped());
-    if let Some(ingest) = core.ingest.borrow().as_ref() {
+    // A probe can still arrive on an open connection, and a 503 would make the balancer withhold hooks.
+    if !core.ready.stays_ready.get()
+        && let Some(ingest) = core.ingest.borrow().as_ref()
+    {
         ingest.close();
     }
     let mut faults = Vec::new();

@@ -88,6 +88,30 @@ fn with_a_kept_socket_a_stopping_node_waits_while_a_pool_uses_its_connections() 
 }
 
 #[test]
+fn with_a_kept_socket_a_lone_node_is_ready_until_its_last_response() {
+    let mut node = Node::start(Sink::start(200).address);
+    let _socket = keep_socket(&mut node);
+    // The node waits for these before it stops accepting.
+    let mut pool = [(); 4].map(|()| connect(node.ingest));
+    for stream in &mut pool {
+        assert_eq!(exchange(stream, "GET /ready").0, 200);
+    }
+    node.signal("-TERM");
+    node.until("the stop", || {
+        let (_, head, _) = exchange(&mut connect(node.ingest), "GET /ready");
+        head.contains("connection: close")
+    });
+    thread::sleep(Duration::from_millis(100));
+    let probes = [(); 6].map(|()| connect(node.ingest));
+    thread::sleep(Duration::from_millis(50));
+    drop(pool);
+    for mut probe in probes {
+        thread::sleep(Duration::from_millis(50));
+        assert_eq!(exchange(&mut probe, "GET /ready").0, 200);
+    }
+}
+
+#[test]
 fn a_socket_with_another_address_is_closed() {
     let mut node = Node::start(Sink::start(200).address);
     node.stop();

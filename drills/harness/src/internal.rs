@@ -11,6 +11,10 @@ use std::process::{Child, Command};
 /// If this variable is set, a test or drill fails when its node uses another back end.
 pub const EXPECTED_BACKEND: &str = "EXPECTED_IO_BACKEND";
 
+/// The value of `LD_PRELOAD` that loads libfaketime; the dynamic linker expands `$LIB`. Do not use the `faketime`
+/// command, which fails if an earlier process with its ID has left a semaphore in `/dev/shm`.
+pub const LIBFAKETIME: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
+
 /// The system calls that container runtimes refuse.
 pub const IO_URING_CALLS: [libc::c_long; 3] = [
     libc::SYS_io_uring_setup,

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use ankusa_harness::internal::LIBFAKETIME;
 use serde_json::json;
 
 use crate::archive::{jq, shell};
@@ -20,9 +21,8 @@ fn set_clock(node: &Node, offset: &str) {
 fn restart_at(node: &mut Node, offset: &str) {
     node.stop();
     set_clock(node, offset);
-    let library = shell(node, "faketime -m now printenv LD_PRELOAD");
     node.start_again(&[
-        ("LD_PRELOAD", library.trim()),
+        ("LD_PRELOAD", LIBFAKETIME),
         ("FAKETIME_TIMESTAMP_FILE", "clock"),
         ("FAKETIME_NO_CACHE", "1"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),

@@ -1,6 +1,6 @@
 """The providers' own libraries accept hour-old hooks from an HTTP sink, `ankusa listen` and listen.py.
 
-The node receives the hooks under `faketime` with its sinks paused, and is then restarted at the real time.
+The node receives the hooks under libfaketime with its sinks paused, and is then restarted at the real time.
 """
 
 import json
@@ -34,7 +34,8 @@ from paddle_billing.Notifications import Secret, Verifier
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 BINARY = os.environ.get("ANKUSA_BINARY", str(REPOSITORY / "target/debug/ankusa"))
-AN_HOUR_AGO = ["faketime", "-m", "--exclude-monotonic", "-f", "-1h"]
+# The faketime command fails if an earlier process with its ID has left a semaphore in /dev/shm.
+AN_HOUR_AGO = ["env", "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", "FAKETIME=-1h", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 # Both are valid as text, hex and base64.
 SOURCE_SECRET, SINK_SECRET = "00112233445566778899aabbccddeeff", "ffeeddccbbaa99887766554433221100"
 LISTENERS = {"listen": [BINARY, "listen"], "script": [sys.executable, str(REPOSITORY / "docs/examples/listen.py")]}
@@ -95,7 +96,6 @@ def running(*command: str) -> Iterator[None]:
             yield
         finally:
             os.killpg(child.pid, signal.SIGTERM)
-            # The pipe stays open until the child of faketime has also exited.
             child.communicate(timeout=TIMEOUT_SECONDS)
 
 

@@ -1,16 +1,15 @@
 //! A site with GitHub and Stripe whose wall clock the drill moves, with libfaketime.
 
 use std::fs;
-use std::process::Command;
 use std::time::SystemTime;
 
+use ankusa_harness::internal::LIBFAKETIME;
 use anyhow::Result;
 use aws_lc_rs::hmac;
 
 use super::super::provider::SECRET;
 use super::super::site::Site;
 use super::{request, send};
-use crate::fleet::host::output;
 use crate::fleet::until;
 
 pub(super) const GITHUB: &str = "code";
@@ -27,13 +26,11 @@ pub(super) struct Calendar<'a> {
 
 impl Calendar<'_> {
     pub(super) fn start(site: &mut Site) -> Result<Calendar<'_>> {
-        let library =
-            output(Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]))?;
         let clock = site.node.dir.join("clock");
         fs::write(&clock, "+0")?;
         site.node.variables.extend([
             ("STRIPE_SECRET", STRIPE_SECRET.into()),
-            ("LD_PRELOAD", library.trim().into()),
+            ("LD_PRELOAD", LIBFAKETIME.into()),
             ("FAKETIME_TIMESTAMP_FILE", clock.display().to_string()),
             ("FAKETIME_NO_CACHE", "1".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),

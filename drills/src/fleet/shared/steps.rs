@@ -21,7 +21,7 @@ pub(super) enum Step {
     Stop(usize),
     Start(usize),
     /// Kills the node that is rescuing this one, once it has stored some progress. It is started again
-    /// when the last node has rescued both.
+    /// when the last node has rescued both. From the kill on, a rescue copies [`Script::hooks`] per second.
     KillRescuerOf(usize),
     /// Cuts the node off from the store and its peers until it has been rescued twice.
     Cut(usize),
@@ -60,7 +60,8 @@ pub(in crate::fleet) fn acceptance(hooks: u64) -> Script {
         Reject(1), Retire(1), Trim, Start(1), Send,
     ];
     Script {
-        rescue_per_second: hooks,
+        // Progress is visible only after a backup, which on a busy host outlasts a faster rescue.
+        rescue_per_second: 1,
         ..script("rescue", hooks, steps)
     }
 }

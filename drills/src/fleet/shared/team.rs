@@ -214,6 +214,7 @@ impl Team {
                 let rescuer = rescuer.context("the rescuer is unknown")?;
                 self.members[rescuer].host.kill()?;
                 self.set_down(rescuer);
+                self.set_rescue_rate(self.hooks)?;
                 self.settle()?;
                 self.apply(Step::Start(rescuer))?;
             }
@@ -226,6 +227,16 @@ impl Team {
             }
             Step::Settle => self.settle()?,
             Step::Trim => self.trim()?,
+        }
+        Ok(())
+    }
+
+    fn set_rescue_rate(&mut self, per_second: u64) -> Result<()> {
+        for member in &mut self.members {
+            member.host.config["fleet"]["rescue_per_second"] = per_second.into();
+            if member.is_up {
+                member.host.reload()?;
+            }
         }
         Ok(())
     }

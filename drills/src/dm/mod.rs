@@ -448,7 +448,8 @@ impl Drill<'_> {
             Ok(())
         };
         if mutation.is_some() {
-            bench.wait_acked(self.amounts.logged / 3, &mut mark)?;
+            // On a slow host, the node's other syncs can cover the first hook of every connection before it is acked.
+            bench.wait_acked(bench::CONNECTIONS + self.amounts.logged / 3, &mut mark)?;
         } else {
             bench.wait_acked(self.amounts.logged / 2, &mut mark)?;
             let alone = fail_for_a_while(&flakey, &mut bench, &mut Rng::new(self.plan.seed))?;

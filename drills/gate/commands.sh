@@ -150,11 +150,11 @@ lint_deployment() {
 
 build_programs() { drills/cargo build --bins --test node --message-format json-render-diagnostics >$logs/programs.json; }
 
-# The unit tests of the engine and of recovery do not use Kafka, so they are shared with the README's test command.
+# The unit tests of the engine and of the WAL need no feature, so they are shared with the README's test command.
 # Its other targets would replace target/debug/ankusa.
 compile_tests() {
   drills/cargo --readme test --lib --no-run "$@" &&
-    drills/cargo build --lib --bins --tests --exclude=ankusa-{engine,recovery} "$@" &&
+    drills/cargo build --lib --bins --tests --exclude=ankusa-{engine,wal} "$@" &&
     drills/cargo build --test '*' "$@"
 }
 

@@ -1,8 +1,8 @@
 //! Deliberate bugs (mutations), which prove that the simulation and the drills detect violations.
 //!
-//! They exist only with the `mutations` feature, which release builds do not enable. Without it, every check
-//! is `false` at compile time. One mutation is active at a time. It is selected by `ANKUSA_MUTATION` or, in
-//! the simulation, set per thread.
+//! They exist only in this crate's tests and with the `mutations` feature, which release builds do not
+//! enable. Otherwise, every check is `false` at compile time. One mutation is active at a time. It is selected
+//! by `ANKUSA_MUTATION` or, in the simulation, set per thread.
 
 /// The names of the mutations that this crate had in release 0.4.0.
 pub const NAMES: [&str; 15] = [
@@ -23,7 +23,7 @@ pub const NAMES: [&str; 15] = [
     "cut_damage",
 ];
 
-#[cfg(feature = "mutations")]
+#[cfg(any(test, feature = "mutations"))]
 mod on {
     use std::cell::RefCell;
     use std::sync::OnceLock;
@@ -47,11 +47,11 @@ mod on {
     }
 }
 
-#[cfg(feature = "mutations")]
+#[cfg(any(test, feature = "mutations"))]
 pub use on::{is, set};
 
 /// Whether this mutation is enabled. Always false without the `mutations` feature.
-#[cfg(not(feature = "mutations"))]
+#[cfg(not(any(test, feature = "mutations")))]
 #[inline(always)]
 pub const fn is(_name: &str) -> bool {
     false

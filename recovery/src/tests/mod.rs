@@ -16,6 +16,7 @@ mod refusals;
 
 mod killed;
 
+#[cfg(feature = "mutations")]
 mod mutations;
 
 use std::rc::Rc;

@@ -137,7 +137,6 @@ fn named_checkpoint_is_whole_and_stays_after_a_cut_at_any_flush() {
     assert_eq!(cut_everywhere(), Vec::<String>::new());
 }
 
-#[cfg(feature = "mutations")]
 #[test]
 fn cuts_notice_a_checkpoint_that_is_named_without_a_sync() {
     crate::mutations::set(Some("checkpoint_rename_without_sync"));

@@ -42,7 +42,6 @@ mod replayed;
 
 mod ahead;
 
-#[cfg(feature = "mutations")]
 mod mutations;
 
 use rig::*;

@@ -26,6 +26,8 @@ const RATE_MIN: f64 = 0.1;
 const RATE_MAX: f64 = 100_000.0;
 /// A longer time without a success may be an outage, which says nothing about the consumer's rate.
 const GAP_MS: u64 = 2_000;
+/// A timeout is part of an outage if nothing has succeeded during its attempt, or for this long.
+const OUTAGE_MS: u64 = 10_000;
 /// How long an accepted retry shows that refusals are caused by load, not by bad hooks.
 const PROOF_MS: u64 = 120_000;
 /// The share of 503 responses that does not lower the pace.
@@ -82,6 +84,8 @@ pub(super) struct Controller {
     steps: Steps,
     latency: Latency,
     proven_until_ms: u64,
+    /// A paced attempt has timed out while others succeeded. This outlasts the window that allowed it.
+    hangs_under_load: bool,
 }
 
 impl Controller {
@@ -164,6 +168,13 @@ impl Controller {
     /// Records that the limits delay an attempt.
     pub(super) fn delayed(&mut self) {
         self.cycle.has_waited = true;
+    }
+
+    /// Records a timeout after `took_ms`. The last success was at least `quiet_ms` ago.
+    pub(super) fn timed_out(&mut self, permit: Permit, took_ms: u64, quiet_ms: u64) {
+        let is_outage = quiet_ms >= took_ms.min(OUTAGE_MS);
+        let is_paced = permit.serial > 0;
+        self.hangs_under_load = !is_outage && (is_paced || self.hangs_under_load);
     }
 
     /// Records a refusal that took `took_ms`.
@@ -257,7 +268,7 @@ impl Controller {
         } else if !self.latency.is_queueing(0.4)
             && let Some(window) = &mut self.window
         {
-            window.accepted(permit.level, now_ms);
+            window.accepted(permit.level, self.hangs_under_load, now_ms);
         }
     }
 

@@ -201,6 +201,9 @@ impl State {
         }
         (self.refused_ms, self.limited_ms) = (Some(now_ms), now_ms);
         self.busy_ms = self.busy_ms.max(now_ms + refusal.pause_ms);
+        if refusal.is_timeout {
+            self.controller.timed_out(permit, took_ms, ended.quiet_ms);
+        }
         let streak = &mut self.streak;
         streak.begin(ended.others, self.controller.next_serial(), now_ms);
         let diagnosis = streak.refused(refusal, record, took_ms, ended.quiet_ms, now_ms);

@@ -58,13 +58,17 @@ impl Window {
         is_trial
     }
 
-    /// Records a success, and starts a trial if one is due.
-    pub(super) fn accepted(&mut self, level: u32, now_ms: u64) {
+    /// Records a success, and starts a trial if one is due. `hangs_under_load` says that an earlier window has failed.
+    pub(super) fn accepted(&mut self, level: u32, hangs_under_load: bool, now_ms: u64) {
         self.credit = self.credit.saturating_add(u32::from(level >= self.size));
         self.accepted_above = self
             .accepted_above
             .saturating_add(u32::from(level > self.tested));
-        if self.credit <= self.price || now_ms < self.next_trial_ms {
+        // The first size may come from an outage, so only a failed trial shows that the consumer has a limit.
+        let has_failed = hangs_under_load
+            || self.price > PRICE_MIN
+            || ankusa_wal::mutations::is("window_always_waits");
+        if self.credit <= self.price || (has_failed && now_ms < self.next_trial_ms) {
             return;
         }
         let has_succeeded = self.size > self.tested;

@@ -164,7 +164,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         100,
         3_600_000,
         Unit::Millis,
-        "Time until an open breaker first probes the sink. Doubles after each failed probe.",
+        "Time until an open breaker first probes the sink. Doubles after each failed probe. If neither this key nor `breaker_max_open_ms` is set, the breaker also [tries sooner](../guides/failed-deliveries.md#circuit-breaker).",
     )
     .or("30000")
     .live(),

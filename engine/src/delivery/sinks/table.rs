@@ -179,6 +179,7 @@ impl CoreSinks {
                 handler,
                 is_probed: (http.is_some() || is_broker) && !config.delivery.has_breaker_periods,
                 is_broker,
+                adds_tries: !config.delivery.has_breaker_periods,
             };
             let concurrency = match &built {
                 Sink::Broker(broker) => broker.concurrency(),

@@ -111,6 +111,12 @@ impl Breaker {
         self.period_ms
     }
 
+    /// Moves the next probe, and leaves the length of later periods as it is.
+    pub(crate) fn open_until(&mut self, until_ms: u64) {
+        assert_ne!(self.state, BreakerState::Closed, "only a failure opens it");
+        self.state = BreakerState::Open { until_ms };
+    }
+
     /// Allows a probe now. The sink may still be starting, so the next periods are short.
     pub(crate) fn end_period(&mut self) {
         self.tick(u64::MAX);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use ankusa_wal::state::RowId;
 
+use super::added_tries::AddedTries;
 use super::breaker::{Breaker, BreakerPolicy, BreakerState};
 use super::shared::{Phase, SinkHealth, Streak};
 use crate::delivery::dispatch::outcome::{ForBreaker, ForSink, Hold};
@@ -27,6 +28,8 @@ pub(crate) struct Ticket {
     is_probe: bool,
     /// The breaker was not closed, so a success closes it.
     is_trial: bool,
+    /// For one of the [`AddedTries`], the time until which its hook would have been held.
+    pub(crate) held_until_ms: Option<u64>,
 }
 
 /// One shard's view of a sink's health.
@@ -38,6 +41,8 @@ pub(crate) struct Gate {
     seen_reconnects: u64,
     is_paused: bool,
     breaker: Breaker,
+    /// Set during the first open period.
+    added: Option<AddedTries>,
     /// `None` while the breaker is closed.
     hold: Option<Hold>,
     /// This shard's rows that are counted in the streak: at most `BreakerPolicy::failures`.
@@ -82,11 +87,12 @@ impl Gate {
     }
 
     /// Catches up with the shared state and the time.
-    pub(crate) fn sync(&mut self, policy: &BreakerPolicy, now_ms: u64) {
+    pub(crate) fn sync(&mut self, policy: &BreakerPolicy, adds_tries: bool, now_ms: u64) {
         let streak = self.health.streak();
         if streak.epoch != self.seen.epoch {
             self.counted.clear();
             self.breaker = Breaker::new();
+            self.added = None;
             self.closings += u64::from(self.hold.take().is_some());
         }
         if let (Phase::Open { since_ms, hold }, None) = (streak.phase, self.hold) {
@@ -94,17 +100,26 @@ impl Gate {
                 failures: 1,
                 ..*policy
             };
-            self.breaker.failure(&at_once, false, since_ms);
+            let until_ms = self.breaker.failure(&at_once, false, since_ms);
+            self.added = until_ms.filter(|_| adds_tries).map(AddedTries::until);
+            self.plan_added_try(since_ms);
             self.hold = Some(hold);
         }
         let reconnects = self.health.reconnects();
         if std::mem::replace(&mut self.seen_reconnects, reconnects) != reconnects {
             self.breaker.end_period();
+            self.added = None;
         }
         self.seen = streak;
         self.seen_pause_ms = self.health.paused_until_ms();
         self.is_paused = self.seen_pause_ms > now_ms;
         self.breaker.tick(now_ms);
+    }
+
+    fn plan_added_try(&mut self, failed_ms: u64) {
+        if let Some(added) = &mut self.added {
+            self.breaker.open_until(added.next_ms(failed_ms));
+        }
     }
 
     /// Starts over with `health`. The results of attempts in flight will be ignored.
@@ -119,8 +134,16 @@ impl Gate {
     }
 
     /// Records the start of an attempt.
-    pub(crate) fn start(&mut self, is_retry: bool) -> Ticket {
+    pub(crate) fn start(&mut self, is_retry: bool, now_ms: u64) -> Ticket {
+        self.added.take_if(|added| now_ms >= added.until_ms);
+        let is_half_open = self.state() == BreakerState::HalfOpen;
+        let held_until_ms = self.added.filter(|_| is_half_open).map(|own| own.until_ms);
+        if let Some(until_ms) = held_until_ms {
+            // A try that hangs must not delay the probe at the end of the period.
+            self.breaker.open_until(until_ms);
+        }
         Ticket {
+            held_until_ms,
             closings: self.closings,
             is_retry,
             is_probe: self.breaker.start(),
@@ -161,6 +184,9 @@ impl Gate {
         }
         if ticket.closings != self.closings {
             return;
+        }
+        if ticket.held_until_ms.is_some() {
+            self.plan_added_try(now_ms);
         }
         let (hold, is_once_per_hook, is_retry) = match result.breaker {
             ForBreaker::Nothing => return self.breaker.forget(ticket.is_probe),

@@ -38,6 +38,8 @@ pub(crate) struct Circumstances {
     pub(crate) outage_ms: Option<u64>,
     /// The attempt came before its usual time.
     pub(crate) is_early: bool,
+    /// For a try in the breaker's first open period, the rest of that period.
+    pub(crate) ahead_ms: Option<u64>,
     /// 64 random bits.
     pub(crate) random: u64,
 }
@@ -98,15 +100,20 @@ pub(crate) fn decide(failure: FailedAttempt, of: &Circumstances) -> Decided {
     // A hook that its handler cannot process moves on to longer delays, unless it has few attempts left.
     let is_free = of.is_early
         && (failure.meaning.blame != Blame::Error || is_scarce(of.attempt, of.retry.attempts_max));
+    // The hook of an added try is due again when the breaker would have released it.
+    let longest_ms = of.ahead_ms.map_or(u64::MAX, |ms| {
+        ms.max(failure.retry_after_ms.unwrap_or(0)).max(1)
+    });
     Decided {
         verdict: Verdict::RetryIn {
-            attempts: if is_free {
+            attempts: if is_free || of.ahead_ms.is_some() {
                 of.attempt - 1
             } else {
                 retry.attempts
             },
             delay_ms: retry
                 .delay_ms
+                .min(longest_ms)
                 .max(shortest_delay_ms(failure, reason, retry, of)),
         },
         is_suspended: matches!(reason, Reason::Outage { .. }),
@@ -185,7 +192,7 @@ fn reason(failure: FailedAttempt, is_exhausted: bool, of: &Circumstances) -> Opt
     } else if let Some(failing_ms) = outage_ms {
         Some(Reason::Outage { failing_ms })
     } else {
-        of.is_early.then_some(Reason::Early)
+        (of.is_early || of.ahead_ms.is_some()).then_some(Reason::Early)
     }
 }
 

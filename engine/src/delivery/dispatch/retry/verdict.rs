@@ -1,11 +1,9 @@
 //! The next state of a row after an attempt. `decide` chooses it.
 
 use crate::config::handler::HandlerRules;
+use crate::delivery::dispatch::health::added_tries::FIRST_TRY_MS;
 use crate::delivery::dispatch::health::breaker::BreakerPolicy;
 use crate::delivery::dispatch::outcome::Probe;
-
-/// The first open period of an adopted sink's breaker. Most outages are deploys of a few seconds.
-const ADOPTED_OPEN_MS: u64 = 1_000;
 
 /// The retry settings of a sink that [`RetryPolicy`] does not have.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,6 +16,8 @@ pub(crate) struct Persistence {
     /// Whether the node looks for the end of an outage. If not, the operator's breaker times apply.
     pub(crate) is_probed: bool,
     pub(crate) is_broker: bool,
+    /// Whether the breaker tries hooks during its first open period.
+    pub(crate) adds_tries: bool,
 }
 
 impl Persistence {
@@ -40,7 +40,7 @@ impl Persistence {
     /// The sink's breaker settings, given the node's.
     pub(crate) fn breaker(&self, mut node: BreakerPolicy) -> BreakerPolicy {
         if self.recovers_early() {
-            node.open_ms = ADOPTED_OPEN_MS;
+            node.open_ms = FIRST_TRY_MS;
         }
         node
     }

@@ -142,6 +142,7 @@ impl Scheduler {
             stalls_group,
             outage_ms: results.outage_ms(lane.retry().max_ms, now_ms),
             is_early,
+            ahead_ms: (start.ticket.held_until_ms).map(|until_ms| until_ms.saturating_sub(now_ms)),
             random,
         };
         let decided = decide(failure, &circumstances);

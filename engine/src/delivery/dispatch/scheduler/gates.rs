@@ -122,7 +122,7 @@ impl Scheduler {
         let (state, wake_ms, closings) = (gate.state(), gate.wake_ms(), gate.closings());
         let policy = lane.persistence.breaker(self.limits.breaker);
         change(gate, &policy);
-        gate.sync(&policy, now_ms);
+        gate.sync(&policy, lane.persistence.adds_tries, now_ms);
         if gate.closings() != closings {
             lane.ready.mark_overdue();
         }

@@ -512,7 +512,11 @@ impl Scheduler {
             lane.started_ms = self.now_ms;
         }
         let probe = lane.gate.state() == BreakerState::HalfOpen;
-        let ticket = lane.gate.start(is_retry(queue));
+        let ticket = lane.gate.start(is_retry(queue), self.now_ms);
+        if let Some(until_ms) = ticket.held_until_ms {
+            self.reopenings.push(Reverse((until_ms, sink.0)));
+            self.has_new_timer = true;
+        }
         lane.retries_inflight += u32::from(ticket.is_retry);
         lane.inflight.add(facts.bytes);
         if let Some(auto) = &lane.pace.auto {

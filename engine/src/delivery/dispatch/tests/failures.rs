@@ -81,6 +81,7 @@ pub(super) fn sinks() -> [(&'static str, Persistence); 5] {
     let http = Persistence {
         outage_ms: 100_000,
         is_probed: true,
+        adds_tries: true,
         ..Persistence::default()
     };
     let broker = Persistence {
@@ -95,6 +96,7 @@ pub(super) fn sinks() -> [(&'static str, Persistence); 5] {
             ..HandlerRules::default()
         },
         is_probed,
+        adds_tries: is_probed,
         ..http
     };
     [

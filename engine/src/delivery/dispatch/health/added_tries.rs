@@ -1,0 +1,30 @@
+//! Times the hooks that a breaker tries during its first open period. Pure.
+//!
+//! A failed try changes neither the breaker's own periods nor the hook's attempts. No outage therefore
+//! stops a sink for longer, or makes a dead letter sooner, than it would without these tries.
+
+/// The wait before the first try. Most outages are deploys of a few seconds.
+pub(crate) const FIRST_TRY_MS: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AddedTries {
+    /// The end of the first open period.
+    pub(super) until_ms: u64,
+    wait_ms: u64,
+}
+
+impl AddedTries {
+    pub(super) fn until(until_ms: u64) -> AddedTries {
+        AddedTries {
+            until_ms,
+            wait_ms: FIRST_TRY_MS,
+        }
+    }
+
+    /// When the next hook is tried after a failure. Each call doubles the wait.
+    pub(super) fn next_ms(&mut self, failed_ms: u64) -> u64 {
+        let next_ms = failed_ms.saturating_add(self.wait_ms);
+        self.wait_ms = self.wait_ms.saturating_mul(2);
+        next_ms.min(self.until_ms)
+    }
+}

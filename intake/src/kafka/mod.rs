@@ -22,6 +22,7 @@ mod batch;
 mod flusher;
 mod head;
 mod keeper;
+mod leader_watch;
 mod openssl;
 pub(crate) mod producer;
 mod publisher;

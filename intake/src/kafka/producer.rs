@@ -3,7 +3,7 @@
 //! A broker rejects a whole batch if the batch, or one record in it, is too large or invalid. Such
 //! records are sent again by a second client that does not batch, and only its result is permanent.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientContext;
@@ -13,9 +13,11 @@ use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, T
 use tokio::sync::{OnceCell, oneshot};
 
 use super::admin::Admin;
+use super::leader_watch::{self, LeaderWatch};
 use super::settings::{ClientSettings, KafkaSettings};
 use super::{codes, token, topic};
 use crate::ask::lock;
+use crate::attempts::Key;
 use crate::internal::Destination;
 use crate::log::{Class, PermanentAbout};
 use crate::producer::{CHECK_TIMEOUT, Message, SendError, THROTTLED, headers_of};
@@ -125,7 +127,7 @@ impl Client {
             .set("message.max.bytes", "100000000")
             .set("message.timeout.ms", &timeout_ms)
             .set("request.timeout.ms", &timeout_ms)
-            .create_with_context(Context::default())
+            .create_with_context(Context::new(self.settings.publish_timeout_ms))
             .map(Arc::new)
             .map_err(|error| {
                 SendError::Connect(match error {
@@ -143,7 +145,23 @@ impl Client {
                 }
             });
         }
+        tokio::spawn(watch_leaders(Arc::downgrade(&native)));
         Ok(native)
+    }
+}
+
+/// Runs until the client is closed.
+async fn watch_leaders(native: Weak<ThreadedProducer<Context>>) {
+    loop {
+        tokio::time::sleep(leader_watch::INTERVAL).await;
+        let Some(native) = native.upgrade() else {
+            return;
+        };
+        if let Some(due) = native.context().watch.due() {
+            let refresh = move || native.context().watch.refresh(native.client(), due);
+            // It fails only when the runtime stops.
+            let _ = tokio::task::spawn_blocking(refresh).await;
+        }
     }
 }
 
@@ -217,11 +235,17 @@ fn enqueue(
         });
     }
     let (sender, report) = oneshot::channel();
-    let mut record = BaseRecord::with_opaque_to(&message.destination, Box::new(sender))
-        .payload(&message.value[..])
-        .headers(headers);
+    let watch = &native.context().watch;
+    let key = watch.sent(&message.destination);
+    let mut record =
+        BaseRecord::with_opaque_to(&message.destination, Box::new(Waiter { key, sender }))
+            .payload(&message.value[..])
+            .headers(headers);
     record.key = message.key.as_deref();
-    native.send(record).map_err(|(error, _)| code_of(&error))?;
+    native.send(record).map_err(|(error, _)| {
+        watch.reported(key, false);
+        code_of(&error)
+    })?;
     Ok(report)
 }
 
@@ -249,12 +273,28 @@ fn explain(native: &Native, code: Code) -> SendError {
     }
 }
 
+/// Where the report on a record goes.
+struct Waiter {
+    key: Key,
+    sender: oneshot::Sender<Result<(), Code>>,
+}
+
 /// Receives the events of a native client, on its polling thread.
-#[derive(Default)]
 struct Context {
     /// The latest connection error since the last confirmation. Records only report a timeout.
     connection_error: Mutex<Option<String>>,
     logged_at: Mutex<Option<Instant>>,
+    watch: LeaderWatch,
+}
+
+impl Context {
+    fn new(publish_timeout_ms: u32) -> Context {
+        Context {
+            connection_error: Mutex::default(),
+            logged_at: Mutex::default(),
+            watch: LeaderWatch::new(publish_timeout_ms),
+        }
+    }
 }
 
 impl ClientContext for Context {
@@ -273,9 +313,9 @@ impl ClientContext for Context {
 }
 
 impl ProducerContext for Context {
-    type DeliveryOpaque = Box<oneshot::Sender<Result<(), Code>>>;
+    type DeliveryOpaque = Box<Waiter>;
 
-    fn delivery(&self, result: &DeliveryResult<'_>, report: Self::DeliveryOpaque) {
+    fn delivery(&self, result: &DeliveryResult<'_>, waiter: Self::DeliveryOpaque) {
         let result = result
             .as_ref()
             .map(|_| ())
@@ -283,7 +323,8 @@ impl ProducerContext for Context {
         if result.is_ok() {
             *lock(&self.connection_error) = None;
         }
+        self.watch.reported(waiter.key, result.is_ok());
         // The receiver is gone after a timeout.
-        let _ = report.send(result);
+        let _ = waiter.sender.send(result);
     }
 }

@@ -1,6 +1,6 @@
 //! Decides when the silence of a partition's leader suggests that it has failed. No I/O.
 //!
-//! The publisher then requests metadata, and passes waiting records to the client. Both delay the
+//! The intake log's publisher and a sink's `leader_watch` then request metadata. That can delay the
 //! next produce request by a round trip, so a distant leader must not look like a failed one.
 
 use crate::attempts::Key;

@@ -1,0 +1,126 @@
+//! Makes a sink's client leave a leader that has stopped answering.
+//!
+//! The client asks for metadata on its busiest connection, which is the silent one. During a stall, it is
+//! therefore made to ask another broker. If the cluster has dropped the leader, the client then closes that
+//! connection and sends its records to the new leader. A leader that is only slow keeps its connection, so a
+//! quota or a slow link causes no repeats, as a short socket timeout would.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use rdkafka::ClientContext;
+use rdkafka::client::Client;
+
+use super::raw;
+use super::stall::StallClock;
+use crate::ask::lock;
+use crate::attempts::Key;
+
+/// The pause between two calls of [`LeaderWatch::due`].
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
+/// How long a broker may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// While records are sent, the list of brokers is read again after this time.
+const LIST_AGE_US_MAX: u64 = 60_000_000;
+
+pub(super) struct LeaderWatch {
+    began: Instant,
+    state: Mutex<State>,
+}
+
+struct State {
+    clock: StallClock,
+    sent: u64,
+    /// The records without a report, and since when there have been any.
+    open: u64,
+    open_since_us: u64,
+    /// The topic of a recent record.
+    topic: Option<Arc<str>>,
+    /// The IDs of the brokers. The first is asked for as long as it answers.
+    brokers: VecDeque<i32>,
+    listed_us: u64,
+}
+
+/// A request for metadata that is due.
+pub(super) struct Refresh {
+    topic: Arc<str>,
+    /// `None` leaves the choice to the client.
+    broker: Option<i32>,
+}
+
+impl LeaderWatch {
+    pub(super) fn new(publish_timeout_ms: u32) -> LeaderWatch {
+        LeaderWatch {
+            began: Instant::now(),
+            state: Mutex::new(State {
+                clock: StallClock::new(publish_timeout_ms),
+                sent: 0,
+                open: 0,
+                open_since_us: 0,
+                topic: None,
+                brokers: VecDeque::new(),
+                listed_us: 0,
+            }),
+        }
+    }
+
+    fn now_us(&self) -> u64 {
+        self.began.elapsed().as_micros() as u64
+    }
+
+    /// Notes a new record. Pass the result to [`LeaderWatch::reported`] once.
+    pub(super) fn sent(&self, topic: &Arc<str>) -> Key {
+        let now_us = self.now_us();
+        let mut state = lock(&self.state);
+        if state.open == 0 {
+            state.open_since_us = now_us;
+        }
+        state.open += 1;
+        state.sent += 1;
+        state.topic = Some(Arc::clone(topic));
+        let record = Key(state.sent);
+        state.clock.sent(record, now_us);
+        record
+    }
+
+    pub(super) fn reported(&self, record: Key, is_confirmed: bool) {
+        let now_us = self.now_us();
+        let mut state = lock(&self.state);
+        assert!(state.open > 0, "more reports than records");
+        state.open -= 1;
+        state.clock.reported(record, is_confirmed, now_us);
+    }
+
+    pub(super) fn due(&self) -> Option<Refresh> {
+        let now_us = self.now_us();
+        let mut state = lock(&self.state);
+        let topic = match state.open {
+            0 => state.topic.take()?,
+            _ => state.topic.clone()?,
+        };
+        let has_stalled = state.open > 0 && state.clock.has_stalled(state.open_since_us, now_us);
+        let is_outdated = state.brokers.is_empty() || now_us >= state.listed_us + LIST_AGE_US_MAX;
+        let broker = state.brokers.front().copied().filter(|_| has_stalled);
+        (has_stalled || is_outdated).then_some(Refresh { topic, broker })
+    }
+
+    /// Blocking.
+    pub(super) fn refresh(&self, client: &Client<impl ClientContext>, refresh: Refresh) {
+        if let Some(broker) = refresh.broker
+            && !raw::ask_broker(client.native_client(), broker, ANSWER_TIMEOUT)
+        {
+            lock(&self.state).brokers.rotate_left(1);
+            return;
+        }
+        // This goes to the connection that was used last.
+        let Ok(metadata) = client.fetch_metadata(Some(&refresh.topic), ANSWER_TIMEOUT) else {
+            return;
+        };
+        let mut brokers = Vec::from_iter(metadata.brokers().iter().map(|broker| broker.id()));
+        brokers.sort_by_key(|id| Some(*id) != refresh.broker);
+        let mut state = lock(&self.state);
+        state.brokers = brokers.into();
+        state.listed_us = self.now_us();
+    }
+}

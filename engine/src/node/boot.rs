@@ -19,12 +19,15 @@ pub struct Prepared {
     pub cpus: Vec<usize>,
 }
 
-/// Lowers the default limits that exceed the memory or the data volume, and logs them.
+/// Fits the default limits to the memory and the data volume, and logs them.
 pub(super) fn fit_to_host(config: &mut Config) {
     config.fit_memory(crate::config::memory::limit());
     config.fit_data_volume();
     if let Some(lowered) = config.lowered_defaults() {
         tracing::info!("defaults lowered to fit the memory and the data volume: {lowered}");
+    }
+    if let Some(raised) = config.raised_defaults() {
+        tracing::info!("defaults raised for on_intake_down: keep: {raised}");
     }
     if let Some(excess) = config.memory_excess() {
         tracing::warn!("{excess}");

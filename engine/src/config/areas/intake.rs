@@ -223,7 +223,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("intake.retry_after_s", 1, 300, Unit::Seconds, "The `Retry-After` value of a 503 `intake_unavailable`.").or("2"),
     Key::int("intake.offset_flush_ms", 100, 60_000, Unit::Millis, "Interval at which an idle node stores its position in the intake log.").or("1000"),
     Key::int("intake.pending.max_records", 1, 10_000_000, Unit::Of("hooks"), "Limit on hooks that are not yet both on disk and in the intake log.").or("50000"),
-    Key::int("intake.pending.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Limit on the total size of those hooks.").or("256 MiB"),
+    Key::int("intake.pending.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Limit on the total size of those hooks. With `on_intake_down: keep`, both defaults [grow with the memory](../operate/dual-mode.md#providers-that-do-not-retry).").or("256 MiB"),
     Key::int("intake.max_record_bytes", 65_537, 128 << 20, Unit::Bytes, "Size limit of one record. Must be at least `http.max_body_bytes` + 65536, and at most what the brokers accept.").or("10000000"),
     Key::boolean("intake.recover_on_boot", "Whether the node replays the intake log at startup.").or("true"),
     Key::boolean("intake.new_node", "Declares that `intake.node_id` was never used, so that the first start does not search the log. Remove it after that start.").or("false"),

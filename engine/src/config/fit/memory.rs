@@ -19,6 +19,11 @@ const PROCESS_BYTES: u64 = 64 * MIB;
 const CORE_BYTES: u64 = 48 * MIB;
 const INDEX_PERCENT: u64 = 30;
 const KEYS_PERCENT: u64 = 25;
+const PENDING_PERCENT: u64 = 5;
+/// After a restart, the node publishes its pending hooks before it accepts new ones.
+const PENDING_BYTES_MAX: u64 = 1024 * MIB;
+/// About the ratio of the defaults of the two pending limits.
+const PENDING_RECORDS_PER_MIB: u64 = 195;
 
 /// The part of the memory for one setting.
 struct Share {
@@ -45,6 +50,21 @@ impl Config {
         for share in self.memory_shares() {
             let value = self.share_bytes(limit, share.percent) / share.unit_bytes;
             self.lower_default(share.setting, value.max(share.min));
+        }
+        // For these sources, the pending limits decide how long an outage loses no event.
+        if self
+            .catalog()
+            .iter()
+            .any(|source| source.options().keeps_in_outage)
+        {
+            let bytes = self
+                .share_bytes(limit, PENDING_PERCENT)
+                .min(PENDING_BYTES_MAX);
+            self.raise_default(Setting::Pending, bytes);
+            self.raise_default(
+                Setting::PendingRecords,
+                bytes / MIB * PENDING_RECORDS_PER_MIB,
+            );
         }
     }
 
@@ -136,7 +156,11 @@ impl Config {
             shares.push(buffer(Setting::History, 3, MIB));
         }
         if let Some(intake) = &self.intake {
-            shares.push(buffer(Setting::Pending, 5, intake.max_record_bytes));
+            shares.push(buffer(
+                Setting::Pending,
+                PENDING_PERCENT,
+                intake.max_record_bytes,
+            ));
         }
         shares
     }

@@ -1,4 +1,4 @@
-//! Lowers default limits so that the node fits its host. A key that the operator has set is never changed.
+//! Fits default limits to the host. A key that the operator has set is never changed.
 //!
 //! This happens at startup and not in a load, because a command's shell has other limits than the service.
 
@@ -19,6 +19,7 @@ const MIB: u64 = 1 << 20;
 pub(super) struct Fit {
     memory: Option<MemoryLimit>,
     lowered: Vec<(Setting, u64)>,
+    raised: Vec<(Setting, u64)>,
 }
 
 /// A key whose default depends on the host.
@@ -30,6 +31,7 @@ enum Setting {
     Queue,
     Inflight,
     Pending,
+    PendingRecords,
     History,
 }
 
@@ -42,17 +44,30 @@ impl Setting {
             Setting::Queue => "queue.max_bytes",
             Setting::Inflight => "dispatch.max_inflight_bytes",
             Setting::Pending => "intake.pending.max_bytes",
+            Setting::PendingRecords => "intake.pending.max_records",
             Setting::History => "history.max_bytes",
         }
     }
 }
 
+fn describe(values: &[(Setting, u64)]) -> Option<String> {
+    let texts = Vec::from_iter(
+        values
+            .iter()
+            .map(|(key, value)| format!("{} = {value}", key.path())),
+    );
+    (!texts.is_empty()).then(|| texts.join(", "))
+}
+
 impl Config {
     /// The lowered defaults as `key = value`, if there are any.
     pub(crate) fn lowered_defaults(&self) -> Option<String> {
-        let lowered = self.extensions().fit.lowered.iter();
-        let texts = Vec::from_iter(lowered.map(|(key, value)| format!("{} = {value}", key.path())));
-        (!texts.is_empty()).then(|| texts.join(", "))
+        describe(&self.extensions().fit.lowered)
+    }
+
+    /// The same for the raised ones.
+    pub(crate) fn raised_defaults(&self) -> Option<String> {
+        describe(&self.extensions().fit.raised)
     }
 
     /// Gives a reloaded configuration the defaults of the running one.
@@ -60,6 +75,9 @@ impl Config {
         let fit = &old.extensions().fit;
         for (setting, value) in &fit.lowered {
             self.lower_default(*setting, *value);
+        }
+        for (setting, value) in &fit.raised {
+            self.raise_default(*setting, *value);
         }
         self.extensions_mut().fit = fit.clone();
     }
@@ -98,7 +116,28 @@ impl Config {
         if !self.has_default(setting) || value >= self.setting(setting) {
             return;
         }
-        let field = match setting {
+        if let Some(field) = self.field(setting) {
+            *field = value.min(*field);
+        }
+        self.set_effective(setting, value);
+        self.extensions_mut().fit.lowered.push((setting, value));
+    }
+
+    fn raise_default(&mut self, setting: Setting, value: u64) {
+        let default = self.setting(setting);
+        if !self.has_default(setting) || value <= default {
+            return;
+        }
+        // A program may have changed the field.
+        if let Some(field) = self.field(setting).filter(|field| **field == default) {
+            *field = value;
+            self.set_effective(setting, value);
+            self.extensions_mut().fit.raised.push((setting, value));
+        }
+    }
+
+    fn field(&mut self, setting: Setting) -> Option<&mut u64> {
+        match setting {
             Setting::Segment => Some(&mut self.wal.segment_bytes),
             Setting::LiveHooks => Some(&mut self.wal.max_live_hooks),
             Setting::DedupeKeys => Some(&mut self.dedupe.max_keys),
@@ -108,11 +147,15 @@ impl Config {
                 .intake
                 .as_mut()
                 .map(|intake| &mut intake.pending_max_bytes),
+            Setting::PendingRecords => self
+                .intake
+                .as_mut()
+                .map(|intake| &mut intake.pending_max_records),
             Setting::History => Some(&mut self.extensions_mut().fixed.history_max_bytes),
-        };
-        if let Some(field) = field {
-            *field = value.min(*field);
         }
+    }
+
+    fn set_effective(&mut self, setting: Setting, value: u64) {
         // A reload compares the loaded data and not this value, so it sees no change.
         for entry in self
             .effective
@@ -121,6 +164,5 @@ impl Config {
         {
             entry.value = value.into();
         }
-        self.extensions_mut().fit.lowered.push((setting, value));
     }
 }

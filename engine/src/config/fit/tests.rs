@@ -65,3 +65,31 @@ fn segments_fit_the_volume_and_the_largest_hook() {
         );
     }
 }
+
+#[test]
+fn pending_limits_grow_with_the_memory_only_for_kept_hooks() {
+    for (rule, pending, mebibytes, expected) in [
+        ("keep", "", 1024, (43, 50_000)),
+        ("keep", "", 16_384, (811, 158_145)),
+        ("keep", "", 262_144, (1024, 199_680)),
+        ("keep", "max_bytes: 64MiB", 262_144, (64, 199_680)),
+        ("keep", "max_records: 9000", 262_144, (1024, 9000)),
+        ("refuse", "", 262_144, (256, 50_000)),
+    ] {
+        let settings = format!(
+            "wal: {{ type: dual }}
+backup: {{ enabled: true, store: {{ type: local, root: /backups }}, signing_key: a-key-of-some-length, max_age_ms: 1h }}
+intake: {{ type: bucket, node_id: a, pending: {{ {pending} }} }}
+sources: {{ git: {{ verify: {{ type: none }}, on_intake_down: {rule}, sinks: [{{ type: log }}] }} }}"
+        );
+        let started = with_memory(&settings, mebibytes);
+        let mut reloaded = two_cores(&settings);
+        reloaded.inherit_fit(&started);
+        for config in [started, reloaded] {
+            let limits = config
+                .intake
+                .map(|own| (own.pending_max_bytes / MIB, own.pending_max_records));
+            assert_eq!(limits, Some(expected), "{settings}");
+        }
+    }
+}

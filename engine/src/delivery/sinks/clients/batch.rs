@@ -4,7 +4,7 @@
 //! whatever arrived while the previous one was written; nothing waits for a batch to fill. The
 //! `concurrency` of the sinks limits the queues.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::slot::Slot;
 use super::{Client, Connector, Failure, Sent};
+use crate::delivery::sinks::PROBE_TIMEOUT_MS;
 use crate::platform::system::lock;
 
 const BATCH_MESSAGES_MAX: usize = 512;
@@ -89,6 +90,8 @@ struct Shared<P> {
     timeout: Duration,
     /// By destination.
     queues: Mutex<HashMap<Arc<str>, Queue>>,
+    /// The destinations whose connection for probes is in use.
+    probed: Mutex<HashSet<String>>,
 }
 
 struct BatchClient<P> {
@@ -107,6 +110,7 @@ impl<P: Protocol> Connector for P {
                 protocol: self.clone(),
                 timeout,
                 queues: Mutex::default(),
+                probed: Mutex::default(),
             }),
             runtime: runtime.handle().clone(),
             _stop: stop,
@@ -167,22 +171,57 @@ impl<P: Protocol> Client for BatchClient<P> {
         &'a self,
         destination: &'a str,
     ) -> LocalBoxFuture<'a, Result<Destination, SendError>> {
-        let (protocol, destination) = (self.shared.protocol.clone(), destination.to_owned());
-        let check = async move {
-            let slot = Arc::default();
-            let mut connection = protocol.connect(&slot, &destination, CHECK_TIMEOUT).await?;
-            let checked = protocol.check(&mut connection, &destination).await;
-            P::close(connection).await;
-            checked
-        };
+        let shared = Arc::clone(&self.shared);
+        let destination = destination.to_owned();
+        let check = async move { shared.check(&Arc::default(), &destination).await };
         let task = self
             .runtime
             .spawn(async { timeout(CHECK_TIMEOUT, check).await.ok() });
         Box::pin(async { task.await.ok().flatten().unwrap_or_else(no_answer::<P, _>) })
     }
+
+    fn probe<'a>(&'a self, destination: &'a str) -> LocalBoxFuture<'a, bool> {
+        let is_free = lock(&self.shared.probed).insert(destination.into());
+        let task = is_free.then(|| {
+            self.runtime
+                .spawn(Arc::clone(&self.shared).probe(destination.into()))
+        });
+        Box::pin(async {
+            match task {
+                Some(task) => task.await.unwrap_or(false),
+                None => false,
+            }
+        })
+    }
 }
 
 impl<P: Protocol> Shared<P> {
+    async fn check(&self, slot: &Arc<Slot>, destination: &str) -> Result<Destination, SendError> {
+        let mut connection = self
+            .protocol
+            .connect(slot, destination, CHECK_TIMEOUT)
+            .await?;
+        let checked = self.protocol.check(&mut connection, destination).await;
+        P::close(connection).await;
+        checked
+    }
+
+    /// Returns only when the probe's connection has ended. The caller has its own timeout.
+    async fn probe(self: Arc<Self>, destination: String) -> bool {
+        let slot = Arc::<Slot>::default();
+        let mut check = Box::pin(self.check(&slot, &destination));
+        let mut result = timeout(Duration::from_millis(PROBE_TIMEOUT_MS), &mut check).await;
+        if result.is_err() && slot.is_connected() {
+            // A pooler would confirm a shutdown at once, so let the server end its statement first.
+            result = timeout(CHECK_TIMEOUT, &mut check).await;
+        }
+        if result.is_err() {
+            drop(slot.abandon(check).await);
+        }
+        lock(&self.probed).remove(&destination);
+        matches!(result, Ok(Ok(_)))
+    }
+
     /// Writes the messages for one destination until it is idle.
     async fn serve(
         self: Arc<Self>,
@@ -305,4 +344,37 @@ fn take_batch(first: Request, requests: &mut mpsc::UnboundedReceiver<Request>) -
         }
     }
     batch
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+    use crate::config::sink_types::Transport;
+
+    #[test]
+    fn a_hung_server_gets_one_probe_until_it_closes_that_connection() -> io::Result<()> {
+        let server = TcpListener::bind("127.0.0.1:0")?;
+        let config = crate::config::for_test(&format!(
+            "sources: {{ a: {{ verify: {{ type: none }}, sinks: [{{ type: redis, url: 'redis://{}', stream: s }}] }} }}",
+            server.local_addr()?
+        ));
+        let broker = config.sources[0].sinks[0].broker().expect("a broker");
+        let Transport::Client(connector) = broker.kind.transport() else {
+            panic!("Redis has a client");
+        };
+        let (client, driver) = connector.client(Duration::from_secs(30))?;
+        std::thread::spawn(driver);
+        for _ in 0..2 {
+            let first = client.probe("s");
+            let hung = server.accept()?;
+            assert_eq!(block_on(poll_once(client.probe("s"))), Some(false));
+            drop(hung);
+            assert!(!block_on(first));
+        }
+        Ok(())
+    }
 }

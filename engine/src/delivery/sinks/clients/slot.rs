@@ -49,6 +49,10 @@ impl Slot {
         connect.await.map_err(|error| server.failed(error))
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        lock(&self.socket).is_some()
+    }
+
     pub(super) fn clear(&self) {
         *lock(&self.socket) = None;
         self.unblock();

@@ -206,9 +206,15 @@ export function problemList(context, status, isChosen) {
   const rest = rows.splice(SUBJECTS_SHOWN);
   const omitted = status.problems_total - status.problems.length;
   const more = rest.length > 0 && h("details", { class: "more" }, h("summary", {}, `${rest.length} more`), rest);
+  const growing = status.sinks
+    .filter(({ pace }) => pace?.growing_because)
+    .slice(0, SUBJECTS_SHOWN)
+    .map((own) =>
+      empty(`The backlog of sink ${own.source}/${own.sink} is growing, because ${own.pace?.growing_because}.`),
+    );
   return card(
     "Problems",
-    rows.length ? [rows, more] : empty("No action is needed."),
+    rows.length + growing.length ? [rows, more, growing] : empty("No action is needed."),
     omitted > 0 && small(`${plural(omitted, "problem")} not listed`),
   );
 }

@@ -78,6 +78,7 @@ impl SinkLoad {
             concurrency_limit: pace.concurrency_limit(),
             limited_by: pace.limited_by().map(|limit| limit.word().into()),
             drain_ms: pace.drain_ms(),
+            growing_because: pace.bottleneck.map(|limit| limit.describe().into()),
         })
     }
 

@@ -164,6 +164,9 @@ responses! {
         pub limited_by: Option<String>,
         /// Estimated time to make the due deliveries if no others arrive; null if it is unknown.
         pub drain_ms: Option<u64>,
+        /// The limit of the node behind which the backlog has grown for a minute, as text for people.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub growing_because: Option<String>,
     }
 
     pub(crate) struct SinkFailure {

@@ -100,7 +100,7 @@ totals! {
         first: tenant source sink kind url, any: paused, sum: waiting in_flight, worst_breaker: breaker,
         max: next_probe_at retry_after_until, optional: pace, latest: failure,
     }
-    Pace { sum: per_second arrivals_per_second concurrency_limit, known_sum: rate_limit, some: limited_by, known_max: drain_ms }
+    Pace { sum: per_second arrivals_per_second concurrency_limit, known_sum: rate_limit, some: limited_by growing_because, known_max: drain_ms }
     Status {
         first: instance version tenants mode io_backend build_notice now started_at ready promise at_risk refusals ack_latency store
             intake backup history has_archive tenants_at_quota archive_error restart_needed

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::filters::counted;
 use super::status::omitted;
 use crate::admin::api::{Problem, Severity, Status};
-use crate::cli::output::{date, escape, prose_width};
+use crate::cli::output::{date, escape, path, prose, prose_width};
 use crate::config::Config;
 use crate::platform::advice::{Advice, Layout, wrap};
 
@@ -59,6 +59,17 @@ impl Level {
     }
 }
 
+/// A paragraph for each sink whose backlog grows behind a limit of the node.
+fn growing_backlogs(status: &Status) -> String {
+    let paragraphs = status.sinks.iter().filter_map(|sink| {
+        let cause = escape(sink.pace.as_ref()?.growing_because.as_ref()?);
+        let name = path([&sink.tenant, &sink.source, &sink.sink]);
+        let text = format!("The backlog of sink {name} is growing, because {cause}.");
+        Some(format!("\n\n{}", prose(&text)))
+    });
+    paragraphs.take(PROBLEMS_SHOWN).collect()
+}
+
 /// The first line of `status`.
 pub(super) fn verdict(status: &Status) -> String {
     let count = |level| {
@@ -83,6 +94,9 @@ pub(super) fn verdict(status: &Status) -> String {
     match status.healthy {
         false => format!("FAILING: {counts}."),
         true if count(Level::Warning) > 0 => format!("WARNING: {counts}."),
+        true if counts.is_empty() && !growing_backlogs(status).is_empty() => {
+            "OK: Hooks arrive faster than they are delivered.".into()
+        }
         true if counts.is_empty() => "OK: No action is needed.".into(),
         true => format!("OK: {counts}."),
     }
@@ -117,7 +131,9 @@ pub(super) fn list(config: &Config, status: &Status, json: &Value) -> String {
             shown += 1;
         }
     }
-    screen + &omitted(status.problems.len().max(status.problems_total), shown)
+    screen
+        + &omitted(status.problems.len().max(status.problems_total), shown)
+        + &growing_backlogs(status)
 }
 
 /// The positions of the problems, each cause before those that follow from it. The most urgent group comes first.

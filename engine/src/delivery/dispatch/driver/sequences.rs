@@ -68,6 +68,10 @@ impl Sequenced {
         (self.sequence.borrow().waiting() + offered) as u32
     }
 
+    pub(super) fn followers(&self) -> u64 {
+        self.sequence.borrow().followers() as u64
+    }
+
     pub(super) fn blocked(&self) -> u64 {
         self.sequence.borrow().blocked().len() as u64
     }

@@ -26,14 +26,14 @@ struct Values {
 pub(crate) struct SinkGauges(foldhash::HashMap<SourceSinkLabel, Values>);
 
 impl SinkGauges {
-    /// Adds the sinks of a shard.
+    /// Adds the sinks of a shard, and lets their lanes follow the growth of their backlogs.
     pub(crate) fn add<B: Backlog + 'static>(
         &mut self,
         dispatch: &Dispatch<B>,
         state: &ankusa_wal::State,
     ) {
         let inner = &dispatch.inner;
-        let scheduler = inner.scheduler.borrow();
+        let mut scheduler = inner.scheduler.borrow_mut();
         let (now_ms, mono_ms) = (inner.host.wall_ms(), inner.now_ms());
         let age_ms = |since: Option<u64>| since.map_or(0, |since| now_ms.saturating_sub(since));
         for sink in state.names().iter().map(|name| name.sink) {
@@ -60,6 +60,8 @@ impl SinkGauges {
                 continue;
             }
             if let Some(pace) = scheduler.pace(sink, mono_ms) {
+                let followers = inner.sequence(sink).map_or(0, |own| own.followers());
+                scheduler.observe_backlog(sink, pace, followers, mono_ms);
                 let rate_limit = pace
                     .rate_limit()
                     .map_or(0, |rate| (rate * 1000.0).ceil() as u64);

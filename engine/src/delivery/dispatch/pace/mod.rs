@@ -9,6 +9,7 @@ mod auto;
 mod bucket;
 mod controller;
 mod cycle;
+pub(crate) mod growth;
 mod latency;
 mod levels;
 mod meter;

@@ -1,10 +1,11 @@
 //! A sink's current pace as operators see it: what limits it, and the time to drain. Pure.
 
 use super::Adaptive;
+use super::growth::Bottleneck;
 use crate::platform::metrics::added::PaceLimit;
 
 /// The pace of a sink on one shard, or on several together.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SinkPace {
     pub(crate) rate: Option<f64>,
     pub(crate) concurrency: u32,
@@ -24,6 +25,8 @@ pub(crate) struct SinkPace {
     /// The attempts in flight on all shards, and the deliveries per second that each one stands for.
     pub(crate) in_flight: u32,
     pub(crate) per_slot: Option<f64>,
+    /// Set if the backlog has grown for a minute.
+    pub(crate) bottleneck: Option<Bottleneck>,
 }
 
 impl SinkPace {
@@ -38,6 +41,7 @@ impl SinkPace {
             due: self.due + other.due,
             in_flight: self.in_flight.max(other.in_flight),
             per_slot: self.per_slot.or(other.per_slot),
+            bottleneck: self.bottleneck.or(other.bottleneck),
             ..self
         }
     }

@@ -343,6 +343,14 @@ impl Sequence {
         self.unread.len() + self.members.len() - self.chains.len() + self.steps.len()
     }
 
+    /// The rows that wait only for their order. With `debounce`, they wait on purpose.
+    pub(crate) fn followers(&self) -> usize {
+        match self.rules.debounce {
+            Some(_) => 0,
+            None => self.waiting(),
+        }
+    }
+
     /// The dead letters that block a group, oldest first.
     pub(crate) fn blocked(&self) -> &BTreeSet<Seq> {
         &self.blocked

@@ -15,6 +15,7 @@ use super::lanes::LaneState;
 use super::{BreakerState, RowId, Scheduler, Start};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::outcome::{ForPace, ForSink};
+use crate::delivery::dispatch::pace::growth::{Bottleneck, Growth, Observation};
 use crate::delivery::dispatch::pace::sink_pace::SinkPace;
 use crate::delivery::dispatch::pace::{
     AutoShare, Diagnosis, Ended, Meter, Permit, Record, Refusal, Request, Response, Sample, ShardId,
@@ -55,6 +56,7 @@ pub(crate) struct LanePace {
     records: BTreeMap<u32, Record>,
     meter: Meter,
     arrivals: Meter,
+    growth: Growth,
     last_replay: Option<ReplayId>,
     /// Set for a pull sink.
     pub(super) demand: Option<Arc<Demand>>,
@@ -294,6 +296,25 @@ impl Scheduler {
         self.lanes.get_mut(sink).pace.arrivals.count(0, now_ms);
     }
 
+    /// Follows the growth of the sink's backlog. `followers` wait in its ordered groups.
+    pub(crate) fn observe_backlog(
+        &mut self,
+        sink: SinkNo,
+        pace: SinkPace,
+        followers: u64,
+        now_ms: u64,
+    ) {
+        let is_at_auto_max = pace.is_auto && pace.in_flight >= self.auto_limit_max();
+        let seen = Observation {
+            pace,
+            followers,
+            exhausted: is_at_auto_max
+                .then_some(Bottleneck::Inflight)
+                .or_else(|| self.exhausted_budget(sink)),
+        };
+        self.lanes.get_mut(sink).pace.growth.observe(seen, now_ms);
+    }
+
     /// This shard's view of the sink's pace. `None` if the sink is not configured.
     pub(crate) fn pace(&self, sink: SinkNo, now_ms: u64) -> Option<SinkPace> {
         let lane = self.lanes.get(sink)?;
@@ -319,6 +340,7 @@ impl Scheduler {
             due: lane.ready.count().into(),
             in_flight: in_flight.max(lane.inflight.rows),
             per_slot: lane.pace.meter.per_slot(),
+            bottleneck: lane.pace.growth.bottleneck(now_ms),
         })
     }
 }

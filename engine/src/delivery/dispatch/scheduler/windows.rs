@@ -11,6 +11,7 @@ use ankusa_wal::{SinkName, SinkNo};
 
 use super::lanes::TenantNo;
 use super::{BreakerState, LaneState, Room, Scheduler};
+use crate::delivery::dispatch::pace::growth::Bottleneck;
 use crate::delivery::dispatch::queue::demand::Demand;
 use crate::platform::budget::{Amount, Budgets, FairLease, Resource, Signal};
 
@@ -166,6 +167,36 @@ impl Scheduler {
         };
         windows.blocked.insert(sink);
         room
+    }
+
+    /// The limit of the node, or the sink's or tenant's share of it, that has no room for a delivery of average size.
+    pub(super) fn exhausted_budget(&self, sink: SinkNo) -> Option<Bottleneck> {
+        let windows = self.windows.as_ref()?;
+        let leases = windows.sinks.get(&sink)?;
+        let (sink_bytes, (tenant_rows, tenant_bytes)) = self.isolation_limits();
+        let exhausted = |lease: &FairLease, rows_max: u32, bytes_max: u64| {
+            let used = lease.used();
+            if used.count >= u64::from(rows_max) {
+                return Some(Bottleneck::Inflight);
+            }
+            (used.bytes + used.bytes / used.count.max(1) > bytes_max)
+                .then_some(Bottleneck::InflightBytes)
+        };
+        exhausted(&leases.attempts, u32::MAX, sink_bytes)
+            .or_else(|| {
+                exhausted(
+                    windows.tenants.get(&leases.tenant)?,
+                    tenant_rows,
+                    tenant_bytes,
+                )
+            })
+            .or_else(|| {
+                exhausted(
+                    &windows.node,
+                    self.limits.inflight_max,
+                    self.limits.inflight_bytes_max,
+                )
+            })
     }
 
     /// Whether the caller must call [`Scheduler::unblock`] periodically.

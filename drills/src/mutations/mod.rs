@@ -233,6 +233,11 @@ const ADDED: &[Mutation] = &[
         "lets each shard replay its dead letters on its own",
     ),
     of(
+        "window_always_waits",
+        Test("delivery::dispatch::tests::catching_up::the_backlog_falls_soon_after_any_fault"),
+        "waits for a timeout before each step of the pacer's window",
+    ),
+    of(
         "groups_share_a_queue",
         Test("simulation::groups::a_quiet_group_overtakes_a_backlog_after_each_fault"),
         "lets one group's backlog delay the others",

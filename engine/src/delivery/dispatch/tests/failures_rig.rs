@@ -44,6 +44,7 @@ pub(super) struct Shard {
 pub(super) struct Rig {
     pub(super) shards: Vec<Shard>,
     pub(super) now_ms: u64,
+    pub(super) tick_ms: u64,
     pub(super) attempts: Vec<Attempt>,
     pub(super) probes: u32,
     table: Table,
@@ -76,6 +77,7 @@ impl Rig {
         Rig {
             shards: (0..shards).map(shard).collect(),
             now_ms: 0,
+            tick_ms: TICK_MS,
             attempts: Vec::new(),
             probes: 0,
             table: Table::default(),
@@ -98,6 +100,7 @@ impl Rig {
         for shard in 0..self.shards.len() {
             self.watch(shard, can_connect);
             let own = &mut self.shards[shard];
+            own.scheduler.unblock(true);
             own.scheduler.sync_open_breakers(self.now_ms);
             own.scheduler.advance(self.now_ms, &self.table, u32::MAX);
             while let Some(Decision::Start(start)) = own.scheduler.next(&self.table) {
@@ -108,7 +111,7 @@ impl Rig {
                 });
             }
         }
-        self.now_ms += TICK_MS;
+        self.now_ms += self.tick_ms;
         let now_ms = self.now_ms;
         for shard in 0..self.shards.len() {
             let has_ended = |own: &mut Running| own.started_ms + own.response.took_ms <= now_ms;
@@ -155,6 +158,9 @@ impl Rig {
 
     fn watch(&mut self, shard: usize, can_connect: bool) {
         let own = &mut self.shards[shard];
+        if !self.now_ms.is_multiple_of(TICK_MS) {
+            return;
+        }
         own.next_probe_ms
             .take_if(|_| !own.scheduler.keeps_watching(SINK, &self.table));
         let Some(next_probe_ms) = &mut own.next_probe_ms else {

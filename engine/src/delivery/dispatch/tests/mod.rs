@@ -3,6 +3,7 @@
 
 mod added_causes;
 mod auto;
+mod catching_up;
 mod consumers;
 mod driving;
 mod failures;

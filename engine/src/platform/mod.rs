@@ -22,6 +22,7 @@ pub mod mesh;
 pub mod metrics;
 pub(crate) mod names;
 pub(crate) mod objects;
+mod parallel;
 pub(crate) mod pool;
 pub(crate) mod random;
 pub(crate) mod recent_hooks;

@@ -29,6 +29,8 @@ pub(crate) trait Simulator: Send + Sync {
     /// Suspends the calling thread, and lets the rest of the simulation run.
     fn sleep(&self, duration: Duration);
     fn spawn(&self, work: Box<dyn FnOnce() + Send>);
+    /// Runs `work` on this many threads, and returns when all have ended.
+    fn run_together(&self, threads: usize, work: &dyn Fn());
     fn backup_store(&self) -> Box<dyn BackupStore>;
     fn archive_store(&self) -> Box<dyn BackupStore>;
 }
@@ -116,30 +118,6 @@ impl System {
             None => drop(std::thread::Builder::new().name(name.into()).spawn(work)?),
         }
         Ok(())
-    }
-
-    /// Maps each item on a thread of its own. A simulation maps them one after the other.
-    pub(crate) fn map_in_parallel<I: Sync, T: Send>(
-        &self,
-        items: &[I],
-        work: impl Fn(&I) -> T + Sync,
-    ) -> io::Result<Vec<T>> {
-        if self.simulator().is_some() || items.len() < 2 {
-            return Ok(items.iter().map(work).collect());
-        }
-        std::thread::scope(|scope| {
-            let work = &work;
-            let threads = items
-                .iter()
-                .map(|item| std::thread::Builder::new().spawn_scoped(scope, move || work(item)));
-            let threads = threads.collect::<io::Result<Vec<_>>>()?.into_iter();
-            let results = threads.map(|thread| {
-                thread
-                    .join()
-                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            });
-            Ok(results.collect())
-        })
     }
 
     pub(crate) fn sleep(&self, duration: Duration) {

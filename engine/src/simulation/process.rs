@@ -179,6 +179,15 @@ impl Host for Process {
     }
 }
 
+fn coroutine(work: impl FnOnce() + 'static) -> Coroutine<(), Duration, ()> {
+    let stack = DefaultStack::new(STACK_BYTES).unwrap();
+    Coroutine::with_stack(stack, |yielder: &Yielder<(), Duration>, ()| {
+        YIELDER.set(Some(yielder.into()));
+        work();
+        YIELDER.set(None);
+    })
+}
+
 impl Simulator for Handle {
     fn host(&self) -> Rc<dyn Host> {
         self.process()
@@ -203,12 +212,7 @@ impl Simulator for Handle {
 
     /// Killing the process drops the coroutine, which unwinds its stack.
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
-        let stack = DefaultStack::new(STACK_BYTES).unwrap();
-        let mut thread = Coroutine::with_stack(stack, |yielder: &Yielder<(), Duration>, ()| {
-            YIELDER.set(Some(yielder.into()));
-            work();
-            YIELDER.set(None);
-        });
+        let mut thread = coroutine(work);
         let sim = world().sim.clone();
         let task = async move {
             while let CoroutineResult::Yield(duration) = thread.resume(()) {
@@ -217,6 +221,30 @@ impl Simulator for Handle {
             }
         };
         self.process().spawn(TaskClass::Maintenance, Box::pin(task));
+    }
+
+    /// The calling thread resumes the others, so a kill unwinds them before its own stack.
+    fn run_together(&self, threads: usize, work: &dyn Fn()) {
+        #[expect(unsafe_code, reason = "a coroutine cannot borrow")]
+        // SAFETY: the coroutines are dropped before this call returns or unwinds.
+        let work = unsafe { std::mem::transmute::<&dyn Fn(), &'static dyn Fn()>(work) };
+        let mut running = Vec::from_iter((0..threads).map(|_| (self.now(), coroutine(work))));
+        loop {
+            let own = YIELDER.take();
+            running.retain_mut(|(due, thread)| {
+                if *due > self.now() {
+                    return true;
+                }
+                let pause = thread.resume(()).as_yield();
+                *due = self.now() + pause.unwrap_or_default();
+                pause.is_some()
+            });
+            YIELDER.set(own);
+            match running.iter().map(|(due, _)| *due).min() {
+                Some(due) => self.sleep(due.saturating_duration_since(self.now())),
+                None => return,
+            }
+        }
     }
 
     fn backup_store(&self) -> Box<dyn BackupStore> {

@@ -10,6 +10,14 @@ const CONNECTION_BYTES_MIN: u64 = 8 * MIB;
 /// It also limits the time that a core takes to rank its unverified streams.
 const CONNECTION_BYTES_PER_CORE_MAX: u64 = 256 * MIB;
 
+const TRANSFER_PERCENT: u64 = 5;
+/// The buffers of one upload or download.
+pub(crate) const FILE_TRANSFER_BYTES: u64 = 40 * MIB;
+const FILE_TRANSFERS_MAX: u64 = 8;
+/// A small request with its thread and its connection.
+const REQUEST_BYTES: u64 = 4 * MIB;
+const REQUESTS_MAX: u64 = 16;
+
 /// The index entry of a hook with one sink, and what each further sink adds with its place in the scheduler.
 pub(crate) const HOOK_BYTES: u64 = 96;
 pub(crate) const SINK_BYTES: u64 = 24;
@@ -90,6 +98,24 @@ impl Config {
             CONNECTION_BYTES_MIN,
             CONNECTION_BYTES_PER_CORE_MAX * self.core_count().max(1),
         )
+    }
+
+    /// The memory for the parallel requests of one task to a bucket.
+    pub(crate) fn transfer_bytes(&self) -> u64 {
+        let share = self
+            .memory_limit()
+            .map_or(u64::MAX, |limit| self.share_bytes(limit, TRANSFER_PERCENT));
+        share.min(FILE_TRANSFERS_MAX * FILE_TRANSFER_BYTES)
+    }
+
+    /// How many files a task copies at once.
+    pub(crate) fn parallel_files(&self) -> usize {
+        (self.transfer_bytes() / FILE_TRANSFER_BYTES).max(1) as usize
+    }
+
+    /// How many small requests a task makes at once.
+    pub(crate) fn parallel_requests(&self) -> usize {
+        (self.transfer_bytes() / REQUEST_BYTES).clamp(1, REQUESTS_MAX) as usize
     }
 
     /// Advice if the node would exceed its memory with every setting at its limit.

@@ -93,3 +93,14 @@ sources: {{ git: {{ verify: {{ type: none }}, on_intake_down: {rule}, sinks: [{{
         }
     }
 }
+
+#[test]
+fn only_a_node_with_enough_memory_makes_requests_in_parallel() {
+    for (mebibytes, expected) in [(256, (1, 1)), (2048, (2, 16)), (65_536, (8, 16))] {
+        let config = with_memory("", mebibytes);
+        assert_eq!(
+            (config.parallel_files(), config.parallel_requests()),
+            expected
+        );
+    }
+}

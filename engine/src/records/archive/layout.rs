@@ -46,6 +46,10 @@ pub(crate) struct Listing {
     files: Vec<(String, u64)>,
 }
 
+pub(crate) fn is_bucket(store: &dyn BackupStore) -> bool {
+    store.folder("").as_bucket().is_some()
+}
+
 pub(crate) fn hour_period(hour: u64) -> Period {
     hour * HOUR_MS..=(hour + 1) * HOUR_MS - 1
 }

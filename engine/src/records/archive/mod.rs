@@ -106,6 +106,7 @@ impl Archive {
             retention::start(
                 system,
                 Arc::clone(&store),
+                config.parallel_requests(),
                 move || hold.days(crate::config::snapshot::ARCHIVE_RETENTION, days),
                 node,
                 Arc::clone(registry),

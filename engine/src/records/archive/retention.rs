@@ -30,6 +30,7 @@ pub(crate) fn cutoff_ms(system: &System, days: u64) -> u64 {
 pub(super) fn start(
     system: &System,
     store: Arc<SharedStore>,
+    threads: usize,
     days: impl Fn() -> Option<u64> + Send + 'static,
     node: Option<String>,
     registry: Arc<Registry>,
@@ -49,7 +50,7 @@ pub(super) fn start(
                 }
             };
             let end = cutoff_ms(&clock, days) / HOUR_MS;
-            let result = expire(&*store.get(), done..end, node.as_deref());
+            let result = expire(&clock, &*store.get(), threads, done..end, node.as_deref());
             last_error.set(result.as_ref().err().map(io::Error::to_string));
             let delay = if result.is_ok() {
                 INTERVAL
@@ -78,7 +79,9 @@ pub(super) fn start(
 
 /// Deletes the objects of `hours` and returns their number.
 pub(super) fn expire(
+    system: &System,
     store: &dyn BackupStore,
+    threads: usize,
     hours: Range<u64>,
     node: Option<&str>,
 ) -> io::Result<u64> {
@@ -87,6 +90,7 @@ pub(super) fn expire(
     }
     let node = node.map(|node| format!("{node:.64}"));
     let is_own = |writer: &str| node.as_ref().is_none_or(|node| node == writer);
+    let threads = if layout::is_bucket(store) { threads } else { 1 };
     let mut deleted = 0;
     for hour in layout::hours(store, &(hours.start * HOUR_MS..=hours.end * HOUR_MS - 1))? {
         let listing = Listing::of(store, hour)?;
@@ -97,9 +101,7 @@ pub(super) fn expire(
         let own_hooks = hooks.iter().filter(|entry| is_own(entry.writer()));
         let own_history = history.iter().filter(|entry| is_own(entry.sealed().1));
         let own: Vec<&Entry> = own_hooks.chain(own_history).collect();
-        for entry in &own {
-            layout::remove(store, &entry.path)?;
-        }
+        system.try_map(&own, threads, |entry| layout::remove(store, &entry.path))?;
         deleted += own.len() as u64;
         // IMPORTANT: a marker must outlive every object that may contain its hook.
         if own.len() == hooks.len() + history.len() {

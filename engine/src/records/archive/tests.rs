@@ -241,15 +241,15 @@ fn retention_deletes_old_objects_of_this_node_and_keeps_markers_that_are_needed(
         || [&own, &history, &others, &marker, &recent].map(|path| store.0.join(path).exists());
 
     assert_eq!(
-        retention::expire(&store, 0..old / HOUR_MS, None).unwrap(),
+        retention::expire(&System::REAL, &store, 1, 0..old / HOUR_MS, None).unwrap(),
         0
     );
     assert_eq!(
-        retention::expire(&store, 0..MIDNIGHT / HOUR_MS, Some(&node)).unwrap(),
+        retention::expire(&System::REAL, &store, 1, 0..MIDNIGHT / HOUR_MS, Some(&node)).unwrap(),
         2
     );
     assert_eq!(left(), [false, false, true, true, true]);
-    retention::expire(&store, 0..MIDNIGHT / HOUR_MS, None).unwrap();
+    retention::expire(&System::REAL, &store, 1, 0..MIDNIGHT / HOUR_MS, None).unwrap();
     assert_eq!(left(), [false, false, false, false, true]);
     assert!(!store.0.join("date=2026-12-30").exists());
 }

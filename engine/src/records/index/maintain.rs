@@ -275,11 +275,23 @@ impl Maintainer {
         Ok(!damaged.is_empty())
     }
 
+    /// Makes a request for each table, to a bucket in parallel.
+    fn for_each<T: Send>(
+        &self,
+        files: &[TableFile],
+        request: impl Fn(&TableFile) -> io::Result<T> + Sync,
+    ) -> io::Result<Vec<T>> {
+        let threads = match layout::is_bucket(&*self.index.store.get()) {
+            true => self.index.config().parallel_requests(),
+            false => 1,
+        };
+        self.index.system.try_map(files, threads, request)
+    }
+
     fn header(&self, files: &[TableFile]) -> io::Result<Header> {
-        let tables = files
-            .iter()
-            .map(|file| self.index.read(file, |table| Ok(Arc::clone(table))));
-        let tables = tables.collect::<io::Result<Vec<_>>>()?;
+        let tables = self.for_each(files, |file| {
+            self.index.read(file, |table| Ok(Arc::clone(table)))
+        })?;
         Ok(Header::union(tables.iter().map(|table| &table.header)))
     }
 
@@ -304,17 +316,12 @@ impl Maintainer {
             bytes,
             (&index.system, self.merge_threads()),
             |terms| {
-                let mut postings = Vec::new();
-                for file in files {
-                    postings.extend(index.read(file, |table| table.get(terms.clone()))?);
-                }
-                Ok(postings)
+                let read = |file: &TableFile| index.read(file, |table| table.get(terms.clone()));
+                Ok(self.for_each(files, read)?.concat())
             },
         )?;
         // If the permission was withdrawn, the next pass must find that out before it merges again.
-        files
-            .iter()
-            .try_for_each(|file| self.remove(&file.path))
+        self.for_each(files, |file| self.remove(&file.path))
             .inspect_err(|_| self.may_delete = false)?;
         Ok(true)
     }

@@ -16,6 +16,25 @@ pub use crate::objects::bucket::is_in_cold_storage;
 use crate::objects::{S3Settings, S3Store};
 use crate::restore::{self, RestoreError, Trail};
 
+/// The names that a listing must include. The default is all.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NameRange<'a> {
+    /// Only names that sort after this one.
+    pub after: Option<&'a str>,
+    /// Only names up to this one.
+    pub through: Option<&'a str>,
+    /// The size of the first page, if few names are expected.
+    pub first_page: Option<usize>,
+}
+
+/// The result of listing a [`NameRange`].
+pub struct ListedRange {
+    /// Names and sizes, in any order.
+    pub files: Vec<(String, u64)>,
+    /// Names may be missing that sort after all of `files`.
+    pub has_more: bool,
+}
+
 /// How objects are uploaded to a bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct S3WriteOptions {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ankusa_recovery::backup::Folder;
 use ankusa_recovery::backup::folder::{Bucket, Condition, ReadFile, WriteFile};
+use ankusa_recovery::internal::{ListedRange, NameRange};
 use ankusa_recovery::objects::BackupStore;
 use bytes::Bytes;
 
@@ -117,6 +118,19 @@ impl BackupStore for Prefix {
         let mut names: Vec<_> = self.below("")?.into_iter().filter_map(first).collect();
         names.dedup();
         Ok(names)
+    }
+
+    /// Its pages are so small that most hours have several.
+    fn list_range(&self, dir: &str, range: NameRange<'_>) -> io::Result<ListedRange> {
+        const PAGE_NAMES: usize = 8;
+        let mut files = self.list(dir)?;
+        files.retain(|(name, _)| Some(name.as_str()) > range.after);
+        let inside = files
+            .partition_point(|(name, _)| range.through.is_none_or(|last| name.as_str() <= last));
+        let listed = (inside + 1).next_multiple_of(PAGE_NAMES);
+        let has_more = listed < files.len();
+        files.truncate(listed);
+        Ok(ListedRange { files, has_more })
     }
 
     fn set_aside(&self, _: &str, _: &str) -> io::Result<String> {

@@ -11,6 +11,7 @@ pub use bucket::{S3Settings, S3Store};
 pub use local::LocalStore;
 
 use crate::backup::Folder;
+use crate::internal::{ListedRange, NameRange};
 
 /// The directory that receives prefixes that were set aside. `=` is not valid in a node name.
 fn set_aside_dir(label: &str) -> String {
@@ -40,6 +41,15 @@ pub trait BackupStore: Send + Sync {
         let mut files = self.folder(dir).list("")?;
         files.retain(|(name, _)| name.as_str() > after);
         Ok(files)
+    }
+
+    /// Like [`Folder::list`], but may omit the names outside `range`. Internal to this workspace.
+    #[doc(hidden)]
+    fn list_range(&self, dir: &str, _range: NameRange<'_>) -> io::Result<ListedRange> {
+        Ok(ListedRange {
+            files: self.folder("").list(dir)?,
+            has_more: false,
+        })
     }
 
     /// Whether a listed directory has no file at any depth. The answer can be hours old. Internal to this workspace.

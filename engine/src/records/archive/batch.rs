@@ -39,7 +39,7 @@ pub(crate) fn visit(
             visited.stopped_at_ms = Some(*period.end());
             break;
         }
-        let listing = Listing::of(store, period.end() / HOUR_MS)?;
+        let listing = Listing::in_parallel(&deadline.system, store, period.end() / HOUR_MS)?;
         let (mut entries, erased) = (listing.objects("", &period), listing.erased());
         let mut missing: HashSet<HookId> = group
             .iter()

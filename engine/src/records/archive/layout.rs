@@ -42,8 +42,8 @@ pub(crate) struct Entry {
 
 /// The files of one hour, sorted by name.
 pub(crate) struct Listing {
-    dir: String,
-    files: Vec<(String, u64)>,
+    pub(super) dir: String,
+    pub(super) files: Vec<(String, u64)>,
 }
 
 pub(crate) fn is_bucket(store: &dyn BackupStore) -> bool {
@@ -54,7 +54,7 @@ pub(crate) fn hour_period(hour: u64) -> Period {
     hour * HOUR_MS..=(hour + 1) * HOUR_MS - 1
 }
 
-fn hour_dir(ms: u64) -> String {
+pub(super) fn hour_dir(ms: u64) -> String {
     let at = i64::try_from(ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());

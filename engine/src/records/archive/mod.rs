@@ -15,6 +15,7 @@ mod feeder;
 pub(crate) mod layout;
 pub(crate) mod line;
 pub(crate) mod object;
+mod ranges;
 pub(crate) mod readers;
 mod redrive;
 pub(crate) mod retention;

@@ -259,7 +259,7 @@ impl Target {
             .await?;
         let hour = received_ms(&envelope::peek(hook).0.0) / HOUR_MS;
         match read(&self.core, TIMEOUT, move |store| {
-            Ok(Listing::of(store, hour)?.erased())
+            Ok(Listing::markers(store, hour)?)
         })
         .await
         {

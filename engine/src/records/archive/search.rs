@@ -6,9 +6,10 @@ use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
 
 use super::ArchiveError;
-use super::layout::{self, Entry, HOUR_MS, Listing, Period};
+use super::layout::{self, Entry, HOUR_MS, Period};
 use super::line::Line;
 use super::object::{fingerprint, key_fingerprint};
+use super::ranges::Head;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::element_id::ErasedSet;
 use crate::platform::system::Deadline;
@@ -94,6 +95,39 @@ impl Wanted {
     }
 }
 
+/// Looks only in the objects that begin shortly before the hook. The search of the whole hour reports unreadable ones.
+fn find_nearby(
+    store: &dyn BackupStore,
+    head: &Head,
+    id: HookId,
+    period: &Period,
+    deadline: &Deadline,
+) -> Result<Option<Match>, ArchiveError> {
+    let at_ms = received_ms(&id.0);
+    let Some(nearby) = head.nearby(store, at_ms)? else {
+        return Ok(None);
+    };
+    let erased = head.listing.erased();
+    let find = |entry: &Entry| {
+        Wanted::Id(id)
+            .find_in(store, entry, period, &erased)
+            .ok()
+            .flatten()
+    };
+    for entries in nearby.objects("", &(at_ms..=at_ms)).chunks(PARALLEL) {
+        let found = deadline
+            .system
+            .map_in_parallel(entries, find)?
+            .into_iter()
+            .flatten()
+            .next();
+        if found.is_some() || deadline.has_passed() {
+            return Ok(found);
+        }
+    }
+    Ok(None)
+}
+
 /// Fetches one hook. `None` means that every object that could contain it was examined.
 pub(crate) fn fetch(
     store: &dyn BackupStore,
@@ -123,7 +157,14 @@ pub(crate) fn search(
             stopped_at_ms = Some((hour + 1) * HOUR_MS - 1);
             break;
         }
-        let listing = Listing::of(store, hour)?;
+        let head = Head::of(store, hour)?;
+        if let Wanted::Id(id) = wanted
+            && let Some(found) = find_nearby(store, &head, *id, period, deadline)?
+        {
+            hooks.push(found);
+            break;
+        }
+        let listing = head.complete(&deadline.system, store)?;
         let (mut entries, erased) = (listing.objects("", period), listing.erased());
         entries.sort_by_key(|entry| Reverse(entry.last_ms));
         for entries in entries.chunks(PARALLEL) {

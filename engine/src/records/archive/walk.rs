@@ -88,7 +88,7 @@ impl Walk {
         count: u64,
     ) -> Result<(), ArchiveError> {
         if std::mem::replace(&mut self.erasures, count) != count && self.listed.is_some() {
-            self.list(store, self.position.hour)?;
+            self.list_markers(store)?;
         }
         Ok(())
     }
@@ -99,7 +99,7 @@ impl Walk {
             .listed
             .is_some_and(|at| self.system.now() - at > MARKERS_AGE_MAX)
         {
-            self.list(store, self.position.hour)?;
+            self.list_markers(store)?;
         }
         if let Some(line) = self.lines.pop_front() {
             self.position.line += 1;
@@ -137,8 +137,14 @@ impl Walk {
         Ok(Next::Nothing)
     }
 
+    fn list_markers(&mut self, store: &dyn BackupStore) -> Result<(), ArchiveError> {
+        self.erased = Listing::markers(store, self.position.hour)?;
+        self.listed = Some(self.system.now());
+        Ok(())
+    }
+
     fn list(&mut self, store: &dyn BackupStore, hour: u64) -> Result<Listing, ArchiveError> {
-        let listing = Listing::of(store, hour)?;
+        let listing = Listing::in_parallel(&self.system, store, hour)?;
         (self.erased, self.listed) = (listing.erased(), Some(self.system.now()));
         Ok(listing)
     }

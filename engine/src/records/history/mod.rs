@@ -352,7 +352,9 @@ fn with_node_state<T, W: FnOnce(&mut Reader<'_>) -> T + Send>(
     let erased = Arc::clone(&core.node.erased);
     let periods = of(core).map(|history| Arc::clone(&history.shared.frame_periods));
     let indexes = indexes(core);
+    let system = core.node.system.clone();
     move |mut reader: Reader<'_>| {
+        reader.system = system;
         (reader.recorded, reader.frame_periods) = (erased.all(), periods.unwrap_or_default());
         reader.use_indexes(indexes);
         work(&mut reader)

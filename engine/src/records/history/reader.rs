@@ -19,6 +19,7 @@ use super::times::{Times, time};
 use super::trace::Trace;
 use super::{Place, Writers};
 use crate::platform::element_id::{self, ErasedSet};
+use crate::platform::system::System;
 use crate::records::archive::ArchiveError;
 use crate::records::archive::layout::{
     self, ALWAYS, Entry, HISTORY_PREFIX, HOUR_MS, Listing, Period,
@@ -31,6 +32,7 @@ use crate::records::index::{Index, Lookup};
 pub(super) const ERASURE: &str = "\"erased_at\":";
 
 pub(super) struct Reader<'a> {
+    pub(super) system: System,
     local: Option<&'a dyn BackupStore>,
     pub(super) archive: Option<&'a dyn BackupStore>,
     open: Vec<Arc<Block>>,
@@ -119,6 +121,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn empty() -> Reader<'a> {
         Reader {
+            system: System::REAL,
             local: None,
             archive: None,
             open: Vec::new(),
@@ -184,7 +187,7 @@ impl<'a> Reader<'a> {
             parts.push(Part::Object(Place::Local, entry));
         }
         if let Some(store) = self.archive {
-            let listing = Listing::of_names(store, hour)?;
+            let listing = Listing::for_scan(&self.system, store, hour, with_requests)?;
             self.erased.insert(hour, listing.erased());
             for entry in listing.objects(HISTORY_PREFIX, &ALWAYS) {
                 if !on_disk.contains(entry.writer()) && self.admits(entry.sealed().1) {

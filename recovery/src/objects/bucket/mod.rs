@@ -18,9 +18,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use object_store::list::PaginatedListOptions;
+use object_store::list::{PaginatedListOptions, PaginatedListResult};
 use object_store::path::Path;
-use object_store::{Error, ListResult, ObjectStoreExt, PutMode, UpdateVersion};
+use object_store::{Error, ObjectStoreExt, PutMode, UpdateVersion};
 
 pub use error::is_in_cold_storage;
 pub use s3::S3Settings;
@@ -31,7 +31,7 @@ use self::transfer::{CHUNK_BYTES, Download, Upload};
 use super::{BackupStore, set_aside_dir};
 use crate::backup::folder::{Bucket, Condition, Folder, ReadFile, WriteFile};
 use crate::backup::layout::{MANIFESTS, OWNER, OWNER_BYTES_MAX};
-use crate::internal::{S3WriteOptions, Traffic, Variables};
+use crate::internal::{ListedRange, NameRange, S3WriteOptions, Traffic, Variables};
 
 /// The object used to test conditional writes.
 const WRITE_CHECK: &str = "write-check";
@@ -107,17 +107,21 @@ impl S3Store {
         url.trim_end_matches('/').into()
     }
 
-    /// Lists one directory level, and returns all pages. The store may omit the names up to `after`.
-    fn listing(&self, dir: &str, after: Option<&str>) -> io::Result<Vec<ListResult>> {
+    /// Lists one directory level, and returns the pages that cover `range`.
+    fn listing(&self, dir: &str, range: NameRange<'_>) -> io::Result<Vec<PaginatedListResult>> {
         let client = &self.client;
         let dir = self.key(dir);
         let prefix = (!dir.as_ref().is_empty()).then(|| format!("{dir}/"));
         let mut options = PaginatedListOptions {
-            offset: after.map(|name| format!("{}{name}", prefix.as_deref().unwrap_or_default())),
+            max_keys: range.first_page,
+            offset: range
+                .after
+                .map(|name| format!("{}{name}", prefix.as_deref().unwrap_or_default())),
             delimiter: Some("/".into()),
             ..PaginatedListOptions::default()
         };
         let mut pages = Vec::new();
+        let mut is_sorted = true;
         loop {
             let page = client.run(
                 client
@@ -125,27 +129,36 @@ impl S3Store {
                     .list_paginated(prefix.as_deref(), options.clone()),
             );
             // An absent prefix gives an empty listing. `NoSuchKey` means that the URL names an object.
-            let page = page.map_err(|error| match error.kind() {
+            let mut page = page.map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => client.service.error(Cause::NotABucket),
                 _ => error,
             })?;
-            pages.push(page.result);
-            options.page_token = page.page_token.filter(|token| !token.is_empty());
-            if options.page_token.is_none() {
+            page.page_token.take_if(|token| token.is_empty());
+            options.page_token.clone_from(&page.page_token);
+            options.max_keys = None;
+            let names = || {
+                page.result
+                    .objects
+                    .iter()
+                    .filter_map(|object| object.location.filename())
+            };
+            // IMPORTANT: some stores list in no order, so any page can have a name of the range.
+            is_sorted &= names().is_sorted();
+            let is_past =
+                is_sorted && range.through.is_some() && names().next_back() > range.through;
+            pages.push(page);
+            if is_past || options.page_token.is_none() {
                 return Ok(pages);
             }
         }
     }
 
     fn files(&self, dir: &str, after: Option<&str>) -> io::Result<Vec<(String, u64)>> {
-        let objects = self
-            .listing(dir, after)?
-            .into_iter()
-            .flat_map(|page| page.objects);
-        let named = objects.filter_map(|o| Some((o.location.filename()?.to_owned(), o.size)));
-        Ok(named
-            .filter(|(name, _)| Some(name.as_str()) > after)
-            .collect())
+        let range = NameRange {
+            after,
+            ..NameRange::default()
+        };
+        Ok(self.list_range(dir, range)?.files)
     }
 
     fn copy(&self, from: Path, to: Path) -> io::Result<()> {
@@ -250,10 +263,10 @@ impl BackupStore for S3Store {
     }
 
     fn directories(&self) -> io::Result<Vec<String>> {
-        let pages = self.listing("", None)?;
+        let pages = self.listing("", NameRange::default())?;
         let names = pages
             .iter()
-            .flat_map(|page| &page.common_prefixes)
+            .flat_map(|page| &page.result.common_prefixes)
             .filter_map(Path::filename);
         let mut names: Vec<String> = names.map(Into::into).collect();
         names.sort();
@@ -263,6 +276,17 @@ impl BackupStore for S3Store {
 
     fn list_after(&self, dir: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         self.files(dir, Some(after))
+    }
+
+    fn list_range(&self, dir: &str, range: NameRange<'_>) -> io::Result<ListedRange> {
+        let pages = self.listing(dir, range)?;
+        let has_more = pages.last().is_some_and(|page| page.page_token.is_some());
+        let objects = pages.into_iter().flat_map(|page| page.result.objects);
+        let named = objects.filter_map(|o| Some((o.location.filename()?.to_owned(), o.size)));
+        let files = named
+            .filter(|(name, _)| Some(name.as_str()) > range.after)
+            .collect();
+        Ok(ListedRange { files, has_more })
     }
 
     fn is_left_empty(&self, dir: &str) -> io::Result<bool> {

@@ -295,6 +295,17 @@ fn check_found(found: &Response<Search>) -> Result<(), Failure> {
     }
 }
 
+const UNREAD_ARCHIVE: Failure =
+    Failure::Failed("the archive could not be read, and may still have the hook; try again");
+
+/// Fails if the body may be in an archive that could not be read.
+pub(super) fn check_archive(hook: &HookHistory) -> Result<(), Failure> {
+    match hook.body_base64.is_none() && hook.archive_error.is_some() {
+        true => Err(UNREAD_ARCHIVE),
+        false => Ok(()),
+    }
+}
+
 pub(super) fn history(
     context: &Context<'_>,
     id: String,
@@ -304,7 +315,11 @@ pub(super) fn history(
     if let Some(error) = &hook.archive_error {
         eprintln!("warning: cannot read the archive: {}", text(error));
     }
-    if hook.found_in.is_empty() {
+    // A node that has not answered has an exit code of its own.
+    if hook.found_in.is_empty() && hook.archive_error.is_some() && !crate::cli::scope::is_partial()
+    {
+        Err(UNREAD_ARCHIVE)
+    } else if hook.found_in.is_empty() {
         Err(Failure::NoHook(id))
     } else {
         Ok(hook)
@@ -319,10 +334,11 @@ fn show(context: &mut Context<'_>, id: String, body: bool, format: Format) -> Re
         }
     }
     let hook = history(context, id, body)?;
-    if body && hook.body_base64.is_none() {
+    let checked = if body { check_archive(&hook) } else { Ok(()) };
+    if body && hook.body_base64.is_none() && checked.is_ok() {
         eprintln!("warning: the headers and the body are no longer available");
     }
-    context.print(format, &hook.json, hook_view::render(&hook, &hook.json))
+    checked.and(context.print(format, &hook.json, hook_view::render(&hook, &hook.json)))
 }
 
 /// Prints exactly the lines that version 0.1.0 printed for a stored hook.
@@ -337,7 +353,9 @@ fn print_key_value(context: &mut Context<'_>, mut hook: Value) -> Result<(), Fai
 }
 
 fn raw_body(context: &mut Context<'_>, id: String) -> Result<(), Failure> {
-    let body = hook_view::body(&history(context, id, true)?.body);
+    let hook = history(context, id, true)?;
+    check_archive(&hook)?;
+    let body = hook_view::body(&hook.body);
     let body = body.ok_or(Failure::Failed(
         "the body is no longer available; only the archive keeps finished hooks",
     ))?;

@@ -71,6 +71,9 @@ fn skip_causes(context: &Context<'_>, request: &ReplayRequest) -> Option<Vec<Str
         Some(match hook.state.as_str() {
             "waiting" => format!("hook {id} is still waiting"),
             "refused" | "quarantined" => format!("hook {id} was never accepted"),
+            _ if hook.archive_error.is_some() => {
+                format!("the archive could not be read for hook {id}")
+            }
             _ if hook.body_base64.is_none() => {
                 format!("the body of hook {id} is not in the archive")
             }

@@ -79,6 +79,7 @@ impl Sample {
 
     pub(super) fn stored(context: &Context<'_>, id: String) -> Result<Sample, Failure> {
         let hook = hook::history(context, id, true)?.body;
+        hook::check_archive(&hook)?;
         let body = hook_view::body(&hook).ok_or_else(|| TestError::NoRequest(hook.id.clone()))?;
         Ok(Sample {
             id: Some(hook.id),

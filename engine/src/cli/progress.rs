@@ -7,11 +7,14 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 pub(super) struct Progress(ProgressBar);
 
 impl Progress {
-    /// Shows a spinner until the total is known.
+    /// Shows a spinner and the elapsed time until the total is known.
     pub(super) fn new(what: impl Into<String>) -> Progress {
         let bar = ProgressBar::new_spinner()
             .with_message(what.into())
             .with_finish(ProgressFinish::AndClear);
+        if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} ({elapsed})") {
+            bar.set_style(style);
+        }
         if !bar.is_hidden() {
             bar.enable_steady_tick(Duration::from_millis(100));
         }

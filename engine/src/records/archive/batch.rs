@@ -10,6 +10,7 @@ use super::ArchiveError;
 use super::layout::{Entry, HOUR_MS, Listing};
 use super::line::Line;
 use super::object::fingerprint;
+use super::read_ahead::ReadAhead;
 use super::readers::Pacer;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::system::Deadline;
@@ -27,6 +28,7 @@ pub(crate) struct Visited {
 /// first, and the first is always looked for, even after the deadline.
 pub(crate) fn visit(
     store: &dyn BackupStore,
+    ahead: Option<&ReadAhead>,
     ids: &[HookId],
     deadline: &Deadline,
     mut each: impl FnMut(&Line<'_>),
@@ -39,7 +41,11 @@ pub(crate) fn visit(
             visited.stopped_at_ms = Some(*period.end());
             break;
         }
-        let listing = Listing::in_parallel(&deadline.system, store, period.end() / HOUR_MS)?;
+        let hour = period.end() / HOUR_MS;
+        let listing = match ahead {
+            Some(ahead) => ahead.listing(store, hour)?,
+            None => Listing::in_parallel(&deadline.system, store, hour)?.into(),
+        };
         let (mut entries, erased) = (listing.objects("", &period), listing.erased());
         let mut missing: HashSet<HookId> = group
             .iter()
@@ -47,7 +53,8 @@ pub(crate) fn visit(
             .filter(|id| !erased.contains(id))
             .collect();
         entries.sort_by_key(|entry| Reverse(entry.last_ms));
-        for entry in entries {
+        for mut entry in entries {
+            entry.read_size(store)?;
             let is_due = |missing: &HashSet<HookId>| {
                 let has_first = !missing.contains(&ids[0]) || time(&ids[0]) > entry.last_ms;
                 has_first && deadline.has_passed()

@@ -7,12 +7,14 @@
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::Arc;
 
 use ankusa_recovery::backup::folder::WriteFile;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_wal::HookId;
 use aws_lc_rs::digest;
 
+use super::read_ahead::Objects;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::element_id::ErasedSet;
 
@@ -38,12 +40,16 @@ pub(crate) struct Entry {
     pub(crate) size: u64,
     pub(crate) first_ms: u64,
     pub(crate) last_ms: u64,
+    /// Set if the object is read with one request, and kept there.
+    pub(super) whole: Option<Arc<Objects>>,
 }
 
 /// The files of one hour, sorted by name.
 pub(crate) struct Listing {
     pub(super) dir: String,
     pub(super) files: Vec<(String, u64)>,
+    /// See [`Entry::whole`].
+    pub(super) whole: Option<Arc<Objects>>,
 }
 
 pub(crate) fn is_bucket(store: &dyn BackupStore) -> bool {
@@ -136,11 +142,20 @@ impl Entry {
 }
 
 impl Listing {
+    pub(super) fn sorted(dir: String, mut files: Vec<(String, u64)>) -> Listing {
+        files.sort_unstable();
+        files.dedup();
+        Listing {
+            dir,
+            files,
+            whole: None,
+        }
+    }
+
     pub(crate) fn of(store: &dyn BackupStore, hour: u64) -> io::Result<Listing> {
         let dir = hour_dir(hour * HOUR_MS);
-        let mut files = store.folder("").list(&dir)?;
-        files.sort_unstable();
-        Ok(Listing { dir, files })
+        let files = store.folder("").list(&dir)?;
+        Ok(Listing::sorted(dir, files))
     }
 
     /// Like [`Listing::of`], but an object needs [`Entry::read_size`] before it is read. In a directory, that
@@ -162,8 +177,7 @@ impl Listing {
         } else {
             files = folder.list(&dir)?;
         }
-        files.sort_unstable();
-        Ok(Listing { dir, files })
+        Ok(Listing::sorted(dir, files))
     }
 
     /// The objects whose names start with `prefix` and that overlap `period`. Other files are ignored.
@@ -178,6 +192,7 @@ impl Listing {
                 size: *size,
                 first_ms,
                 last_ms,
+                whole: self.whole.clone(),
             })
         };
         self.files.iter().filter_map(entry).collect()

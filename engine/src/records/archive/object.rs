@@ -186,6 +186,20 @@ impl Entry {
         if size > READ_BYTES_MAX || offset + u64::from(size) > self.size {
             return Err(self.damaged("invalid size in the index"));
         }
+        if let Some(objects) = &self.whole
+            && let Some(bytes) = objects.get(store, self)?
+        {
+            return Ok(bytes[offset as usize..][..size as usize].to_vec());
+        }
+        self.request(store, offset, size)
+    }
+
+    pub(super) fn request(
+        &self,
+        store: &dyn BackupStore,
+        offset: u64,
+        size: u32,
+    ) -> Result<Vec<u8>, ArchiveError> {
         let mut bytes = vec![0; size as usize];
         if store
             .folder("")

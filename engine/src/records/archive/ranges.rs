@@ -81,9 +81,9 @@ impl Head {
 
     /// The whole hour.
     pub(super) fn complete(self, system: &System, store: &dyn BackupStore) -> io::Result<Listing> {
-        let Listing { dir, mut files } = self.listing;
+        let Listing { dir, mut files, .. } = self.listing;
         let Some((last, _)) = files.last().filter(|_| self.has_more) else {
-            return Ok(Listing { dir, files });
+            return Ok(Listing::sorted(dir, files));
         };
         let bounds = bounds_after(last, self.hour);
         let ranges = Vec::from_iter((0..bounds.len()).map(|index| NameRange {
@@ -118,12 +118,6 @@ fn bounds_after(last: &str, hour: u64) -> Vec<String> {
 }
 
 impl Listing {
-    fn sorted(dir: String, mut files: Vec<(String, u64)>) -> Listing {
-        files.sort_unstable();
-        files.dedup();
-        Listing { dir, files }
-    }
-
     /// Like [`Listing::of`], with several pages at once.
     pub(crate) fn in_parallel(
         system: &System,

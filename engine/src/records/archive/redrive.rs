@@ -101,8 +101,10 @@ impl Redrive {
         let walk = self.walk.take().filter(|walk| walk.position == position);
         let (selection, limit) = (Selection::clone(&page.selection), page.limit);
         let (erasures, system) = (erase::count(&self.core), self.core.node.system.clone());
+        let object_bytes_max = super::read_ahead::job_bytes(&self.core.config.borrow());
         let (walk, (hooks, is_end)) = read(&self.core, TIMEOUT, move |store| {
             let mut walk = walk.map_or_else(|| Walk::new(system, store, period, position), Ok)?;
+            walk.object_bytes_max = object_bytes_max;
             walk.note_erasures(store, erasures)?;
             let page = read_page(store, &mut walk, &selection, limit)?;
             Ok((walk, page))
@@ -132,26 +134,37 @@ impl Redrive {
         if self.core.host.wall_ms() <= period.end() + roll_ms + roll_ms / 4 {
             return Ok(false);
         }
-        let (first, last) = (*period.start(), *period.end());
-        let has_pending = move |core: Rc<Core>| -> LocalFuture<bool> {
-            Box::pin(async move {
-                let (shards, mut found) = (core.shards.borrow().clone(), false);
-                for shard in shards {
-                    each_held(&shard.store, &*core.host, |hook| {
-                        found |= (first..=last).contains(&received_ms(&hook.id.0));
-                    })
-                    .await;
-                }
-                found
-            })
-        };
-        for answer in ask::every_core(&self.core, TIMEOUT, has_pending).await {
-            if answer? {
-                return Err(Waiting::Archive.into());
-            }
+        match has_unarchived(&self.core, period).await? {
+            true => Err(Waiting::Archive.into()),
+            false => Ok(true),
         }
-        Ok(true)
     }
+}
+
+/// Whether this node has hooks of the period that it has yet to archive.
+pub(crate) async fn has_unarchived(
+    core: &Rc<Core>,
+    period: &Period,
+) -> Result<bool, ask::NoAnswer> {
+    let (first, last) = (*period.start(), *period.end());
+    let has_pending = move |core: Rc<Core>| -> LocalFuture<bool> {
+        Box::pin(async move {
+            let (shards, mut found) = (core.shards.borrow().clone(), false);
+            for shard in shards {
+                each_held(&shard.store, &*core.host, |hook| {
+                    found |= (first..=last).contains(&received_ms(&hook.id.0));
+                })
+                .await;
+            }
+            found
+        })
+    };
+    for answer in ask::every_core(core, TIMEOUT, has_pending).await {
+        if answer? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl Target {
@@ -297,7 +310,7 @@ impl Target {
 }
 
 /// The receive times that a job can select.
-fn period_of(page: &Page) -> Period {
+pub(crate) fn period_of(page: &Page) -> Period {
     let (selection, time) = (&page.selection, |id: &HookId| received_ms(&id.0));
     let first = selection.since.max(selection.ids.first().map(time));
     let ends = selection

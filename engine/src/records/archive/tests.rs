@@ -211,7 +211,7 @@ fn an_erased_hook_is_neither_found_nor_replayed() {
     assert_eq!((next(1), next(1)), (Some(MIDNIGHT + 2), None));
     assert!(fetch(&store, id, &later()).unwrap().is_none());
     let mut visited = 0;
-    batch::visit(&store, &[id], &later(), |_| visited += 1).unwrap();
+    batch::visit(&store, None, &[id], &later(), |_| visited += 1).unwrap();
     assert_eq!(visited, 0);
 }
 

@@ -11,6 +11,7 @@ use super::ArchiveError;
 use super::layout::{self, Entry, Listing, Period};
 use super::line::Line;
 use super::object::Frame;
+use super::read_ahead::Objects;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::element_id::ErasedSet;
 use crate::platform::system::System;
@@ -39,6 +40,8 @@ pub(super) enum Next {
 /// An iteration over hours, objects, frames and lines. After an error it must be dropped.
 pub(super) struct Walk {
     pub(super) system: System,
+    /// The memory for reading an object of a bucket whole.
+    pub(super) object_bytes_max: u64,
     period: Period,
     pub(super) position: Position,
     hours: VecDeque<u64>,
@@ -67,6 +70,7 @@ impl Walk {
         hours.retain(|hour| *hour >= position.hour);
         Ok(Walk {
             system,
+            object_bytes_max: 0,
             period,
             position,
             hours: hours.into(),
@@ -116,7 +120,8 @@ impl Walk {
             if done < frame.hooks.len() {
                 self.lines = entry.lines(store, &frame)?.into_iter().skip(done).collect();
             }
-        } else if let Some(entry) = self.objects.pop_front() {
+        } else if let Some(mut entry) = self.objects.pop_front() {
+            entry.whole = layout::is_bucket(store).then(|| Objects::new(self.object_bytes_max));
             let frames = entry.frames(store)?;
             if entry.path != self.position.object {
                 (self.position.object, self.position.line) = (entry.path.clone(), 0);

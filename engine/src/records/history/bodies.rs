@@ -15,6 +15,7 @@ use crate::cores::{Core, ask};
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::system::Deadline;
 use crate::records::archive::batch;
+use crate::records::archive::read_ahead::ReadAhead;
 use crate::records::archive::readers::{self, Pacer};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,6 +40,7 @@ pub(super) async fn map<T: Send + 'static>(
     mut ids: Vec<HookId>,
     purpose: Purpose,
     deadline: Option<&Deadline>,
+    ahead: Option<Arc<ReadAhead>>,
     map: impl Fn(HookId, Vec<u8>) -> T + Clone + Send + 'static,
 ) -> Result<Mapped<T>, HistoryError> {
     // A quarantined hook is not verified, and must not be resent.
@@ -75,7 +77,7 @@ pub(super) async fn map<T: Send + 'static>(
         let each = |line: &crate::records::archive::line::Line<'_>| {
             results.push((line.id, map(line.id, line.to_envelope())))
         };
-        let visited = batch::visit(store, &missing, &deadline, each)?;
+        let visited = batch::visit(store, ahead.as_deref(), &missing, &deadline, each)?;
         Ok((results, visited))
     });
     let (results, visited) = archived.await?;

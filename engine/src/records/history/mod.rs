@@ -20,6 +20,7 @@ mod remembered;
 pub(super) mod requests;
 mod resend;
 mod resend_order;
+mod resend_stream;
 mod row;
 mod scan;
 mod seal;

@@ -25,6 +25,7 @@ use crate::records::archive::layout::{
     self, ALWAYS, Entry, HISTORY_PREFIX, HOUR_MS, Listing, Period,
 };
 use crate::records::archive::object::Frame;
+use crate::records::archive::read_ahead::ReadAhead;
 use crate::records::archive::readers::Pacer;
 use crate::records::index::{Index, Lookup};
 
@@ -33,6 +34,7 @@ pub(super) const ERASURE: &str = "\"erased_at\":";
 
 pub(super) struct Reader<'a> {
     pub(super) system: System,
+    pub(super) ahead: Option<Arc<ReadAhead>>,
     local: Option<&'a dyn BackupStore>,
     pub(super) archive: Option<&'a dyn BackupStore>,
     open: Vec<Arc<Block>>,
@@ -122,6 +124,7 @@ impl<'a> Reader<'a> {
     pub(super) fn empty() -> Reader<'a> {
         Reader {
             system: System::REAL,
+            ahead: None,
             local: None,
             archive: None,
             open: Vec::new(),
@@ -187,7 +190,10 @@ impl<'a> Reader<'a> {
             parts.push(Part::Object(Place::Local, entry));
         }
         if let Some(store) = self.archive {
-            let listing = Listing::for_scan(&self.system, store, hour, with_requests)?;
+            let listing = match &self.ahead {
+                Some(ahead) => ahead.listing(store, hour)?,
+                None => Listing::for_scan(&self.system, store, hour, with_requests)?.into(),
+            };
             self.erased.insert(hour, listing.erased());
             for entry in listing.objects(HISTORY_PREFIX, &ALWAYS) {
                 if !on_disk.contains(entry.writer()) && self.admits(entry.sealed().1) {

@@ -6,7 +6,7 @@
 //! its cursor is the id of the last hook that it has handled, followed by one more byte if it runs oldest first.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::error::Error;
 use std::ops::Range;
 use std::rc::Rc;
@@ -19,8 +19,9 @@ use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, SinkNo};
 
 use super::resend_order::LastCopies;
+use super::resend_stream::{BODIES_BYTES_MAX, READ_TIME, Stream};
 use super::search::{Purpose, Reach, Row, Search};
-use super::{HistoryError, Writers, bodies};
+use super::{HistoryError, Writers};
 use crate::cores::{Core, ask};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::LaneState;
@@ -29,15 +30,11 @@ use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::redrive::split::Splitter;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::disk::NodeDisk;
-use crate::records::archive::{PAGE_BYTES, Target, erase};
+use crate::records::archive::{PAGE_BYTES, Target};
 use crate::shard::Shard;
 
-/// The limits of one step: its hooks, its time, and the bodies of a step that only counts.
+/// The most hooks in one step.
 const STEP_HOOKS: usize = 256;
-const STEP_TIME: Duration = Duration::from_millis(250);
-const COUNT_BYTES: u64 = 8 << 20;
-/// What a hook is assumed to take in addition to its body.
-const HEAD_BYTES: u64 = 1024;
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A job reports that it waits for an earlier hook after this time.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,6 +49,8 @@ pub(crate) struct Resend {
     /// For a job that runs oldest first, the hooks that remain, newest first.
     remaining: Cell<Option<Vec<HookId>>>,
     copies: RefCell<LastCopies>,
+    /// `None` after a step that has failed.
+    stream: Cell<Option<Stream>>,
     /// The search has met something that it could not examine.
     has_gap: Cell<bool>,
 }
@@ -104,16 +103,21 @@ impl Resend {
             shard,
             remaining: Cell::default(),
             copies: RefCell::default(),
+            stream: Cell::default(),
             has_gap: Cell::new(false),
             core,
         })
     }
 
     /// Up to `limit` hooks below `before`, and where to continue.
-    async fn newest(&self, before: HookId, limit: usize) -> Result<Rows, Box<dyn Error>> {
-        let found = self
-            .search
-            .find(&self.core, Some(before), limit, STEP_TIME)
+    async fn newest(
+        &self,
+        search: &Search,
+        before: HookId,
+        limit: usize,
+    ) -> Result<Rows, Box<dyn Error>> {
+        let found = search
+            .find(&self.core, Some(before), limit, READ_TIME)
             .await?;
         if let Some(error) = found.archive_error {
             return Err(error.into());
@@ -125,6 +129,7 @@ impl Resend {
     /// The first `limit` hooks between two ids, oldest first, and where to continue.
     async fn oldest(
         &self,
+        search: &Search,
         after: HookId,
         before: HookId,
         limit: usize,
@@ -139,8 +144,13 @@ impl Resend {
                     }
                     row.trace.id
                 };
-                self.all_in(HookId::default()..before, STEP_HOOKS, note)
-                    .await?
+                self.all_in(
+                    search,
+                    HookId::default()..before,
+                    limit.max(STEP_HOOKS),
+                    note,
+                )
+                .await?
             }
         };
         ids.truncate(ids.partition_point(|id| *id > after));
@@ -149,7 +159,9 @@ impl Resend {
             return Ok((Vec::new(), None));
         };
         let end = HookId((u128::from_be_bytes(newest.0) + 1).to_be_bytes());
-        let mut rows = self.all_in(oldest..end, own.len(), |row| row).await?;
+        let mut rows = self
+            .all_in(search, oldest..end, own.len(), |row| row)
+            .await?;
         rows.reverse();
         let next = (!later.is_empty()).then_some(newest);
         self.remaining.set(Some(ids));
@@ -159,6 +171,7 @@ impl Resend {
     /// Maps the hooks of a range, newest first.
     async fn all_in<T>(
         &self,
+        search: &Search,
         ids: Range<HookId>,
         page_hooks: usize,
         map: impl Fn(Row) -> T,
@@ -166,7 +179,7 @@ impl Resend {
         let (mut all, mut next) = (Vec::new(), Some(ids.end));
         while let Some(before) = next.filter(|next| *next > ids.start) {
             let rows;
-            (rows, next) = self.newest(before, page_hooks).await?;
+            (rows, next) = self.newest(search, before, page_hooks).await?;
             all.extend(
                 rows.into_iter()
                     .filter(|row| row.trace.id >= ids.start)
@@ -224,9 +237,9 @@ impl Resend {
         if !page.dry_run {
             self.target.check_room()?;
         }
-        let erasures = erase::count(&self.core);
+        let mut stream = Stream::resume(&self.core, self.stream.take(), &page);
         let first = HookId((u128::from(page.started_at_ms + 1) << 80).to_be_bytes());
-        let (wanted, limit) = (&page.selection, page.limit.min(STEP_HOOKS));
+        let (wanted, limit) = (&page.selection, page.limit.clamp(1, STEP_HOOKS));
         let is_selected = |sink: &SinkName| {
             wanted.has_source(&sink.tenant, &sink.source) && wanted.has_sink(&sink.name)
         };
@@ -237,61 +250,33 @@ impl Resend {
                 !page.dry_run && self.shard.dispatch.has_ordered(is_selected).await,
             ),
         };
-        let (mut rows, mut next) = match is_ordered {
-            true => self.oldest(last.unwrap_or_default(), first, limit).await?,
-            false => self.newest(last.unwrap_or(first), limit).await?,
-        };
-        let mut truncate = |rows: &mut Vec<Row>, count: usize| {
-            if count < rows.len() {
-                rows.truncate(count);
-                next = rows.last().map(|row| row.trace.id);
-            }
-        };
+        if stream.rows.is_empty() {
+            let count = stream.begin_search(&page).await?;
+            let search = &self.search.clone().with_read_ahead(&stream.archive);
+            (stream.rows, stream.next) = match is_ordered {
+                true => {
+                    self.oldest(search, last.unwrap_or_default(), first, count)
+                        .await?
+                }
+                false => self.newest(search, last.unwrap_or(first), count).await?,
+            };
+        }
         let bytes_max = match page.dry_run {
-            true => COUNT_BYTES,
+            true => BODIES_BYTES_MAX,
             false => PAGE_BYTES as u64,
         };
-        let count = fitting(&rows, bytes_max);
-        truncate(&mut rows, count);
+        let is_copy = |row: &Row| matches!(action(row, wanted), Action::Copy);
+        let ready = stream.ready(bytes_max, is_ordered, is_copy).await?;
+        let mut count = ready.len().min(limit);
         if is_ordered {
-            let count = self.in_order(&rows, wanted).await?;
-            truncate(&mut rows, count);
+            count = self.in_order(&ready[..count], wanted).await?;
         }
-
-        let is_copy = |row: &&Row| matches!(action(row, &page.selection), Action::Copy);
-        let mut ids: Vec<HookId> = rows
-            .iter()
-            .filter(is_copy)
-            .map(|row| row.trace.id)
-            .collect();
-        if is_ordered {
-            ids.reverse();
-        }
-        let mut bodies = HashMap::new();
-        while !ids.is_empty() {
-            let deadline = &self.core.node.system.deadline(STEP_TIME);
-            let read = bodies::map(
-                &self.core,
-                ids.clone(),
-                Purpose::Resend,
-                Some(deadline),
-                |_, envelope| envelope,
-            )
-            .await?;
-            bodies.extend(read.results);
-            self.has_gap.set(self.has_gap.get() || read.damaged > 0);
-            ids.drain(..read.done);
-            // Bodies are read newest first, so only a job in that order can leave the rest to its next step.
-            if let Some(unread) = ids.first().filter(|_| !is_ordered) {
-                let count = rows.iter().take_while(|row| row.trace.id > *unread).count();
-                truncate(&mut rows, count);
-                break;
-            }
-        }
+        let (rows, next) = stream.take(count).await?;
+        self.has_gap.set(self.has_gap.get() || stream.has_gap);
 
         let is_end = next.is_none();
         let mut step = Step::default();
-        if erasures != erase::count(&self.core) {
+        if stream.has_new_erasure() {
             // The page may contain a hook that has just been erased, so it is read again.
             step.cursor = page.cursor;
             return Ok(step);
@@ -303,7 +288,10 @@ impl Resend {
         step.has_gap = self.has_gap.get();
         let (mut dead, mut copies) = (Vec::new(), Vec::new());
         for row in &rows {
-            match (action(row, &page.selection), bodies.remove(&row.trace.id)) {
+            match (
+                action(row, &page.selection),
+                stream.bodies.remove(&row.trace.id),
+            ) {
                 (Action::Retry, _) => dead.push(row.trace.id),
                 (Action::Copy, Some(envelope)) => copies.push(envelope),
                 _ => step.skipped += 1,
@@ -319,18 +307,10 @@ impl Resend {
         retry(&self.core, dead.into(), &page, &mut step).await?;
         drop(pause);
         self.target.add(copies, &page, &mut step).await?;
+        stream.end_step(&step.cursor);
+        self.stream.set(Some(stream));
         Ok(step)
     }
-}
-
-/// How many of the first rows fit in `bytes_max`; at least one.
-fn fitting(rows: &[Row], bytes_max: u64) -> usize {
-    let mut bytes = 0;
-    let fits = |row: &&Row| {
-        bytes += row.trace.size.unwrap_or(0).min(COUNT_BYTES) + HEAD_BYTES;
-        bytes <= bytes_max
-    };
-    rows.iter().take_while(fits).count().max(1)
 }
 
 /// What one core has done with the dead letters of a step.

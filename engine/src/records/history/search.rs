@@ -24,6 +24,7 @@ use crate::cores::Core;
 use crate::expression::SyntaxError;
 use crate::jobs::redrive::job::Selection;
 use crate::records::archive::layout::DAY_MS;
+use crate::records::archive::read_ahead::ReadAhead;
 use crate::records::archive::{Archive, coverage};
 use crate::routing::Condition;
 
@@ -81,6 +82,7 @@ pub(crate) struct Search {
     key: Option<String>,
     purpose: Purpose,
     reach: Reach,
+    ahead: Option<Arc<ReadAhead>>,
 }
 
 /// One page of a search.
@@ -151,11 +153,18 @@ impl Search {
             key: None,
             purpose,
             reach: Reach::Node,
+            ahead: None,
         })
     }
 
     pub(crate) fn with_reach(self, reach: Reach) -> Search {
         Search { reach, ..self }
+    }
+
+    /// Reads the archive through what a job keeps of it.
+    pub(super) fn with_read_ahead(self, ahead: &Arc<ReadAhead>) -> Search {
+        let ahead = Some(Arc::clone(ahead));
+        Search { ahead, ..self }
     }
 
     /// Selects the hooks whose dedupe key is `key`, or has it as a part.
@@ -389,7 +398,13 @@ impl Search {
         let reads_archive = core.archive.borrow().is_some()
             && page.archive_error.is_none()
             && !round.selects_only_stored();
-        let run = |round: Round| move |reader: &mut Reader<'_>| round.run(reader);
+        let run = |round: Round| {
+            let ahead = self.ahead.clone();
+            move |reader: &mut Reader<'_>| {
+                reader.ahead = ahead;
+                round.run(reader)
+            }
+        };
         if matches!(self.reach, Reach::Archive) {
             return read(core, Place::Archive, run(round.clone())).await;
         }
@@ -503,7 +518,7 @@ async fn drop_mismatches(
     let by_value = search.filter(core);
     let verdict = move |id, envelope: Vec<u8>| by_value.by_request(&mut Trace::new(id), &envelope);
     let ids = stored.hooks.iter().map(|(id, _)| *id).collect();
-    let read = bodies::map(core, ids, Purpose::List, None, verdict).await?;
+    let read = bodies::map(core, ids, Purpose::List, None, None, verdict).await?;
     let may_match = |id: &HookId| !matches!(read.results.get(id), Some(Ok(false)));
     stored.hooks.retain(|(id, _)| may_match(id));
     Ok(())
@@ -534,7 +549,7 @@ async fn decide(
     }
     let deadline = core.node.system.deadline(time_limit);
     let deadline = has_archive.then_some(&deadline);
-    let mut mapped = bodies::map(core, ids.clone(), Purpose::List, deadline, examine).await?;
+    let mut mapped = bodies::map(core, ids.clone(), Purpose::List, deadline, None, examine).await?;
     found.damaged += mapped.damaged;
     if let Some(unread) = ids.get(mapped.done) {
         found.hooks.retain(|hook| hook.trace.id > *unread);

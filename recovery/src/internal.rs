@@ -10,10 +10,11 @@ use ankusa_intake::Verified;
 use ankusa_wal::{BackupSource, Disk, Host, Record, State, StoreConfig};
 
 pub use crate::apply::routes::SinkFilter;
-pub use crate::backup::shard_copy::{CopiedShard, ShardCopy};
+pub use crate::backup::shard_copy::{CopiedFile, CopiedShard, ShardCopy, ShardFile};
 use crate::backup::{Prefix, Run, SendError, SigningKey};
 pub use crate::objects::bucket::is_in_cold_storage;
 use crate::objects::{S3Settings, S3Store};
+pub use crate::restore::files::{check_file, sync_unpacked, unpack_file};
 use crate::restore::{self, RestoreError, Trail};
 
 /// The names that a listing must include. The default is all.

@@ -1,4 +1,5 @@
-//! Copies the files of one shard into a backup. The copies of several shards can run on separate threads.
+//! Copies the files of one shard into a backup. The copies of several shards can run on separate threads,
+//! and in a bucket also those of several files.
 //!
 //! Existing objects are not copied again: the new part of a segment becomes an object of its own.
 //! A copy uses one buffer, and checks the owner file before every write. Blocking.
@@ -36,6 +37,31 @@ pub struct CopiedShard {
     pub(super) sent: Sent,
 }
 
+/// A file of a shard other than its checkpoint.
+#[derive(Clone, Copy)]
+pub enum ShardFile<'a> {
+    /// Dedupe keys.
+    Generation(&'a FileSource),
+    /// A segment of the WAL.
+    Segment(&'a SegmentSource),
+}
+
+impl<'a> ShardFile<'a> {
+    /// All of them, in the order of the manifest.
+    pub fn of(source: &'a BackupSource) -> Vec<ShardFile<'a>> {
+        let generations = source.generations.iter().map(ShardFile::Generation);
+        generations
+            .chain(source.segments.iter().map(ShardFile::Segment))
+            .collect()
+    }
+}
+
+/// A file whose objects are written.
+pub struct CopiedFile {
+    entry: FileEntry,
+    sent: Sent,
+}
+
 impl ShardCopy {
     /// The bytes to copy, unless objects of earlier backups are missing.
     pub fn expected_bytes(&self, source: &BackupSource) -> u64 {
@@ -58,67 +84,86 @@ impl ShardCopy {
 
     /// Copies the parts that `folder`, the prefix of the backup, does not have yet.
     pub fn send(
-        self,
+        mut self,
         folder: &dyn Folder,
         files: &dyn ShardFiles,
         source: &BackupSource,
         meter: &mut dyn Meter,
     ) -> Result<CopiedShard, SendError> {
-        let copier = Copier {
-            plan: self,
-            folder,
-            sent: Sent::default(),
-            buffer: vec![0; COPY_BYTES],
-        };
-        copier.shard(files, source, meter)
+        let mut copied = Vec::from_iter(self.begin(folder, files, source, meter)?);
+        for file in ShardFile::of(source) {
+            copied.extend(self.send_file(file, folder, files, source, meter)?);
+        }
+        Ok(self.finish(source, copied))
     }
-}
 
-fn generation_stem(generation: &FileSource) -> String {
-    let number = ankusa_wal::generation::parse_name(&generation.file).unwrap_or_default();
-    layout::stem("dedupe", number, generation.salt)
-}
-
-fn segment_stem(segment: &SegmentSource) -> String {
-    // IMPORTANT: include the move id. A moved segment keeps its number and salt and continues
-    // to grow, so an older copy of the disk would otherwise append its own hooks to the parts
-    // that the newer copy backed up.
-    let use_ = segment.salt ^ u64::from(segment.move_id);
-    layout::stem("segment", segment.segment.0, use_)
-}
-
-struct Copier<'a> {
-    plan: ShardCopy,
-    folder: &'a dyn Folder,
-    sent: Sent,
-    buffer: Vec<u8>,
-}
-
-impl Copier<'_> {
-    fn shard(
-        mut self,
+    /// Lists the shard's objects, and copies the checkpoint. That is small, and the store soon deletes it.
+    pub fn begin(
+        &mut self,
+        folder: &dyn Folder,
         files: &dyn ShardFiles,
         source: &BackupSource,
         meter: &mut dyn Meter,
-    ) -> Result<CopiedShard, SendError> {
+    ) -> Result<Option<CopiedFile>, SendError> {
+        let dir = layout::shard_dir(source.shard.0);
+        folder
+            .make_dir(&dir)
+            .map_err(|e| SendError::io("creating", &dir, e))?;
+        self.known.list_shard(folder, source.shard.0)?;
+        if self.is_ahead {
+            return Ok(None);
+        }
+        let mut copier = self.copier(folder);
+        let entry = copier.checkpoint(files, source, meter)?;
+        Ok(Some(CopiedFile {
+            entry,
+            sent: copier.sent,
+        }))
+    }
+
+    /// Copies one file. `None` if a restore does not need it. In a directory, all files of a shard have the
+    /// same temporary name, so the calls must not overlap.
+    pub fn send_file(
+        &self,
+        file: ShardFile<'_>,
+        folder: &dyn Folder,
+        files: &dyn ShardFiles,
+        source: &BackupSource,
+        meter: &mut dyn Meter,
+    ) -> Result<Option<CopiedFile>, SendError> {
         let shard = source.shard.0;
-        let dir = layout::shard_dir(shard);
-        let made = self.folder.make_dir(&dir);
-        made.map_err(|e| SendError::io("creating", &dir, e))?;
-        self.plan.known.list_shard(self.folder, shard)?;
-        let mut entries = Vec::new();
-        // Copy the checkpoint first. It is small, and the store soon deletes it.
-        if !self.plan.is_ahead {
-            entries.push(self.checkpoint(files, source, meter)?);
+        let mut copier = self.copier(folder);
+        let entry = match file {
+            ShardFile::Generation(own) => copier.generation(files, shard, own, meter)?,
+            ShardFile::Segment(own) => Some(copier.segment(files, shard, own, meter)?),
+        };
+        Ok(entry.map(|entry| CopiedFile {
+            entry,
+            sent: copier.sent,
+        }))
+    }
+
+    fn copier<'a>(&'a self, folder: &'a dyn Folder) -> Copier<'a> {
+        Copier {
+            plan: self,
+            folder,
+            sent: Sent::default(),
         }
-        for generation in &source.generations {
-            if let Some(entry) = self.generation(files, shard, generation, meter)? {
-                entries.push(entry);
-            }
-        }
-        for segment in &source.segments {
-            entries.push(self.segment(files, shard, segment, meter)?);
-        }
+    }
+
+    /// Takes the result of [`ShardCopy::begin`], and then those of all files in their order.
+    pub fn finish(self, source: &BackupSource, copied: Vec<CopiedFile>) -> CopiedShard {
+        let shard = source.shard.0;
+        assert!(
+            copied.len() >= source.segments.len(),
+            "every segment is copied"
+        );
+        let sent = Sent {
+            objects: copied.iter().map(|file| file.sent.objects).sum(),
+            bytes: copied.iter().map(|file| file.sent.bytes).sum(),
+            ..Sent::default()
+        };
+        let mut entries = Vec::from_iter(copied.into_iter().map(|file| file.entry));
         entries.extend(source.empty_slots.iter().map(|file| FileEntry {
             file: file.clone(),
             stem: String::new(),
@@ -139,13 +184,34 @@ impl Copier<'_> {
             hold: marks.offset.hold.map(|hold| hold.0),
             files: entries,
         };
-        Ok(CopiedShard {
+        CopiedShard {
             entry,
-            listed: self.plan.known.lengths,
-            sent: self.sent,
-        })
+            listed: self.known.lengths,
+            sent,
+        }
     }
+}
 
+fn generation_stem(generation: &FileSource) -> String {
+    let number = ankusa_wal::generation::parse_name(&generation.file).unwrap_or_default();
+    layout::stem("dedupe", number, generation.salt)
+}
+
+fn segment_stem(segment: &SegmentSource) -> String {
+    // IMPORTANT: include the move id. A moved segment keeps its number and salt and continues
+    // to grow, so an older copy of the disk would otherwise append its own hooks to the parts
+    // that the newer copy backed up.
+    let use_ = segment.salt ^ u64::from(segment.move_id);
+    layout::stem("segment", segment.segment.0, use_)
+}
+
+struct Copier<'a> {
+    plan: &'a ShardCopy,
+    folder: &'a dyn Folder,
+    sent: Sent,
+}
+
+impl Copier<'_> {
     fn checkpoint(
         &mut self,
         files: &dyn ShardFiles,
@@ -268,10 +334,11 @@ impl Copier<'_> {
             false => Some(folder.create(&unnamed).map_err(writing)?),
         };
         let mut hash = digest::Context::new(&digest::SHA256);
+        let mut buffer = vec![0; COPY_BYTES];
         let mut pos = piece.from;
         while pos < piece.to {
-            let wanted = (piece.to - pos).min(self.buffer.len() as u64) as usize;
-            let got = piece.read(&mut *file, pos, &mut self.buffer[..wanted])?;
+            let wanted = (piece.to - pos).min(buffer.len() as u64) as usize;
+            let got = piece.read(&mut *file, pos, &mut buffer[..wanted])?;
             hash.update(got);
             if let Some(out) = &mut out {
                 out.write(got).map_err(writing)?;

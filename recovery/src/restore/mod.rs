@@ -7,16 +7,13 @@
 //!
 //! The functions block, except [`stamp`], which runs on the executor of the disk that it is given.
 
+pub(crate) mod files;
 pub mod search;
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::io;
 use std::rc::Rc;
 
 use ankusa_wal::data_dir::{HomeError, Restoring, StoreFacts, StoreOrigin};
-use ankusa_wal::disk::flush;
 use ankusa_wal::{
     CloseError, Disk, Host, Incarnation, OpenError, Record, ShardId, State, Store, StoreConfig,
     TrailRow, mutations,
@@ -25,7 +22,7 @@ use thiserror::Error;
 
 use crate::backup::catalog::{self, CatalogError, Progress};
 use crate::backup::folder::Folder;
-use crate::backup::manifest::{FileEntry, Manifest, SigningKey};
+use crate::backup::manifest::{Manifest, SigningKey};
 use crate::backup::owner;
 
 /// Why a restore failed. Startup refuses a partly restored directory, and the next restore clears
@@ -175,55 +172,14 @@ pub fn unpack(
     for shard in &manifest.shards {
         let dir = into.shard_dir(ShardId(shard.shard));
         for file in &shard.files {
-            write_file(folder, &dir, file, &mut |bytes| {
+            files::unpack_file(folder, manifest, &dir, file, &mut |bytes| {
                 done += bytes;
                 progress(done, of);
-            })
-            .map_err(|error| match catalog::superseded(folder, manifest) {
-                Some(gone) => RestoreError::Backup(gone),
-                None => error,
             })?;
-            mutations::point("restore.file_written");
         }
-        let synced = File::open(&dir).and_then(|dir| flush::sync_all(&dir));
-        synced.map_err(|source| io_error("syncing", &dir, source))?;
+        files::sync_unpacked(&dir)?;
     }
     Ok(())
-}
-
-fn write_file(
-    folder: &dyn Folder,
-    dir: &Path,
-    file: &FileEntry,
-    wrote: &mut dyn FnMut(u64),
-) -> Result<(), RestoreError> {
-    let path = dir.join(&file.file);
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let created = options.open(&path);
-    let mut out = created.map_err(|source| io_error("creating", &path, source))?;
-    for part in &file.parts {
-        let mut failed = None;
-        catalog::stream(folder, part, &mut |bytes| {
-            if failed.is_none() {
-                failed = out.write_all(bytes).err();
-                wrote(bytes.len() as u64);
-            }
-            Ok(())
-        })?;
-        if let Some(source) = failed {
-            return Err(io_error("writing", &path, source));
-        }
-    }
-    flush::sync_all(&out).map_err(|source| io_error("syncing", &path, source))
-}
-
-fn io_error(doing: &'static str, path: &Path, source: io::Error) -> RestoreError {
-    RestoreError::Io {
-        doing,
-        path: path.display().to_string(),
-        source,
-    }
 }
 
 /// Durably records the new incarnation in an unpacked shard, with an optional lifecycle event, and

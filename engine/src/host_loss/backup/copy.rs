@@ -5,49 +5,31 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ankusa_recovery::backup::folder::ReadFile;
-use ankusa_recovery::backup::{Meter, Run, SendError, ShardDir, ShardFiles};
+use ankusa_recovery::backup::{Run, SendError, ShardDir, ShardFiles};
 use ankusa_recovery::internal::{CopiedShard, ShardCopy, add_shard, plan_shard};
 use ankusa_wal::data_dir::shard_dir;
-use ankusa_wal::relocate::Pace;
 use ankusa_wal::{BackupSource, Lsn, Seq, ShardId, mutations};
 
 use super::pins::{self, Answer};
 use super::stores::prefix_of;
+use super::throttle::{PIN_TIMEOUT, Throttle};
 use super::worker::{Parts, RunError};
-use crate::cores::backups::Shared;
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
-use crate::platform::system::{System, lock};
+use crate::platform::system::System;
 use crate::routing::order::Token;
 
 /// How long a shard may take for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a slow store may keep the WAL from reusing a shard's segments. Pauses for the rate limit
-/// do not count. The next run reuses the objects that were completed.
-pub(super) const PIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-
-/// How far a copy may run ahead of its rate. Commits wait behind the reads of a burst.
-const BURST_US: u64 = 2_000;
 
 /// No other copy starts during a larger one. Its time depends on the bandwidth, so the others would
 /// only hold more buffers and pins.
 const PARALLEL_BYTES_MAX: u64 = 4 << 20;
-
-/// Limits the copy rate until the node shuts down, and enforces [`PIN_TIMEOUT`]. Clones share the rate.
-#[derive(Clone)]
-struct Throttle {
-    pace: Arc<Mutex<Pace>>,
-    began: Instant,
-    pin_deadline: Instant,
-    shared: Arc<Shared>,
-    system: System,
-}
 
 /// A shard's files with the checkpoint already open. A pin does not cover the checkpoint file, so
 /// later checkpoints can delete it while a slow store is answering.
@@ -334,52 +316,5 @@ impl ShardFiles for PinnedFiles<'_> {
             return Ok(open);
         }
         self.dir.open(file)
-    }
-}
-
-impl Throttle {
-    fn new(system: &System, bytes_per_s: u64, shared: &Arc<Shared>) -> Throttle {
-        Throttle {
-            pace: Arc::new(Mutex::new(Pace::new(bytes_per_s).with_burst(BURST_US))),
-            system: system.clone(),
-            began: system.now(),
-            pin_deadline: system.now() + PIN_TIMEOUT,
-            shared: Arc::clone(shared),
-        }
-    }
-
-    fn is_overdue(&self) -> bool {
-        self.system.now() >= self.pin_deadline
-    }
-}
-
-impl Meter for Throttle {
-    fn spend(&mut self, bytes: u64) -> bool {
-        self.shared.copied_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let now_us = (self.system.now() - self.began).as_micros() as u64;
-        let mut left = Duration::from_micros(lock(&self.pace).spend(now_us, bytes));
-        self.pin_deadline += left;
-        while !left.is_zero() && !self.shared.is_hurried.load(Ordering::SeqCst) {
-            let pause = left.min(Duration::from_millis(50));
-            self.system.sleep(pause);
-            left -= pause;
-        }
-        !self.is_overdue() && !self.shared.is_given_up.load(Ordering::SeqCst)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn copy_stops_at_the_pin_deadline_and_rate_limit_pauses_extend_it() {
-        let shared = Arc::new(Shared::default());
-        shared.is_hurried.store(true, Ordering::SeqCst);
-        let system = System::REAL;
-        let mut throttle = Throttle::new(&system, 1 << 20, &shared);
-        throttle.pin_deadline = Instant::now();
-        assert!(!throttle.spend(0));
-        assert!(throttle.spend(1 << 32));
     }
 }

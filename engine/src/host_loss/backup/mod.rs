@@ -12,6 +12,7 @@ pub(crate) mod restore;
 mod stamp;
 pub(crate) mod stores;
 pub(crate) mod text;
+mod throttle;
 mod worker;
 
 pub mod pins;

@@ -14,10 +14,11 @@ use ankusa_recovery::internal::{copy_ahead, defer_pruning_when, report_own_incar
 use ankusa_recovery::restore::search::newest_in_other_prefix;
 use ankusa_wal::{Seq, mutations};
 
-use super::copy::{Copies, PIN_TIMEOUT, ShardEnd};
+use super::copy::{Copies, ShardEnd};
 use super::early::EarlyBackups;
 use super::last_run::{self, RunInfo};
 use super::stores::{Role, SetupError, Store, names_of, prefix_of};
+use super::throttle::PIN_TIMEOUT;
 use super::{BackupRequest, LastRun, Shared};
 use crate::config::Config;
 use crate::cores::backups::Coverage;

@@ -17,6 +17,7 @@ use super::values::Reader;
 pub(crate) struct Extensions {
     pub(crate) fixed: Fixed,
     pub(crate) drain_ms: u64,
+    pub(crate) backup_bytes_per_s: u64,
     pub(crate) env_file: Option<super::env_edits::EnvFile>,
     /// By the key of the store.
     pub(super) credentials: BTreeMap<&'static str, super::resolved::Credentials>,
@@ -57,6 +58,7 @@ impl Extensions {
         Extensions {
             fixed: Fixed::read(root),
             drain_ms: root.int("node.drain_ms"),
+            backup_bytes_per_s: root.int("backup.bytes_per_s"),
             sharing: Sharing::read(root),
             access: AccessConfig::read(&root.at("admin")).into(),
             managed_allow: super::egress::managed::read(&root.at("egress")),

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ankusa_wal::{Seq, ShardId};
 
 use super::trim_limit::TrimLimit;
 use crate::config::Config;
 use crate::platform::states::BackupState;
-use crate::platform::system::System;
+use crate::platform::system::{System, lock};
 
 /// The result of a backup run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,6 +81,13 @@ impl Coverage {
     }
 }
 
+/// [`Shared::copied_bytes`] at some time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CopyMark {
+    pub(crate) at: Instant,
+    pub(crate) bytes: u64,
+}
+
 /// The state of one backup store, shared with its worker thread.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
@@ -103,6 +110,10 @@ pub(crate) struct Shared {
     pub(crate) trim_limit: Mutex<TrimLimit>,
     /// The bytes that this process has read for uploads.
     pub(crate) copied_bytes: AtomicU64,
+    /// `backup.bytes_per_s`.
+    pub(crate) bytes_per_s: AtomicU64,
+    /// The start of the running backup.
+    pub(crate) running: Mutex<Option<CopyMark>>,
     /// Makes the worker skip its pauses between pieces.
     pub(crate) is_hurried: AtomicBool,
     /// The node is stopping, and a later process can delete the expired backups.
@@ -122,6 +133,15 @@ pub(crate) struct Shared {
     pub(crate) reloaded: Mutex<Option<Arc<Config>>>,
     /// The handle of the secondary store. Set only in the state of the primary.
     pub(crate) secondary: Option<Backups>,
+}
+
+impl Shared {
+    pub(crate) fn mark(&self, system: &System) -> CopyMark {
+        CopyMark {
+            at: system.now(),
+            bytes: self.copied_bytes.load(Ordering::Relaxed),
+        }
+    }
 }
 
 pub(crate) enum BackupRequest {
@@ -172,9 +192,14 @@ impl Backups {
         }
     }
 
-    /// Makes the next backups use the credentials in `config`.
+    /// Makes the next backups use the credentials in `config`, and the running one its rate limit.
     pub(crate) fn reload(&self, config: &Arc<Config>) {
         for store in self.stores().filter(|store| store.is_on()) {
+            let limit = config.extensions().backup_bytes_per_s;
+            if store.shared.bytes_per_s.swap(limit, Ordering::Relaxed) != limit {
+                // Its mean rate no longer shows what limits it.
+                *lock(&store.shared.running) = None;
+            }
             let reloaded = store.shared.reloaded.lock();
             *reloaded.unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(config));
         }
@@ -355,12 +380,7 @@ impl Backups {
     }
 }
 
-fn wait(
-    system: &System,
-    done: &Receiver<()>,
-    end: std::time::Instant,
-    tick: &mut impl FnMut(),
-) -> bool {
+fn wait(system: &System, done: &Receiver<()>, end: Instant, tick: &mut impl FnMut()) -> bool {
     loop {
         tick();
         let left = system.until(end);

@@ -138,6 +138,9 @@ responses! {
         pub state: Reported<BackupState>,
         pub age_ms: Option<u64>,
         pub error: Option<String>,
+        /// What limits a backup that has been running for more than a minute, as text for people.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub delay: Option<String>,
     }
 
     pub(crate) struct Queue {

@@ -30,6 +30,7 @@ mod restart;
 mod risk;
 mod senders;
 mod sinks;
+mod slow_backup;
 mod tenant;
 mod traffic;
 mod watch;
@@ -215,7 +216,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         ack_latency: latency(&recent::merge(&acks)),
         store,
         intake: core.intake.as_deref().map(intake),
-        backup: core.backups.is_on().then(|| backup(&core.backups, now_ms)),
+        backup: core.backups.is_on().then(|| backup(core, now_ms)),
         history: history::view(core),
         has_archive: config.archive.store.is_some(),
         queue,
@@ -308,7 +309,8 @@ fn intake(intake: &Intake) -> IntakeStatus {
 }
 
 /// The newest backup in any store, and the error of a store whose last run failed.
-fn backup(backups: &Backups, now_ms: u64) -> BackupStatus {
+fn backup(core: &Core, now_ms: u64) -> BackupStatus {
+    let backups = &core.backups;
     let stores = || std::iter::once(backups).chain(backups.secondary());
     let newest_ms = stores()
         .filter_map(Backups::newest)
@@ -319,5 +321,6 @@ fn backup(backups: &Backups, now_ms: u64) -> BackupStatus {
         state: backups.state(now_ms).into(),
         age_ms: newest_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
         error: failure.map(|(_, text)| text),
+        delay: stores().find_map(|store| slow_backup::delay(&store.shared, &core.node.system)),
     }
 }

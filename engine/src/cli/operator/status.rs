@@ -317,10 +317,14 @@ fn store(store: &StoreStatus) -> String {
 }
 
 fn backup(backup: Option<&BackupStatus>) -> String {
-    match backup.map(|backup| (&backup.state, backup.age_ms)) {
+    let state = match backup.map(|backup| (&backup.state, backup.age_ms)) {
         Some((state, Some(age_ms))) => format!("{}, {} old", text(state), duration(age_ms)),
         Some((_, None)) => "none yet".into(),
         None => "disabled".into(),
+    };
+    match backup.and_then(|backup| backup.delay.as_ref()) {
+        Some(delay) => format!("{state}; {}", text(delay)),
+        None => state,
     }
 }
 

@@ -234,7 +234,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::boolean("backup.require_fresh", "Whether a stale backup makes the node unready.").or("false"),
     Key::int("backup.keep", 1, 1_000, Unit::Of("backups"), "How many backups each store keeps.").or("3"),
     Key::int("backup.fallback_after_ms", 0, 86_400_000, Unit::Millis, "How long a node with an empty data directory waits for an unavailable backup store before it restores from the other store.").or("10000"),
-    Key::int("backup.bytes_per_s", 64 << 10, 1 << 40, Unit::Bytes, "The copy rate limit per second for each store. The final backup at shutdown is not limited.").or("64 MiB"),
+    Key::int("backup.bytes_per_s", 64 << 10, 1 << 40, Unit::Bytes, "The copy rate limit per second for each store. The final backup at shutdown is not limited.").or("64 MiB").live(),
     Key::boolean("backup.configuration", "Whether the node [stores this file and its secrets](../operate/host-loss.md#the-stored-configuration) in `backup.store`. The signing key then unlocks them.").or("false").live(),
     Key::boolean("backup.wait_for_owner", "Whether a starting node [waits](../operate/host-loss.md#two-nodes-with-one-id) while another host accepts hooks with its ID.").or("false").live(),
     Key::map("backup.store", "The primary backup store; required with `backup.enabled`."),

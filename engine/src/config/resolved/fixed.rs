@@ -28,7 +28,6 @@ pub(crate) struct Fixed {
     pub(crate) is_new_node: bool,
     pub(crate) kafka_compression: Compression,
     pub(super) stores: [StoreOptions; 3],
-    pub(crate) backup_bytes_per_s: u64,
     pub(crate) backup_fallback_after: Duration,
     /// The entries of `backup.signing_key` after the first.
     pub(crate) old_signing_keys: Vec<Secret>,
@@ -58,7 +57,6 @@ impl Fixed {
             kafka_compression: Compression::parse(&root.text("intake.kafka.compression"))
                 .unwrap_or_default(),
             stores: STORE_KEYS.map(|key| StoreOptions::read(&root.at(key))),
-            backup_bytes_per_s: root.int("backup.bytes_per_s"),
             backup_fallback_after: Duration::from_millis(root.int("backup.fallback_after_ms")),
             old_signing_keys: signing_keys.into_iter().skip(1).collect(),
             secrets: secrets::SecretsConfig::read(&root.at("secrets")),

@@ -17,7 +17,7 @@ use ankusa_wal::{BackupSource, Lsn, Seq, ShardId, mutations};
 
 use super::pins::{self, Answer};
 use super::stores::prefix_of;
-use super::throttle::{PIN_TIMEOUT, Throttle};
+use super::throttle::Throttle;
 use super::worker::{Parts, RunError};
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
@@ -75,11 +75,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         Copies {
             parts,
             run,
-            throttle: Throttle::new(
-                &parts.system,
-                parts.config.fixed().backup_bytes_per_s,
-                &parts.shared,
-            ),
+            throttle: Throttle::new(&parts.system, &parts.shared),
             running: VecDeque::new(),
         }
     }
@@ -234,7 +230,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
             {
                 return release_pin();
             }
-            throttle.pin_deadline = throttle.system.now() + PIN_TIMEOUT;
+            throttle.begin_shard();
             let copied = copy.send(&*objects.folder(&prefix), &files, &source, &mut throttle);
             release_pin();
             let _ = done.send(Outcome {

@@ -112,6 +112,7 @@ impl Backups {
                 max_age_ms: config.backup.max_age_ms,
                 require_fresh: config.backup.require_fresh,
                 place: store.objects.folder(&stores::prefix_of(&config)).describe(),
+                bytes_per_s: config.extensions().backup_bytes_per_s.into(),
                 secondary,
                 ..Shared::default()
             });

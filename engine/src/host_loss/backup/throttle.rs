@@ -17,38 +17,91 @@ pub(super) const PIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How far a copy may run ahead of its rate. Commits wait behind the reads of a burst.
 const BURST_US: u64 = 2_000;
 
-/// Limits the copy rate until the node shuts down, and enforces [`PIN_TIMEOUT`]. Clones share the rate.
+/// Limits the copy rate until the node shuts down, and enforces [`PIN_TIMEOUT`]. Clones share both.
 #[derive(Clone)]
 pub(super) struct Throttle {
-    pace: Arc<Mutex<Pace>>,
+    rate: Arc<Mutex<Rate>>,
+    pin: Arc<Mutex<PinTime>>,
     began: Instant,
-    pub(super) pin_deadline: Instant,
     shared: Arc<Shared>,
     pub(super) system: System,
 }
 
+struct Rate {
+    bytes_per_s: u64,
+    pace: Pace,
+}
+
+impl Rate {
+    fn new(bytes_per_s: u64) -> Rate {
+        let pace = Pace::new(bytes_per_s).with_burst(BURST_US);
+        Rate { bytes_per_s, pace }
+    }
+}
+
+struct PinTime {
+    deadline: Instant,
+    paused_until: Instant,
+}
+
+impl PinTime {
+    fn start(now: Instant) -> Arc<Mutex<PinTime>> {
+        Arc::new(Mutex::new(PinTime {
+            deadline: now + PIN_TIMEOUT,
+            paused_until: now,
+        }))
+    }
+
+    /// Pauses that overlap extend the deadline once.
+    fn pause(&mut self, now: Instant, pause: Duration) {
+        self.deadline += (now + pause).saturating_duration_since(self.paused_until.max(now));
+        self.paused_until = self.paused_until.max(now + pause);
+    }
+}
+
 impl Throttle {
-    pub(super) fn new(system: &System, bytes_per_s: u64, shared: &Arc<Shared>) -> Throttle {
+    pub(super) fn new(system: &System, shared: &Arc<Shared>) -> Throttle {
         Throttle {
-            pace: Arc::new(Mutex::new(Pace::new(bytes_per_s).with_burst(BURST_US))),
+            rate: Arc::new(Mutex::new(Rate::new(
+                shared.bytes_per_s.load(Ordering::Relaxed),
+            ))),
+            pin: PinTime::start(system.now()),
             system: system.clone(),
             began: system.now(),
-            pin_deadline: system.now() + PIN_TIMEOUT,
             shared: Arc::clone(shared),
         }
     }
 
+    /// Starts the time of one shard's pin, which only later clones share.
+    pub(super) fn begin_shard(&mut self) {
+        self.pin = PinTime::start(self.system.now());
+    }
+
     pub(super) fn is_overdue(&self) -> bool {
-        self.system.now() >= self.pin_deadline
+        self.system.now() >= lock(&self.pin).deadline
+    }
+
+    /// The pause that these bytes cost at the current limit.
+    fn pause_for(&self, bytes: u64) -> Duration {
+        let now = self.system.now();
+        let bytes_per_s = self.shared.bytes_per_s.load(Ordering::Relaxed);
+        let mut rate = lock(&self.rate);
+        if rate.bytes_per_s != bytes_per_s {
+            *rate = Rate::new(bytes_per_s);
+        }
+        let pause = Duration::from_micros(
+            rate.pace
+                .spend((now - self.began).as_micros() as u64, bytes),
+        );
+        lock(&self.pin).pause(now, pause);
+        pause
     }
 }
 
 impl Meter for Throttle {
     fn spend(&mut self, bytes: u64) -> bool {
         self.shared.copied_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let now_us = (self.system.now() - self.began).as_micros() as u64;
-        let mut left = Duration::from_micros(lock(&self.pace).spend(now_us, bytes));
-        self.pin_deadline += left;
+        let mut left = self.pause_for(bytes);
         while !left.is_zero() && !self.shared.is_hurried.load(Ordering::SeqCst) {
             let pause = left.min(Duration::from_millis(50));
             self.system.sleep(pause);
@@ -62,14 +115,31 @@ impl Meter for Throttle {
 mod tests {
     use super::*;
 
+    fn throttle(bytes_per_s: u64) -> Throttle {
+        let shared = Shared {
+            bytes_per_s: bytes_per_s.into(),
+            is_hurried: true.into(),
+            ..Shared::default()
+        };
+        Throttle::new(&System::REAL, &Arc::new(shared))
+    }
+
     #[test]
     fn copy_stops_at_the_pin_deadline_and_rate_limit_pauses_extend_it() {
-        let shared = Arc::new(Shared::default());
-        shared.is_hurried.store(true, Ordering::SeqCst);
-        let system = System::REAL;
-        let mut throttle = Throttle::new(&system, 1 << 20, &shared);
-        throttle.pin_deadline = Instant::now();
+        let mut throttle = throttle(1 << 20);
+        lock(&throttle.pin).deadline = Instant::now();
         assert!(!throttle.spend(0));
         assert!(throttle.spend(1 << 32));
+    }
+
+    #[test]
+    fn a_new_limit_applies_to_a_running_copy() {
+        let throttle = throttle(1 << 20);
+        assert!(throttle.pause_for(1 << 30) > Duration::from_secs(1000));
+        throttle
+            .shared
+            .bytes_per_s
+            .store(1 << 30, Ordering::Relaxed);
+        assert!(throttle.pause_for(1 << 30) <= Duration::from_secs(1));
     }
 }

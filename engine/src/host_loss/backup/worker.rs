@@ -26,7 +26,7 @@ use crate::cores::message::Message;
 use crate::host_loss::takeover::liveness;
 use crate::platform::mesh::Mesh;
 use crate::platform::metrics::{BackupResult, Metric, Registry};
-use crate::platform::system::System;
+use crate::platform::system::{System, lock};
 use crate::shard::home::HomeKeeper;
 
 /// The nice value of backup threads. The cores have 0.
@@ -331,7 +331,9 @@ impl Worker {
             requested.store(false, Ordering::SeqCst);
         }
         let began_at_ms = self.parts.system.wall_ms();
+        *lock(&shared.running) = Some(shared.mark(&self.parts.system));
         let result = self.attempt(began_at_ms);
+        *lock(&shared.running) = None;
         let mut last = LastRun {
             run,
             began_at_ms,

@@ -119,7 +119,7 @@ fn wait_without_store(
 fn restore_with_retries(
     system: &System,
     config: &Config,
-    set_status: impl Fn(String),
+    set_status: impl Fn(String) + Sync,
 ) -> Result<(), restore::Error> {
     let stores = Stores::open(system, config, None)?;
     let mut failing_since: Option<Instant> = None;

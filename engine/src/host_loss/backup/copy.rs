@@ -1,6 +1,6 @@
 //! Copies the shards into a backup: requests a checkpoint from each core in turn, keeps the segments
-//! pinned during the copy, and limits the rate. Small copies run in parallel. With an ordered sink, all
-//! checkpoints are taken first. Blocking; runs on backup threads.
+//! pinned during the copy, and limits the rate. Small copies run in parallel, and so do the files of a large
+//! one to a bucket. With an ordered sink, all checkpoints are taken first. Blocking; runs on backup threads.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -10,8 +10,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use ankusa_recovery::backup::folder::ReadFile;
-use ankusa_recovery::backup::{Run, SendError, ShardDir, ShardFiles};
-use ankusa_recovery::internal::{CopiedShard, ShardCopy, add_shard, plan_shard};
+use ankusa_recovery::backup::{Folder, Run, SendError, ShardDir, ShardFiles};
+use ankusa_recovery::internal::{CopiedShard, ShardCopy, ShardFile, add_shard, plan_shard};
 use ankusa_wal::data_dir::shard_dir;
 use ankusa_wal::{BackupSource, Lsn, Seq, ShardId, mutations};
 
@@ -27,9 +27,10 @@ use crate::routing::order::Token;
 /// How long a shard may take for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// No other copy starts during a larger one. Its time depends on the bandwidth, so the others would
-/// only hold more buffers and pins.
+/// No other shard's copy starts during a larger one, whose own files take all the memory for transfers.
 const PARALLEL_BYTES_MAX: u64 = 4 << 20;
+/// The files of a smaller copy are sent in turn. All copies of a simulation are small.
+const SERIAL_BYTES_MAX: u64 = if cfg!(test) { 0 } else { PARALLEL_BYTES_MAX };
 
 /// A shard's files with the checkpoint already open. A pin does not cover the checkpoint file, so
 /// later checkpoints can delete it while a slow store is answering.
@@ -215,6 +216,15 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         let dir = ShardDir::new(&shard_dir(&config.node.data_dir, id));
         let objects = Arc::clone(&store.objects);
         let prefix = prefix_of(config);
+        // A log in the bucket has one connection, which must keep its share of the link.
+        let is_parallel = objects.folder(&prefix).as_bucket().is_some()
+            && !config.has_bucket_log()
+            && copy.expected_bytes(&source) > SERIAL_BYTES_MAX;
+        let threads = if is_parallel {
+            config.parallel_files()
+        } else {
+            1
+        };
         let mut throttle = self.throttle.clone();
         let (done, outcome) = sync_channel(1);
         let spawned = system.spawn("backup", move || {
@@ -231,7 +241,14 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
                 return release_pin();
             }
             throttle.begin_shard();
-            let copied = copy.send(&*objects.folder(&prefix), &files, &source, &mut throttle);
+            let copied = send(
+                copy,
+                || objects.folder(&prefix),
+                &files,
+                &source,
+                &throttle,
+                threads,
+            );
             release_pin();
             let _ = done.send(Outcome {
                 copied,
@@ -261,6 +278,26 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         }
         result
     }
+}
+
+/// Copies the checkpoint, and then the other files on up to `threads` threads.
+fn send(
+    mut copy: ShardCopy,
+    folder: impl Fn() -> Box<dyn Folder> + Sync,
+    files: &PinnedFiles<'_>,
+    source: &BackupSource,
+    throttle: &Throttle,
+    threads: usize,
+) -> Result<CopiedShard, SendError> {
+    let checkpoint = copy.begin(&*folder(), files, source, &mut throttle.clone())?;
+    let dir = &files.dir;
+    let others = throttle
+        .system
+        .try_map(&ShardFile::of(source), threads, |file| {
+            copy.send_file(*file, &*folder(), dir, source, &mut throttle.clone())
+        })?;
+    let copied = std::iter::once(checkpoint).chain(others).flatten();
+    Ok(copy.finish(source, copied.collect()))
 }
 
 fn ask(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Result<Answer, RunError> {

@@ -6,6 +6,7 @@
 //! later may not be in it. The backup format is defined in `ankusa-recovery`.
 
 mod copy;
+mod download;
 mod early;
 pub(crate) mod last_run;
 pub(crate) mod restore;

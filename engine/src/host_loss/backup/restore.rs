@@ -5,12 +5,13 @@
 
 use std::fmt;
 
-use ankusa_recovery::backup::{CatalogError, check_objects};
+use ankusa_recovery::backup::CatalogError;
 use ankusa_recovery::restore::search::{self, Ambiguous, Candidate};
 use ankusa_recovery::restore::{self, Plan, RestoreError};
 use ankusa_wal::data_dir::Restoring;
 use ankusa_wal::{OpenError, mutations};
 
+use super::download::Download;
 use super::last_run::{RunInfo, was_dual};
 use super::stamp::stamp_shards;
 use super::stores::{Role, SetupError, Stores, Unavailable};
@@ -44,7 +45,7 @@ pub(crate) struct Request {
 }
 
 /// Receives the current step, the bytes done and the total bytes.
-pub(crate) type Progress<'a> = &'a mut dyn FnMut(&str, u64, u64);
+pub(crate) type Progress<'a> = &'a mut (dyn FnMut(&str, u64, u64) + Send);
 
 /// A completed restore.
 pub(crate) struct Restored {
@@ -254,18 +255,20 @@ impl Job<'_> {
         let mut plan = restore::prepare(&*folder, &self.stores.key, &candidate.prefix, number)?;
         plan.facts.incarnation = plan.facts.incarnation.max(self.incarnation_min);
         let backup = format!("backup {number} from the {} store", store.role.name());
+        let download = Download {
+            system: &self.stores.system,
+            config: self.config,
+            store: &*store.objects,
+            manifest: &plan.manifest,
+        };
         if self.request.choice != Choice::NewestValid {
             let step = format!("verifying {backup}");
-            check_objects(&*folder, &plan.manifest, &mut |n, of| {
-                progress(&step, n, of)
-            })?;
+            download.check(|n, of| progress(&step, n, of))?;
         }
         let into = Restoring::begin_vacant(&self.config.node.data_dir, plan.facts.shards)?;
         mutations::point("restore.begun");
         let step = format!("restoring {backup}");
-        restore::unpack(&*folder, &plan.manifest, &into, &mut |n, of| {
-            progress(&step, n, of)
-        })?;
+        download.unpack(&into, |n, of| progress(&step, n, of))?;
         mutations::point("restore.unpacked");
         let run = RunInfo::read(&*folder, &plan.manifest);
         let has_left_dual = run.as_ref().is_some_and(|run| run.has_left_dual);

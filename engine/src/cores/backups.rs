@@ -88,6 +88,15 @@ pub(crate) struct CopyMark {
     pub(crate) bytes: u64,
 }
 
+/// A successful run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Completed {
+    pub(crate) run: u64,
+    /// The size of its backup, and [`Shared::copied_bytes`] at its end.
+    pub(crate) bytes_whole: u64,
+    pub(crate) copied_bytes: u64,
+}
+
 /// The state of one backup store, shared with its worker thread.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
@@ -114,6 +123,12 @@ pub(crate) struct Shared {
     pub(crate) bytes_per_s: AtomicU64,
     /// The start of the running backup.
     pub(crate) running: Mutex<Option<CopyMark>>,
+    /// The last backup that this process has completed.
+    pub(crate) completed: Mutex<Option<Completed>>,
+    /// The first run that includes everything for which a backup has been requested.
+    pub(crate) needed_run: AtomicU64,
+    /// When the shutdown lifted the rate limit.
+    pub(crate) hurried: std::sync::OnceLock<CopyMark>,
     /// Makes the worker skip its pauses between pieces.
     pub(crate) is_hurried: AtomicBool,
     /// The node is stopping, and a later process can delete the expired backups.
@@ -136,6 +151,18 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Returns the number of the next run.
+    fn need_next_run(&self) -> u64 {
+        let run = self.begun.load(Ordering::SeqCst) + 1;
+        self.needed_run.fetch_max(run, Ordering::SeqCst);
+        run
+    }
+
+    fn hurry(&self, system: &System) {
+        self.hurried.get_or_init(|| self.mark(system));
+        self.is_hurried.store(true, Ordering::SeqCst);
+    }
+
     pub(crate) fn mark(&self, system: &System) -> CopyMark {
         CopyMark {
             at: system.now(),
@@ -217,13 +244,14 @@ impl Backups {
     /// Requests a backup now. Returns the number of the run that will include every hook acknowledged before
     /// this call, or `None` if backups are disabled or the worker's queue is full.
     pub fn now(&self) -> Option<u64> {
-        let run = self.shared.begun.load(Ordering::SeqCst) + 1;
+        let run = self.shared.need_next_run();
         self.send(BackupRequest::Now).then_some(run)
     }
 
     /// Requests a backup in every store ahead of the schedule. Requests are merged and rate limited.
     pub(crate) fn request_early(&self, trigger: Trigger) {
         for store in self.stores().filter(|store| store.is_on()) {
+            store.shared.need_next_run();
             let requested = &store.shared.requested[trigger as usize];
             // A full queue holds other requests, and their backups cover this one.
             if !requested.swap(true, Ordering::SeqCst) && !store.send(BackupRequest::Early(trigger))
@@ -310,15 +338,15 @@ impl Backups {
     /// Takes the final backup of the closed shards in every store at once, and calls `tick` while it
     /// waits. Returns true if at least one store completed the backup within `timeout`.
     pub fn last(&self, timeout: Duration, tick: impl FnMut()) -> bool {
-        self.last_on(&System::REAL, timeout, || (), tick)
+        self.last_on(&System::REAL, timeout, || (), tick, |_, _| false)
     }
 
     /// Shortens the final backup by copying what the open shards have so far. The result tells whether
     /// every store has finished.
-    pub(crate) fn copy_ahead(&self) -> impl FnMut() -> bool + use<> {
+    pub(crate) fn copy_ahead(&self, system: &System) -> impl FnMut() -> bool + use<> {
         let mut pending = Vec::from_iter(self.stores().filter_map(|store| {
             store.shared.expects_restart.store(true, Ordering::SeqCst);
-            store.shared.is_hurried.store(true, Ordering::SeqCst);
+            store.shared.hurry(system);
             let (done, is_done) = sync_channel(1);
             store
                 .send(BackupRequest::PrepareLast(done))
@@ -330,13 +358,15 @@ impl Backups {
         }
     }
 
-    /// Like [`Backups::last`]. If backups are enabled, `meanwhile` runs during the backup.
+    /// Like [`Backups::last`]. If backups are enabled, `meanwhile` runs during the backup. `gives_up`
+    /// gets a store and its mark at the start of this call, and can end the wait for that store.
     pub(crate) fn last_on(
         &self,
         system: &System,
         timeout: Duration,
         meanwhile: impl FnOnce(),
         mut tick: impl FnMut(),
+        gives_up: impl Fn(&Backups, CopyMark) -> bool,
     ) -> bool {
         if !self.is_on() {
             return true;
@@ -344,12 +374,12 @@ impl Backups {
         let end = system.now() + timeout;
         let pending: Vec<_> = self
             .stores()
-            .map(|store| store.request_last(system))
+            .map(|store| (store.shared.mark(system), store.request_last(system)))
             .collect();
         meanwhile();
         let mut has_succeeded = false;
-        for (store, done) in self.stores().zip(pending) {
-            let has_ended = wait(system, &done, end, &mut tick);
+        for (store, (began, done)) in self.stores().zip(pending) {
+            let has_ended = wait(system, &done, end, &mut tick, || gives_up(store, began));
             store.shared.is_given_up.store(true, Ordering::SeqCst);
             if !has_ended {
                 tracing::warn!("the final backup to {} timed out", store.place());
@@ -360,7 +390,7 @@ impl Backups {
     }
 
     fn request_last(&self, system: &System) -> Receiver<()> {
-        self.shared.is_hurried.store(true, Ordering::SeqCst);
+        self.shared.hurry(system);
         let (done, is_done) = sync_channel(1);
         if !self.send(BackupRequest::Last(done.clone()))
             && let Some(requests) = self.requests.clone()
@@ -380,13 +410,19 @@ impl Backups {
     }
 }
 
-fn wait(system: &System, done: &Receiver<()>, end: Instant, tick: &mut impl FnMut()) -> bool {
+fn wait(
+    system: &System,
+    done: &Receiver<()>,
+    end: Instant,
+    tick: &mut impl FnMut(),
+    gives_up: impl Fn() -> bool,
+) -> bool {
     loop {
         tick();
         let left = system.until(end);
         match system.recv_timeout(done, left.min(Duration::from_millis(100))) {
             Ok(()) => return true,
-            Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
+            Err(RecvTimeoutError::Timeout) if !left.is_zero() && !gives_up() => {}
             Err(_) => return false,
         }
     }

@@ -80,7 +80,7 @@ impl Node<'_> {
     fn copy_round(&mut self, end: Instant) -> Option<Duration> {
         let began = self.state.system.now();
         let uncopied_bytes = self.uncopied_bytes();
-        let mut has_ended = self.backups.copy_ahead();
+        let mut has_ended = self.backups.copy_ahead(&self.state.system);
         self.serve_until(end, |node| {
             let elapsed = node.state.system.now() - began;
             has_ended() || is_falling_behind(elapsed, node.uncopied_bytes() - uncopied_bytes)

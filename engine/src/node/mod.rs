@@ -11,6 +11,7 @@ pub mod boot;
 mod certificate;
 mod drain;
 mod error;
+mod final_backup;
 mod host_limits;
 pub(crate) mod log_boot;
 mod open;
@@ -556,13 +557,20 @@ impl Node<'_> {
             return close_history();
         }
         tracing::info!("taking the final backup");
+        let early_end = self.early_end(timeout);
+        let gives_up = |store: &_, began| {
+            early_end
+                .as_ref()
+                .is_some_and(|own| own.applies(store, began))
+        };
         let (watchdog, beats) = (&mut self.watchdog, &self.beats);
-        if !self
-            .backups
-            .last_on(&self.state.system, timeout, close_history, || {
-                watchdog.ping_if_due(beats)
-            })
-        {
+        if !self.backups.last_on(
+            &self.state.system,
+            timeout,
+            close_history,
+            || watchdog.ping_if_due(beats),
+            gives_up,
+        ) {
             tracing::warn!(
                 "the final backup did not complete; hooks acknowledged since the previous backup are not backed up"
             );

@@ -21,7 +21,7 @@ use super::stores::{Role, SetupError, Store, names_of, prefix_of};
 use super::throttle::PIN_TIMEOUT;
 use super::{BackupRequest, LastRun, Shared};
 use crate::config::Config;
-use crate::cores::backups::Coverage;
+use crate::cores::backups::{Completed, Coverage};
 use crate::cores::message::Message;
 use crate::host_loss::takeover::liveness;
 use crate::platform::mesh::Mesh;
@@ -346,6 +346,11 @@ impl Worker {
                 self.set_coverage(ends.map(|end| end.next_seq), None);
                 self.record_run(sent.number);
                 self.record_kept(run);
+                *lock(&shared.completed) = Some(Completed {
+                    run,
+                    bytes_whole: sent.bytes_whole,
+                    copied_bytes: shared.copied_bytes.load(Ordering::Relaxed),
+                });
                 self.record_success(sent.number, began_at_ms);
                 (last.number, last.bytes) = (Some(sent.number), sent.bytes);
                 last.bytes_whole = sent.bytes_whole;

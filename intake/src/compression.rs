@@ -2,7 +2,8 @@
 //!
 //! The client decompresses a whole fetch response at once, and a fetch is limited only by its compressed size.
 //! lz4 shrinks nothing by more than [`RATIO_MAX`]. zstd can shrink a repetitive body a hundred times further, so
-//! its records get random padding. A fetch then expands to at most 128 MiB, or to one batch.
+//! its records get random padding. A fetch then expands to at most a quarter of the node's memory, and on a small
+//! node to 128 MiB, or to one batch.
 
 /// How a Kafka producer compresses its batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,10 +39,15 @@ const RATIO_MAX: usize = 256;
 #[cfg(feature = "kafka")]
 impl Compression {
     /// The size of one fetch of a replay. A broker returns a larger batch whole.
-    pub(crate) fn fetch_bytes(self) -> usize {
+    pub(crate) fn fetch_bytes(self, memory_bytes: Option<u64>) -> u64 {
+        const FETCH_BYTES_MAX: u64 = 16_000_000;
+        const EXPANDED_BYTES_MIN: u64 = 128 << 20;
+        let expanded_bytes = (memory_bytes.unwrap_or(0) / 4).max(EXPANDED_BYTES_MIN);
         match self {
-            Compression::None => 16_000_000,
-            Compression::Lz4 | Compression::Zstd => (128 << 20) / RATIO_MAX,
+            Compression::None => FETCH_BYTES_MAX,
+            Compression::Lz4 | Compression::Zstd => {
+                (expanded_bytes / RATIO_MAX as u64).min(FETCH_BYTES_MAX)
+            }
         }
     }
 
@@ -74,6 +80,18 @@ mod tests {
         ] {
             let found = Compression::parse(word).map(|own| own.padding_bytes(bytes, 1_000_000));
             assert_eq!(found, Some(padding), "{word} {bytes}");
+        }
+    }
+
+    #[test]
+    fn a_compressed_fetch_follows_the_memory() {
+        for (memory_bytes, expected) in [
+            (None, 512 << 10),
+            (Some(256 << 20), 512 << 10),
+            (Some(4 << 30), 4 << 20),
+            (Some(64 << 30), 16_000_000),
+        ] {
+            assert_eq!(Compression::Lz4.fetch_bytes(memory_bytes), expected);
         }
     }
 }

@@ -123,6 +123,7 @@ impl Producer {
             kafka: settings,
             sasl_extensions,
             compression: crate::compression::Compression::None,
+            memory_bytes: None,
         })
     }
 

@@ -80,5 +80,6 @@ pub(crate) fn kafka_client(
         kafka: settings,
         sasl_extensions: extensions.collect(),
         compression,
+        memory_bytes: None,
     }
 }

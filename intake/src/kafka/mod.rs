@@ -105,6 +105,7 @@ impl KafkaLog {
             kafka,
             sasl_extensions,
             compression: Compression::None,
+            memory_bytes: None,
         })
     }
 

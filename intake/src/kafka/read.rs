@@ -82,7 +82,7 @@ fn read(
     }
     let told = |error: &KafkaError| consumer_error(error, topic);
     let consumer: BaseConsumer = settings
-        .consumer(settings.compression)
+        .consumer(settings.compression.fetch_bytes(settings.memory_bytes))
         .create()
         .map_err(|e| told(&e))?;
     let read_from = |position: u64| {

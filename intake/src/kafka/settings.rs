@@ -37,6 +37,8 @@ pub struct ClientSettings {
     pub sasl_extensions: Vec<(String, String)>,
     /// The codec of the producers. A consumer reads every codec.
     pub compression: Compression,
+    /// The node's memory limit, which sizes the fetches of a replay.
+    pub memory_bytes: Option<u64>,
 }
 
 impl std::ops::Deref for ClientSettings {
@@ -212,8 +214,8 @@ impl KafkaSettings {
         config
     }
 
-    /// The consumer of a replay of records that were written with this codec.
-    pub(super) fn consumer(&self, compression: Compression) -> ClientConfig {
+    /// The consumer of a replay.
+    pub(super) fn consumer(&self, fetch_bytes: u64) -> ClientConfig {
         let mut config = self.common("replay");
         let mut set = |key: &str, value: &str| {
             config.set(key, value);
@@ -225,10 +227,7 @@ impl KafkaSettings {
         set("auto.offset.reset", "error");
         set("enable.partition.eof", "true");
         set("check.crcs", "true");
-        set(
-            "fetch.message.max.bytes",
-            &compression.fetch_bytes().to_string(),
-        );
+        set("fetch.message.max.bytes", &fetch_bytes.to_string());
         set("fetch.max.bytes", "64000000");
         // It also limits the buffer for a zstd batch, which the client triples until a record of up to 128 MiB fits.
         set("receive.message.max.bytes", "500000000");

@@ -88,8 +88,9 @@ impl Adapter {
                     return Err(missing);
                 }
                 let compression = config.fixed().kafka_compression;
-                let settings =
+                let mut settings =
                     connection::kafka_client(kafka_settings(intake), &intake.kafka, compression);
+                settings.memory_bytes = config.memory_limit().map(|limit| limit.bytes);
                 ankusa_intake::internal::open_kafka_log(settings)
                     .map(Adapter::Kafka)
                     .map_err(|e| format!("intake.kafka: {e}"))

@@ -26,6 +26,7 @@ fn settings(sasl: Option<Sasl>) -> ClientSettings {
         kafka,
         sasl_extensions: Vec::new(),
         compression: Compression::None,
+        memory_bytes: None,
     }
 }
 

@@ -161,9 +161,14 @@ impl Scheduler {
         now_ms: u64,
     ) -> Verdict {
         let attempts = start.attempt - u32::from(single == Single::Expired);
+        let result = Attempted::of(outcome);
+        let is_unseen = result.failure().is_some_and(|own| !own.meaning.was_seen);
+        // An added try uses no attempt, unless the handler may have run.
+        if single == Single::Decision && is_unseen && start.ticket.held_until_ms.is_some() {
+            return self.finish_undelivered(start, result, now_ms, 0);
+        }
         let lane = self.lanes.get_mut(start.sink);
         let results = &lane.gate.health.results;
-        let result = Attempted::of(outcome);
         let for_sink = match single {
             Single::Expired | Single::UnsignedTest => ForSink::NOTHING,
             Single::RejectedTest => {

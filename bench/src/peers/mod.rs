@@ -13,10 +13,10 @@
 
 pub(crate) mod client;
 pub(crate) mod minio;
-mod nats;
+pub(crate) mod nats;
 mod node;
 pub(crate) mod postgres;
-mod redis;
+pub(crate) mod redis;
 pub(crate) mod server;
 
 use std::path::{Path, PathBuf};

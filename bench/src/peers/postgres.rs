@@ -16,6 +16,8 @@ use super::{Peer, body};
 
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
+const TABLE: &str = "CREATE TABLE hooks (id bigserial PRIMARY KEY, body text NOT NULL)";
+
 const SETTINGS: [(&str, &str); 8] = [
     ("fsync", "on"),
     ("synchronous_commit", "on"),
@@ -68,7 +70,7 @@ pub(crate) fn start(programs: Option<&Path>, dir: &Path, core: usize) -> anyhow:
     let server = Server::start(command, "postgres", dir, address, core)?;
     let begun = Instant::now();
     // PostgreSQL listens before it accepts queries.
-    while let Err(why) = make_table(address) {
+    while let Err(why) = execute(address, TABLE) {
         if begun.elapsed() > START_PATIENCE || !why.to_string().contains("starting up") {
             return Err(why);
         }
@@ -132,13 +134,13 @@ fn startup(out: &mut Vec<u8>) {
     message(0, &payload, out);
 }
 
-fn make_table(address: SocketAddr) -> anyhow::Result<()> {
+/// Runs statements that create a table.
+pub(crate) fn execute(address: SocketAddr, sql: &str) -> anyhow::Result<()> {
     let mut socket = TcpStream::connect(address)?;
     socket.set_read_timeout(Some(Duration::from_secs(10)))?;
     let mut ask = Vec::new();
     startup(&mut ask);
-    let table = b"CREATE TABLE hooks (id bigserial PRIMARY KEY, body text NOT NULL)\0";
-    message(b'Q', table, &mut ask);
+    message(b'Q', format!("{sql}\0").as_bytes(), &mut ask);
     socket.write_all(&ask)?;
     let mut said = Vec::new();
     let mut scratch = [0u8; 4096];

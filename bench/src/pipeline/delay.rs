@@ -25,6 +25,10 @@ pub(crate) struct DelayProxy {
 }
 
 impl DelayProxy {
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// The proxy's threads inherit the caller's CPU mask.
     pub(crate) fn start(
         listen: SocketAddr,

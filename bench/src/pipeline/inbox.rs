@@ -17,7 +17,7 @@ use crate::child::Node;
 use crate::peers::postgres;
 use crate::report::Report;
 
-const TABLE: &str = include_str!("../../../docs/examples/inbox.sql");
+pub(super) const TABLE: &str = include_str!("../../../docs/examples/inbox.sql");
 /// The largest batch of the sink.
 const BATCH_ROWS: usize = 512;
 const INSERT: &str = "INSERT INTO ankusa_inbox (idempotency_key, id, tenant_id, source_id, metadata, body) \

@@ -7,6 +7,7 @@ mod ack_times;
 mod actions;
 mod bodies;
 mod boot;
+mod bulk;
 mod cores;
 mod dead_letters;
 pub(crate) mod delay;
@@ -24,6 +25,7 @@ mod nginx;
 mod order;
 pub(crate) mod page;
 mod pull;
+mod recovery;
 mod replies;
 mod rig;
 mod search;
@@ -99,6 +101,12 @@ enum Part {
     Search,
     /// Lookups among three times --hooks hooks, with dead letters and with a backlog
     Incident,
+    /// How soon the backlog is gone after each of --faults, at the first of --rates; waits at most --hold
+    Recovery,
+    /// Resends, a replay and a lookup of --hooks hooks in a distant bucket; each job runs for at most --hold
+    Resend,
+    /// A backup and a restore of --hooks hooks with a distant bucket, and ack latency during a backup
+    Backup,
 }
 
 impl Part {
@@ -168,6 +176,17 @@ pub(crate) struct PipelineArgs {
         value_name = "SHAPE"
     )]
     shapes: Vec<shapes::Shape>,
+    /// The faults of the part `recovery`. Those of Kafka need --kafka, and dropped packets need root and nft
+    #[arg(
+        long,
+        default_value = "http-hang,http-errors",
+        value_delimiter = ',',
+        value_name = "FAULT"
+    )]
+    faults: Vec<recovery::Case>,
+    /// Megabytes per second of one connection to the bucket, in the parts `resend` and `backup`
+    #[arg(long, default_value_t = 85, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    bucket_speed: u32,
     /// Number of managed sources
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sources: u32,
@@ -273,6 +292,9 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::DeadLetters => dead_letters::run(&rig, &mut report, args.hooks),
         Part::BacklogStalls => actions::backlog(&rig, &mut report, args.hooks),
         Part::SourceStalls => actions::sources(&rig, &mut report, args.sources),
+        Part::Recovery => recovery::run(&rig, &mut report, args),
+        Part::Resend => bulk::resend::run(&rig, &mut report, args),
+        Part::Backup => bulk::backup::run(&rig, &mut report, args),
         Part::Cores => cores::run(&rig, &mut report),
         Part::Fleet => fleet::run(&rig, &mut report, args.hooks),
         Part::History => history::run(&rig, &mut report, args.hooks),

@@ -294,7 +294,7 @@ pub(super) fn at_rate(subject: &Subject, round: &Round, rate: u32) -> Result<Mea
     Ok(measure(subject, &open_loop(subject, round, rate))?)
 }
 
-fn open_loop(subject: &Subject, round: &Round, rate: u32) -> LoadPlan {
+pub(super) fn open_loop(subject: &Subject, round: &Round, rate: u32) -> LoadPlan {
     LoadPlan {
         pace: Pace::Open {
             rate: rate.into(),

@@ -149,6 +149,15 @@ pub(crate) fn by_cores(lines: &[Line<'_>]) -> anyhow::Result<String> {
     )
 }
 
+/// The SVG of waiting hooks against the seconds since a fault began.
+pub(crate) fn backlog(title: &str, lines: &[Line<'_>]) -> anyhow::Result<String> {
+    let (x, y) = extent(lines);
+    let names = ("seconds since the fault began", "waiting hooks");
+    render(title, names, (0.0..x, 0.0..y * 1.1), lines, &|x| {
+        format!("{x:.0}")
+    })
+}
+
 fn render<X, Y>(
     title: &str,
     (x_name, y_name): (&str, &str),

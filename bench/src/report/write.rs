@@ -1,5 +1,6 @@
 //! Writes a report's files and prints its table.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::io;
@@ -28,6 +29,8 @@ pub struct Report {
     curves: Vec<(String, Histogram<u64>)>,
     throughput: Vec<(String, Vec<(f64, f64)>)>,
     extra: serde_json::Map<String, Value>,
+    /// The content of further files, by name.
+    attachments: BTreeMap<&'static str, String>,
 }
 
 /// Why a report could not be written.
@@ -72,12 +75,18 @@ impl Report {
             curves: Vec::new(),
             throughput: Vec::new(),
             extra: serde_json::Map::new(),
+            attachments: BTreeMap::new(),
         }
     }
 
     /// Adds a row of `rounds.csv`.
     pub fn row(&mut self, row: Row) {
         self.rows.push(row);
+    }
+
+    /// Adds a file to the report's directory.
+    pub(crate) fn attach(&mut self, name: &'static str, content: String) {
+        self.attachments.insert(name, content);
     }
 
     /// Adds a figure.
@@ -183,6 +192,9 @@ impl Report {
             source,
         })?;
         file("report.json", &format!("{:#}\n", self.json()))?;
+        for (name, content) in &self.attachments {
+            file(name, content)?;
+        }
         if !self.rows.is_empty() {
             file("rounds.csv", &rounds_csv(&self.rows))?;
         }

@@ -30,6 +30,7 @@ mod raw;
 mod read;
 pub(crate) mod settings;
 mod side;
+mod sink_client;
 mod stall;
 mod token;
 mod topic;

@@ -99,6 +99,7 @@ pub fn open_kafka_log(
 #[cfg(feature = "kafka")]
 pub fn kafka_producer(
     settings: KafkaClientSettings,
+    is_ordered: bool,
 ) -> std::io::Result<(Producer, crate::producer::Driver)> {
-    Producer::kafka_with(settings)
+    Producer::kafka_with(settings, is_ordered)
 }

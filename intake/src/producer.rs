@@ -119,19 +119,21 @@ impl Producer {
         settings: KafkaSettings,
         sasl_extensions: Vec<(String, String)>,
     ) -> io::Result<(Producer, Driver)> {
-        Producer::kafka_with(kafka::settings::ClientSettings {
+        let settings = kafka::settings::ClientSettings {
             kafka: settings,
             sasl_extensions,
             compression: crate::compression::Compression::None,
             memory_bytes: None,
-        })
+        };
+        Producer::kafka_with(settings, false)
     }
 
     #[cfg(feature = "kafka")]
     pub(crate) fn kafka_with(
         settings: kafka::settings::ClientSettings,
+        is_ordered: bool,
     ) -> io::Result<(Producer, Driver)> {
-        let client = kafka::producer::Client::new(settings);
+        let client = kafka::producer::Client::new(settings, is_ordered);
         // Without an I/O driver, handing a message to a busy thread needs no system call.
         Producer::new(
             Client::Kafka(Box::new(client)),

@@ -1,69 +1,75 @@
 //! The Kafka side of [`crate::producer`].
 //!
 //! A broker rejects a whole batch if the batch, or one record in it, is too large or invalid. Such
-//! records are sent again by a second client that does not batch, and only its result is permanent.
+//! records are sent again, each in its own batch, and only that result is permanent.
+//!
+//! An ordered sink has an idempotent client, so a broker drops a request that arrives after its retry. That
+//! works only within one producer ID. All records of such a sink therefore use one client, until it is unusable.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::admin::Admin;
 use super::settings::{ClientSettings, KafkaSettings};
-use super::sink_client::{Native, explain, open, produce};
+use super::sink_client::{Kind, Native, Unusable, close, explain, open, produce, unusable};
 use super::topic;
 use crate::ask::lock;
 use crate::internal::Destination;
 use crate::producer::{CHECK_TIMEOUT, Message, SendError};
 
+/// More than the records that librdkafka holds.
+const PLACES: u32 = 1 << 20;
+const NO_ID: &str = "the brokers refuse a producer ID, so after a timeout an old record can follow newer ones of its key";
+
 pub(crate) struct Client {
     settings: Arc<ClientSettings>,
-    batched: OnceCell<Native>,
+    batched: Mutex<Option<Native>>,
     unbatched: OnceCell<Native>,
+    /// Set for an ordered sink. A record holds one place until its report, or all to be sent alone.
+    places: Option<Arc<Semaphore>>,
 }
 
 impl Client {
-    pub(crate) fn new(settings: ClientSettings) -> Client {
+    pub(crate) fn new(settings: ClientSettings, is_ordered: bool) -> Client {
         Client {
             settings: Arc::new(settings),
-            batched: OnceCell::new(),
+            batched: Mutex::default(),
             unbatched: OnceCell::new(),
+            places: is_ordered.then(|| Arc::new(Semaphore::new(PLACES as usize))),
         }
     }
 
     /// Sends from the calling thread, which saves two wake-ups per message. Returns `None` if the
-    /// message needs [`Client::send`]: no client is open yet, or the broker rejected its batch.
+    /// message needs [`Client::send`]: no client is ready for it, or the broker rejected its batch.
     pub(crate) async fn try_send(
         &self,
         message: &Message<'_>,
         timeout: impl Future<Output = ()>,
     ) -> Option<Result<(), SendError>> {
-        let batched = self.batched.get()?;
+        let batched = lock(&self.batched).clone()?;
+        let place = self.places.clone().map(Semaphore::try_acquire_owned);
+        let place = place.transpose().ok()?;
         tokio::select! {
             biased;
-            result = produce(batched, message) => match result {
+            result = produce(&batched, message, place) => match result {
                 Err(SendError::TooLarge(_) | SendError::Invalid(_)) => None,
+                Err(_) if unusable(&batched).is_some() => None,
                 result => Some(result),
             },
-            () = timeout => Some(Err(explain(batched, Code::MessageTimedOut))),
+            () = timeout => Some(Err(explain(&batched, Code::MessageTimedOut))),
         }
     }
 
     /// Sends a message, and opens the clients that it needs. Runs on the producer's thread.
     pub(crate) async fn send(&self, message: &Message<'_>) -> Result<(), SendError> {
-        let batched = self
-            .batched
-            .get_or_try_init(|| async { open(&self.settings, 10_000) })
-            .await?;
         let attempt = async {
-            match produce(batched, message).await {
+            match self.send_batched(message, 1).await {
                 Err(SendError::TooLarge(_) | SendError::Invalid(_)) => {
-                    let unbatched = self
-                        .unbatched
-                        .get_or_try_init(|| async { open(&self.settings, 1) });
-                    produce(unbatched.await?, message).await
+                    self.send_alone(message).await
                 }
                 result => result,
             }
@@ -71,7 +77,61 @@ impl Client {
         // The library reports its own timeout up to several seconds late.
         let timeout = Duration::from_millis(self.settings.publish_timeout_ms.into());
         let result = tokio::time::timeout(timeout, attempt).await;
-        result.unwrap_or_else(|_| Err(explain(batched, Code::MessageTimedOut)))
+        result.unwrap_or_else(|_| Err(explain(&self.batched()?, Code::MessageTimedOut)))
+    }
+
+    async fn send_alone(&self, message: &Message<'_>) -> Result<(), SendError> {
+        if self.places.is_some() {
+            return self.send_batched(message, PLACES).await;
+        }
+        let unbatched = || async { open(&self.settings, Kind::Unbatched) };
+        produce(
+            self.unbatched.get_or_try_init(unbatched).await?,
+            message,
+            None,
+        )
+        .await
+    }
+
+    /// Tries once more if the client turns out to be unusable.
+    async fn send_batched(&self, message: &Message<'_>, places: u32) -> Result<(), SendError> {
+        let take_places = || async { self.places.clone()?.acquire_many_owned(places).await.ok() };
+        let native = self.batched()?;
+        match produce(&native, message, take_places().await).await {
+            Err(_) if unusable(&native).is_some() => {
+                produce(&self.batched()?, message, take_places().await).await
+            }
+            result => result,
+        }
+    }
+
+    /// Opens or replaces the client if necessary. Runs only on the producer's thread.
+    fn batched(&self) -> Result<Native, SendError> {
+        let current = lock(&self.batched).clone();
+        let kind = match current {
+            None if self.places.is_some() => Kind::Idempotent,
+            None => Kind::Plain,
+            Some(native) => match unusable(&native) {
+                None => return Ok(native),
+                Some(Unusable::NoId) => {
+                    tracing::warn!("an ordered Kafka sink continues without idempotence: {NO_ID}");
+                    Kind::Plain
+                }
+                Some(Unusable::Fatal(error)) => {
+                    tracing::warn!(
+                        error,
+                        "a Kafka sink replaces its client after a fatal error"
+                    );
+                    native.context().kind
+                }
+            },
+        };
+        // Not under the lock, which the cores take too.
+        let native = open(&self.settings, kind)?;
+        if let Some(replaced) = lock(&self.batched).replace(Arc::clone(&native)) {
+            tokio::spawn(close(replaced));
+        }
+        Ok(native)
     }
 
     /// Reads the metadata of a topic. Runs on the producer's thread.
@@ -80,10 +140,11 @@ impl Client {
         topic: Arc<str>,
         reads_settings: bool,
     ) -> Result<Destination, SendError> {
-        let native = self
-            .batched
-            .get_or_try_init(|| async { open(&self.settings, 10_000) });
-        let native = Arc::clone(native.await?);
+        let native = self.batched()?;
+        let checks_id = reads_settings && self.places.is_some();
+        let applicant = checks_id
+            .then(|| open(&self.settings, Kind::IdCheck))
+            .transpose()?;
         let settings = Arc::new(ClientSettings {
             kafka: KafkaSettings {
                 topic: topic.to_string(),
@@ -93,13 +154,35 @@ impl Client {
         });
         let check = tokio::task::spawn_blocking(move || {
             let found = check_topic(&native, &settings)?;
-            Ok(match reads_settings {
-                true => check_settings(&settings, found),
-                false => Destination::Found(found),
-            })
+            if !reads_settings {
+                return Ok(Destination::Found(found));
+            }
+            let checked = check_settings(&settings, found);
+            let Some(risk) = applicant.as_ref().and_then(check_id) else {
+                return Ok(checked);
+            };
+            let (Destination::Found(text) | Destination::Unknown(text)) = checked;
+            Ok(Destination::Unknown(format!("{text}; {risk}")))
         });
         check.await.map_err(|e| SendError::Connect(e.to_string()))?
     }
+}
+
+/// Says why the client has no producer ID. Blocking.
+fn check_id(native: &Native) -> Option<String> {
+    let deadline = Instant::now() + CHECK_TIMEOUT;
+    while Instant::now() < deadline {
+        if native.context().has_id() {
+            return None;
+        }
+        if unusable(native).is_some() {
+            return Some(format!(
+                "{NO_ID}. Allow IdempotentWrite on the cluster, and restart the node"
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Some("the brokers have not assigned a producer ID yet, and the hooks of an ordered sink wait for one".into())
 }
 
 /// Looks for settings with which a topic loses confirmed records.

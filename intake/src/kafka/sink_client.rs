@@ -1,13 +1,17 @@
 //! One librdkafka producer of a sink: its settings, its events and the results of its records.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientContext;
+use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
-use tokio::sync::oneshot;
+use rdkafka::producer::{
+    BaseRecord, DeliveryResult, Producer, ProducerContext, PurgeConfig, ThreadedProducer,
+};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::leader_watch::{self, LeaderWatch};
 use super::settings::ClientSettings;
@@ -24,15 +28,79 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) type Native = Arc<ThreadedProducer<Context>>;
 
-/// Creates a native client that puts at most `batch_max` records in a batch.
-pub(super) fn open(settings: &Arc<ClientSettings>, batch_max: u32) -> Result<Native, SendError> {
+/// The errors with which brokers refuse a producer ID, or a record that has one.
+const ID_REFUSALS: [Code; 4] = [
+    Code::ClusterAuthorizationFailed,
+    Code::UnsupportedFeature,
+    Code::UnsupportedForMessageFormat,
+    Code::UnsupportedVersion,
+];
+/// Further refusals of an ID. The library only logs them, and asks again without end.
+const LOGGED_ID_REFUSALS: [&str; 3] = [
+    "API version not supported",
+    "Invalid request",
+    "Policy violation",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Plain,
+    /// Puts each record in its own batch.
+    Unbatched,
+    /// Has about one batch in flight per partition, so it is slower with distant brokers.
+    Idempotent,
+    /// Idempotent, and knows whether it has a producer ID. It sends nothing.
+    IdCheck,
+}
+
+impl Kind {
+    fn needs_id(self) -> bool {
+        matches!(self, Kind::Idempotent | Kind::IdCheck)
+    }
+}
+
+/// Why a client can send no further record.
+pub(super) enum Unusable {
+    NoId,
+    Fatal(String),
+}
+
+pub(super) fn unusable(native: &Native) -> Option<Unusable> {
+    if native.context().is_id_refused.load(Ordering::Acquire) {
+        return Some(Unusable::NoId);
+    }
+    Some(match native.client().fatal_error()? {
+        (code, _) if ID_REFUSALS.contains(&code) => Unusable::NoId,
+        (_, text) => Unusable::Fatal(text),
+    })
+}
+
+/// Closing blocks, so a core must never drop the last reference.
+pub(super) async fn close(mut native: Native) {
+    loop {
+        match Arc::try_unwrap(native) {
+            Ok(last) => return drop(tokio::task::spawn_blocking(|| drop(last))),
+            Err(shared) => native = shared,
+        }
+        tokio::time::sleep(leader_watch::INTERVAL).await;
+    }
+}
+
+pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native, SendError> {
     let timeout_ms = settings.publish_timeout_ms.to_string();
-    let native: Native = settings
-        .common("producer")
+    let batch_max = if kind == Kind::Unbatched { 1 } else { 10_000 };
+    let mut config = settings.common("producer");
+    if kind.needs_id() {
+        config
+            .set("log_level", "4")
+            .set_log_level(RDKafkaLogLevel::Warning);
+    }
+    if kind == Kind::IdCheck {
+        config.set("statistics.interval.ms", "100");
+    }
+    let native: Native = config
         .set("acks", "all")
-        // Retries hide leader changes. Delivery is unordered, and idempotence would limit
-        // each partition to one batch in flight.
-        .set("enable.idempotence", "false")
+        .set("enable.idempotence", kind.needs_id().to_string())
         // A broker handles one request of a connection at a time, so few large ones are fastest.
         .set("linger.ms", "2")
         .set("max.in.flight.requests.per.connection", "2")
@@ -44,7 +112,7 @@ pub(super) fn open(settings: &Arc<ClientSettings>, batch_max: u32) -> Result<Nat
         .set("message.max.bytes", "100000000")
         .set("message.timeout.ms", &timeout_ms)
         .set("request.timeout.ms", &timeout_ms)
-        .create_with_context(Context::new(settings.publish_timeout_ms))
+        .create_with_context(Context::new(settings, kind))
         .map(Arc::new)
         .map_err(|error| {
             SendError::Connect(match error {
@@ -54,26 +122,31 @@ pub(super) fn open(settings: &Arc<ClientSettings>, batch_max: u32) -> Result<Nat
             })
         })?;
     if token::is_used(settings) {
-        let (native, settings) = (Arc::clone(&native), Arc::clone(settings));
+        let native = Arc::downgrade(&native);
+        let settings = Arc::clone(settings);
         tokio::spawn(async move {
-            loop {
+            while let Some(native) = native.upgrade() {
                 token::give_to_client(native.client(), &settings);
+                drop(native);
                 tokio::time::sleep(TOKEN_INTERVAL).await;
             }
         });
     }
-    tokio::spawn(watch_leaders(Arc::downgrade(&native)));
+    tokio::spawn(watch(Arc::downgrade(&native)));
     Ok(native)
 }
 
 /// Runs until the client is closed.
-async fn watch_leaders(native: Weak<ThreadedProducer<Context>>) {
+async fn watch(native: Weak<ThreadedProducer<Context>>) {
     loop {
         tokio::time::sleep(leader_watch::INTERVAL).await;
         let Some(native) = native.upgrade() else {
             return;
         };
-        if let Some(due) = native.context().watch.due() {
+        if unusable(&native).is_some() {
+            // Its records can then go to the next client.
+            native.purge(PurgeConfig::default().queue().non_blocking());
+        } else if let Some(due) = native.context().watch.due() {
             let refresh = move || native.context().watch.refresh(native.client(), due);
             // It fails only when the runtime stops.
             let _ = tokio::task::spawn_blocking(refresh).await;
@@ -81,8 +154,13 @@ async fn watch_leaders(native: Weak<ThreadedProducer<Context>>) {
     }
 }
 
-pub(super) async fn produce(native: &Native, message: &Message<'_>) -> Result<(), SendError> {
-    let result = match enqueue(native, message) {
+/// `places` are held until the library reports the record, which can be after its sender's timeout.
+pub(super) async fn produce(
+    native: &Native,
+    message: &Message<'_>,
+    places: Option<OwnedSemaphorePermit>,
+) -> Result<(), SendError> {
+    let result = match enqueue(native, message, places) {
         Ok(report) => report.await.unwrap_or(Err(Code::Fail)),
         Err(code) => Err(code),
     };
@@ -92,6 +170,7 @@ pub(super) async fn produce(native: &Native, message: &Message<'_>) -> Result<()
 fn enqueue(
     native: &Native,
     message: &Message<'_>,
+    places: Option<OwnedSemaphorePermit>,
 ) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
     let mut headers = OwnedHeaders::new_with_capacity(message.headers.len());
     for (key, value) in headers_of(message) {
@@ -103,10 +182,14 @@ fn enqueue(
     let (sender, report) = oneshot::channel();
     let watch = &native.context().watch;
     let key = watch.sent(&message.destination);
-    let mut record =
-        BaseRecord::with_opaque_to(&message.destination, Box::new(Waiter { key, sender }))
-            .payload(&message.value[..])
-            .headers(headers);
+    let waiter = Box::new(Waiter {
+        key,
+        sender,
+        _places: places,
+    });
+    let mut record = BaseRecord::with_opaque_to(&message.destination, waiter)
+        .payload(&message.value[..])
+        .headers(headers);
     record.key = message.key.as_deref();
     native.send(record).map_err(|(error, _)| {
         watch.reported(key, false);
@@ -143,6 +226,7 @@ pub(super) fn explain(native: &Native, code: Code) -> SendError {
 pub(super) struct Waiter {
     key: Key,
     sender: oneshot::Sender<Result<(), Code>>,
+    _places: Option<OwnedSemaphorePermit>,
 }
 
 /// Receives the events of a native client, on its polling thread.
@@ -151,19 +235,41 @@ pub(super) struct Context {
     pub(super) connection_error: Mutex<Option<String>>,
     logged_at: Mutex<Option<Instant>>,
     watch: LeaderWatch,
+    pub(super) kind: Kind,
+    has_id: AtomicBool,
+    is_id_refused: AtomicBool,
 }
 
 impl Context {
-    fn new(publish_timeout_ms: u32) -> Context {
+    fn new(settings: &ClientSettings, kind: Kind) -> Context {
         Context {
             connection_error: Mutex::default(),
             logged_at: Mutex::default(),
-            watch: LeaderWatch::new(publish_timeout_ms),
+            watch: LeaderWatch::new(settings.publish_timeout_ms),
+            kind,
+            has_id: AtomicBool::new(false),
+            is_id_refused: AtomicBool::new(false),
         }
+    }
+
+    pub(super) fn has_id(&self) -> bool {
+        assert_eq!(self.kind, Kind::IdCheck, "only it has statistics");
+        self.has_id.load(Ordering::Acquire)
     }
 }
 
 impl ClientContext for Context {
+    fn stats(&self, statistics: rdkafka::Statistics) {
+        let has_id = statistics.eos.is_some_and(|state| state.producer_id >= 0);
+        self.has_id.store(has_id, Ordering::Release);
+    }
+
+    fn log(&self, _: RDKafkaLogLevel, facility: &str, text: &str) {
+        if facility == "GETPID" && LOGGED_ID_REFUSALS.iter().any(|own| text.contains(own)) {
+            self.is_id_refused.store(true, Ordering::Release);
+        }
+    }
+
     fn error(&self, error: KafkaError, reason: &str) {
         // This follows the errors of the single brokers and names no cause.
         if code_of(&error) == Code::AllBrokersDown {
@@ -188,6 +294,9 @@ impl ProducerContext for Context {
             .map_err(|(error, _)| code_of(error));
         if result.is_ok() {
             *lock(&self.connection_error) = None;
+        }
+        if self.kind.needs_id() && result.is_err_and(|code| ID_REFUSALS.contains(&code)) {
+            self.is_id_refused.store(true, Ordering::Release);
         }
         self.watch.reported(waiter.key, result.is_ok());
         // The receiver is gone after a timeout.

@@ -4,6 +4,7 @@ mod batches;
 mod no_group;
 mod no_name;
 mod short_end;
+mod sinks;
 mod threads;
 mod throttled;
 

@@ -39,6 +39,8 @@ pub(crate) struct KafkaSink {
     pub(crate) connection: KafkaConfig,
     #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
     pub(crate) compression: Compression,
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
+    pub(crate) is_ordered: bool,
 }
 
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
@@ -47,6 +49,7 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
     require_address(r, "brokers");
     let kafka = KafkaSink {
         connection: kafka,
+        is_ordered: r.boolean("ordered"),
         compression: Compression::parse(&r.text("compression")).unwrap_or_default(),
     };
     let mut sink = BrokerSinkConfig::read(r, dispatch, kafka, r.text("topic"));

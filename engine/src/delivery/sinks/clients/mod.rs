@@ -24,7 +24,8 @@ impl Connector for KafkaSink {
     fn client(&self, timeout: Duration) -> io::Result<(Box<dyn Client>, Driver)> {
         let settings = connection::kafka(&self.connection, "sink", timeout.as_millis() as u64);
         let settings = connection::kafka_client(settings, &self.connection, self.compression);
-        let (producer, driver) = ankusa_intake::internal::kafka_producer(settings)?;
+        let (producer, driver) =
+            ankusa_intake::internal::kafka_producer(settings, self.is_ordered)?;
         Ok((Box::new(producer), driver))
     }
 

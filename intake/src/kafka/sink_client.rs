@@ -101,9 +101,10 @@ pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native,
     let native: Native = config
         .set("acks", "all")
         .set("enable.idempotence", kind.needs_id().to_string())
-        // A broker handles one request of a connection at a time, so few large ones are fastest.
+        // A broker handles one request of a connection at a time, so large ones are fastest.
         .set("linger.ms", "2")
-        .set("max.in.flight.requests.per.connection", "2")
+        // With fewer, the round trip limits the rate. Idempotence allows no more.
+        .set("max.in.flight.requests.per.connection", "5")
         .set("batch.num.messages", batch_max.to_string())
         .set("compression.codec", settings.compression.word())
         // The partitioner of the Java client.

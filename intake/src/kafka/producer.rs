@@ -153,7 +153,7 @@ impl Client {
             ..ClientSettings::clone(&self.settings)
         });
         let check = tokio::task::spawn_blocking(move || {
-            let found = check_topic(&native, &settings)?;
+            let found = check_topic(&native, &settings, reads_settings)?;
             if !reads_settings {
                 return Ok(Destination::Found(found));
             }
@@ -208,7 +208,11 @@ fn check_settings(settings: &Arc<ClientSettings>, found: String) -> Destination 
     Destination::Unknown(format!("{found}; {risk}"))
 }
 
-fn check_topic(native: &Native, settings: &ClientSettings) -> Result<String, SendError> {
+fn check_topic(
+    native: &Native,
+    settings: &ClientSettings,
+    needs_all_leaders: bool,
+) -> Result<String, SendError> {
     let metadata = native
         .client()
         .fetch_metadata(Some(&settings.kafka.topic), CHECK_TIMEOUT);
@@ -223,7 +227,9 @@ fn check_topic(native: &Native, settings: &ClientSettings) -> Result<String, Sen
         return Err(explain(native, error.into()));
     }
     let partitions = topic.partitions();
-    match partitions.iter().find(|partition| partition.leader() < 0) {
+    let has_leader = partitions.iter().any(|partition| partition.leader() >= 0);
+    let offline = partitions.iter().find(|partition| partition.leader() < 0);
+    match offline.filter(|_| needs_all_leaders || !has_leader) {
         Some(partition) => Err(SendError::Broker(format!(
             "partition {} has no leader",
             partition.id()

@@ -102,3 +102,22 @@ fn a_fatal_error_or_an_old_record_format_replaces_the_client() {
         assert_eq!(rig.brokers.count(InitProducerId), ids, "{error:?}");
     }
 }
+
+#[test]
+fn a_probe_needs_one_leader_and_a_check_needs_all() {
+    let rig = Rig::new(false);
+    for (partition, is_reachable) in [(0, true), (1, false)] {
+        rig.brokers
+            .cluster()
+            .partition_leader(TOPIC, partition, None)
+            .unwrap();
+        assert_eq!(
+            wait_for(internal::is_reachable(&rig.producer, TOPIC)),
+            is_reachable
+        );
+        assert_eq!(
+            rig.check(),
+            Err(SendError::Broker("partition 0 has no leader".into()))
+        );
+    }
+}

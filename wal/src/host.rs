@@ -57,6 +57,13 @@ pub trait Host {
     /// Lets other tasks of this core run.
     fn yield_now(&self) -> LocalFuture<()>;
 
+    /// Waits until no other task of this core holds the result. For computations that need much memory while
+    /// they yield. Not offered to other programs.
+    #[doc(hidden)]
+    fn exclusive_turn(&self) -> LocalFuture<Box<dyn std::any::Any>> {
+        Box::pin(async { Box::new(()) as _ })
+    }
+
     /// 64 random bits; not for secrets.
     fn random(&self) -> u64;
 }

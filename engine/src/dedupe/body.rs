@@ -31,17 +31,32 @@ pub(crate) struct Gzip<'b> {
     left: usize,
 }
 
+/// Detects gzip by its magic number, with which neither JSON nor a form can start.
+pub(crate) fn is_gzip(body: &[u8]) -> bool {
+    body.starts_with(b"\x1f\x8b")
+}
+
+/// The most that the limit on the ratio allows a gzip body to expand to.
+pub(crate) fn expansion_limit(body: &[u8]) -> usize {
+    body.len()
+        .saturating_mul(EXPANSION_MAX)
+        .max(EXPANDED_BYTES_MIN)
+}
+
 impl<'b> Chunks<'b> {
-    /// Detects gzip by its magic number, with which neither JSON nor a form can start.
     pub(crate) fn of(body: &'b [u8]) -> Self {
-        if !body.starts_with(b"\x1f\x8b") {
+        Chunks::up_to(body, EXPANDED_BYTES_MAX)
+    }
+
+    /// `bytes_max` limits only a decompressed body.
+    pub(crate) fn up_to(body: &'b [u8], bytes_max: usize) -> Self {
+        if !is_gzip(body) {
             return Chunks::Plain(body.chunks(SCAN_STEP_BYTES));
         }
-        let limit = body.len().saturating_mul(EXPANSION_MAX);
         Chunks::Gzip(Box::new(Gzip {
             decoder: MultiGzDecoder::new(Input(body.take(INPUT_STEP_BYTES as u64))),
             buffer: vec![0; SCAN_STEP_BYTES],
-            left: limit.clamp(EXPANDED_BYTES_MIN, EXPANDED_BYTES_MAX),
+            left: expansion_limit(body).min(bytes_max),
         }))
     }
 

@@ -23,7 +23,7 @@ pub(crate) mod window;
 #[doc(hidden)]
 pub use crate::released::in_dedupe::*;
 
-pub(crate) use body::Chunks;
+pub(crate) use body::{Chunks, expansion_limit, is_gzip};
 pub use extract::MissingKey;
 pub use hash::{DEDUPE_HASH_BYTES, dedupe_hash};
 pub(crate) use hashed::HashedKeys;

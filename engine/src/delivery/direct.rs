@@ -137,7 +137,8 @@ impl Direct {
             return Decision::default();
         };
         let pause = || routing::yield_if_due(&*self.host);
-        let mut reading = routing::Reading::new(&filters.config, Request::stored(&hook));
+        let request = Request::stored(&hook).on(Some(&*self.host));
+        let mut reading = routing::Reading::new(&filters.config, request);
         reading.select(pause).await
     }
 

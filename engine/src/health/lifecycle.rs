@@ -216,9 +216,7 @@ pub(super) async fn is_wanted(
     let Ok(hook) = Envelope::parse(envelope) else {
         return true;
     };
-    let skipped = routing::skipped_sinks(config.lifecycle.routing(), &hook, || {
-        routing::yield_if_due(host)
-    });
+    let skipped = routing::skipped_sinks(config.lifecycle.routing(), &hook, Some(host));
     skipped.await.iter().all(|name| **name != *sink.as_bytes())
 }
 

@@ -168,7 +168,8 @@ impl<D: Disk> Ingest<D> {
             item.source.verifier.credential_header(),
         );
         let content_type = head.header("content-type").unwrap_or_default();
-        let request = routing::Request::incoming(&headers, content_type, &[], &item.request.body);
+        let request = routing::Request::incoming(&headers, content_type, &[], &item.request.body)
+            .on(Some(&*self.host));
         let event = EventType::read(type_parts(&item.source), &request, &pause).await;
         self.report_accepted(
             item,

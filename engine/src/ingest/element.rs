@@ -152,6 +152,7 @@ pub(crate) struct StoredBatch<'a> {
     source: &'a Source,
     rule: &'a Split,
     headers: Vec<(&'a [u8], &'a [u8])>,
+    _reserved: routing::Reserved,
 }
 
 impl<'a> StoredBatch<'a> {
@@ -159,7 +160,7 @@ impl<'a> StoredBatch<'a> {
     pub(crate) async fn split(
         hook: Envelope<'a>,
         source: &'a Source,
-        host: &dyn Host,
+        ingest: &super::Ingest<impl ankusa_wal::Disk>,
     ) -> Option<(StoredBatch<'a>, Vec<Piece>)> {
         let (rule, limits) = (source.split()?, SplitLimits::REPLAY);
         if hook.verification == Verification::Flagged
@@ -167,10 +168,11 @@ impl<'a> StoredBatch<'a> {
         {
             return None;
         }
-        let (body, pause) = (Bytes::copy_from_slice(hook.body), || {
-            routing::yield_if_due(host)
-        });
-        let pieces = routing::split(rule, &body, limits, pause).await.ok()?;
+        let body = Bytes::copy_from_slice(hook.body);
+        let pause = || routing::yield_if_due(&*ingest.host);
+        let found =
+            routing::split_within(&ingest.services.batch_memory, rule, &body, limits, pause);
+        let (pieces, _reserved) = found.await.ok()?;
         let signatures = source.endpoint.verify.signature_headers();
         let headers = Vec::from_iter(
             hook.headers()
@@ -186,6 +188,7 @@ impl<'a> StoredBatch<'a> {
                 source,
                 rule,
                 headers,
+                _reserved,
             },
             pieces,
         ))

@@ -52,15 +52,16 @@ pub(super) async fn route(
             pending::<()>().await;
         }
     };
-    if let Some(route) = read(config, has_filters, hook, kept, give_up).now_or_never() {
+    if let Some(route) = read(host, config, has_filters, hook, kept, give_up).now_or_never() {
         return route;
     }
     let pause = || routing::yield_if_due(host);
     // Boxed, so that its state does not enlarge the future of every other request.
-    Box::pin(read(config, has_filters, hook, kept, pause)).await
+    Box::pin(read(host, config, has_filters, hook, kept, pause)).await
 }
 
 async fn read<F: Future<Output = ()>>(
+    host: &dyn Host,
     config: &RoutingConfig,
     has_filters: bool,
     hook: &NewHook,
@@ -73,7 +74,7 @@ async fn read<F: Future<Output = ()>>(
     let target = source.endpoint.stored_target(head.target());
     let content_type = head.header("content-type").unwrap_or_default();
     let stored = routing::Request::incoming(&headers, content_type, &target, &hook.request.body);
-    let mut reading = routing::Reading::new(config, stored);
+    let mut reading = routing::Reading::new(config, stored.on(Some(host)));
     let group = match config.group_by {
         None => None,
         // A forged request must not take the turn or the place of a genuine hook.

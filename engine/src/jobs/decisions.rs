@@ -61,9 +61,13 @@ async fn decider_by_rule(host: &dyn Host, config: &Config, envelope: &[u8]) -> O
     let source = config.source(hook.tenant, hook.source)?;
     let reply = source.options().reply.as_ref()?;
     let pause = || routing::yield_if_due(host);
-    routing::is_decision(reply.decisions.as_ref()?, Request::stored(&hook), pause)
-        .await
-        .then(|| reply.sink_name.clone())
+    routing::is_decision(
+        reply.decisions.as_ref()?,
+        Request::stored(&hook).on(Some(host)),
+        pause,
+    )
+    .await
+    .then(|| reply.sink_name.clone())
 }
 
 /// Examines the dead letters of one shard.

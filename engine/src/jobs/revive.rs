@@ -80,8 +80,7 @@ impl Reviver {
             return (Vec::new(), false);
         };
         let filters = config.filters(hook.tenant, hook.source);
-        let skipped =
-            routing::skipped_sinks(filters, hook, || routing::yield_if_due(&*self.host)).await;
+        let skipped = routing::skipped_sinks(filters, hook, Some(&*self.host)).await;
         let archive = config.archive.enabled && !skipped.is_empty();
         (skipped, archive)
     }

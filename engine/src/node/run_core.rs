@@ -442,6 +442,9 @@ async fn serve(
         metrics: Some(Rc::clone(metrics)),
         limiter: Some(core.limiter()),
         order: core.node.order().cloned(),
+        batch_memory: crate::routing::BatchMemory::new(
+            config.queue.max_bytes / core.port.cores() as u64,
+        ),
         gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
     };
     let ingest = Rc::new(Ingest::with_acceptor(parts, services));

@@ -3,19 +3,22 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::{Request, RoutingError, Unreadable, form};
-use crate::dedupe::{Chunks, MissingKey};
+use ankusa_wal::Host;
+
+use super::{Request, RoutingError, Unreadable, form, gzip};
+use crate::dedupe::{MissingKey, is_gzip};
 use crate::expression::{self, DATA_BYTES_MAX, EvalError, Input, InputBudget, Value};
 use crate::syntax::field_scan::{FieldScan, FieldSet, FoundFields};
 
-/// The limit on a decompressed body, which is held in memory.
-const DECOMPRESSED_BYTES_MAX: usize = 4 << 20;
 pub(super) const FORM_TYPE: &[u8] = b"application/x-www-form-urlencoded";
 
 /// A body that is decoded and scanned at most once, and only as far as its readers need.
 pub(super) struct Body<'a> {
     /// Decompressed, once `decoded` is set.
     raw: Cow<'a, [u8]>,
+    host: Option<&'a dyn Host>,
+    /// Held while `raw` is a large decompressed body.
+    turn: Option<gzip::Turn>,
     content_type: &'a [u8],
     decoded: Option<Result<(), Unreadable>>,
     /// The JSON in a form's only field.
@@ -37,6 +40,8 @@ impl<'a> Body<'a> {
         Body {
             raw: request.body.into(),
             content_type: request.content_type,
+            host: request.host,
+            turn: None,
             decoded: None,
             payload: None,
             scan: FieldScan::whole(fields),
@@ -68,10 +73,19 @@ impl<'a> Body<'a> {
         if let Some(decoded) = self.decoded {
             return decoded;
         }
-        match decompress(&self.raw, pause).await {
-            Ok(Cow::Borrowed(_)) => {}
-            Ok(Cow::Owned(bytes)) => self.raw = bytes.into(),
-            Err(why) => return *self.decoded.insert(Err(why.into())),
+        if is_gzip(&self.raw) {
+            // Boxed, so that its state does not enlarge the future of every other request.
+            match Box::pin(gzip::for_reading(
+                &self.raw,
+                self.host,
+                &mut self.turn,
+                pause,
+            ))
+            .await
+            {
+                Ok(bytes) => self.raw = bytes.into(),
+                Err(why) => return *self.decoded.insert(Err(why.into())),
+            }
         }
         self.payload = payload(self.content_type, &self.raw);
         *self.decoded.insert(Ok(()))
@@ -114,6 +128,10 @@ impl<'a> Body<'a> {
             pause().await;
         }
         Ok(self.scan.first(path).ok_or(MissingKey::NotFound)?)
+    }
+
+    pub(super) fn raw(&self) -> &[u8] {
+        &self.raw
     }
 
     pub(super) fn json(&self) -> &[u8] {
@@ -194,24 +212,6 @@ impl<'a> Body<'a> {
             "body{string} is a string; write (body{string} | {filters}){rest}"
         ))
     }
-}
-
-pub(super) async fn decompress<'a, F: Future<Output = ()>>(
-    body: &'a [u8],
-    pause: &impl Fn() -> F,
-) -> Result<Cow<'a, [u8]>, MissingKey> {
-    let mut chunks @ Chunks::Gzip(_) = Chunks::of(body) else {
-        return Ok(body.into());
-    };
-    let mut bytes = Vec::new();
-    while let Some(chunk) = chunks.next_chunk()? {
-        if bytes.len() + chunk.len() > DECOMPRESSED_BYTES_MAX {
-            return Err(MissingKey::ExpansionLimit);
-        }
-        bytes.extend_from_slice(chunk);
-        pause().await;
-    }
-    Ok(bytes.into())
 }
 
 /// GitHub and Slack can send their JSON as the only field of a form, which is called `payload`.

@@ -93,9 +93,10 @@ pub(crate) async fn is_decision<F: Future<Output = ()>>(
 pub(crate) async fn is_success<F: Future<Output = ()>>(
     rule: &SuccessRule,
     (status, body, is_cut): (u16, &[u8], bool),
+    host: &dyn ankusa_wal::Host,
     pause: impl Fn() -> F,
 ) -> Result<bool, RoutingError> {
-    let response = Request::response(status, body);
+    let response = Request::response(status, body).on(Some(host));
     let mut body = Body::new(&response, &rule.fields);
     if is_cut {
         body.set_unreadable(Unreadable::CutResponse);

@@ -1,14 +1,18 @@
 //! Reads a hook's event type, and matches it against the patterns of `events`.
 
+use std::sync::LazyLock;
+
 use smallvec::SmallVec;
 
-use super::body::{self, Body};
+use super::body::Body;
 use super::{Request, Unreadable};
 use crate::config::routing::{EVENT_TYPE_BYTES_MAX, TypePart, is_event_type};
 use crate::dedupe::MissingKey;
-use crate::syntax::field_scan::unescape;
+use crate::syntax::field_scan::{FieldSet, unescape};
 pub(crate) use crate::syntax::wildcard::matches;
 use crate::syntax::{FormScan, SCAN_STEP_BYTES, Scalar};
+
+static NO_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::new([]));
 
 /// Printable text. The usual length needs no allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,11 +48,18 @@ impl EventType {
                     let span = body.first(path, pause).await;
                     span.and_then(|span| event.push_json(&body.json()[span]))
                 }
-                TypePart::Form(name) => match form_field(name, request.body, pause).await {
-                    Ok(Scalar::Short(value)) => event.push(&value),
-                    Ok(Scalar::Long(_)) => Err(Unreadable::InvalidType),
-                    Err(missing) => Err(missing.into()),
-                },
+                TypePart::Form(name) => {
+                    let body = match shared.as_deref_mut() {
+                        Some(body) => body,
+                        None => &mut Body::new(request, &NO_FIELDS),
+                    };
+                    body.decode(pause).await?;
+                    match form_field(name, body.raw(), pause).await {
+                        Ok(Scalar::Short(value)) => event.push(&value),
+                        Ok(Scalar::Long(_)) => Err(Unreadable::InvalidType),
+                        Err(missing) => Err(missing.into()),
+                    }
+                }
             };
             match read {
                 Err(Unreadable::Missing(MissingKey::Header | MissingKey::NotFound))
@@ -101,10 +112,9 @@ impl EventType {
 
 async fn form_field<F: Future<Output = ()>>(
     name: &str,
-    body: &[u8],
+    bytes: &[u8],
     pause: &impl Fn() -> F,
 ) -> Result<Scalar, MissingKey> {
-    let bytes = body::decompress(body, pause).await?;
     // A link inside JSON, XML or multipart data can contain `&type=x&`.
     let first = bytes
         .iter()

@@ -1,5 +1,6 @@
 //! The parts of a request that are stored, and their values in an expression.
 
+use ankusa_wal::Host;
 use ankusa_wal::format::envelope::{Envelope, HeaderPairs};
 use ankusa_wal::hook::Headers;
 
@@ -24,6 +25,7 @@ pub(crate) struct Request<'a> {
     pub(super) is_whole_batch: bool,
     /// A false result drops the hook.
     is_filtered: bool,
+    pub(super) host: Option<&'a dyn Host>,
 }
 
 #[derive(Clone, Copy)]
@@ -43,6 +45,7 @@ impl<'a> Request<'a> {
             status: 0,
             is_whole_batch: false,
             is_filtered: false,
+            host: None,
         }
     }
 
@@ -62,7 +65,13 @@ impl<'a> Request<'a> {
             status: 0,
             is_whole_batch: false,
             is_filtered: false,
+            host: None,
         }
+    }
+
+    /// For a task that runs beside others of its kind. Its core then limits the memory of decompressed bodies.
+    pub(crate) fn on(self, host: Option<&'a dyn Host>) -> Request<'a> {
+        Request { host, ..self }
     }
 
     /// A consumer's response, for `success_when`.

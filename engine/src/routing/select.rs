@@ -120,16 +120,21 @@ impl Reading<'_> {
 }
 
 /// The names of the sinks that do not receive a stored hook. For callers whose list of sinks may come
-/// from another revision of the source.
-pub(crate) async fn skipped_sinks<F: Future<Output = ()>>(
+/// from another revision of the source. Without a `host`, it never waits.
+pub(crate) async fn skipped_sinks(
     config: Option<impl Deref<Target = RoutingConfig>>,
     hook: &Envelope<'_>,
-    pause: impl Fn() -> F,
+    host: Option<&dyn ankusa_wal::Host>,
 ) -> Vec<Box<[u8]>> {
     let Some(config) = config else {
         return Vec::new();
     };
-    let decision = Reading::new(&config, Request::stored(hook))
+    let pause = || async {
+        if let Some(host) = host {
+            super::yield_if_due(host).await;
+        }
+    };
+    let decision = Reading::new(&config, Request::stored(hook).on(host))
         .select(pause)
         .await;
     let sinks = config.sinks.iter().enumerate();

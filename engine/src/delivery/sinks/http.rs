@@ -215,7 +215,8 @@ impl HttpSink {
             ..
         } = &report.response;
         let pause = || routing::yield_if_due(&*self.context.host);
-        let why = match routing::is_success(rule, (*status, body, *is_cut), pause).await {
+        let response = (*status, &body[..], *is_cut);
+        let why = match routing::is_success(rule, response, &*self.context.host, pause).await {
             Ok(true) => return Outcome::Delivered,
             _ if outcome != Outcome::Delivered => return outcome,
             Ok(false) => "is false".into(),

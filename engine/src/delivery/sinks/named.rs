@@ -132,7 +132,9 @@ impl NamedSink {
         let mut added = Additions::default();
         if let Some(shaper) = &self.shaper {
             shaped = shaper
-                .shape(&delivery.hook, || yield_if_due(&*self.host))
+                .shape(&delivery.hook, Some(&*self.host), || {
+                    yield_if_due(&*self.host)
+                })
                 .await;
             if self.persistence.handler.expects_provider()
                 && delivery.hook.verification != Verification::Flagged

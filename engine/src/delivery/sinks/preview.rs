@@ -98,7 +98,7 @@ fn content(
 ) -> Result<Content, RewriteError> {
     let (forward, shaper) = shaping::prepare(config, sink);
     let shaped = shaper.map_or_else(Shaped::default, |shaper| {
-        block_on(shaper.shape(&hook, never_yield))
+        block_on(shaper.shape(&hook, None, never_yield))
     });
     let mut delivery = Delivery {
         hook,

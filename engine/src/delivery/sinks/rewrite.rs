@@ -185,7 +185,7 @@ impl Rewriter {
     ) -> Result<Rewritten<'a>, RewriteError> {
         let (rules, origin) = (&*self.rules, Origin::of(&stored, &self.forward.prefix));
         let is_visible = |name: &[u8]| name == BATCH_CONTEXT || self.forward.forwards(name);
-        let request = Request::stored(&stored).showing(&is_visible);
+        let request = Request::stored(&stored).showing(&is_visible).on(host);
         let values = request
             .evaluate_rules(rules, self.routing.as_deref(), event, || {
                 signing::pause(host)

@@ -92,10 +92,11 @@ impl Shaper {
     pub(super) async fn shape<F: Future<Output = ()>>(
         &self,
         hook: &Envelope<'_>,
+        host: Option<&dyn ankusa_wal::Host>,
         pause: impl Fn() -> F,
     ) -> Shaped {
         let is_visible = |name: &[u8]| name == BATCH_CONTEXT || self.forward.forwards(name);
-        let request = Request::stored(hook).showing(&is_visible);
+        let request = Request::stored(hook).showing(&is_visible).on(host);
         routing::shape(&self.routing, self.sink(), &request, pause).await
     }
 }

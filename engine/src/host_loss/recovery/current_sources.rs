@@ -79,7 +79,7 @@ impl CurrentSources for ConfiguredSources {
         let config = self.sources.get(tenant, source)?.routing().cloned();
         let config = config.filter(|config| config.filters(self.archive))?;
         Some(Box::new(move |hook| {
-            let skipped = routing::skipped_sinks(Some(&*config), hook, routing::never_yield);
+            let skipped = routing::skipped_sinks(Some(&*config), hook, None);
             futures_util::FutureExt::now_or_never(skipped).unwrap_or_default()
         }))
     }

@@ -54,13 +54,15 @@ impl<D: Disk> Ingest<D> {
                 return Err(SplitError::Flagged);
             }
             let limits = SplitLimits::REQUEST;
-            let pieces = routing::split(rule, &hook.request.body, limits, pause).await?;
+            let memory = &self.services.batch_memory;
+            let (pieces, reserved) =
+                routing::split_within(memory, rule, &hook.request.body, limits, pause).await?;
             let fits =
                 |head: &Request| head.head_bytes().len() * pieces.len() <= limits.repeated_bytes;
             let head = element_head(&hook.request, source, rule).filter(fits);
-            Ok((head.ok_or(SplitError::LargeHead)?, pieces))
+            Ok((head.ok_or(SplitError::LargeHead)?, pieces, reserved))
         };
-        let (head, pieces) = match found.await {
+        let (head, pieces, _reserved) = match found.await {
             Ok(found) => found,
             Err(error) => {
                 self.count(AddedMetric::BatchesUnsplit, 1);

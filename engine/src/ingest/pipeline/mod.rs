@@ -125,6 +125,7 @@ pub(crate) struct Services<D: Disk> {
     /// Set if the history is kept on disk.
     pub(crate) arrivals: Option<Arrivals>,
     pub(crate) gaps: CoreGaps,
+    pub(crate) batch_memory: crate::routing::BatchMemory,
     pub(crate) order: Option<std::sync::Arc<crate::routing::order::NodeOrder>>,
 }
 
@@ -184,6 +185,7 @@ impl<D: Disk> Ingest<D> {
             arrivals: None,
             gaps: CoreGaps::default(),
             order: None,
+            batch_memory: crate::routing::BatchMemory::unlimited(),
         };
         Ingest::with_acceptor(parts, services)
     }

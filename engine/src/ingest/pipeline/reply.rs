@@ -204,7 +204,8 @@ impl<D: Disk> Ingest<D> {
         let headers = Kept::of(request, source);
         let target = source.endpoint.stored_target(head.target());
         let content_type = head.header("content-type").unwrap_or_default();
-        let stored = routing::Request::incoming(&headers, content_type, &target, &request.body);
+        let stored = routing::Request::incoming(&headers, content_type, &target, &request.body)
+            .on(Some(&*self.host));
         routing::is_decision(rule, stored, || routing::yield_if_due(&*self.host)).await
     }
 

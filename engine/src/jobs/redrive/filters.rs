@@ -20,8 +20,7 @@ pub(crate) async fn apply_filters<D: Disk>(
     let source = sources.and_then(|sources| sources.find(hook.tenant, hook.source));
     let filters = source.as_ref().and_then(|source| source.filters.as_ref());
     let filters = filters.map(|filters| &*filters.config);
-    let pause = || routing::yield_if_due(&*core.host);
-    let skipped = routing::skipped_sinks(filters, &hook, pause).await;
+    let skipped = routing::skipped_sinks(filters, &hook, Some(&*core.host)).await;
     let state = shard.store.state();
     sinks.retain(|no| (state.names().get(*no)).is_none_or(|sink| !skipped.contains(&sink.name)));
 }

@@ -85,7 +85,10 @@ impl<'a> Splitter<'a> {
         else {
             return Ok(false);
         };
-        let Some((whole, pieces)) = StoredBatch::split(hook, &source, host).await else {
+        let Some(ingest) = self.core.ingest.borrow().clone() else {
+            return Ok(false);
+        };
+        let Some((whole, pieces)) = StoredBatch::split(hook, &source, &ingest).await else {
             return Ok(false);
         };
         let (mut batch, mut stored) = (Batch::default(), 0usize);

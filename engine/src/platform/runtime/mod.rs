@@ -66,6 +66,7 @@ pub struct CoreHost {
     busy: Cell<Duration>,
     /// When [`CoreHost::poll_completions`] last made a system call.
     last_syscall_us: Cell<u64>,
+    exclusive: std::sync::Arc<tokio::sync::Mutex<()>>,
     #[cfg(test)]
     simulated: Option<Rc<dyn Host>>,
 }
@@ -98,6 +99,7 @@ impl CoreHost {
             random: Cell::new(seed | 1),
             busy: Cell::default(),
             last_syscall_us: Cell::new(0),
+            exclusive: Default::default(),
             #[cfg(test)]
             simulated: None,
         })
@@ -114,6 +116,7 @@ impl CoreHost {
                 random: Cell::new(0),
                 busy: Cell::default(),
                 last_syscall_us: Cell::new(0),
+                exclusive: Default::default(),
                 simulated: Some(simulator.host()),
             }),
             _ => CoreHost::with_clock(system.trusted.clone()),
@@ -196,6 +199,11 @@ fn ring_class(class: TaskClass) -> Class {
 }
 
 impl Host for CoreHost {
+    fn exclusive_turn(&self) -> LocalFuture<Box<dyn std::any::Any>> {
+        let turn = self.exclusive.clone().lock_owned();
+        Box::pin(async { Box::new(turn.await) as _ })
+    }
+
     fn wall_ms(&self) -> u64 {
         if_simulated!(self, |host| host.wall_ms());
         wall_ms()

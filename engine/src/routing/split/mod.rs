@@ -9,11 +9,9 @@ mod lines;
 mod tests;
 mod walk;
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 
-use super::body;
+use super::gzip::{self, BatchMemory, Reserved};
 use crate::config::split::Split;
 use crate::dedupe::MissingKey;
 
@@ -89,17 +87,39 @@ pub(crate) struct Piece {
     pub(crate) is_single: bool,
 }
 
-/// Checks the structure of the whole body, so that no part of a broken one is dropped.
+/// [`split_within`] for a caller that holds one batch at a time.
 pub(crate) async fn split<F: Future<Output = ()>>(
     rule: &Split,
     body: &Bytes,
     limits: SplitLimits,
     pause: impl Fn() -> F,
 ) -> Result<Vec<Piece>, SplitError> {
-    let json = match body::decompress(body, &pause).await? {
-        Cow::Borrowed(_) => body.clone(),
-        Cow::Owned(decompressed) => decompressed.into(),
-    };
+    Ok(
+        split_within(&BatchMemory::unlimited(), rule, body, limits, pause)
+            .await?
+            .0,
+    )
+}
+
+/// Checks the structure of the whole body, so that no part of a broken one is dropped. Keep the reservation until
+/// the pieces are committed.
+pub(crate) async fn split_within<F: Future<Output = ()>>(
+    memory: &BatchMemory,
+    rule: &Split,
+    body: &Bytes,
+    limits: SplitLimits,
+    pause: impl Fn() -> F,
+) -> Result<(Vec<Piece>, Reserved), SplitError> {
+    let (json, reserved) = memory.expand(body, gzip::READ_BYTES_MAX, &pause).await?;
+    Ok((split_plain(rule, json, limits, pause).await?, reserved))
+}
+
+async fn split_plain<F: Future<Output = ()>>(
+    rule: &Split,
+    json: Bytes,
+    limits: SplitLimits,
+    pause: impl Fn() -> F,
+) -> Result<Vec<Piece>, SplitError> {
     if rule.is_by_lines() {
         return lines::split(&json, limits, &pause).await;
     }

@@ -451,7 +451,7 @@ impl<B: Backlog + 'static> Inner<B> {
         let (request, pause) = (routing::Request::stored(&hook), || {
             routing::yield_if_due(&*self.host)
         });
-        let key = routing::Reading::new(&own.grouping.routing, request)
+        let key = routing::Reading::new(&own.grouping.routing, request.on(Some(&*self.host)))
             .group(pause)
             .await
             .ok();

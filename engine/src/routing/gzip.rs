@@ -1,0 +1,130 @@
+//! Decompresses whole bodies, within limits on the memory of a core.
+//!
+//! A body that is only read is dropped after a short computation, so a core holds one large one at a time. A batch
+//! is held until its elements are committed, so batches share a budget. No holder of the former waits for the latter.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use ankusa_wal::Host;
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::dedupe::{Chunks, MissingKey, expansion_limit, is_gzip};
+
+/// The limit on a decompressed body that expressions read.
+pub(super) const READ_BYTES_MAX: usize = 4 << 20;
+/// A body up to this size takes about as much memory as its decoder, and does not wait for large ones.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+
+/// See [`Host::exclusive_turn`].
+pub(super) type Turn = Box<dyn Any>;
+
+pub(super) async fn decompress<F: Future<Output = ()>>(
+    body: &[u8],
+    bytes_max: usize,
+    pause: &impl Fn() -> F,
+) -> Result<Vec<u8>, MissingKey> {
+    let mut chunks = Chunks::up_to(body, bytes_max);
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunks.next_chunk()? {
+        bytes.extend_from_slice(chunk);
+        pause().await;
+    }
+    Ok(bytes)
+}
+
+/// Sets `turn` if the body is large. A caller without a `host` reads one body at a time anyway.
+pub(super) async fn for_reading<F: Future<Output = ()>>(
+    body: &[u8],
+    host: Option<&dyn Host>,
+    turn: &mut Option<Turn>,
+    pause: &impl Fn() -> F,
+) -> Result<Vec<u8>, MissingKey> {
+    assert!(turn.is_none(), "the task would wait for itself");
+    if let Some(host) = host {
+        match decompress(body, SMALL_BYTES_MAX, pause).await {
+            Err(MissingKey::ExpansionLimit) => *turn = Some(host.exclusive_turn().await),
+            small => return small,
+        }
+    }
+    decompress(body, READ_BYTES_MAX, pause).await
+}
+
+/// The bytes that the decompressed batches of one core may take. Batches wait in the order of their arrival.
+pub(crate) struct BatchMemory {
+    bytes: u32,
+    free: Arc<Semaphore>,
+}
+
+/// A part of a [`BatchMemory`].
+pub(crate) type Reserved = Option<OwnedSemaphorePermit>;
+
+impl BatchMemory {
+    pub(crate) fn new(bytes: u64) -> BatchMemory {
+        let bytes = u32::try_from(bytes.max(1)).unwrap_or(u32::MAX);
+        BatchMemory {
+            bytes,
+            free: Arc::new(Semaphore::new(bytes as usize)),
+        }
+    }
+
+    pub(crate) fn unlimited() -> BatchMemory {
+        BatchMemory::new(u64::MAX)
+    }
+
+    /// Returns the plain body. One that exceeds the whole budget takes all of it.
+    pub(super) async fn expand<F: Future<Output = ()>>(
+        &self,
+        body: &Bytes,
+        bytes_max: usize,
+        pause: &impl Fn() -> F,
+    ) -> Result<(Bytes, Reserved), MissingKey> {
+        if !is_gzip(body) {
+            return Ok((body.clone(), None));
+        }
+        let bound = expansion_limit(body)
+            .min(bytes_max)
+            .min(self.bytes as usize);
+        let reserved = Arc::clone(&self.free)
+            .acquire_many_owned(bound as u32)
+            .await;
+        let mut reserved = reserved.expect("the semaphore is never closed");
+        let bytes = decompress(body, bytes_max, pause).await?;
+        drop(reserved.split(bound.saturating_sub(bytes.len())));
+        Ok((bytes.into(), Some(reserved)))
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::io::Write as _;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::routing::never_yield;
+
+    pub(in crate::routing) fn compress(plain: &[u8], level: u32) -> Bytes {
+        let mut encoder =
+            flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(level));
+        encoder.write_all(plain).unwrap();
+        encoder.finish().unwrap().into()
+    }
+
+    #[test]
+    fn a_batch_waits_until_its_largest_size_fits() {
+        let memory = BatchMemory::new(2_500);
+        let expand = |body: &Bytes, limit| memory.expand(body, limit, &never_yield).now_or_never();
+        let body = compress(&[b' '; 1_000], 1);
+        let held = [expand(&body, 9_000), expand(&body, 1_500)];
+        assert!(held.iter().all(|own| matches!(own, Some(Ok(_)))));
+        assert!(expand(&body, 1_500).is_none());
+        assert!(expand(&"[1]".into(), 1_500).is_some());
+        drop(held);
+        let oversized = expand(&compress(&[b' '; 5_000], 1), 9_000);
+        assert_eq!(oversized.unwrap().unwrap().0.len(), 5_000);
+    }
+}

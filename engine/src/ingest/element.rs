@@ -21,14 +21,19 @@ pub(crate) struct Element {
     pub(super) batch: [u8; 36],
     /// From 1.
     number: usize,
+    /// Without the rest.
     count: usize,
+    /// With the rest.
+    hooks: usize,
     piece: Piece,
 }
 
 impl Element {
     /// The elements of a request.
     pub(crate) fn all(request: HookId, pieces: Vec<Piece>) -> impl Iterator<Item = Element> {
-        let (mut batch, count) = ([0; 36], pieces.len());
+        let mut batch = [0; 36];
+        let count = pieces.iter().filter(|piece| piece.flaw.is_none()).count();
+        let hooks = pieces.len();
         request.write_text(&mut batch);
         pieces
             .into_iter()
@@ -38,12 +43,19 @@ impl Element {
                 batch,
                 number,
                 count,
+                hooks,
                 piece,
             })
     }
 
     pub(crate) fn body(&self) -> &Bytes {
         &self.piece.body
+    }
+
+    /// Set for the rest of a batch. Its id is derived like that of an element, so the erasure of the request covers
+    /// it. It has none of an element's headers, so every reader takes it for a whole batch.
+    pub(crate) fn flaw(&self) -> Option<&routing::SplitError> {
+        self.piece.flaw.as_deref()
     }
 
     /// An upper bound on what its headers add to a record.
@@ -60,7 +72,7 @@ impl Element {
         element_id::derive(
             self.request,
             self.number - 1,
-            self.count,
+            self.hooks,
             fingerprint::of(host, bytes).await,
         )
     }
@@ -99,6 +111,9 @@ impl Element {
 
     /// Visits the headers that link the element to its request.
     pub(crate) fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
+        if self.flaw().is_some() {
+            return;
+        }
         let mut item = smallvec::SmallVec::<[u8; 16]>::new();
         item.extend_from_slice(itoa::Buffer::new().format(self.number).as_bytes());
         item.push(b'/');
@@ -127,6 +142,11 @@ pub(crate) fn content_type(of_request: &[u8], rule: &Split) -> &'static [u8] {
         true => CLOUD_EVENT.as_bytes(),
         false => b"application/json",
     }
+}
+
+/// The key of a whole batch or a rest. That of an element could suppress another batch, or the intact line.
+pub(super) fn key_of_whole() -> KeyPlan {
+    KeyPlan::Headers([crate::config::dedupe_key::BODY_SHA256_KEY.into()].into())
 }
 
 async fn hash_of(json: &[u8], rule: &Split, host: &dyn Host) -> Result<DedupeKey, MissingKey> {
@@ -162,7 +182,14 @@ impl<'a> StoredBatch<'a> {
         source: &'a Source,
         ingest: &super::Ingest<impl ankusa_wal::Disk>,
     ) -> Option<(StoredBatch<'a>, Vec<Piece>)> {
-        let (rule, limits) = (source.split()?, SplitLimits::REPLAY);
+        let rule = source.split()?;
+        let encoding = hook
+            .headers()
+            .find(|(name, _)| name.eq_ignore_ascii_case(b"content-encoding"));
+        let limits = SplitLimits::REPLAY.of_request(
+            ingest.body_bytes_max(source),
+            encoding.map(|(_, value)| value),
+        );
         if hook.verification == Verification::Flagged
             || hook.headers().any(|(name, _)| name == BATCH_ID)
         {
@@ -199,10 +226,17 @@ impl<'a> StoredBatch<'a> {
         let (hook, mut key) = (&self.hook, None);
         if let Some((plan, _)) = &self.source.dedupe {
             let headers = |name: &str| Lookup::of(name, self.headers.iter().copied());
-            let extracted = plan
-                .extract(headers, element.body(), || routing::yield_if_due(host))
-                .await;
-            key = element.key(extracted, self.rule, host).await.ok();
+            let pause = || routing::yield_if_due(host);
+            key = match element.flaw() {
+                Some(_) => key_of_whole()
+                    .extract(headers, element.body(), pause)
+                    .await
+                    .ok(),
+                None => {
+                    let extracted = plan.extract(headers, element.body(), pause).await;
+                    element.key(extracted, self.rule, host).await.ok()
+                }
+            };
             key = key.map(|key| super::urls::scoped(key, self.source, hook.target));
         }
         if self.headers.iter().any(|(name, _)| *name == TEST_MARK) {
@@ -216,7 +250,10 @@ impl<'a> StoredBatch<'a> {
             method: hook.method,
             target: hook.target,
             headers: &ElementHeaders(self, element),
-            content_type: content_type(hook.content_type, self.rule),
+            content_type: match element.flaw() {
+                Some(_) => hook.content_type,
+                None => content_type(hook.content_type, self.rule),
+            },
             body: element.body(),
             dedupe_key: key.as_ref().map(DedupeKey::as_bytes),
             dedupe_ttl_s: 0,

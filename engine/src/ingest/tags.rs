@@ -12,8 +12,21 @@ pub(super) struct Tags {
     pub(super) group: GroupKey,
     pub(super) is_decision: bool,
     pub(super) element: Option<Element>,
+    /// Set in place of `element` for the invalid lines of a batch.
+    pub(super) rest: Option<Box<Element>>,
     /// Shared by the elements of a request, until they are submitted.
     pub(super) admission: Option<Rc<Admission>>,
     /// The body of a request that is a single object. Release 0.4.0 stored it whole, under its hash.
     pub(super) single: Option<bytes::Bytes>,
+}
+
+impl Tags {
+    pub(super) fn of(element: Element) -> Tags {
+        let mut tags = Tags::default();
+        match element.flaw() {
+            Some(_) => tags.rest = Some(Box::new(element)),
+            None => tags.element = Some(element),
+        }
+        tags
+    }
 }

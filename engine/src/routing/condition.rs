@@ -44,9 +44,9 @@ impl Condition {
         };
         let body = hook.body.to_vec().into();
         let pieces = match block_on(split(rule, &body, SplitLimits::REPLAY, never_yield)) {
-            Ok(pieces) => pieces,
+            Ok(pieces) if pieces.iter().all(|piece| piece.flaw.is_none()) => pieces,
             Err(SplitError::Empty) => return is_true,
-            Err(_) => {
+            _ => {
                 return is_true?
                     .then_some(true)
                     .ok_or(Unreadable::WholeBatch.into());

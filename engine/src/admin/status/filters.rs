@@ -31,6 +31,10 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
         if !config.archive.enabled && routing.key_that_needs_archive().is_some() {
             found.report(ignored(names));
         }
+        if let Some(rule) = &routing.split {
+            found.extend(super::batches::stored_whole(names, rule, since_ms));
+            found.extend(super::batches::invalid_lines(names, rule, since_ms));
+        }
         found.extend(super::groups::of_source(config, names, routing, since_ms));
         for sink in routing.sinks.iter().filter(|sink| sink.has_filter()) {
             let names = SinkId::new(names.tenant, names.source, sink.name.as_str());

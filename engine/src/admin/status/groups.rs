@@ -1,4 +1,4 @@
-//! Reports batches that are not split, hooks without a group, and groups that cannot advance.
+//! Reports hooks without a group, and groups that cannot advance.
 
 use std::collections::BTreeMap;
 
@@ -25,24 +25,6 @@ pub(super) fn of_source(
             format!("ankusa sink test {source_options} --last 5"),
         )
     };
-    if let Some((count, error)) = routing
-        .split
-        .as_ref()
-        .and_then(|rule| rule.failures.since(since_ms))
-    {
-        let source = names.full_name();
-        let text = format!(
-            "Batches that source {source} stored whole: {count}. Each is delivered as one hook, regardless of filters on its body, or becomes a dead letter. The latest could not be split: {error}."
-        );
-        found.push(Problem::warning(
-            Code::BatchUnsplit,
-            Subject::source(names),
-            text,
-            try_it().step(
-                "After you have corrected split, a replay or a resend of these hooks splits them.",
-            ),
-        ));
-    }
     if let Some((count, error)) = routing
         .group_by
         .as_ref()

@@ -4,6 +4,7 @@
 mod acknowledged;
 mod archive;
 mod backfill;
+mod batches;
 mod blocked;
 mod capacity;
 mod checks;

@@ -52,35 +52,41 @@ pub(crate) struct Debounce {
 
 /// The failures since the settings were loaded, for `status`. They are not part of the settings.
 #[derive(Debug, Default)]
-pub(crate) struct Failures {
+pub(crate) struct Failures<T = String> {
     count: AtomicU64,
-    latest: Mutex<Option<(u64, String)>>,
+    latest: Mutex<Option<(u64, T)>>,
 }
 
-impl PartialEq for Failures {
-    fn eq(&self, _: &Failures) -> bool {
+impl<T> PartialEq for Failures<T> {
+    fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
 impl Failures {
     pub(crate) fn add(&self, now_ms: u64, error: &dyn std::error::Error) {
+        self.add_example(now_ms, error.to_string());
+    }
+}
+
+impl<T: Clone> Failures<T> {
+    pub(crate) fn add_example(&self, now_ms: u64, example: T) {
         self.count.fetch_add(1, Relaxed);
         // An example may be left out, so no core waits for the lock.
         if let Ok(mut latest) = self.latest.try_lock() {
-            *latest = Some((now_ms, error.to_string()));
+            *latest = Some((now_ms, example));
         }
     }
 
     /// Continues with the failures under earlier settings.
-    pub(in crate::config) fn inherit(&self, old: &Failures) {
+    pub(in crate::config) fn inherit(&self, old: &Self) {
         let latest = crate::platform::system::lock(&old.latest).clone();
         *crate::platform::system::lock(&self.latest) = latest;
         self.count.store(old.count.load(Relaxed), Relaxed);
     }
 
     /// The count and the latest error, if that occurred after `since_ms`.
-    pub(crate) fn since(&self, since_ms: u64) -> Option<(u64, String)> {
+    pub(crate) fn since(&self, since_ms: u64) -> Option<(u64, T)> {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         let (_, error) = latest.as_ref().filter(|(at_ms, _)| *at_ms > since_ms)?;
         Some((self.count.load(Relaxed), error.clone()))

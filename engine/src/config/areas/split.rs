@@ -34,7 +34,30 @@ pub(crate) struct Split {
     pub(crate) keeps_envelope: bool,
     pub(crate) key: ElementKey,
     /// Batches that were stored whole.
-    pub(crate) failures: Failures,
+    pub(crate) failures: Failures<Unsplit>,
+    /// Hooks that consist of the invalid lines of a batch.
+    pub(crate) rests: Failures<Unsplit>,
+}
+
+/// A stored hook that is not an element.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unsplit {
+    pub(crate) hook: ankusa_wal::HookId,
+    pub(crate) cause: String,
+    pub(crate) remedy: Remedy,
+}
+
+/// What lets the node split such a batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Remedy {
+    #[default]
+    Settings,
+    Replay,
+    BodyLimit,
+    Gzip,
+    NoCompression,
+    /// Valid JSON in the form that `split` expects.
+    Format,
 }
 
 #[derive(Debug, PartialEq)]
@@ -131,7 +154,7 @@ impl Split {
             key: ElementKey::read(source, keeps_envelope.then_some(&paths[..])),
             paths,
             keeps_envelope,
-            failures: Failures::default(),
+            ..Split::default()
         })
     }
 }

@@ -82,6 +82,7 @@ impl SourceOptions {
         if let [Some(new), Some(old)] = [self, old].map(|own| own.routing.as_ref()?.split.as_ref())
         {
             new.failures.inherit(&old.failures);
+            new.rests.inherit(&old.rests);
         }
     }
 

@@ -148,6 +148,7 @@ codes! {
     BackfillGaveUp = "backfill_gave_up", Source, General, Harmless;
     BackfillRateLimited = "backfill_rate_limited", Source, Never, Harmless;
     BatchUnsplit = "batch_unsplit", Source, General, Harmless;
+    BatchLinesInvalid = "batch_lines_invalid", Source, General, Harmless;
     QueryNotForwarded = "query_not_forwarded", Source, General, Harmless;
     DedupeMismatch = "dedupe_mismatch", Source, Own, Loss;
     DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);

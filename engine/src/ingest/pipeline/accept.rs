@@ -15,7 +15,7 @@ use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::claims::{Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{DedupeKey, KeyPlan, dedupe_hash};
-use crate::ingest::element::{Element, bodies_differ};
+use crate::ingest::element::{Element, bodies_differ, key_of_whole};
 use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
@@ -148,8 +148,11 @@ impl<D: Disk> Ingest<D> {
             urls::remember(hook);
         }
         // The keys of earlier releases do not include the URL.
-        let may_have_previous_key =
-            || !is_keyless && urls::scope(source, hook.request.head().target()).is_none();
+        let may_have_previous_key = || {
+            !is_keyless
+                && hook.tags.as_ref().is_none_or(|tags| tags.rest.is_none())
+                && urls::scope(source, hook.request.head().target()).is_none()
+        };
         if let Some(previous) = &source.previous_key
             && may_have_previous_key()
         {
@@ -317,9 +320,8 @@ impl<D: Disk> Ingest<D> {
     async fn dedupe(&self, hook: &NewHook) -> Option<Dedupe> {
         let (request, source) = (&hook.request, &hook.source);
         let (plan, ttl_s) = source.dedupe.as_ref()?;
-        // The key of an element could be the same for different batches, so a whole one gets its hash.
         let is_whole = source.split().is_some() && hook.element().is_none();
-        let of_whole = is_whole.then(|| KeyPlan::Headers([BODY_SHA256_KEY.into()].into()));
+        let of_whole = is_whole.then(key_of_whole);
         let plan = of_whole.as_ref().unwrap_or(plan);
         let head = request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
@@ -356,7 +358,8 @@ impl<D: Disk> Ingest<D> {
 
     /// An interrupted release of a batch starts again at its first element, and would repeat those without keys.
     fn dedupe_released(&self, hook: &NewHook) -> Option<Dedupe> {
-        let element = hook.element().filter(|_| hook.is_released)?;
+        let tags = hook.tags.as_ref().filter(|_| hook.is_released)?;
+        let element = tags.element.as_ref().or(tags.rest.as_deref())?;
         Some(self.hashed(&hook.source, element.key_of_position()?, RELEASED_TTL_S))
     }
 

@@ -49,29 +49,36 @@ impl<D: Disk> Ingest<D> {
         is_wanted: &mut dyn FnMut(HookId) -> bool,
     ) -> (Option<Outcome>, Response) {
         let (source, pause) = (&hook.source, || routing::yield_if_due(&*self.host));
+        let of_batch = hook
+            .request
+            .head()
+            .header("content-type")
+            .unwrap_or_default();
         let found = async {
             if hook.verification == Verification::Flagged {
                 return Err(SplitError::Flagged);
             }
-            let limits = SplitLimits::REQUEST;
+            let encoding = hook.request.head().header("content-encoding");
+            let limits = SplitLimits::REQUEST.of_request(self.body_bytes_max(source), encoding);
             let memory = &self.services.batch_memory;
             let (pieces, reserved) =
                 routing::split_within(memory, rule, &hook.request.body, limits, pause).await?;
             let fits =
                 |head: &Request| head.head_bytes().len() * pieces.len() <= limits.repeated_bytes;
-            let head = element_head(&hook.request, source, rule).filter(fits);
+            let head = element_head(&hook.request, source, element::content_type(of_batch, rule))
+                .filter(fits);
             Ok((head.ok_or(SplitError::LargeHead)?, pieces, reserved))
         };
         let (head, pieces, _reserved) = match found.await {
             Ok(found) => found,
-            Err(error) => {
-                self.count(AddedMetric::BatchesUnsplit, 1);
-                if !matches!(error, SplitError::Empty | SplitError::Flagged) {
-                    rule.failures.add(self.host.wall_ms(), &error);
-                }
-                return self.accept(hook).await;
-            }
+            Err(error) => return self.accept_whole(hook, rule, &error).await,
         };
+        let head_of_rest = pieces
+            .last()
+            .filter(|last| last.flaw.is_some())
+            .and_then(|_| element_head(&hook.request, source, of_batch));
+        let head_of =
+            |element: &Element| element.flaw().and(head_of_rest.as_ref()).unwrap_or(&head);
         let count = pieces.len();
         let single = pieces[0].is_single.then(|| hook.request.body.clone());
         let sizes = pieces
@@ -82,7 +89,7 @@ impl<D: Disk> Ingest<D> {
             hook.is_released,
         );
         let prepare = async |element: Element| NewHook {
-            request: ankusa_net::internal::with_body(&head, element.body().clone()),
+            request: ankusa_net::internal::with_body(head_of(&element), element.body().clone()),
             source: Rc::clone(source),
             id: match hook.is_released && mutations::is("release_mints_element_ids") {
                 true => {
@@ -94,10 +101,9 @@ impl<D: Disk> Ingest<D> {
             // Each element has its own deadline, or every retry of a slow batch would end at the same element.
             started_us: self.host.mono_us(),
             tags: Some(Box::new(Tags {
-                element: Some(element),
                 admission: Some(Rc::clone(&admission)),
                 single: single.clone(),
-                ..Tags::default()
+                ..Tags::of(element)
             })),
             ..*hook
         };
@@ -150,8 +156,51 @@ impl<D: Disk> Ingest<D> {
         )
     }
 
+    /// The body limit of the source and its tenant.
+    pub(in crate::ingest) fn body_bytes_max(&self, source: &Source) -> u64 {
+        let of_source = source
+            .endpoint
+            .body_bytes_max(self.limits.get().body_bytes_max);
+        let of_tenant = self
+            .services
+            .limiter
+            .as_ref()
+            .and_then(|own| own.body_bytes_max(source));
+        of_source.min(of_tenant.unwrap_or(u64::MAX))
+    }
+
+    async fn accept_whole(
+        &self,
+        hook: &mut NewHook,
+        rule: &Split,
+        error: &SplitError,
+    ) -> (Option<Outcome>, Response) {
+        self.count(AddedMetric::BatchesUnsplit, 1);
+        let (outcome, response) = self.accept(hook).await;
+        // A hook that only the intake log has failed to confirm is delivered too.
+        let may_be_stored = matches!(
+            outcome,
+            Some(Outcome::Committed | Outcome::IntakeUnavailable)
+        );
+        if may_be_stored && !matches!(error, SplitError::Empty | SplitError::Flagged) {
+            rule.failures
+                .add_example(self.host.wall_ms(), error.of_hook(hook.id));
+        }
+        (outcome, response)
+    }
+
     async fn confirm_all(&self, window: Vec<Result<Submitted, NotStored>>, tally: &mut Tally) {
         for submitted in window {
+            if let Ok(Submitted { item, .. }) = &submitted
+                && let Some(flaw) = item
+                    .tags
+                    .as_ref()
+                    .and_then(|tags| tags.rest.as_ref()?.flaw())
+                && let Some(rule) = item.source.split()
+            {
+                rule.rests
+                    .add_example(self.host.wall_ms(), flaw.of_hook(item.id));
+            }
             let id = match async { self.confirm(submitted?).await }.await {
                 Ok(id) => {
                     self.count(AddedMetric::BatchElements, 1);
@@ -219,15 +268,14 @@ impl<D: Disk> Ingest<D> {
 }
 
 /// A request with the headers that also hold for an element.
-fn element_head(request: &Request, source: &Source, rule: &Split) -> Option<Request> {
+fn element_head(request: &Request, source: &Source, content_type: &[u8]) -> Option<Request> {
     let signatures = source.endpoint.verify.signature_headers();
-    let of_batch = request.head().header("content-type").unwrap_or_default();
     let mut head = [
         request.head().method(),
         b" ",
         request.head().target(),
         b" HTTP/1.1\r\nhost: batch\r\ncontent-type: ",
-        element::content_type(of_batch, rule),
+        content_type,
         b"\r\n",
     ]
     .concat();

@@ -94,6 +94,7 @@ impl<'a> Splitter<'a> {
         let (mut batch, mut stored) = (Batch::default(), 0usize);
         for element in Element::all(hook.id, pieces) {
             routing::yield_if_due(host).await;
+            let flaw = element.flaw();
             let (element, mut sinks) = (whole.envelope(&element, host).await, sinks.to_vec());
             super::apply_filters(self.core, self.shard, &element, &mut sinks).await;
             let (id, ..) = envelope::peek(&element);
@@ -102,6 +103,9 @@ impl<'a> Splitter<'a> {
             }
             if batch.bytes() + element.len() > GROUP_BYTES {
                 self.write(std::mem::take(&mut batch), step).await?;
+            }
+            if let Some((flaw, rule)) = flaw.zip(source.split()) {
+                rule.rests.add_example(host.wall_ms(), flaw.of_hook(id));
             }
             batch.hook(element, sinks);
             stored += 1;

@@ -1,4 +1,7 @@
 //! Splits JSON lines.
+//!
+//! A line of pretty-printed JSON can be valid by itself, like the last item of an array. The grammar shows that:
+//! an opening bracket, a comma or a colon precedes every nested value, and a closing bracket or a comma follows it.
 
 use bytes::Bytes;
 
@@ -8,44 +11,116 @@ use crate::syntax::SCAN_STEP_BYTES;
 
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// The lines that are not blank, without the white space around them. There is at least one.
+struct Line<'b> {
+    /// From 1.
+    number: usize,
+    /// With its line break.
+    raw: &'b [u8],
+    /// Without the white space around it. Never empty.
+    text: &'b [u8],
+}
+
+struct Lines<'b> {
+    unread: &'b [u8],
+    count: usize,
+}
+
+impl<'b> Lines<'b> {
+    /// Skips blank lines.
+    async fn next<F: Future<Output = ()>>(&mut self, pause: &impl Fn() -> F) -> Option<Line<'b>> {
+        while !self.unread.is_empty() {
+            let end = memchr::memchr(b'\n', self.unread).map_or(self.unread.len(), |at| at + 1);
+            let raw = self.unread.split_off(..end)?;
+            self.count += 1;
+            if self.count.is_multiple_of(SCAN_STEP_BYTES) {
+                pause().await;
+            }
+            let text = raw.trim_ascii();
+            if !text.is_empty() {
+                return Some(Line {
+                    number: self.count,
+                    raw,
+                    text,
+                });
+            }
+        }
+        None
+    }
+}
+
+impl Line<'_> {
+    async fn flaw<F: Future<Output = ()>>(&self, pause: &impl Fn() -> F) -> Option<SplitError> {
+        if children(self.text, self.text.len(), pause).await.is_err() {
+            return Some(SplitError::Line(self.number));
+        }
+        // A filter that expects one event would drop all those in the array.
+        let items = self.text.strip_prefix(b"[")?.trim_ascii_start();
+        items
+            .starts_with(b"{")
+            .then_some(SplitError::ArrayLine(self.number))
+    }
+
+    fn expects_value(&self) -> bool {
+        matches!(self.text, [.., b'[' | b'{' | b',' | b':'])
+    }
+
+    fn follows_value(&self) -> bool {
+        matches!(self.text, [b']' | b'}' | b',' | b':', ..])
+    }
+}
+
+/// Each valid line, and then the rest if there is one. There is at least one valid line.
 pub(super) async fn split<F: Future<Output = ()>>(
     body: &Bytes,
     limits: SplitLimits,
     pause: &impl Fn() -> F,
 ) -> Result<Vec<Piece>, SplitError> {
-    let mut rest = body.strip_prefix(BOM).unwrap_or(body);
+    let mut lines = Lines {
+        unread: body.strip_prefix(BOM).unwrap_or(body),
+        count: 0,
+    };
     let mut pieces = Vec::new();
-    let mut number = 0;
-    while !rest.is_empty() {
-        let end = memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1);
-        let line = rest[..end].trim_ascii();
-        rest = &rest[end..];
-        number += 1;
-        if number % SCAN_STEP_BYTES == 0 {
+    let mut rest = Vec::new();
+    let mut first_flaw = None;
+    let mut has_top_level_line = false;
+    let mut is_expected = false;
+    let mut next = lines.next(pause).await;
+    while let Some(line) = next {
+        next = lines.next(pause).await;
+        let is_followed = next.as_ref().is_some_and(Line::follows_value);
+        // If the JSON is cut after a nested value, only the indentation remains as a second sign.
+        let is_nested = is_expected && (is_followed || line.raw[0].is_ascii_whitespace());
+        let flaw = match is_nested {
+            true => Some(SplitError::Line(line.number)),
+            false => line.flaw(pause).await,
+        };
+        if flaw.is_some() {
+            first_flaw = first_flaw.or(flaw);
+            rest.extend_from_slice(line.raw);
             pause().await;
-        }
-        if line.is_empty() {
-            continue;
-        }
-        if pieces.len() == limits.elements {
+        } else if pieces.len() == limits.elements {
             return Err(SplitError::TooManyLines(limits.elements));
+        } else {
+            has_top_level_line |= !is_expected && !is_followed;
+            pieces.push(Piece {
+                body: body.slice_ref(line.text),
+                ..Piece::default()
+            });
         }
-        if children(line, line.len(), pause).await.is_err() {
-            return Err(SplitError::Line(number));
-        }
-        // A filter that expects one event would drop all those in the array.
-        let items = line.strip_prefix(b"[").unwrap_or_default();
-        if items.trim_ascii_start().starts_with(b"{") {
-            return Err(SplitError::ArrayLine(number));
-        }
+        is_expected = line.expects_value();
+    }
+    // The intake log may have no room for a rest above the body limit.
+    if !has_top_level_line || rest.len() > limits.body_bytes {
+        return Err(first_flaw.unwrap_or(SplitError::Empty));
+    }
+    if let Some(flaw) = first_flaw {
+        rest.pop_if(|last| *last == b'\n');
+        rest.pop_if(|last| *last == b'\r');
         pieces.push(Piece {
-            body: body.slice_ref(line),
+            body: rest.into(),
+            flaw: Some(Box::new(flaw)),
             ..Piece::default()
         });
-    }
-    if pieces.is_empty() {
-        return Err(SplitError::Empty);
     }
     Ok(pieces)
 }

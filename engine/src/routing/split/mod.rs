@@ -12,29 +12,51 @@ mod walk;
 use bytes::Bytes;
 
 use super::gzip::{self, BatchMemory, Reserved};
-use crate::config::split::Split;
-use crate::dedupe::MissingKey;
+use crate::config::split::{Remedy, Split, Unsplit};
+use crate::dedupe::{MissingKey, expansion_limit};
 
 /// Common HTTP servers accept 8 KiB for all headers together.
 const CONTEXT_BYTES_MAX: usize = 4 << 10;
+const OTHER_ENCODINGS: [&str; 7] = ["zstd", "br", "deflate", "zlib", "snappy", "lz4", "compress"];
+const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
 
 #[derive(Clone, Copy)]
 pub(crate) struct SplitLimits {
     elements: usize,
     /// Applies to the headers of all elements together, and again to their contexts.
     pub(crate) repeated_bytes: usize,
+    /// The body limit of the source.
+    body_bytes: usize,
+    /// Set if the request declares an encoding that the node cannot read.
+    encoding: Option<&'static str>,
 }
 
 impl SplitLimits {
     pub(crate) const REQUEST: SplitLimits = SplitLimits {
         elements: 10_000,
         repeated_bytes: 32 << 20,
+        body_bytes: gzip::READ_BYTES_MAX,
+        encoding: None,
     };
     /// No provider waits for a replay.
     pub(crate) const REPLAY: SplitLimits = SplitLimits {
         elements: 100_000,
         repeated_bytes: 128 << 20,
+        ..SplitLimits::REQUEST
     };
+
+    /// The limits for a request with this `Content-Encoding`, to a source with this body limit.
+    pub(crate) fn of_request(self, body_bytes: u64, encoding: Option<&[u8]>) -> SplitLimits {
+        let codings = || encoding.unwrap_or_default().split(|byte| *byte == b',');
+        let is_declared = |name: &&str| {
+            codings().any(|own| own.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+        };
+        SplitLimits {
+            body_bytes: body_bytes as usize,
+            encoding: OTHER_ENCODINGS.into_iter().find(is_declared),
+            ..self
+        }
+    }
 }
 
 /// Why a batch is stored whole.
@@ -72,6 +94,36 @@ pub(crate) enum SplitError {
     Flagged,
     #[error("its headers or other members, repeated for each element, would exceed 32 MiB")]
     LargeHead,
+    #[error("the body is compressed with {0}, and the node reads only gzip")]
+    Encoding(&'static str),
+    #[error("the body exceeds {0} bytes after decompression")]
+    LargeExpansion(usize),
+    #[error("the body expands to more than 100 times its size")]
+    Ratio,
+}
+
+impl SplitError {
+    /// What `status` says about the hook that is stored for this reason.
+    pub(crate) fn of_hook(&self, hook: ankusa_wal::HookId) -> Unsplit {
+        Unsplit {
+            hook,
+            cause: self.to_string(),
+            remedy: self.remedy(),
+        }
+    }
+
+    fn remedy(&self) -> Remedy {
+        match self {
+            SplitError::TooMany(_) | SplitError::TooManyLines(_) | SplitError::LargeHead => {
+                Remedy::Replay
+            }
+            SplitError::LargeExpansion(_) => Remedy::BodyLimit,
+            SplitError::Encoding(_) => Remedy::Gzip,
+            SplitError::Ratio => Remedy::NoCompression,
+            SplitError::Body(_) | SplitError::Line(_) => Remedy::Format,
+            _ => Remedy::Settings,
+        }
+    }
 }
 
 /// What one hook gets of the request's body.
@@ -85,6 +137,8 @@ pub(crate) struct Piece {
     pub(crate) has_own_context: bool,
     /// The body was this element alone, without an array.
     pub(crate) is_single: bool,
+    /// Set for the *rest*, which follows the elements and has all invalid lines. It is treated like a whole batch.
+    pub(crate) flaw: Option<Box<SplitError>>,
 }
 
 /// [`split_within`] for a caller that holds one batch at a time.
@@ -110,8 +164,31 @@ pub(crate) async fn split_within<F: Future<Output = ()>>(
     limits: SplitLimits,
     pause: impl Fn() -> F,
 ) -> Result<(Vec<Piece>, Reserved), SplitError> {
-    let (json, reserved) = memory.expand(body, gzip::READ_BYTES_MAX, &pause).await?;
-    Ok((split_plain(rule, json, limits, pause).await?, reserved))
+    let bytes_max = limits.body_bytes.max(gzip::READ_BYTES_MAX);
+    let (json, reserved) =
+        memory
+            .expand(body, bytes_max, &pause)
+            .await
+            .map_err(|error| match error {
+                MissingKey::ExpansionLimit if expansion_limit(body) <= bytes_max => {
+                    SplitError::Ratio
+                }
+                MissingKey::ExpansionLimit => SplitError::LargeExpansion(bytes_max),
+                error => error.into(),
+            })?;
+    if json.starts_with(ZSTD_MAGIC) {
+        return Err(SplitError::Encoding("zstd"));
+    }
+    let pieces = split_plain(rule, json, limits, pause).await;
+    let is_malformed = match &pieces {
+        Ok(pieces) => pieces.last().is_some_and(|last| last.flaw.is_some()),
+        Err(error) => error.remedy() == Remedy::Format,
+    };
+    // Compressed bytes can contain a valid line. But a proxy may also have decoded the body and left the header.
+    match limits.encoding.filter(|_| is_malformed) {
+        Some(name) => Err(SplitError::Encoding(name)),
+        None => Ok((pieces?, reserved)),
+    }
 }
 
 async fn split_plain<F: Future<Output = ()>>(

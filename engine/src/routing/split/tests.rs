@@ -90,15 +90,10 @@ fn doubtful_lines_are_not_split() {
     for (body, error) in [
         ("", SplitError::Empty),
         ("\r\n\n", SplitError::Empty),
-        ("{}\n\n{\"a\":", SplitError::Line(3)),
         ("{\n\"a\": 1\n}", SplitError::Line(1)),
-        ("{}\n{}{}", SplitError::Line(2)),
         ("{}\r{}", SplitError::Line(1)),
         ("{},\n{}", SplitError::Line(1)),
-        ("{}\n1 2", SplitError::Line(2)),
-        ("{}\nlog text", SplitError::Line(2)),
         (r#"[{"id":1},{"id":2}]"#, SplitError::ArrayLine(1)),
-        ("{}\n[ {}]", SplitError::ArrayLine(2)),
         (
             &"1\n".repeat(ELEMENTS_MAX + 1),
             SplitError::TooManyLines(ELEMENTS_MAX),
@@ -106,6 +101,86 @@ fn doubtful_lines_are_not_split() {
     ] {
         assert_eq!(lines(body), Err(error), "{body:.20}");
     }
+}
+
+#[test]
+fn invalid_lines_form_one_piece_after_the_valid_ones() {
+    let event = r#"{"id":2,"m":"a, [b]","n":[{"o":1},{}]}"#;
+    let cuts = (1..event.len()).flat_map(|at| [&event[..at], &event[at..]]);
+    for bad in cuts.chain(["{}{}", "1 2", "log text", "[ {}]"]) {
+        let body = format!("{{\"id\":1}}\r\n{bad}\r\n{{\"id\":3}}\n{{\"id\":4}}");
+        assert_eq!(
+            lines(&body).unwrap(),
+            [r#"{"id":1}"#, r#"{"id":3}"#, r#"{"id":4}"#, bad]
+        );
+    }
+    assert_eq!(lines("a\n{}\n\nb\n").unwrap(), ["{}", "a\nb"]);
+}
+
+#[test]
+fn pretty_printed_json_stays_whole_if_it_is_cut_or_concatenated() {
+    let pretty = format!(
+        "{:#}",
+        serde_json::json!({ "a": [1, 22], "b": [{}], "c": [{ "d": ["e"] }] })
+    );
+    for whole in [
+        &pretty,
+        &pretty.replace(' ', ""),
+        "[\n{\"id\":1},\n{\"id\":2}\n]",
+        "[{}\n,\n{}\n]",
+    ] {
+        for at in 1..whole.len() {
+            let (start, end) = whole.split_at(at);
+            for body in [
+                start,
+                end,
+                &format!("{start}\n{whole}\n{whole}"),
+                &format!("{whole}{start}"),
+            ] {
+                assert!(matches!(lines(body), Err(SplitError::Line(_))), "{body}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_compressed_batch_expands_to_the_body_limit_and_names_its_obstacle() {
+    use crate::routing::gzip::tests::compress;
+    let count = |body: &Bytes, limit, encoding: &str| {
+        let limits = SplitLimits::REQUEST.of_request(limit, Some(encoding.as_bytes()));
+        block_on(split(
+            &Split::default(),
+            body,
+            limits,
+            crate::routing::never_yield,
+        ))
+        .map(|all| all.len())
+    };
+    let plain = format!("\"{}\"\n", "x".repeat(9_400)).repeat(500);
+    let large = compress(plain.as_bytes(), 0);
+    assert_eq!(count(&large, 8_000_000, "gzip"), Ok(500));
+    assert_eq!(
+        count(&large, 1_000, "gzip"),
+        Err(SplitError::LargeExpansion(4 << 20))
+    );
+    assert_eq!(
+        count(&compress(&vec![b' '; 1_100_000], 6), 8_000_000, ""),
+        Err(SplitError::Ratio)
+    );
+    let zstd = zstd::bulk::compress(b"{}\n[]\n1\n", 1).unwrap();
+    assert_eq!(
+        count(&zstd.into(), 1_000, ""),
+        Err(SplitError::Encoding("zstd"))
+    );
+    assert_eq!(
+        count(&"x\n5\n".into(), 1_000, "BR"),
+        Err(SplitError::Encoding("br"))
+    );
+    assert_eq!(count(&"4\n5\n".into(), 1_000, "br"), Ok(2));
+    assert_eq!(
+        count(&compress(b"1\ntoo long", 1), 5, ""),
+        Err(SplitError::Line(2))
+    );
 }
 
 #[test]

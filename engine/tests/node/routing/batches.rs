@@ -126,32 +126,56 @@ fn a_batch_that_cannot_be_split_is_stored_whole_and_reported() {
 }
 
 #[test]
-fn each_line_is_a_hook_unless_one_is_broken() {
+fn each_valid_line_is_a_hook_and_a_cut_one_does_not_suppress_its_resend() {
     use std::io::Write;
     let sink = Sink::start(200);
     let node = start_with(&sink, "", "verify: none, split: { lines: true }", "");
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(b"{\"id\":2}\n{\"id\":3}\n").unwrap();
-    let broken = "{\"id\":4}\n{\"id\":";
+    let cut = r#"{"id":5,"m":"cu"#;
+    let broken = format!("{cut}\n{{\"id\":4}}");
     for (headers, body) in [
         ("", b"{\"id\":1}\r\n\r\n{\"id\":2}".to_vec()),
         ("content-encoding: gzip\r\n", gzip.finish().unwrap()),
+        ("", broken.clone().into()),
         ("", broken.into()),
+        ("", br#"{"id":5}"#.into()),
     ] {
         assert_eq!(post_raw(&node, "pay", headers, &body).0, 201);
     }
     until_finished(&node);
     assert_eq!(
         bodies(&sink, "out"),
-        [r#"{"id":1}"#, r#"{"id":2}"#, r#"{"id":3}"#, broken]
+        [
+            r#"{"id":1}"#,
+            r#"{"id":2}"#,
+            r#"{"id":3}"#,
+            r#"{"id":4}"#,
+            cut,
+            r#"{"id":5}"#
+        ]
     );
-    let problem = problem(&node, "batch_unsplit").to_string();
+    let problem = problem(&node, "batch_lines_invalid").to_string();
     assert!(
-        problem.contains("line 2 is not one JSON value"),
+        problem.contains("line 1 is not one JSON value"),
         "{problem}"
     );
     expect(&node, "send --source pay --key k1", 0, &["k1"]);
     expect(&node, "hook find --source pay --key k1", 0, &[]);
+}
+
+#[test]
+fn status_gives_the_step_that_splits_a_batch() {
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", "verify: none, split: { lines: true }", "");
+    for (headers, body, step) in [
+        ("", &*"1\n".repeat(10_001), "A replay or resend is enough"),
+        ("content-encoding: br\r\n", "x\n1", "use gzip"),
+        ("", "[\n{},\n{}\n]", "set split: { json: $ }"),
+    ] {
+        assert_eq!(post_raw(&node, "pay", headers, body.as_bytes()).0, 201);
+        expect(&node, "status", 0, &[step]);
+    }
 }
 
 #[test]
@@ -163,12 +187,50 @@ fn lines_that_are_stored_whole_are_not_erased_for_the_first() {
         "verify: none, split: { lines: true }",
         "paused: true",
     );
-    let body = b"{\"id\":1,\"type\":\"a\"}\n{\"id\":2,\"type\":\"b\"}\n{";
+    let body = b"{\"id\":1,\"type\":\"a\"},\n{\"id\":2,\"type\":\"b\"}\n{";
     assert_eq!(post_raw(&node, "pay", "", body).0, 201);
     for kind in ["a", "b"] {
         let command = format!("hook erase --yes --source pay --type {kind}");
         expect(&node, &command, 1, &["Erased 0 hooks", "stored whole"]);
     }
+}
+
+#[test]
+fn invalid_lines_pass_filters_and_are_erased_only_with_their_request() {
+    let sink = Sink::start(200);
+    let node = start_with(
+        &sink,
+        "",
+        "verify: none, split: { lines: true }",
+        "events: [a]",
+    );
+    let valid = r#"{"id":1,"type":"a"}"#;
+    let cut = r#"{"id":2,"type":"b","m":"cu"#;
+    assert_eq!(
+        post_raw(&node, "pay", "", format!("{valid}\n{cut}").as_bytes()).0,
+        201
+    );
+    until_finished(&node);
+    assert_eq!(bodies(&sink, "out"), [valid, cut]);
+    expect(
+        &node,
+        "hook erase --yes --source pay --type b",
+        1,
+        &["Erased 0 hooks", "stored whole"],
+    );
+    let seen = requests(&sink, "out");
+    let batches = Vec::from_iter(
+        seen.iter()
+            .filter_map(|(head, _)| header(head, "x-ankusa-batch-id")),
+    );
+    assert_eq!(batches.len(), 1);
+    expect(&node, &format!("hook erase {} --yes", batches[0]), 0, &[]);
+    expect(
+        &node,
+        "replay start --archive --since 1h --dry-run",
+        0,
+        &["0 hooks"],
+    );
 }
 
 #[test]

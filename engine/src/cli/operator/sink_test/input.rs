@@ -41,6 +41,12 @@ pub(super) struct Sample {
     client: Option<SocketAddr>,
 }
 
+/// An element of a batch, or with a flaw its invalid lines.
+pub(super) struct Part {
+    pub(super) sample: Sample,
+    pub(super) flaw: Option<SplitError>,
+}
+
 impl Sample {
     pub(super) fn given(
         Settings { config, source }: &Settings<'_>,
@@ -103,8 +109,8 @@ impl Sample {
     /// `None` if the source has no `split`, or this is an element already.
     pub(super) fn elements(
         &self,
-        Settings { source, .. }: &Settings<'_>,
-    ) -> Option<Result<Vec<Sample>, SplitError>> {
+        Settings { source, config }: &Settings<'_>,
+    ) -> Option<Result<Vec<Part>, SplitError>> {
         let is_element = self
             .headers
             .iter()
@@ -127,12 +133,25 @@ impl Sample {
                     .headers
                     .push([name, value].map(crate::admin::api::lossy))
             });
-            sample
+            let flaw = element.flaw().cloned();
+            if flaw.is_some() {
+                sample.content_type.clone_from(&self.content_type);
+            }
+            Part { sample, flaw }
         };
+        let encoding = self
+            .headers
+            .iter()
+            .find(|[name, _]| name.eq_ignore_ascii_case("content-encoding"));
+        let body_bytes = source
+            .endpoint
+            .max_body_bytes
+            .unwrap_or(config.http.max_body_bytes);
         let pieces = futures_lite::future::block_on(routing::split(
             rule,
             &batch,
-            SplitLimits::REQUEST,
+            SplitLimits::REQUEST
+                .of_request(body_bytes, encoding.map(|[_, value]| value.as_bytes())),
             never_yield,
         ));
         Some(pieces.map(|pieces| {

@@ -163,7 +163,12 @@ fn examine_all(
     match sample.elements(settings) {
         Some(Ok(elements)) => elements
             .iter()
-            .map(|element| examine(settings, args, element))
+            .map(|part| {
+                Ok(Preview {
+                    split_error: part.flaw.as_ref().map(ToString::to_string),
+                    ..examine(settings, args, &part.sample)?
+                })
+            })
             .collect(),
         whole => Ok(vec![Preview {
             split_error: whole.and_then(Result::err).map(|error| error.to_string()),

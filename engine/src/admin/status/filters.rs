@@ -1,4 +1,4 @@
-//! Reports filters that match nothing, cannot be evaluated, or are ignored.
+//! Reports settings of a source that have no effect, such as filters that match nothing or cannot be evaluated.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,6 +25,7 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
         yield_if_due(host).await;
         let names = source.id();
         found.extend(dropped_query(names, source.options(), since_ms));
+        found.extend(missing_key(names, source.options(), since_ms));
         let Some(routing) = source.routing() else {
             continue;
         };
@@ -63,6 +64,25 @@ fn dropped_query(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) 
             "Hooks of source {source} have query parameters that no sink receives in its URL. Attempts of sink {sink} without them: {count}."
         ),
         format!("Add forward: [query] to sink {sink}."),
+    ))
+}
+
+fn missing_key(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) -> Option<Problem> {
+    let reason = options.key_counts.never_found(since_ms)?;
+    let source_options = names.name_options();
+    Some(Problem::warning(
+        Code::DedupeKeyMissing,
+        Subject::source(names),
+        format!(
+            "No hook of source {} has had its dedupe key since the source was loaded, so the sender's retries are delivered again. In the latest, {reason}.",
+            names.full_name()
+        ),
+        Advice::new()
+            .run(
+                "See what the sender sends",
+                format!("ankusa sink test {source_options} --last 1"),
+            )
+            .step("Correct the source's dedupe, and reload."),
     ))
 }
 

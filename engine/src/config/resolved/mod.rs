@@ -4,6 +4,7 @@
 mod catalog;
 mod credentials;
 mod fixed;
+mod key_counts;
 mod options;
 mod source;
 mod stores;

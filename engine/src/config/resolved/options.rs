@@ -23,6 +23,7 @@ pub(crate) struct SourceOptions {
     /// `dedupe.on_mismatch: ignore`.
     pub(crate) ignores_mismatch: bool,
     pub(crate) previous_key: Option<PreviousKey>,
+    pub(crate) key_counts: Arc<super::key_counts::KeyCounts>,
     pub(crate) expect_every_ms: Option<u64>,
     pub(crate) reply: Option<Arc<ReplyRule>>,
     pub(crate) urls: UrlRule,

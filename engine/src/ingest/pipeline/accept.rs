@@ -22,8 +22,9 @@ use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
 use crate::ingest::{answers, urls};
 use crate::platform::budget::Lease;
+use crate::platform::element_id;
 use crate::routing::Decision;
-use crate::syntax::Lookup;
+use crate::syntax::{Lookup, TEST_AGENT};
 
 const RELEASED_TTL_S: u32 = 72 * 3600;
 
@@ -350,6 +351,19 @@ impl<D: Disk> Ingest<D> {
         }
         if let Some((element, rule)) = hook.element().zip(source.split()) {
             key = element.key(key, rule, &*self.host).await;
+        }
+        let counts = &source.endpoint.config.options.key_counts;
+        // A test hook is made to have the key.
+        if !counts.was_found() && !is_whole && source.test.is_none() {
+            match &key {
+                Ok(_) if head.header("user-agent") == Some(TEST_AGENT.as_bytes()) => {}
+                Ok(_) => counts.note_found(),
+                Err(reason) => counts.note_missing(
+                    element_id::fingerprint(hook.id),
+                    self.host.wall_ms(),
+                    reason,
+                ),
+            }
         }
         let key = key.inspect_err(|reason| self.observer.key_missing(source.index, *reason));
         let key = urls::scoped(key.ok()?, source, head.target());

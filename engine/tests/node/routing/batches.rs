@@ -437,3 +437,19 @@ fn elements_carry_the_rest_of_their_request_to_each_sink_and_through_the_archive
     assert_eq!(bodies(&sink, "shop"), ["a", "a", "é", "é"]);
     assert_eq!(header(&requests(&sink, "shop")[0].0, NAME), None);
 }
+
+#[test]
+fn status_warns_if_no_element_has_its_key_but_not_of_pings() {
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", "verify: none, split: $", "");
+    expect(&node, "send --source pay", 0, &[]);
+    for (batch, warns) in [
+        (Value::from(vec![json!({ "type": "ping" }); 30]), false),
+        (bounces(30), true),
+        (json!([{ "id": 1 }]), false),
+        (bounces(30), false),
+    ] {
+        node.post("pay", &batch);
+        assert_eq!(problem(&node, "dedupe_key_missing").is_object(), warns);
+    }
+}

@@ -114,6 +114,11 @@ impl Source {
         self.marks().any.iter().filter_map(value).collect()
     }
 
+    pub(super) fn expects_no_mark(&self) -> bool {
+        let marks = self.marks();
+        marks.needs_body && marks.any.is_empty() && marks.of_event.is_empty()
+    }
+
     /// Whether the head of a request shows if it is stray.
     pub(crate) fn marks_heads(&self) -> bool {
         !self.marks().needs_body

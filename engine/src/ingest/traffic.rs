@@ -30,7 +30,7 @@ pub(crate) struct Counts {
     refused: [u32; Refusal::ALL.len()],
     /// The refused requests that look like a provider's and not like a scanner's, by [`Cause`].
     marked: [u32; Cause::ALL.len()],
-    /// The other requests from outside `allow_from`.
+    /// The other requests from outside `allow_from`, if the source expects no mark.
     strays_outside: u32,
     /// Requests that were put in quarantine, which are neither accepted nor refused.
     pub quarantined: u64,
@@ -44,8 +44,6 @@ impl Counts {
         add(&mut self.refused[refusal as usize], 1);
         let cause = refusal.cause() as usize;
         add(&mut self.marked[cause], is_marked.into());
-        let is_stray_outside = !is_marked && refusal == Refusal::AddressNotAllowed;
-        add(&mut self.strays_outside, is_stray_outside.into());
     }
 
     pub(crate) fn add(&mut self, other: &Counts) {
@@ -192,7 +190,12 @@ impl Traffic {
     }
 
     pub(super) fn refused(&self, source: &Rc<Source>, refusal: Refusal, is_marked: bool) {
-        self.not_accepted(source, |counts| counts.refuse(refusal, is_marked));
+        let may_be_hook =
+            !is_marked && refusal == Refusal::AddressNotAllowed && source.expects_no_mark();
+        self.not_accepted(source, |counts| {
+            counts.refuse(refusal, is_marked);
+            counts.strays_outside = counts.strays_outside.saturating_add(may_be_hook.into());
+        });
     }
 
     fn not_accepted(&self, source: &Rc<Source>, count: impl Fn(&mut Counts)) {

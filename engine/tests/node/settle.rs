@@ -246,6 +246,17 @@ fn a_report_says_that_it_may_omit_sources_with_gaps() {
 }
 
 #[test]
+fn a_scanner_outside_allow_from_raises_no_error() {
+    let source = "  code: { provider: github, secret: only-for-this-test, allow_from: [192.0.2.1], sinks: [{ type: log }] }\n";
+    let node = Node::start_as(free_port(), &[], "", source);
+    for _ in 0..3 {
+        assert_eq!(post_to(node.ingest, "/webhooks/code", "", b"x").0, 401);
+    }
+    let problems = node.get("/v1/status").1["problems"].to_string();
+    assert!(!problems.contains("allow_from"), "{problems}");
+}
+
+#[test]
 fn a_tenant_settles_only_its_part_of_an_outage_and_is_audited() {
     let mut node = Node::start_as(free_port(), &[], "", SOURCES);
     node.stop();

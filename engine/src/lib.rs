@@ -5,6 +5,19 @@
 //! `cores`, `health`, `jobs`, `host_loss`, `records`, `fleet`, `pull`, `operations`, `admin`, `node`, `cli`.
 //! A module imports only from lower layers; `tests/layers.rs` checks this.
 
+// These replace the macros of `std`, which panic if the reader of standard error has gone.
+#[cfg(not(test))]
+macro_rules! eprint {
+    ($($text:tt)*) => {
+        drop(std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($text)*)))
+    };
+}
+#[cfg(not(test))]
+macro_rules! eprintln {
+    () => { eprint!("\n") };
+    ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
+}
+
 pub mod admin;
 pub mod cli;
 pub mod commit;

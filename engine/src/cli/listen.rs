@@ -284,7 +284,8 @@ impl Listener {
             text(&hook["id"]),
             hook["event_type"].as_str().unwrap_or("-"),
         );
-        Ok(writeln!(out, "{}", escape::text(line.trim_end(), &[]))?)
+        writeln!(out, "{}", escape::text(line.trim_end(), &[]))?;
+        Ok(out.flush()?)
     }
 
     fn headers(&self, hook: &Value, body: &[u8], attempt: &str) -> HeaderMap {

@@ -17,6 +17,7 @@ mod joined_names;
 mod listen;
 mod operator;
 mod output;
+mod pipe;
 mod progress;
 mod recover_command;
 #[cfg(test)]
@@ -50,7 +51,7 @@ use crate::platform::exit::Exit;
 /// Parses the arguments and runs the command. The only caller is `main`.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
     // Do not lock stdout, because a running node writes to it from many threads.
-    let mut out = io::stdout();
+    let mut out = pipe::Pipe::new(io::stdout());
     let mut args: Vec<OsString> = args.into_iter().collect();
     let parsed = joined_names::parse(&mut args).and_then(|matches| {
         if let Some(exit) = env_file::apply(&matches, &args) {
@@ -77,7 +78,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
         )
     });
     let done = match parsed {
-        Ok(done) => done.and_then(|exit| out.flush().map(|()| exit)),
+        Ok(done) => done.and_then(|exit| out.finish().map(|()| exit)),
         Err(error) => {
             let _ = error.print();
             if error
@@ -96,7 +97,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
     };
     match done {
         Ok(exit) => scope::finish(exit),
-        // The reader closed the pipe, as `head` does.
+        // The reader of an endless command has closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
         Err(error) => {
             eprintln!("ankusa: {error}");

@@ -146,7 +146,7 @@ pub(super) fn run(file: &Path, config: &Config, out: &mut dyn Write) -> Result<(
         }
     }
     if let Some(report) = &report {
-        reload_command::print(report, &mut std::io::stderr())?;
+        reload_command::print(report, &mut crate::cli::pipe::Pipe::new(std::io::stderr()))?;
     }
     host::warn_of_local_sinks(&record.snapshot);
     if is_running && report.is_none_or(|report| !report.restart_needed.is_empty()) {

@@ -140,3 +140,32 @@ fn a_growing_backlog_is_not_said_to_drain() {
     }
     super::expect(&node, "status", 0, &["DRAINS IN", "growing: "]);
 }
+
+#[test]
+fn a_closed_pipe_changes_no_exit_code() {
+    let sink = Sink::start(200);
+    let source = format!(
+        "  pay: {{ verify: none, sinks: [{{ type: http, url: 'http://{}/', allow_unsigned: true, paused: true }}] }}\n",
+        sink.address
+    );
+    let node = Node::start_as(sink.address, &[], "", &source);
+    node.post("pay", &serde_json::json!({ "id": 1 }));
+    for (line, code) in [
+        ("report --check", 75),
+        ("hook find --source pay --key absent", 1),
+        ("dlq list --sink typo", 0),
+        ("hook tail", 0),
+    ] {
+        let (_, closed) = std::io::pipe().unwrap();
+        let mut command = binary();
+        command
+            .current_dir(node.dir.path())
+            .args(line.split(' '))
+            .args(["--config", "ankusa.yml"]);
+        let status = command
+            .stdout(closed.try_clone().unwrap())
+            .stderr(closed)
+            .status();
+        assert_eq!(status.unwrap().code(), Some(code), "{line}");
+    }
+}

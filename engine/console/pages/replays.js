@@ -121,6 +121,7 @@ export async function replaySelected(context, kind, items) {
     /** @type {Api["DryRun"]} */
     const count = await send("POST", "replays", { kind, ...selection, dry_run: true });
     decisions += count.decisions;
+    if (count.order_warning) toast(count.order_warning, "info");
   }
   if (decisions) toast(leftOut(decisions), "info");
   return start(context, kind, selections);
@@ -153,7 +154,8 @@ export async function replayMatching(context, kind, entered, items) {
   const choice = field("Only to this sink", { name: "destination", placeholder: "All matching sinks" });
   const canChoose = !filter.sink && ["events", "archive"].includes(kind);
   const only = filter.sink && items ? `Only sink ${filter.sink} receives them.` : "";
-  const content = [h("p", {}, `${scope} ${effect} ${only} ${skippedText}`), canChoose && choice];
+  const order = count.order_warning && h("p", {}, count.order_warning);
+  const content = [h("p", {}, `${scope} ${effect} ${only} ${skippedText}`), order, canChoose && choice];
   const isConfirmed = await confirmAction(verb, object, content, "primary");
   const sink = choice.querySelector("input")?.value.trim();
   // The count may differ for that sink, so it is confirmed again.

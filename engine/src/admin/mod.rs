@@ -36,6 +36,7 @@ mod purge;
 mod quarantine;
 mod rate_limits;
 mod reload;
+mod replay_order;
 mod replay_target;
 mod replays;
 mod reply;

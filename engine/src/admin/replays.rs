@@ -232,6 +232,7 @@ pub(super) fn audit_detail(selection: &Selection, mut detail: Value) -> Value {
 
 async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused> {
     let kind = selection.kind.word();
+    let order_warning = super::replay_order::of_job(&core.config.borrow(), &selection);
     let upgrades_store = !selection.is_by_name()
         && core.keeper.facts().format < STORE_FORMAT
         && !core.node.is_recent_store;
@@ -251,6 +252,7 @@ async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused
         possible_decisions: counts.iter().map(|count| count.decisions.unread).sum(),
         complete: counts.iter().all(|count| count.is_complete),
         upgrades_store,
+        order_warning,
     }))
 }
 

@@ -67,6 +67,9 @@ responses! {
         /// True if the job would upgrade the store to format 2, which release 0.1.0 cannot open. False for a
         /// store that a release after 0.3.0 has created.
         pub upgrades_store: bool,
+        /// Text for people, if hooks could reach an ordered sink after newer ones.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub order_warning: Option<String>,
     }
 
     pub(crate) struct DeadLetterPurge {

@@ -91,7 +91,7 @@ totals! {
         max: updated_at, known_max: finished_at, sum: scanned moved skipped, nested: shards, any: incomplete,
     }
     ReplayShards { sum: running paused done cancelled }
-    DryRun { first: dry_run kind, sum: matched skipped decisions possible_decisions, all: complete, any: upgrades_store }
+    DryRun { first: dry_run kind, sum: matched skipped decisions possible_decisions, all: complete, any: upgrades_store, some: order_warning }
     Cancellation { sum: matched cancelled running, max: until, extend: examples, some: next }
     DeadLetterPurge { sum: purged matched, some: next }
     QuarantinePurge { sum: deleted bytes, any: more }

@@ -115,7 +115,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     let of_sinks = view
         .sinks
         .iter()
-        .flat_map(|sink| problems::of_sink(view, sink));
+        .flat_map(|sink| with_order_warning(&config, sink, problems::of_sink(view, sink)));
     report_many(host, &mut set, of_sinks).await;
     if config.pull_port().is_none() {
         report_many(
@@ -180,4 +180,20 @@ async fn report_many(host: &dyn Host, set: &mut Set, problems: impl IntoIterator
         set.report(problem);
         yield_if_due(host).await;
     }
+}
+
+/// Adds to the advice to replay what that does to the order.
+fn with_order_warning(
+    config: &crate::config::Config,
+    sink: &admin::api::SinkStatus,
+    mut problems: Vec<Problem>,
+) -> Vec<Problem> {
+    if let Some(problem) = problems
+        .iter_mut()
+        .find(|own| own.code == Code::DeadLetters)
+        && let Some(warning) = admin::replay_order::of_dead_letters(config, sink.names())
+    {
+        problem.advice = std::mem::take(&mut problem.advice).step(warning);
+    }
+    problems
 }

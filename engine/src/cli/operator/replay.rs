@@ -252,8 +252,8 @@ pub(super) fn start(
     {
         check_match(context, &request, &count)?;
         warn_if_skipped(context, names, kind, count.skipped);
-    } else if kind == "archive" && !args.skip_decisions {
-        // Only for its warning of decisions.
+    } else if kind == "archive" {
+        // Only for its warnings.
         let _ = count(context, &request);
     }
     let view = context.call("POST", ROUTE, &request)?;
@@ -271,7 +271,7 @@ fn matched(count: &DryRun, kind: &str) -> String {
     format!("{bound}{}", counted(count.matched, noun))
 }
 
-/// Makes a dry run. Warns of decisions and, if nothing matches, of mistyped names.
+/// Makes a dry run. Warns of decisions, of the order and, if nothing matches, of mistyped names.
 fn count(context: &Context<'_>, request: &ReplayRequest) -> Result<Response<DryRun>, CallError> {
     let (mut progress, mut request) = (Progress::new("counting"), request.clone());
     request.dry_run = Some(true);
@@ -279,6 +279,9 @@ fn count(context: &Context<'_>, request: &ReplayRequest) -> Result<Response<DryR
     progress.end();
     if let Ok(count) = &count {
         note_decisions(&request, count);
+        if count.order_warning.is_some() && (count.matched > 0 || !count.complete) {
+            eprintln!("warning: {}", text(&count.order_warning));
+        }
     }
     if matches!(&count, Ok(count) if count.matched == 0)
         || matches!(count, Err(CallError::Refused { status: 404, .. }))

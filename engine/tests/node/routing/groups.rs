@@ -397,3 +397,29 @@ fn settings_that_would_break_a_promise_are_refused() {
         );
     }
 }
+
+#[test]
+fn a_replay_and_its_advice_warn_unless_dead_letters_block_their_group() {
+    for (keys, warns) in [
+        ("ordered: true", true),
+        ("ordered: true, on_dead_letter: block", false),
+        ("", false),
+    ] {
+        let sink = Sink::start(422);
+        let node = super::batches::start_with(&sink, "", "verify: none", keys);
+        node.post("pay", &json!({ "id": 1 }));
+        node.until("a dead letter", || {
+            problem(&node, "dead_letters").is_object()
+        });
+        for line in [
+            "status",
+            "replay start --dry-run",
+            "replay start --source pay",
+        ] {
+            let output = format!("{:?}", crate::commands::run(&node, line));
+            let has_warning =
+                output.contains("after newer ones") && output.contains("on_dead_letter: block");
+            assert_eq!(has_warning, warns, "{keys}: {output}");
+        }
+    }
+}

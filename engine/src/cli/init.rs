@@ -218,6 +218,9 @@ fn destination(text: &str) -> Result<Destination, &'static str> {
         None if text == "pull" => Ok(Destination::Pull),
         Some(("postgres" | "postgresql", _)) => Ok(Destination::Postgres(text.into())),
         Some(("kafka", rest)) => topic::Topic::parse(rest).map(Destination::Kafka),
+        Some((scheme, _)) if !["http", "https"].contains(&&*scheme.to_lowercase()) => Err(
+            "the scheme must be http, https, postgres or kafka; add any other sink to the file, as in docs/guides/queues.md",
+        ),
         _ => request::HandlerUrl::parse(text).map(Destination::Http),
     }
 }
@@ -293,7 +296,9 @@ impl SourceArgs {
             notes += topic::NOTES;
             if self.order_by.is_none() {
                 notes += topic::SHARED_KEY;
-                notes += "To give each object its own key and order, use --order-by, as in --order-by body.id.\n";
+                notes += "To spread them over the partitions, add a key to the sink, such as `key_from: body.id`.\n--order-by body.id does that too and keeps the order, but a key then sends one record at a time.\n";
+            } else {
+                notes += "\nEach key sends one record per round trip. If you only want partitions, remove `ordered`\nfrom the sink, and keep `key_from`.\n";
             }
         }
         if let Some(expression) = &self.order_by {

@@ -30,7 +30,7 @@ const TRANSPORT: i32 = -195;
 const ALL_BROKERS_DOWN: i32 = -187;
 /// Appears in the client's error text when a broker accepts a connection and then closes it. The
 /// broker expected TLS, another SASL mechanism or a client certificate.
-const HUNG_UP: &str = "ApiVersion";
+pub(super) const HUNG_UP: &str = "ApiVersion";
 
 /// Whether an error is about TLS. A broker may reject the client certificate after the handshake,
 /// and then only the text shows it.

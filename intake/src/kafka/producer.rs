@@ -217,8 +217,8 @@ fn check_topic(
         .client()
         .fetch_metadata(Some(&settings.kafka.topic), CHECK_TIMEOUT);
     let metadata = metadata.map_err(|error| {
-        let cause = lock(&native.context().connection_error).clone();
-        SendError::Connect(cause.unwrap_or_else(|| error.to_string()))
+        let cause = native.context().connection_error();
+        SendError::Connect(cause.unwrap_or_else(|| native.context().with_hint(&error.to_string())))
     })?;
     let Some(topic) = metadata.topics().first() else {
         return Err(explain(native, Code::UnknownTopic));

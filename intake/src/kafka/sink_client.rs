@@ -208,8 +208,11 @@ pub(super) fn explain(native: &Native, code: Code) -> SendError {
         Code::MessageSizeTooLarge | Code::MessageBatchTooLarge => {
             SendError::TooLarge("the topic's max.message.bytes is exceeded".into())
         }
-        Code::MessageTimedOut => match lock(&native.context().connection_error).clone() {
+        Code::MessageTimedOut => match native.context().connection_error() {
             Some(error) => SendError::Connect(error),
+            None if native.context().is_cut_off.load(Ordering::Relaxed) => {
+                SendError::Timeout(native.context().with_hint("no broker can be reached"))
+            }
             None => SendError::Timeout(
                 "no confirmation in time; check that the topic has a leader and enough in-sync replicas".into(),
             ),
@@ -233,7 +236,10 @@ pub(super) struct Waiter {
 /// Receives the events of a native client, on its polling thread.
 pub(super) struct Context {
     /// The latest connection error since the last confirmation. Records only report a timeout.
-    pub(super) connection_error: Mutex<Option<String>>,
+    connection_error: Mutex<Option<String>>,
+    /// All connections have been down since the last confirmation.
+    is_cut_off: AtomicBool,
+    lacks_tls_or_login: bool,
     logged_at: Mutex<Option<Instant>>,
     watch: LeaderWatch,
     pub(super) kind: Kind,
@@ -245,11 +251,31 @@ impl Context {
     fn new(settings: &ClientSettings, kind: Kind) -> Context {
         Context {
             connection_error: Mutex::default(),
+            is_cut_off: AtomicBool::new(false),
+            lacks_tls_or_login: settings.tls.is_none() || settings.sasl.is_none(),
             logged_at: Mutex::default(),
             watch: LeaderWatch::new(settings.publish_timeout_ms),
             kind,
             has_id: AtomicBool::new(false),
             is_id_refused: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn connection_error(&self) -> Option<String> {
+        let error = lock(&self.connection_error).clone()?;
+        Some(
+            match error.contains("Disconnected") || error.contains(super::admin::HUNG_UP) {
+                true => self.with_hint(&error),
+                false => error,
+            },
+        )
+    }
+
+    /// A broker that expects TLS or a login closes other connections, or never answers them.
+    pub(super) fn with_hint(&self, error: &str) -> String {
+        match self.lacks_tls_or_login {
+            true => format!("{error}; if the brokers run, they may need the sink's ssl and sasl"),
+            false => error.into(),
         }
     }
 
@@ -274,6 +300,7 @@ impl ClientContext for Context {
     fn error(&self, error: KafkaError, reason: &str) {
         // This follows the errors of the single brokers and names no cause.
         if code_of(&error) == Code::AllBrokersDown {
+            self.is_cut_off.store(true, Ordering::Relaxed);
             return;
         }
         *lock(&self.connection_error) = Some(reason.to_owned());
@@ -295,6 +322,7 @@ impl ProducerContext for Context {
             .map_err(|(error, _)| code_of(error));
         if result.is_ok() {
             *lock(&self.connection_error) = None;
+            self.is_cut_off.store(false, Ordering::Relaxed);
         }
         if self.kind.needs_id() && result.is_err_and(|code| ID_REFUSALS.contains(&code)) {
             self.is_id_refused.store(true, Ordering::Release);

@@ -230,3 +230,37 @@ fn a_record_has_the_encoding_and_loses_its_added_headers_only_if_it_is_too_large
         assert_eq!(Vec::from_iter(present), expected);
     }
 }
+
+#[test]
+#[ignore = "needs Kafka"]
+fn a_sink_without_tls_is_told_so() {
+    let node = start([(
+        "open",
+        format!("type: kafka, brokers: '{SECURE}', topic: any, timeout_ms: 8s"),
+    )]);
+    node.post("open", &json!({}));
+    wait_error(&node, "open", "ssl and sasl");
+    crate::commands::expect(&node, "doctor", 1, &["ssl and sasl"]);
+}
+
+#[test]
+#[ignore = "needs Kafka"]
+fn sinks_leave_a_frozen_leader_before_their_timeout() {
+    let topic = format!("frozen-{}", std::process::id());
+    script(&["topic", "create", &topic, "1"]);
+    let keys = format!("type: kafka, brokers: '{PLAIN}', topic: {topic}");
+    let node = start([("any", keys.clone()), ("ordered", keys + ", ordered: true")]);
+    let deliver = |n: u32| {
+        let ids = ["any", "ordered"].map(|source| node.post(source, &json!({ "id": n })));
+        ids.iter().for_each(|id| wait_delivered(&node, id));
+    };
+    deliver(1);
+    let leader = script(&["topic", "leader", &topic, "0"]);
+    script(&["pause", leader.trim()]);
+    let delivered = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| deliver(2)));
+    script(&["resume", leader.trim()]);
+    assert!(delivered.is_ok());
+    for source in ["any", "ordered"] {
+        assert_eq!(node.get(&sink_path(source)).1["last_failure"], Value::Null);
+    }
+}

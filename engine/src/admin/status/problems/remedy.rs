@@ -77,6 +77,9 @@ pub(super) fn repair(sink: &SinkStatus) -> Advice {
             "Look for the error in the consumer's log.".into()
         }
         Some(Cause::NO_SUCCESS) => "Compare the response with the sink's success_when.".into(),
+        Some(Cause::Timeout | Cause::Connect) if sink.kind.as_deref() == Some("kafka") => {
+            Advice::check("the brokers, the topic, and the sink's ssl and sasl")
+        }
         Some(Cause::Timeout) if sink.queueing => {
             Advice::because("Requests wait in the consumer's queue.").run(
                 "Set the sink's concurrency to the number of the consumer's workers, and its timeout_ms above the time of one request. Reload",

@@ -21,8 +21,6 @@ use crate::platform::runtime::pinning_warning;
 
 /// The WAL segments that a new shard creates.
 const INITIAL_SEGMENTS: u64 = 3;
-/// The cores to start with on a large host.
-const CORES_RECOMMENDED: u64 = 2;
 
 pub(super) fn limits(config: &Config) -> Vec<Check> {
     let choice = config.probe_backend();
@@ -137,9 +135,9 @@ pub(super) fn cores(config: &Config) -> Vec<Check> {
 /// Only a large count that the operator has not chosen is a warning, because the load is unknown.
 fn recommend_cores(cores: u64, cpus: u64, is_chosen: bool) -> Check {
     // The other CPUs serve the kernel, backups, the history and the clients of brokers.
-    let recommended = (cpus / 2).clamp(1, CORES_RECOMMENDED).min(cores);
+    let recommended = (cpus / 2).max(1);
     let detail = format!(
-        "{cores} configured, {recommended} recommended. Raise node.cores only if the cores stay busy: each adds syncs and a permanent shard"
+        "{cores} configured, up to {recommended} recommended. Choose node.cores by the load, as in docs/operate/sizing.md: each adds syncs and a permanent shard"
     );
     match is_chosen || cores <= FEW_CORES {
         true => Check::ok("cores", detail),
@@ -257,10 +255,16 @@ mod tests {
     #[test]
     fn all_cores_of_a_large_host_are_a_warning() {
         for (cores, cpus, is_chosen, result, text) in [
-            (32, 32, false, "warning", "32 configured, 2 recommended"),
-            (8, 32, true, "ok", "8 configured, 2 recommended"),
-            (1, 32, true, "ok", "1 configured, 1 recommended"),
-            (2, 2, false, "ok", "2 configured, 1 recommended"),
+            (
+                32,
+                32,
+                false,
+                "warning",
+                "32 configured, up to 16 recommended",
+            ),
+            (8, 32, true, "ok", "8 configured, up to 16 recommended"),
+            (1, 32, true, "ok", "1 configured, up to 16 recommended"),
+            (2, 2, false, "ok", "2 configured, up to 1 recommended"),
         ] {
             let check = super::recommend_cores(cores, cpus, is_chosen);
             assert!(

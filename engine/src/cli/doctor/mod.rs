@@ -9,13 +9,14 @@ mod host;
 mod log_reach;
 mod memory;
 mod restore;
+pub(super) mod screen;
 mod services;
 mod sinks;
 mod store_writes;
 mod write_cache;
 
 use std::fmt::Display;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -64,6 +65,9 @@ struct Check {
     detail: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     about: Option<About>,
+    /// The command that corrects the brokers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
 }
 
 /// Marks the checks that `init --system` treats specially.
@@ -85,6 +89,7 @@ impl Check {
             result: "ok",
             detail: detail.to_string(),
             about: None,
+            command: None,
         }
     }
 
@@ -126,7 +131,8 @@ pub(super) fn run(loaded: Loaded, as_json: bool, out: &mut impl Write) -> io::Re
             .iter()
             .map(|line| Check::warning("configuration", line)),
     );
-    checks.extend(run_probes(&Arc::new(loaded.config))?);
+    let config = Arc::new(loaded.config);
+    checks.extend(run_probes(&config)?);
     let is_ok = checks.iter().all(|check| check.result != "failed");
     if as_json {
         writeln!(
@@ -134,6 +140,8 @@ pub(super) fn run(loaded: Loaded, as_json: bool, out: &mut impl Write) -> io::Re
             "{}",
             safe_json(&json!({ "ok": is_ok, "checks": checks }))
         )?;
+    } else if io::stdout().is_terminal() {
+        writeln!(out, "{}", screen::of(&config, &checks))?;
     } else {
         let rows = checks
             .into_iter()

@@ -15,8 +15,15 @@ use crate::platform::system::System;
 const INTAKE: &str = "intake log";
 
 pub(super) fn intake(config: &Config) -> Vec<Check> {
-    let checks = check_intake(config).into_iter();
-    checks.map(|check| check.about(About::IntakeLog)).collect()
+    let is_secure = config
+        .intake
+        .as_ref()
+        .is_some_and(|own| own.kafka.ssl.is_some() || own.kafka.sasl.is_some());
+    let complete = |check: Check| Check {
+        command: super::screen::broker_command(&check.detail, is_secure),
+        ..check.about(About::IntakeLog)
+    };
+    check_intake(config).into_iter().map(complete).collect()
 }
 
 fn check_intake(config: &Config) -> Vec<Check> {

@@ -1,4 +1,4 @@
-//! Prints problems and their advice, for `status` and `report`.
+//! Prints problems and their advice, for `status`, `report` and `doctor`.
 
 use serde_json::Value;
 
@@ -12,7 +12,12 @@ use crate::platform::advice::{Advice, Layout, wrap};
 const PROBLEMS_SHOWN: usize = 6;
 
 /// What is wrong, and below it the advice. Both are escaped here.
-pub(super) fn render(config: &Config, indent: &str, message: &str, advice: &Advice) -> String {
+pub(in crate::cli) fn render(
+    config: &Config,
+    indent: &str,
+    message: &str,
+    advice: &Advice,
+) -> String {
     let complete = |command: &str| {
         escape(
             config

@@ -9,6 +9,7 @@ mod dual;
 mod file;
 mod handler;
 mod host;
+mod kafka_login;
 mod other_nodes;
 mod pull;
 pub(super) mod rehearse;
@@ -45,6 +46,9 @@ pub struct InitArgs {
     /// Send problems to this webhook of Slack, Discord, Teams or a chat that is compatible with Slack. Without a value, it comes from $NOTIFY_URL or a prompt
     #[arg(long, value_name = "URL")]
     notify: Option<Option<String>>,
+    /// The number of cores. Each adds a permanent shard to the store
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
+    cores: u16,
     #[command(flatten)]
     system: system::SystemArgs,
     #[command(flatten)]
@@ -73,6 +77,8 @@ struct SourceArgs {
     /// Deliver the hooks for which this expression has the same value in the order of arrival, such as body.order.id. It also gives the key of a Kafka record
     #[arg(long, value_name = "EXPRESSION", value_parser = group_expression)]
     order_by: Option<String>,
+    #[command(flatten)]
+    login: kafka_login::LoginArgs,
     /// The source has no shared secret, whatever `provider` implies.
     #[arg(skip)]
     lacks_secret: bool,
@@ -104,6 +110,16 @@ pub(super) enum InitError {
     SignAs,
     #[error("--handler-public-url needs an HTTP URL in --to")]
     PublicUrl,
+    #[error("the options for TLS and SASL need --kafka, or kafka:// in --to")]
+    LoginWithoutKafka,
+    #[error("--topic names the intake log, which only nodes can read. Give --to another topic")]
+    SameTopic,
+    #[error("{0} is not a PEM file. Convert a Java keystore with keytool and openssl")]
+    NotPem(PathBuf),
+    #[error(
+        "nothing was changed, because the brokers failed that check. Correct it, and repeat this command"
+    )]
+    BrokerCheck,
     #[error("--{0} does not apply to this value of --verify")]
     OtherScheme(&'static str),
     #[error("nothing was changed, because the configuration would be invalid:\n{0}")]
@@ -183,9 +199,9 @@ pub(super) enum InitError {
     )]
     NotRead,
     #[error(
-        "the files are written, but the service was not started, because the brokers failed a check:\n{0}\nCorrect the brokers, or `intake` in {DEFAULT_FILE}. Then run:\n  sudo ankusa doctor && sudo systemctl enable ankusa && sudo systemctl restart ankusa"
+        "the files are written, but the service was not started, because the brokers failed the check above.\nCorrect the brokers, or `intake` in {DEFAULT_FILE}. Then run:\n  sudo ankusa doctor && sudo systemctl enable ankusa && sudo systemctl restart ankusa"
     )]
-    Brokers(String),
+    Brokers,
     #[error(transparent)]
     Rehearsal(#[from] rehearse::RehearsalError),
     #[error("{0}\nThe service keeps running. If an option was wrong, run init again.")]
@@ -252,6 +268,10 @@ impl SourceArgs {
         }
     }
 
+    fn has_kafka_sink(&self) -> bool {
+        matches!(self.to, Some(Destination::Kafka(_)))
+    }
+
     fn has_shared_secret(&self) -> bool {
         !self.lacks_secret && self.variables().any(|(key, _)| key == "secret")
     }
@@ -279,8 +299,8 @@ impl SourceArgs {
     }
 
     /// What the consumer must know.
-    fn notes(&self, room_mib: u64) -> String {
-        let mut notes = self.size_note(room_mib);
+    fn notes(&self, room_bytes: u64) -> String {
+        let mut notes = self.size_note(room_bytes);
         if self.has_sink_secret() && self.sign_as.is_none() {
             notes += "\nYour application verifies deliveries with the secret in the .sink-secret file.\n";
             if self.sender.secret_key().is_some() {
@@ -292,8 +312,11 @@ impl SourceArgs {
         if let Some(Destination::Postgres(_)) = self.to {
             notes += "\nCreate the table with the output of `ankusa sink schema`.\n";
         }
-        if let Some(Destination::Kafka(_)) = self.to {
+        if self.has_kafka_sink() {
             notes += topic::NOTES;
+            if !self.login.is_given() {
+                notes += topic::NO_LOGIN;
+            }
             if self.order_by.is_none() {
                 notes += topic::SHARED_KEY;
                 notes += "To spread them over the partitions, add a key to the sink, such as `key_from: body.id`.\n--order-by body.id does that too and keeps the order, but a key then sends one record at a time.\n";
@@ -384,7 +407,12 @@ fn write_local(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), 
         "\nNext, set the values that you share with the provider and start the node:"
     )?;
     let variables = options.variables().map(|(_, variable)| variable);
-    for variable in variables.chain(args.dual.variable().map(String::from)) {
+    let others = args
+        .dual
+        .variable()
+        .into_iter()
+        .chain(options.login.variable());
+    for variable in variables.chain(others.map(String::from)) {
         writeln!(out, "  export {variable}=...")?;
     }
     let is_found = file == Path::new("ankusa.yml") && std::env::var_os(FILE_VARIABLE).is_none();
@@ -411,13 +439,18 @@ fn write_local(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(), 
     write!(
         out,
         "{}",
+        args.dual.prerequisites("start it with this configuration")
+    )?;
+    write!(
+        out,
+        "{}",
         args.dual
-            .prerequisites(args.record_bytes(), "start it with this configuration")
+            .create_command(args.record_bytes(), options.login.is_given())
     )?;
     for (_, name) in options.variables() {
         secrets::variable(&name).inspect(|value| secrets::note_mistake(&name, value));
     }
-    write!(out, "{}", options.notes(args.room_mib()))?;
+    write!(out, "{}", args.notes())?;
 
     Ok(())
 }

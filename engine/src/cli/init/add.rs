@@ -53,13 +53,19 @@ pub(in crate::cli) fn run(
         }
     }
     let mut secrets = Secrets::beside(&file.written);
-    let room_mib = super::sizes::room_mib(config);
+    let room_bytes = super::sizes::room_bytes(config);
+    let base = file.path.with_file_name(name);
+    let login =
+        options
+            .login
+            .resolve(options.has_kafka_sink(), &base, Values::Files, &mut secrets)?;
     let source = file::source(
         file.path,
         name,
         options,
-        room_mib,
+        room_bytes,
         Values::Files,
+        &login,
         &mut secrets,
     )?;
     let allow = options.handler_url().and_then(|url| file.allow(url));
@@ -75,7 +81,7 @@ pub(in crate::cli) fn run(
         out,
         "{}{}",
         options.url_notes(config, name),
-        options.notes(room_mib)
+        options.notes(room_bytes)
     )?;
     Ok(())
 }

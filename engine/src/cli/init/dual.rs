@@ -7,6 +7,7 @@ use clap::Args;
 
 use super::InitError;
 use super::file::{Lines, quoted};
+use super::kafka_login::Login;
 use super::secrets::{prompt, require, variable};
 use crate::config::{self, Config, ConfigError, Env, shell_word};
 use crate::host_loss::placement::is_on_system_disk;
@@ -43,7 +44,13 @@ pub(super) struct DualArgs {
         conflicts_with = "nats"
     )]
     #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:9092")]
-    kafka: Option<String>,
+    pub(super) kafka: Option<String>,
+    /// The topic of the intake log [default: ankusa.intake.default]
+    #[arg(long, value_name = "NAME", requires = "kafka")]
+    topic: Option<String>,
+    /// The largest record that the brokers allow, such as 1000000. Bodies must be 65536 bytes smaller [default: room for the largest body]
+    #[arg(long, value_name = "BYTES", requires = "kafka", value_parser = clap::value_parser!(u64).range(131_072..=134_217_728))]
+    pub(super) max_record_bytes: Option<u64>,
     /// Keep the intake log in NATS JetStream
     #[arg(long, value_name = "URL,...", requires = "dual")]
     #[arg(num_args = 0..=1, default_missing_value = "nats://127.0.0.1:4222")]
@@ -177,6 +184,15 @@ impl DualArgs {
         self.node_id.clone().unwrap_or_else(host_name)
     }
 
+    /// Whether a sink would write to the topic of the intake log.
+    pub(super) fn is_intake_topic(&self, sink: &super::topic::Topic) -> bool {
+        self.topic.as_ref() == Some(&sink.name)
+    }
+
+    fn topic(&self) -> &str {
+        self.topic.as_deref().unwrap_or("ankusa.intake.default")
+    }
+
     fn endpoint(&self) -> Option<String> {
         self.endpoint.clone().or(variable("AWS_ENDPOINT_URL"))
     }
@@ -226,20 +242,31 @@ impl DualArgs {
     }
 
     /// Adds `intake` and `backup`.
-    pub(super) fn write(&self, lines: &mut Lines, signing_key: &str, record_bytes: Option<u64>) {
+    pub(super) fn write(
+        &self,
+        lines: &mut Lines,
+        signing_key: &str,
+        record_bytes: Option<u64>,
+        login: &Login,
+    ) {
         let Some(store) = self.store("backups") else {
             return;
         };
         lines.fixed("intake: # confirms each hook before it is acknowledged");
         if let Some(brokers) = &self.kafka {
             lines.fixed("  type: kafka");
-            lines.add(
-                &format!(
-                    "  kafka: {{ brokers: {}, compression: lz4 }}",
-                    quoted(brokers)
-                ),
-                "",
-            );
+            if let Some(topic) = &self.topic {
+                lines.add(&format!("  topic: {}", quoted(topic)), "");
+            }
+            let usual = [
+                format!("brokers: {}", quoted(brokers)),
+                "compression: lz4".into(),
+            ];
+            let settings = [&usual[..], &login.0].concat();
+            match login.0.is_empty() {
+                true => lines.add(&format!("  kafka: {{ {} }}", settings.join(", ")), ""),
+                false => lines.add(&format!("  kafka:\n    {}", settings.join("\n    ")), ""),
+            }
         } else if let Some(url) = &self.nats {
             lines.fixed("  type: jetstream");
             lines.add(
@@ -275,7 +302,7 @@ impl DualArgs {
             "wal: { type: dual }\nsources: { a: { verify: none, sinks: [{ type: log }] } }\n"
                 .into(),
         );
-        self.write(&mut lines, &"k".repeat(44), None);
+        self.write(&mut lines, &"k".repeat(44), None, &Login::default());
         config::load_bytes(
             lines.0.as_bytes(),
             file,
@@ -305,8 +332,7 @@ impl DualArgs {
     }
 
     /// What must exist before the node starts. `replacement` says how to set one up.
-    pub(super) fn prerequisites(&self, record_bytes: Option<u64>, replacement: &str) -> String {
-        let bytes = record_bytes.unwrap_or(10_000_000);
+    pub(super) fn prerequisites(&self, replacement: &str) -> String {
         let mut text = match &self.dual {
             None => return String::new(),
             Some(Store::Directory { root, .. }) => {
@@ -331,9 +357,24 @@ impl DualArgs {
             "\nThe ID of this node is {id}. A replacement must keep it, or it recovers none of this node's\n\
              hooks: {replacement}, and do not run init --dual again.\n"
         );
+        text
+    }
+
+    /// How to create the topic or stream of the intake log.
+    pub(super) fn create_command(&self, record_bytes: Option<u64>, has_login: bool) -> String {
+        let bytes = record_bytes.unwrap_or(10_000_000);
+        let mut text = String::new();
         if let Some(brokers) = &self.kafka {
+            let topic = self.topic();
+            let (remark, option) = match has_login {
+                true => (
+                    ", with an administrator's TLS settings and login in client.properties",
+                    "--command-config client.properties \\\n    ",
+                ),
+                false => ("", ""),
+            };
             text += &format!(
-                "\nCreate the topic:\n  kafka-topics.sh --bootstrap-server {} --create --topic ankusa.intake.default \\\n    \
+                "\nCreate the topic{remark}:\n  kafka-topics.sh {option}--bootstrap-server {} --create --topic {topic} \\\n    \
                  --partitions 16 --replication-factor 3 --config min.insync.replicas=2 \\\n    \
                  --config unclean.leader.election.enable=false --config cleanup.policy=delete \\\n    \
                  --config retention.ms=172800000 --config retention.bytes=-1 \\\n    \

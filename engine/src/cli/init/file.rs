@@ -4,6 +4,7 @@ use std::net::ToSocketAddrs;
 use std::path::Path;
 
 use super::chat::Chat;
+use super::kafka_login::Login;
 use super::secrets::{Secrets, reference, require, variable};
 use super::{Destination, InitArgs, InitError, SourceArgs};
 use crate::cli::service::HOME;
@@ -46,6 +47,20 @@ pub(super) fn configuration(
     secrets: &mut Secrets,
 ) -> Result<String, InitError> {
     let is_system = args.system.system;
+    let values = if is_system {
+        Values::Files
+    } else {
+        Values::Environment
+    };
+    if matches!(&args.options.to, Some(Destination::Kafka(sink)) if args.dual.is_intake_topic(sink))
+    {
+        return Err(InitError::SameTopic);
+    }
+    let has_brokers = args.dual.kafka.is_some() || args.options.has_kafka_sink();
+    let login = args
+        .options
+        .login
+        .resolve(has_brokers, file, values, secrets)?;
     let mut lines = Lines("# `ankusa config-reference` describes every key.\n".into());
     let mut mode = "";
     let mut node = String::new();
@@ -60,7 +75,7 @@ pub(super) fn configuration(
         node += &format!("data_dir: {HOME}, ");
     }
     lines.add(
-        &format!("node: {{ {node}cores: 2 }}"),
+        &format!("node: {{ {node}cores: {} }}", args.cores),
         "the default is every CPU",
     );
     let segment = args.segment_mib();
@@ -68,7 +83,8 @@ pub(super) fn configuration(
         &format!("wal: {{ {mode}segment_bytes: {segment}MiB }}"),
         "a segment must hold the largest body",
     );
-    args.system.write_http(&mut lines, secrets)?;
+    args.system
+        .write_http(&mut lines, args.lowered_body_bytes(), secrets)?;
     if is_system {
         let token = secrets.generate(&file.with_extension("admin-token"), "")?;
         lines.add(&format!("admin: {{ token: {token} }}"), "");
@@ -77,7 +93,7 @@ pub(super) fn configuration(
     lines.fixed("  concurrency: auto # follows each consumer's response time");
     lines.fixed("  retry: { outage_ms: 4d } # hooks keep waiting while a consumer is down");
     args.dual
-        .write(&mut lines, &signing_key, args.record_bytes());
+        .write(&mut lines, &signing_key, args.record_bytes(), &login);
     if is_system && args.dual.is_on() {
         lines.fixed("  configuration: true # stores this file and its secrets, encrypted");
     }
@@ -109,18 +125,14 @@ pub(super) fn configuration(
         lines.fixed("pull: { port: 4003 } # for `ankusa listen` and SQS clients");
     }
     lines.fixed("sources:");
-    let values = if is_system {
-        Values::Files
-    } else {
-        Values::Environment
-    };
     Ok(lines.0
         + &source(
             file,
             args.source(),
             &args.options,
-            args.room_mib(),
+            args.room_bytes(),
             values,
+            &login,
             secrets,
         )?)
 }
@@ -162,8 +174,9 @@ pub(super) fn source(
     file: &Path,
     source: &str,
     args: &SourceArgs,
-    room_mib: u64,
+    room_bytes: u64,
     values: Values,
+    login: &Login,
     secrets: &mut Secrets,
 ) -> Result<String, InitError> {
     if args.sign_as.is_some() && !args.is_signed() {
@@ -203,9 +216,11 @@ pub(super) fn source(
             lines.add(&format!("{setting}: {}", reference(&path)?), "");
         }
     }
-    if let Some(mib) = args.body_mib(room_mib) {
+    if let Some(bytes) = args.body_bytes(room_bytes) {
+        let size =
+            super::sizes::whole_mib(bytes).map_or(bytes.to_string(), |mib| format!("{mib}MiB"));
         lines.add(
-            &format!("    max_body_bytes: {mib}MiB"),
+            &format!("    max_body_bytes: {size}"),
             "this provider sends large bodies",
         );
     }
@@ -216,7 +231,7 @@ pub(super) fn source(
             "hooks with the same value form a group",
         );
     }
-    sink(&mut lines, args, output);
+    sink(&mut lines, args, output, login);
     if args.has_sink_secret() {
         let secret = secrets.generate(&base.with_extension("sink-secret"), "whsec_")?;
         lines.add(&format!("        secret: {secret}"), "");
@@ -227,7 +242,7 @@ pub(super) fn source(
 }
 
 /// `output` names the file that gets the hooks without `--to`.
-fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
+fn sink(lines: &mut Lines, args: &SourceArgs, output: &str, login: &Login) {
     lines.fixed("    sinks:");
     let (kind, url, comment) = match &args.to {
         None => {
@@ -252,7 +267,7 @@ fn sink(lines: &mut Lines, args: &SourceArgs, output: &str) {
         lines.add(&format!("        url: {}", quoted(url)), "");
     }
     if let Some(Destination::Kafka(topic)) = &args.to {
-        topic.write_sink(lines, args.order_by.as_deref());
+        topic.write_sink(lines, args.order_by.as_deref(), login);
     }
     if args.order_by.is_some() {
         lines.fixed("        ordered: true # one hook of a group at a time");

@@ -17,8 +17,23 @@ use crate::config::snapshot::{DIRECTORY, Snapshot};
 use crate::fleet::configuration::record::is_shared;
 
 /// The options that describe a new configuration.
-const FIRST_HOST: [&str; 9] = [
-    "provider", "verify", "to", "sign_as", "source", "notify", "domain", "kafka", "nats",
+const FIRST_HOST: [&str; 16] = [
+    "provider",
+    "verify",
+    "to",
+    "sign_as",
+    "source",
+    "notify",
+    "domain",
+    "kafka",
+    "nats",
+    "cores",
+    "topic",
+    "max_record_bytes",
+    "ssl",
+    "ssl_ca",
+    "ssl_cert",
+    "sasl",
 ];
 
 #[derive(Debug, Args)]
@@ -94,7 +109,7 @@ pub(super) fn run(
     let config = config::load(Some(file), &stored::environment(&variables))?.config;
     system::check_ports(&config, previous.as_ref())?;
     service.create_home()?;
-    match system::check_as_service() {
+    match system::check_as_service(&config) {
         // The remedies, such as `ankusa recover`, need the files.
         Err(InitError::Check(failures)) if !is_joining => eprintln!("warning: {failures}"),
         checked => checked?,

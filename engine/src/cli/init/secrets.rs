@@ -86,6 +86,17 @@ impl Secrets {
         path
     }
 
+    /// Adds the file `BASE.EXTENSION`, or a numbered one if that exists.
+    pub(super) fn add_unused(&mut self, base: &Path, extension: &str, value: &str) -> PathBuf {
+        let path = base.with_extension(extension);
+        if path.exists() {
+            return self.add_numbered(base, extension, value);
+        }
+        self.files
+            .push((path.clone(), Zeroizing::new(format!("{value}\n"))));
+        path
+    }
+
     pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
         self.files.iter().map(|(path, _)| path.as_path())
     }

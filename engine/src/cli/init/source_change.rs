@@ -424,6 +424,7 @@ impl Plan {
             sign_as: args.sign_as.clone(),
             handler_public_url: args.handler_public_url.clone(),
             order_by: None,
+            login: Default::default(),
             lacks_secret: !current.has_shared_secret(),
         };
         let text = file::source(
@@ -432,6 +433,7 @@ impl Plan {
             &options,
             u64::MAX,
             Values::Environment,
+            &Default::default(),
             &mut Secrets::default(),
         )?;
         let mut model =
@@ -478,6 +480,7 @@ impl Plan {
         }
         if let Destination::Kafka(_) = args.to {
             self.notes += super::topic::NOTES;
+            self.notes += super::topic::NO_LOGIN;
             self.notes += super::topic::SHARED_KEY;
             self.notes += "To give each object its own key, add `key_from` to the sink.\n";
         }

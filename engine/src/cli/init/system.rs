@@ -52,13 +52,25 @@ impl SystemArgs {
     pub(super) fn write_http(
         &self,
         lines: &mut Lines,
+        body_bytes: Option<u64>,
         secrets: &mut Secrets,
     ) -> Result<(), InitError> {
         let Some(domain) = &self.domain else {
-            lines.fixed("http: { ip: 127.0.0.1 } # the default is every interface");
+            let limit =
+                body_bytes.map_or(String::new(), |bytes| format!(", max_body_bytes: {bytes}"));
+            lines.add(
+                &format!("http: {{ ip: 127.0.0.1{limit} }}"),
+                "the default is every interface",
+            );
             return Ok(());
         };
         lines.fixed("http:\n  port: 443");
+        if let Some(bytes) = body_bytes {
+            lines.add(
+                &format!("  max_body_bytes: {bytes}"),
+                "fits a record of the intake log",
+            );
+        }
         if is_dual_stack() {
             lines.fixed("  ip: \"::\" # IPv4 and IPv6");
         }
@@ -110,12 +122,6 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     let mut secrets = Secrets::new(true);
     let yaml = file::configuration(file, args, &mut secrets)?;
     let variables = environment_file(args, &mut secrets)?;
-    write!(
-        out,
-        "{}",
-        args.dual
-            .prerequisites(args.record_bytes(), "set it up with `init --system --from`")
-    )?;
 
     let write_files = || -> Result<(Changes, Changes), InitError> {
         let mut changes = Changes::default();
@@ -136,9 +142,32 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
         failures,
         other_nodes,
         has_failure_beside_log,
-    } = run_doctor()?;
-    // The brokers may need settings that `init` has no options for.
-    if has_failure_beside_log || !failures.is_empty() && !args.dual.has_broker() {
+        warnings,
+    } = run_doctor(&config)?;
+    let is_of_brokers = !failures.is_empty() && !has_failure_beside_log && args.dual.has_broker();
+    if is_of_brokers {
+        eprintln!("{}", failures.join("\n"));
+        // Without these options, the files are kept: the brokers may need settings that `init` cannot write.
+        if args.options.login.is_given() {
+            return Err(InitError::BrokerCheck);
+        }
+    }
+    write!(
+        out,
+        "{}",
+        args.dual
+            .prerequisites("set it up with `init --system --from`")
+    )?;
+    // `doctor` does not name the settings that NATS servers need.
+    if args.dual.kafka.is_none() {
+        write!(
+            out,
+            "{}",
+            args.dual.create_command(args.record_bytes(), false)
+        )?;
+    }
+    eprint!("{warnings}");
+    if !failures.is_empty() && !is_of_brokers {
         return Err(InitError::Check(failures.join("\n")));
     }
     if let Some(nodes) = other_nodes {
@@ -155,7 +184,7 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
         "{}\n{written}",
         args.options.url_notes(&config, args.source())
     )?;
-    write!(out, "{}", args.options.notes(args.room_mib()))?;
+    write!(out, "{}", args.notes())?;
     if args.dual.is_on() {
         writeln!(
             out,
@@ -165,7 +194,7 @@ pub(super) fn run(file: &Path, args: &InitArgs, out: &mut dyn Write) -> Result<(
     }
 
     if !failures.is_empty() {
-        return Err(InitError::Brokers(failures.join("\n")));
+        return Err(InitError::Brokers);
     }
     start(&config)?;
     if args.notify.is_some()
@@ -267,8 +296,10 @@ fn own_command(args: &[&str]) -> io::Result<Command> {
     Ok(command)
 }
 
-pub(super) fn check_as_service() -> Result<(), InitError> {
-    match &run_doctor()?.failures[..] {
+pub(super) fn check_as_service(config: &Config) -> Result<(), InitError> {
+    let checked = run_doctor(config)?;
+    eprint!("{}", checked.warnings);
+    match &checked.failures[..] {
         [] => Ok(()),
         failures => Err(InitError::Check(failures.join("\n"))),
     }
@@ -277,13 +308,15 @@ pub(super) fn check_as_service() -> Result<(), InitError> {
 #[derive(Default)]
 struct Checked {
     failures: Vec<String>,
+    /// Whole lines.
+    warnings: String,
     has_failure_beside_log: bool,
     /// The nodes in the store, if this one has no backup there.
     other_nodes: Option<String>,
 }
 
 /// Runs `doctor`, which changes to the service user. A consumer may still be down, because hooks wait for it.
-fn run_doctor() -> Result<Checked, InitError> {
+fn run_doctor(config: &Config) -> Result<Checked, InitError> {
     let output = {
         let _progress = Progress::new("checking the host and the stores");
         own_command(&["doctor", "--json"])?.output()?
@@ -296,7 +329,10 @@ fn run_doctor() -> Result<Checked, InitError> {
     let mut checked = Checked::default();
     for check in report["checks"].as_array().into_iter().flatten() {
         let name = text(&check["name"]);
-        let line = format!("{name}: {}", text(&check["detail"]));
+        let mut line = format!("{name}: {}", text(&check["detail"]));
+        if let Some(command) = check["command"].as_str() {
+            line = crate::cli::doctor::screen::finding(config, &line, Some(command));
+        }
         // A running node still has the previous configuration.
         if check["result"] == "ok" || name == "node" {
             continue;
@@ -312,7 +348,7 @@ fn run_doctor() -> Result<Checked, InitError> {
             checked.has_failure_beside_log |= about != Some(About::IntakeLog);
             checked.failures.push(line);
         } else {
-            eprintln!("warning: {line}");
+            checked.warnings += &format!("warning: {line}\n");
         }
     }
     Ok(checked)

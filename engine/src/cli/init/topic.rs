@@ -1,16 +1,20 @@
 //! A Kafka topic as the value of `--to`.
 
 use super::file::{Lines, quoted};
+use super::kafka_login::Login;
 use crate::config::{is_broker, is_topic};
 
-pub(super) const NOTES: &str = "\nCreate the topic, and check it with `ankusa doctor`. Each record's value is the request's body.\nIf the brokers need TLS or a login, add `ssl` and `sasl` to the sink.\n";
+pub(super) const NOTES: &str = "\nThe sink's topic must exist; `ankusa doctor` checks it. Each record's value is the request's body.\n";
+
+pub(super) const NO_LOGIN: &str =
+    "If the brokers need TLS or a login, add `ssl` and `sasl` to the sink.\n";
 
 pub(super) const SHARED_KEY: &str = "\nAll records share one key, so they go to one partition, and compaction would keep only the last.\n";
 
 #[derive(Clone, Debug)]
 pub(super) struct Topic {
     brokers: Vec<String>,
-    name: String,
+    pub(super) name: String,
 }
 
 impl Topic {
@@ -21,7 +25,7 @@ impl Topic {
         }
         if text.contains(['@', '?']) {
             return Err(
-                "it takes no login or options; add `ssl` and `sasl` to the sink afterwards",
+                "it takes no login or options; use --ssl and --sasl, or add `ssl` and `sasl` to the sink afterwards",
             );
         }
         let (brokers, name) = text
@@ -34,10 +38,13 @@ impl Topic {
         })
     }
 
-    pub(super) fn write_sink(&self, lines: &mut Lines, key_from: Option<&str>) {
+    pub(super) fn write_sink(&self, lines: &mut Lines, key_from: Option<&str>, login: &Login) {
         let brokers = Vec::from_iter(self.brokers.iter().map(|broker| quoted(broker)));
         lines.add(&format!("        brokers: [{}]", brokers.join(", ")), "");
         lines.add(&format!("        topic: {}", quoted(&self.name)), "");
+        for line in &login.0 {
+            lines.add(&format!("        {line}"), "");
+        }
         if let Some(expression) = key_from {
             lines.add(
                 &format!("        key_from: {}", quoted(expression)),

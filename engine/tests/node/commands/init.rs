@@ -240,3 +240,46 @@ fn the_list_of_commands_has_the_whole_description() {
         .unwrap();
     assert!(!line.trim_end().ends_with(" to"), "{line}");
 }
+
+#[test]
+#[cfg(feature = "kafka")]
+fn the_log_and_the_sink_get_the_login_and_the_bodies_fit_the_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let pem = rcgen::generate_simple_self_signed(["ca".to_owned()])
+        .unwrap()
+        .cert
+        .pem();
+    fs::write(dir.path().join("ca.crt"), pem).unwrap();
+    fs::write(dir.path().join("ca.jks"), b"\xfe\xed").unwrap();
+    let line = "--provider github --dual s3://hooks --kafka 127.0.0.1:9 --topic log --cores 1 --max-record-bytes 1000000 \
+        --to kafka://127.0.0.1:9/code --ssl-ca ca.crt --sasl scram_sha_512 --sasl-username edge";
+    for (wrong, cause) in [
+        (&*line.replace("ca.crt", "ca.jks"), "not a PEM file"),
+        (&line.replace("/code", "/log"), "another topic"),
+        ("--ssl", "need --kafka"),
+    ] {
+        let (code, text) = init(&dir, wrong);
+        assert!(code == Some(1) && text.contains(cause), "{text}");
+    }
+    let (_, text) = init(&dir, line);
+    for part in [
+        "above 934464 bytes gets 413",
+        "--command-config",
+        "--topic log",
+        "max.message.bytes=1000000",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    let file = dir.path().join("ankusa.yml");
+    let config = load_as_told(&file, &text, "00112233445566778899aabbccddeeff").config;
+    assert_eq!(config.node.cores, ankusa_engine::config::Cores::Count(1));
+    let intake = config.intake.unwrap();
+    assert!(intake.topic == "log" && intake.kafka.ssl.is_some() && intake.kafka.sasl.is_some());
+    assert_eq!(
+        fs::read_to_string(file)
+            .unwrap()
+            .matches("${KAFKA_PASSWORD}")
+            .count(),
+        2
+    );
+}

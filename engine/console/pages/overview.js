@@ -72,7 +72,11 @@ export async function overview(context) {
     const counts = typeof result === "string" ? null : result;
     const sinks = fleetSinks(status).filter(isChosen);
     const [firstChart, ...otherCharts] = counts ? countCharts(status, names, counts) : [];
+    const problems = h("div", { class: "grid pair" }, problemList(context, status, isChosen), firstChart);
+    // A fault of the node matters more than the counts of the past.
+    const isUrgent = healthOf(status) === "unhealthy";
     return [
+      isUrgent && problems,
       typeof result === "string" && notice("warn", "The counts are not available.", result),
       !status.store &&
         isOfNode &&
@@ -81,7 +85,7 @@ export async function overview(context) {
           facts({ Accepted: number(status.counters.accepted), Delivered: number(status.counters.delivered) }),
         ),
       counts && balance(context, status, names, counts.report),
-      h("div", { class: "grid pair" }, problemList(context, status, isChosen), firstChart),
+      !isUrgent && problems,
       card(
         "Sinks",
         table(sinks.slice(0, SINKS_SHOWN), sinkColumns(context, counts?.report), "No sinks are configured."),

@@ -403,6 +403,7 @@ fn deliveries(counts: &Counts) -> DeliveryCounts {
         discarded: counts.ended(End::Discarded),
         purged: counts.ended(End::Purged) + counts.ended(End::PurgedCancelled),
         purged_cancelled: counts.ended(End::PurgedCancelled),
+        rejected_tests: counts.ended(End::Tested),
         erased: counts.ended(End::Erased),
         handed_over: counts.ended(End::HandedOver),
         moved: counts.ended(End::Moved),

@@ -2,7 +2,7 @@
 //!
 //! `now` calls the running node. The other commands access the backup stores directly. Runs offline.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::admin_client::{CallError, call, key_value_lines};
 use super::args::{BackupCommand, From};
 use super::output;
 use super::progress::Progress;
-use crate::admin::api::{BackupRun, Backups};
+use crate::admin::api::{BackupResult, BackupRun, Backups};
 use crate::config::Config;
 use crate::host_loss::backup::restore::{self, Choice};
 use crate::host_loss::backup::stores::{Role, SetupError, Stores};
@@ -178,6 +178,16 @@ fn now(config: &Config, as_json: bool, out: &mut impl Write) -> Result<(), Failu
     }
     if as_json {
         writeln!(out, "{last:#}")?;
+    } else if io::stdout().is_terminal() {
+        let stores = [
+            ("backup.store", Some(&*view)),
+            ("backup.secondary", view.secondary.as_deref()),
+        ];
+        for (key, store) in stores {
+            if let Some(run) = store.and_then(|store| store.last.as_ref()) {
+                writeln!(out, "{}", output::prose(&describe(key, run)))?;
+            }
+        }
     } else {
         write!(out, "{}", key_value_lines(&last))?;
     }
@@ -190,6 +200,21 @@ fn now(config: &Config, as_json: bool, out: &mut impl Write) -> Result<(), Failu
         (false, true) => Err(Failure::Reported("the backup to backup.store failed")),
         (true, false) => Err(Failure::Reported("the backup to backup.secondary failed")),
         (false, false) => Err(Failure::Reported("the backup failed in both stores")),
+    }
+}
+
+fn describe(key: &str, run: &BackupResult) -> String {
+    match &run.failed {
+        Some(failure) => format!(
+            "The backup to {key} failed: {}",
+            output::text(&failure.text)
+        ),
+        None => format!(
+            "Backup {} is complete in {key}. It holds {}, and {} were sent.",
+            output::text(run.backup),
+            size(run.bytes),
+            size(run.bytes_sent)
+        ),
     }
 }
 

@@ -108,7 +108,7 @@ pub(super) fn add(command: Command, path: &str) -> Command {
             .iter()
             .filter(|example| format!("{example} ").starts_with(&path));
         let help = own.fold("Examples:".to_owned(), |help, example| {
-            help + "\n  ankusa " + example
+            help + "\n" + &continued(example)
         });
         if command.is_hide_set() {
             command
@@ -116,6 +116,26 @@ pub(super) fn add(command: Command, path: &str) -> Command {
             add(command.after_help(help), &path)
         }
     })
+}
+
+/// The columns that the parts of the help with a fixed layout may take.
+pub(super) const WIDTH: usize = 80;
+
+/// Breaks an example before its options, with backslashes, so that it can be pasted.
+fn continued(example: &str) -> String {
+    let mut lines = vec!["  ankusa".to_owned()];
+    for (index, part) in example.split(" --").enumerate() {
+        let dashes = if index == 0 { "" } else { "--" };
+        let part = format!(" {dashes}{part}");
+        match lines
+            .last_mut()
+            .filter(|line| line.len() + part.len() + 2 <= WIDTH)
+        {
+            Some(line) => *line += &part,
+            None => lines.push(format!("   {part}")),
+        }
+    }
+    lines.join(" \\\n")
 }
 
 #[cfg(test)]
@@ -149,6 +169,18 @@ mod tests {
                 .map(Into::into)
                 .collect();
             crate::cli::joined_names::parse(&mut args).expect(example);
+        }
+    }
+
+    #[test]
+    fn the_examples_and_the_list_of_commands_fit_80_columns() {
+        let help = parser().term_width(WIDTH).render_help().to_string();
+        for text in EXAMPLES
+            .iter()
+            .map(|example| continued(example))
+            .chain([help])
+        {
+            assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
         }
     }
 }

@@ -112,7 +112,9 @@ pub(super) fn add(root: Command) -> Command {
                 .unwrap_or_default();
             let summary = about.split(". ").next().unwrap_or_default();
             let summary = summary.split(';').next().unwrap_or_default();
-            list += &format!("  {:18}{summary}\n", command.get_name());
+            let summary =
+                crate::platform::advice::wrap(summary, &" ".repeat(20), super::examples::WIDTH);
+            list += &format!("  {:18}{}\n", command.get_name(), summary.trim_start());
         }
         list.push('\n');
     }

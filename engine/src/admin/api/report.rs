@@ -294,6 +294,8 @@ responses! {
         pub purged: u64,
         /// Those of `purged` that an operator had cancelled. They fail no check.
         pub purged_cancelled: u64,
+        /// Those of `filtered` that are test hooks, which the handler has rejected.
+        pub rejected_tests: u64,
         pub erased: u64,
         /// Left to another node by a retired or rescued one.
         pub handed_over: u64,

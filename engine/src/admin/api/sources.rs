@@ -47,6 +47,9 @@ responses! {
         /// Null for a source of the configuration file.
         pub revision: Option<u64>,
         pub ingest_path: String,
+        /// The path without the tenant, if it reaches this source too.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub short_path: Option<String>,
         /// Only when one source is requested.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub urls: Option<SourceUrls>,

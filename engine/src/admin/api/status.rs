@@ -128,6 +128,8 @@ responses! {
         pub reason: Option<String>,
         #[serde(skip)]
         pub obstacle: Option<Obstacle>,
+        #[serde(skip)]
+        pub service: Option<String>,
         pub breaker: String,
         pub topic: String,
         pub pending: u64,

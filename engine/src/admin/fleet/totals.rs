@@ -79,7 +79,7 @@ totals! {
     }
     DeliveryCounts {
         sum: accepted replayed taken_over delivered waiting dead filtered superseded discarded purged erased
-            purged_cancelled handed_over moved damaged difference,
+            purged_cancelled rejected_tests handed_over moved damaged difference,
     }
     Timeline { first: names, max: kept_since, by_minute: minutes }
     Minute { first: at, sum: accepted quarantined refused delivered failed waiting, max: delay_ms }

@@ -301,6 +301,7 @@ fn intake(intake: &Intake) -> IntakeStatus {
     IntakeStatus {
         state: intake.state().into(),
         obstacle: intake.status.obstacle(),
+        service: intake.topic.service.map(String::from),
         reason: intake.reason(),
         breaker: intake.log.breaker().word().into(),
         topic: intake.topic.name.clone(),

@@ -182,9 +182,13 @@ impl Problems {
                     .run("Check the intake log", "ankusa doctor")
                     .step("Do not restart the node during an outage: it recovers by itself, but cannot start without the log.")
             };
+            let place = intake
+                .service
+                .as_ref()
+                .map_or(String::new(), |name| format!(" on {name}"));
             self.error(
                 Code::IntakeUnavailable,
-                &format!("Hooks are refused: the intake log is {state}{reason}."),
+                &format!("Hooks are refused: the intake log{place} is {state}{reason}."),
                 advice,
             );
         }

@@ -80,7 +80,7 @@ pub(super) fn list(
             "ID", "NODE", "RECEIVED", "SOURCE", "TYPE", "STATE", "RESULT", "CLIENT", "KEY", "KIND",
         ],
         &[
-            "KIND", "RECEIVED", "SOURCE", "RESULT", "TYPE", "CLIENT", "KEY", "NODE",
+            "RECEIVED", "KIND", "SOURCE", "RESULT", "TYPE", "KEY", "NODE", "CLIENT",
         ],
         rows,
     );

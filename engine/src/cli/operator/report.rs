@@ -190,6 +190,13 @@ fn read(
 
 /// The members of `counts` that are above 0 and not `shown`, such as `3 filtered, 1 purged`.
 fn others(counts: &Value, shown: &[&str]) -> String {
+    let mut counts = counts.clone();
+    if let Some((all, tests)) = counts["filtered"]
+        .as_u64()
+        .zip(counts["rejected_tests"].as_u64())
+    {
+        counts["filtered"] = all.saturating_sub(tests).into();
+    }
     let members = counts.as_object().into_iter().flatten();
     let rest = members.filter(|(name, count)| **count != 0 && !shown.contains(&name.as_str()));
     let parts = Vec::from_iter(
@@ -199,6 +206,7 @@ fn others(counts: &Value, shown: &[&str]) -> String {
         })
         .map(|(name, count)| match name.as_str() {
             "difference" => format!("{count} UNACCOUNTED FOR"),
+            "rejected_tests" if *count == 1 => "1 rejected test".into(),
             name => format!("{count} {}", name.replace('_', " ")),
         }),
     );

@@ -197,7 +197,7 @@ fn list(
         let settings = &source.settings;
         [
             path([&source.tenant, &source.source]),
-            text(&source.ingest_path),
+            text(source.short_path.as_ref().unwrap_or(&source.ingest_path)),
             text(
                 settings
                     .get("provider")
@@ -270,7 +270,10 @@ fn show(
     let sections = [
         fields([
             ("Source", path([&tenant, &name])),
-            ("Path", text(&source.ingest_path)),
+            (
+                "Path",
+                text(source.short_path.as_ref().unwrap_or(&source.ingest_path)),
+            ),
             ("Defined in", origin(source.revision)),
         ]),
         table(

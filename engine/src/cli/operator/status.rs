@@ -175,7 +175,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Resul
         printed
     } else if is_node_healthy {
         Err(Failure::Failed(
-            "a source, a sink or another node has an error; --ack ID accepts it",
+            "a source, a sink or another node has an error",
         ))
     } else if !nodes.is_empty() {
         Err(Failure::Failed("the fleet is unhealthy"))
@@ -280,7 +280,7 @@ fn summary(status: &Status, nodes: &[NodeStatus]) -> String {
 fn health(health: (bool, Option<bool>)) -> &'static str {
     match health {
         (true, _) => "healthy",
-        (false, Some(true)) => "healthy, but has errors above",
+        (false, Some(true)) => "running",
         (false, _) => "UNHEALTHY",
     }
 }

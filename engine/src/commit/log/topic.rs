@@ -23,6 +23,8 @@ pub struct Topic {
     pub expected: Expected,
     /// With JetStream, the command that creates the stream.
     stream_command: Option<String>,
+    /// The name of the brokers' product.
+    pub(crate) service: Option<&'static str>,
 }
 
 impl Topic {
@@ -34,6 +36,11 @@ impl Topic {
         };
         let nats = (Log::of(config, intake) == Log::Jetstream).then(|| jetstream_settings(intake));
         Topic {
+            service: match Log::of(config, intake) {
+                Log::Kafka => Some("Kafka"),
+                Log::Jetstream => Some("JetStream"),
+                _ => None,
+            },
             stream_command: nats.as_ref().map(|nats| {
                 nats.create_command(Expected {
                     backup_max_age_ms: expected.backup_max_age_ms.max(RETENTION_MS_MIN / 2),

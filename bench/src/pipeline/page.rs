@@ -99,7 +99,8 @@ pub(crate) fn run(args: &ReportArgs) -> Result<()> {
     args.common.node.clean();
 
     let dir = args.common.bench.out_dir("report");
-    report.finish(&dir)?;
+    report.write(&dir)?;
+    report.print_warnings();
     let page = dir.join("index.html");
     std::fs::write(&page, html::page(&dir, &report, &modes, &cores)?)?;
     println!("{}", html::conclusions(&modes, &cores).join("\n"));

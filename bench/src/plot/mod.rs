@@ -12,6 +12,15 @@ const LEGEND_ROW_HEIGHT: usize = 26;
 /// The width of a character of the legend, at most.
 const LEGEND_CHAR_WIDTH: usize = 9;
 const LEGEND_MARGIN: usize = 50;
+/// These remain distinct with red-green color blindness.
+const COLORS: [RGBColor; 6] = [
+    RGBColor(0, 114, 178),
+    RGBColor(230, 159, 0),
+    BLACK,
+    RGBColor(86, 180, 233),
+    RGBColor(204, 121, 167),
+    RGBColor(0, 158, 115),
+];
 const PERCENTILES: [f64; 14] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 98.0, 99.0, 99.5, 99.9, 99.95, 99.99, 100.0,
 ];
@@ -22,6 +31,11 @@ pub fn percentile_points(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
         .iter()
         .map(|p| (*p, histogram.value_at_quantile(p / 100.0) as f64 / 1000.0))
         .collect()
+}
+
+/// Whether at least ten samples lie above a percentile. The median is always plotted.
+pub(crate) fn has_samples_for(histogram: &Histogram<u64>, percentile: f64) -> bool {
+    percentile <= 50.0 || histogram.len() as f64 * (100.0 - percentile) / 100.0 >= 10.0
 }
 
 /// Plots latency by percentile, both on logarithmic scales.
@@ -36,8 +50,9 @@ pub fn latency(
         .filter(|(_, histogram)| !histogram.is_empty())
         .map(|(name, histogram)| {
             let points = (0..=80)
-                .map(|step| {
-                    let x = 10f64.powf(f64::from(step) / 20.0);
+                .map(|step| 10f64.powf(f64::from(step) / 20.0))
+                .filter(|x| has_samples_for(histogram, 100.0 - 100.0 / x))
+                .map(|x| {
                     (
                         x,
                         (histogram.value_at_quantile(1.0 - 1.0 / x) as f64 / 1e6).max(1e-4),
@@ -197,10 +212,10 @@ where
             .y_label_formatter(&|v| (*v as f32).to_string())
             .draw()?;
         for (index, (name, points)) in lines.iter().enumerate() {
-            // The palette's third color is a yellow that is hard to see.
-            let style = Palette99::pick(index + usize::from(index >= 2))
-                .filled()
-                .stroke_width(2);
+            let color = COLORS
+                .get(index)
+                .map_or(Palette99::pick(index).to_rgba(), Color::to_rgba);
+            let style = color.filled().stroke_width(2);
             let marker = if points.len() < 20 { 3 } else { 0 };
             chart.draw_series(LineSeries::new(points.iter().copied(), style).point_size(marker))?;
             let x = (LEGEND_MARGIN + index % columns * column_width) as i32;

@@ -222,6 +222,12 @@ impl Report {
 
     /// Prints host, warnings and figures.
     pub fn print_summary(&self) {
+        self.print_warnings();
+        print!("{}", table(&self.figures));
+    }
+
+    /// Prints the host and the warnings.
+    pub(crate) fn print_warnings(&self) {
         println!(
             "{} on {}, {} cores, Linux {}",
             self.bench,
@@ -232,7 +238,6 @@ impl Report {
         for warning in &self.warnings {
             println!("warning: {warning}");
         }
-        print!("{}", table(&self.figures));
     }
 }
 

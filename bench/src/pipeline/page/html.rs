@@ -11,7 +11,7 @@ use crate::load::new_histogram;
 use crate::pipeline::ack_times::PARTS;
 use crate::pipeline::latency::{DEVICE_SYNC, Series};
 use crate::plot::{self, Line};
-use crate::report::{Figure, Report};
+use crate::report::{Figure, Report, Summary};
 
 const METHOD: &str = include_str!("method.html");
 
@@ -33,10 +33,10 @@ pub(super) fn conclusions(modes: &[Mode], cores: &[Line<'_>]) -> Vec<String> {
             mode.name,
             mode.limit,
             mode.body_bytes,
-            node.pooled_ms(50.0),
+            Summary::of(&node.ms(50.0)).median,
             node.pooled_ms(99.0),
             mode.floor,
-            mode.find(mode.floor, rate)?.pooled_ms(50.0),
+            Summary::of(&mode.find(mode.floor, rate)?.ms(50.0)).median,
         ))
     };
     let of_line = |(name, points): &Line<'_>| {
@@ -65,14 +65,15 @@ pub(super) fn page(
         let text = escape(warning.as_str().unwrap_or_default());
         writeln!(page, "<p class=warning>Warning: {text}</p>")?;
     }
+    let by_cores = plot::by_cores(cores)?;
+    std::fs::write(dir.join("cores.svg"), &by_cores)?;
+    writeln!(page, "<h2>Several cores</h2>\n{by_cores}")?;
     for mode in modes {
         writeln!(page, "<h2>One core: {}</h2>", mode.name)?;
         page += &load_plots(dir, mode)?;
         page += &percentile_plots(dir, mode)?;
         page += &parts_table(mode)?;
     }
-    let by_cores = plot::by_cores(cores)?;
-    std::fs::write(dir.join("cores.svg"), &by_cores)?;
     let figures = figures_table(report.figures())?;
     let details = escape(&format!(
         "{:#}\n{:#}\n{:#}",
@@ -80,7 +81,7 @@ pub(super) fn page(
     ));
     writeln!(
         page,
-        "<h2>Several cores</h2>\n{by_cores}\n{METHOD}{figures}<h2>Host and settings</h2>\n<pre>{details}</pre>"
+        "{METHOD}{figures}<h2>Host and settings</h2>\n<pre>{details}</pre>"
     )?;
     Ok(page)
 }
@@ -98,11 +99,17 @@ fn load_plots(dir: &Path, mode: &Mode) -> Result<String> {
     for percentile in [50.0, 99.0, 99.9, 99.99] {
         let mut lines: Vec<Line<'_>> = Vec::new();
         for series in &mode.series {
+            if !plot::has_samples_for(&pooled([series]), percentile) {
+                continue;
+            }
             let point = (series.rate.into(), series.pooled_ms(percentile));
             match lines.iter_mut().find(|(name, _)| *name == series.name) {
                 Some((_, points)) => points.push(point),
                 None => lines.push((&series.name, vec![point])),
             }
+        }
+        if lines.iter().all(|(name, _)| *name != NODE) {
+            continue;
         }
         let title = format!("{}: ack latency by offered load, p{percentile}", mode.name);
         let plot = plot::by_load(&title, &lines)?;

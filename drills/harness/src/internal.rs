@@ -1,4 +1,4 @@
-//! Starts MinIO, imitates a restricted host, and checks from outside which I/O back end a node uses. Not offered to other programs.
+//! Starts MinIO, reads the manual, imitates a restricted host, and checks from outside which I/O back end a node uses. Not offered to other programs.
 
 #![expect(unsafe_code, reason = "std has neither seccomp nor io_uring")]
 
@@ -124,4 +124,15 @@ pub fn minio(program: &Path, dir: &Path, address: SocketAddr, user: &str, key: &
         .envs([("MINIO_ROOT_USER", user), ("MINIO_ROOT_PASSWORD", key)])
         .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
     command
+}
+
+/// A file of the manual, by its path in the repository. Unlike `include_str!`, an edit of it recompiles nothing.
+pub fn page(path: &str) -> &'static str {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path);
+    match std::fs::read_to_string(&file) {
+        Ok(text) => text.leak(),
+        Err(error) => panic!("cannot read {}: {error}", file.display()),
+    }
 }

@@ -29,7 +29,10 @@ fn check(yaml: &str, expected: &[&str]) {
     assert_eq!(problems(yaml, &[]), expected, "\n{yaml}");
 }
 
-const EXAMPLE: &str = include_str!("../../../docs/examples/ankusa.yml");
+fn example() -> &'static str {
+    ankusa_harness::internal::page("docs/examples/ankusa.yml")
+}
+
 const EXAMPLE_ENV: &[(&str, &str)] = &[
     ("ADMIN_TOKEN", "a-token-of-some-length"),
     ("STRIPE_WHSEC", "whsec_one_and_more"),
@@ -62,7 +65,7 @@ fn tryout_listens_on_loopback_only() {
 
 #[test]
 fn the_dual_example_is_accepted_with_brokers_and_without() {
-    let text = include_str!("../../../docs/examples/dual.yml");
+    let text = ankusa_harness::internal::page("docs/examples/dual.yml");
     let kind = |env: &[(&str, &str)]| {
         let config = load_text(text, env)
             .unwrap_or_else(|e| panic!("{e}"))
@@ -78,7 +81,7 @@ fn the_dual_example_is_accepted_with_brokers_and_without() {
 
 #[test]
 fn the_example_is_accepted_and_read() {
-    let loaded = load_text(EXAMPLE, EXAMPLE_ENV).unwrap();
+    let loaded = load_text(example(), EXAMPLE_ENV).unwrap();
     assert_eq!(loaded.warnings, []);
     let c = loaded.config;
     assert_eq!(
@@ -179,7 +182,7 @@ fn variables_work_on_the_tryout() {
 
 #[test]
 fn printed_yaml_loads_again_with_the_same_values() {
-    let first = load_text(EXAMPLE, EXAMPLE_ENV).unwrap().config;
+    let first = load_text(example(), EXAMPLE_ENV).unwrap().config;
     // Secrets are redacted, so only a configuration without any survives a round trip.
     let yaml = "sources: { a: { verify: { type: none }, sinks: [ { type: log }, { type: file, path: x } ] } }";
     let again = load_text(&load_text(yaml, &[]).unwrap().config.to_yaml(), &[])

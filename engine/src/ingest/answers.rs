@@ -225,11 +225,11 @@ mod tests {
     use super::*;
     use crate::ingest::verify::reason_labels;
 
-    const PAGE: &str = include_str!("../../../docs/reference/ingest-api.md");
-
     /// The cells of each row of the table below `heading`, without backticks.
     fn table(heading: &str) -> Vec<Vec<String>> {
-        let (_, rest) = PAGE.split_once(heading).unwrap();
+        let (_, rest) = ankusa_harness::internal::page("docs/reference/ingest-api.md")
+            .split_once(heading)
+            .unwrap();
         rest.lines()
             .skip_while(|line| !line.starts_with("|---"))
             .skip(1)

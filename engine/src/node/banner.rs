@@ -153,7 +153,7 @@ mod tests {
             ]
         );
         // The README shows the same commands.
-        let readme = include_str!("../../../README.md");
+        let readme = ankusa_harness::internal::page("README.md");
         for line in lines[1..].iter().map(|line| line.trim()) {
             let bare = line.replace("./", "");
             assert!(readme.contains(&format!("\n{bare}\n")), "{bare}");

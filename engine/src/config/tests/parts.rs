@@ -255,8 +255,8 @@ proptest! {
     }
 
     #[test]
-    fn a_spoiled_example_is_refused_or_accepted_and_never_panics(at in 0..EXAMPLE.len(), byte in any::<u8>(), cut in 0..40usize) {
-        let mut bytes = EXAMPLE.as_bytes().to_vec();
+    fn a_spoiled_example_is_refused_or_accepted_and_never_panics(at in 0..example().len(), byte in any::<u8>(), cut in 0..40usize) {
+        let mut bytes = example().as_bytes().to_vec();
         bytes[at] = byte;
         let end = (at + 1 + cut).min(bytes.len());
         bytes.drain(at + 1..end);

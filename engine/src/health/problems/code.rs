@@ -245,7 +245,7 @@ pub(super) mod tests {
 
     /// The lines of the manual's table. `manual.txt` must describe every code, with the alerts that fire for it.
     pub(crate) fn manual_table() -> Vec<String> {
-        let rules = include_str!("../../../../docs/ops/alerts.yml");
+        let rules = ankusa_harness::internal::page("docs/ops/alerts.yml");
         let lines = Vec::from_iter(include_str!("manual.txt").lines());
         assert_eq!(lines.len(), Code::ALERTS.len());
         let mut rows = Vec::new();
@@ -301,7 +301,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_general_alert_excludes_exactly_the_codes_that_the_table_names() {
-        let rules = include_str!("../../../../docs/ops/alerts.yml");
+        let rules = ankusa_harness::internal::page("docs/ops/alerts.yml");
         let (_, rule) = rules
             .split_once("alert: AnkusaProblem\n")
             .unwrap_or_default();

@@ -325,8 +325,8 @@ fn words_lead_back_to_their_variants() {
 #[test]
 fn dashboard_and_alert_rules_name_families_that_exist() {
     let shipped = [
-        include_str!("../../../../docs/ops/dashboard.json"),
-        include_str!("../../../../docs/ops/alerts.yml"),
+        ankusa_harness::internal::page("docs/ops/dashboard.json"),
+        ankusa_harness::internal::page("docs/ops/alerts.yml"),
     ];
     let mut known: Vec<&str> = MetricId::all().map(|m| m.family().name).collect();
     known.extend(super::added::PEER_FAMILIES.map(|(name, _)| name));

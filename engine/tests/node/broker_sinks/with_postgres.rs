@@ -8,7 +8,6 @@ use std::os::unix::process::CommandExt;
 use super::*;
 
 const TABLE: &str = include_str!("../../../../docs/examples/inbox.sql");
-const GUIDE: &str = include_str!("../../../../docs/guides/queues.md");
 /// PostgreSQL does not run as root.
 const NOBODY: u32 = 65534;
 
@@ -159,7 +158,7 @@ fn two_nodes_leave_one_row_per_event_and_only_a_refused_row_is_a_dead_letter() {
         "32|on"
     );
 
-    let consume = GUIDE
+    let consume = ankusa_harness::internal::page("docs/guides/queues.md")
         .split("```sql")
         .nth(1)
         .unwrap()

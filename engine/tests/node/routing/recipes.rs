@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn each_recipe_sends_the_message_that_the_manual_shows() {
-    let page = include_str!("../../../../docs/guides/recipes.md");
+    let page = ankusa_harness::internal::page("docs/guides/recipes.md");
     let blocks = |section: &'static str, language: &str| {
         let fence = format!("```{language}\n");
         let blocks = section.split(&fence).skip(1);

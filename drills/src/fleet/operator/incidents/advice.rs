@@ -78,7 +78,7 @@ fn send_to_bot(node: &Node) -> Result<()> {
 
 /// Runs the resend of the manual, which must repeat the event and no command.
 fn resend_to_bot(node: &Node, bot: &Recorder) -> Result<()> {
-    let mut page = include_str!("../../../../../docs/operate/routine.md").lines();
+    let mut page = ankusa_harness::internal::page("docs/operate/routine.md").lines();
     let resend = page
         .find(|line| line.contains("hook resend"))
         .context("the page has no resend")?;

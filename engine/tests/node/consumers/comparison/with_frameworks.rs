@@ -5,7 +5,6 @@ use super::pair::exchange;
 use super::*;
 use crate::commands::expect;
 
-const GUIDE: &str = include_str!("../../../../../docs/guides/consumers.md");
 const HOST: &str = "shop.example.com";
 
 struct Site {
@@ -43,7 +42,9 @@ impl Site {
 
 /// Runs the guide's commands for a source that is named after its provider.
 fn follow_guide(node: &Node, provider: &str, to: SocketAddr) {
-    let (_, example) = GUIDE.split_once("```console").unwrap();
+    let (_, example) = ankusa_harness::internal::page("docs/guides/consumers.md")
+        .split_once("```console")
+        .unwrap();
     let example = example
         .split("```")
         .next()

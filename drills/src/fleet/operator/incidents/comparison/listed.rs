@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn every_listed_difference_has_its_upgrade_note() {
-        let page = include_str!("../../../../../../docs/operate/upgrading.md");
+        let page = ankusa_harness::internal::page("docs/operate/upgrading.md");
         for listed in LISTED {
             assert!(page.contains(listed.note), "{}", listed.note);
         }

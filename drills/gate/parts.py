@@ -257,6 +257,8 @@ LAST = Lane([
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, Kafka", LONG, f"drills/install kafka {BINARY}",
          needs=f"sudo minio pebble kafka {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING]),
+    Part("install, Kafka fleet", LONG, f"drills/install kafka-fleet {BINARY}",
+         needs=f"sudo minio pebble kafka haproxy {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, hosts", LONG, f"drills/install hosts {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING]),
     Part("install, image", LONG, f"drills/install image {BINARY}", needs="sudo podman runc jq", permits=[Permit.MOUNTS, Permit.INSTALLING]),

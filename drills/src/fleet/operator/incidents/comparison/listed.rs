@@ -1,4 +1,4 @@
-//! The intended differences from earlier releases. Each quotes its upgrade note.
+//! The intended differences from earlier releases. Each quotes the changelog.
 
 use super::counts::{Difference, Measure};
 use super::scenario::{Failure, Incident, Routine, Scenario};
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn every_listed_difference_has_its_upgrade_note() {
-        let page = ankusa_harness::internal::page("docs/operate/upgrading.md");
+        let page = ankusa_harness::internal::page("CHANGELOG.md");
         for listed in LISTED {
             assert!(page.contains(listed.note), "{}", listed.note);
         }

@@ -29,7 +29,7 @@ pub enum SourceCommand {
     ///
     /// The secret comes from a variable such as GITHUB_SECRET or from a prompt, and is stored in a file
     /// beside the configuration. A failure changes nothing.
-    Add(add::AddArgs),
+    Add(Box<add::AddArgs>),
     #[command(flatten)]
     Change(Change),
     /// Have GitHub send again the deliveries that never succeeded

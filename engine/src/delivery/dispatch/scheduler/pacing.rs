@@ -243,8 +243,10 @@ impl Scheduler {
             inflight.max(lane.inflight.rows)
         };
         let mut finding = Finding::default();
-        // The failed retries of a bad hook say nothing about the consumer's load.
-        let has_failed = matches!(result.pace, ForPace::Failed(_)) && start.attempt <= 2;
+        // The failed retries of a bad hook, and the added tries of an open breaker, say nothing about the
+        // consumer's load.
+        let shows_load = start.attempt <= 2 && start.ticket.held_until_ms.is_none();
+        let has_failed = matches!(result.pace, ForPace::Failed(_)) && shows_load;
         if let Some(auto) = &pace.auto
             && (has_failed || is_delivered)
             && let LaneState::Live(config) = lane.state

@@ -270,3 +270,34 @@ fn a_short_burst_of_errors_needs_the_added_tries() {
         assert_eq!(case.violation(&mut rng).is_none(), adds_tries);
     }
 }
+
+#[test]
+fn added_tries_do_not_lower_the_automatic_limit() {
+    let limit_late_in_the_fault = |adds_tries| {
+        let case = Case {
+            kind: Kind::Http,
+            fault: Fault::Refused,
+            fault_ms: 25_000,
+            shards: 4,
+            latency_ms: 1_000,
+            timeout_ms: 30_000,
+            adds_tries,
+        };
+        let mut rig = case.rig();
+        let mut free_ms = 0;
+        while rig.now_ms < case.ends_ms() {
+            let now_ms = rig.now_ms;
+            // The requests in flight end before the fault begins.
+            if !(FAULT_BEGINS_MS - 2_000..FAULT_BEGINS_MS).contains(&now_ms) {
+                rig.receive();
+            }
+            let can_connect = case.fault_at(now_ms).is_none();
+            rig.tick(can_connect, |_| case.respond(&mut free_ms, now_ms, 0));
+        }
+        let pace = rig.shards[0].scheduler.pace(SINK, rig.now_ms).unwrap();
+        pace.concurrency_limit()
+    };
+    let without = limit_late_in_the_fault(false);
+    assert!(without > 32, "{without}");
+    assert_eq!(limit_late_in_the_fault(true), without);
+}

@@ -33,7 +33,8 @@ class Gate(unittest.TestCase):
         self.name_program("node")
         self.stub("bin/rustc", "echo rustc ${RUST:-1.95.0}")
         (self.root / "Cargo.toml").write_text('rust-version = "1.95"\n')
-        self.stub("target/debug/ankusa-drills", "true")
+        for profile in ("debug", "optimized"):
+            self.stub(f"target/{profile}/ankusa-drills", "true")
         self.stub("target/debug/io-backend", '[ $# != 0 ] || exec echo "${BACKEND:-io_uring}"; shift; exec "$@"')
         self.stub("bin/id", "echo 1000")
         self.stub("bin/sudo", SUDO)
@@ -129,6 +130,11 @@ class Gate(unittest.TestCase):
         self.assertEqual(self.check(0, *listing), "kill\n")
         self.stub("bin/git", "echo changed")
         self.assertEqual(self.check(0, *listing), "cores\nkill\n")
+
+    def test_only_a_long_drill_uses_the_optimized_programs(self) -> None:
+        self.stub("target/optimized/ankusa-drills", 'echo "$3" >>calls')
+        self.only(0, "kill|kill, long")
+        self.assertEqual(self.calls(), ["target/optimized/ankusa"])
 
     def test_the_parts_after_a_failed_build_are_counted(self) -> None:
         self.stub("drills/cargo", "false")

@@ -25,6 +25,24 @@ as_root() { "${sudo[@]}" "$@"; }
 # drill NAME ARGUMENTS...: runs a drill on the debug binary.
 drill() { "$drills" "$1" "${node[@]}" "${@:2}"; }
 
+# optimized COMMAND...: the drills and `simulate` use optimized programs.
+optimized() {
+  drills=target/optimized/ankusa-drills
+  node=(--binary target/optimized/ankusa)
+  drills/cargo build --profile optimized --bin ankusa --bin ankusa-drills && "$@"
+}
+
+# with_optimized_engine COMMAND...: `run_tests` uses the engine's optimized unit tests. The mutations share this build.
+with_optimized_engine() {
+  drills/cargo --engine test --profile optimized --no-default-features --lib --no-run \
+    --message-format json-render-diagnostics >$logs/optimized.json && GATE_PROGRAMS=optimized.json "$@"
+}
+
+# simulate ARGUMENTS...: runs a command of ankusa-drills that needs no node.
+simulate() { "$drills" "$@"; }
+
+backend_drill() { on_backend "$drills" "$@" "${node[@]}"; }
+
 root_drill() { as_root target/debug/io-backend "$backend" "$drills" "$@" "${node[@]}"; }
 
 strangers() { as_root target/debug/io-backend "$backend" target/python/bin/python -Bu drills/strangers/run.py "$@"; }

@@ -34,7 +34,7 @@ Selection = dict[Program, list[str]]
 @cache
 def built_programs(is_node_enough: bool) -> list[Program]:
     """Reads Cargo's list of what the gate has built. Of two builds of a program, the later one counts."""
-    listing = LOGS / ("programs.json" if is_node_enough else "tests.json")
+    listing = LOGS / os.environ.get("GATE_PROGRAMS", "programs.json" if is_node_enough else "tests.json")
     if not listing.exists():
         subprocess.run(["drills/gate/commands.sh", "", "false", "build_tests"], check=True)
     artifacts = map(json.loads, listing.read_text().splitlines())

@@ -83,19 +83,16 @@ fn test_notices(name: &str, test: &'static str) -> Result<Noticed> {
 }
 
 /// Runs a test, and returns its output if it fails. `seed` limits the fleet simulation to that seed.
-fn failure_of(test: &str, mutation: &str, seed: Option<u64>) -> Result<Option<String>> {
+fn failure_of(test: &'static str, mutation: &str, seed: Option<u64>) -> Result<Option<String>> {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/cargo"));
+    // The fleet simulation may need hundreds of seeds.
+    let build = match NoticedBy::Test(test) == FLEET_SIM {
+        true => "--engine test --profile optimized --no-default-features --lib",
+        false => "test --lib --test node",
+    };
     command
-        .args([
-            "test",
-            "--lib",
-            "--test",
-            "node",
-            "--",
-            "--include-ignored",
-            "--exact",
-            test,
-        ])
+        .args(build.split(' '))
+        .args(["--", "--include-ignored", "--exact", test])
         .env("ANKUSA_MUTATION", mutation);
     if let Some(seed) = seed {
         command

@@ -123,13 +123,24 @@ class Gate(unittest.TestCase):
         self.assertIn("kill: NOT RUN, this host forbids io_uring", output)
         self.assertIn("kill, epoll: ok", output)
 
-    def test_a_resumed_gate_runs_only_what_has_not_passed_on_this_source(self) -> None:
+    def test_a_resumed_gate_runs_only_what_has_not_passed_on_its_inputs(self) -> None:
+        self.stub("bin/git", r"printf 'docs/page.md\0engine/intro.md\0'")
         self.stub("target/debug/ankusa-drills", '[ "$1" = cores ]')
-        self.only(1, "cores|kill")
-        listing = ("--full", "--resume", "--list", "--only", "^(cores|kill)$")
-        self.assertEqual(self.check(0, *listing), "kill\n")
-        self.stub("bin/git", "echo changed")
-        self.assertEqual(self.check(0, *listing), "cores\nkill\n")
+        self.stub("bin/faketime", "true")
+        parts = ["cores", "kill", "operator, long", "sim, long"]
+        self.stub("engine/intro.md", "old")
+        self.only(1, "|".join(parts))
+
+        def left(**variables: str) -> list[str]:
+            return self.check(0, "--full", "--resume", "--list", "--only", f"^({'|'.join(parts)})$", **variables).splitlines()
+
+        self.assertEqual(left(), ["kill"])
+        for variables in ({"CI": "true"}, {"ANKUSA_SIM_SEED": "2"}, {"RUST": "1.99.0"}):
+            self.assertEqual(left(**variables), parts)
+        self.stub("docs/page.md", "new")
+        self.assertEqual(left(), parts[:-1])
+        self.stub("engine/intro.md", "new")
+        self.assertEqual(left(), parts)
 
     def test_only_a_long_drill_uses_the_optimized_programs(self) -> None:
         self.stub("target/optimized/ankusa-drills", 'echo "$3" >>calls')

@@ -1,7 +1,6 @@
 """Installs what the tests need (Debian or Ubuntu, as root or with sudo) and runs them."""
 
 import argparse
-import hashlib
 import os
 import re
 import signal
@@ -10,9 +9,10 @@ import sys
 from pathlib import Path
 from typing import NoReturn
 
-from host import KAFKA_DIR, LOGS, Host, output, succeeds
+from host import KAFKA_DIR, Host, output, succeeds
 from model import Part, Tier
 from parts import ALL_PARTS, EVERY_PART
+from results import Results
 from runner import STOP_SIGNALS, Runner, stop_brokers
 
 
@@ -30,7 +30,7 @@ PARSER = Parser(
 PARSER.add_argument("--changed", metavar="COMMIT", help="also run the second-tier parts whose files differ from COMMIT")
 PARSER.add_argument("--full", action="store_true", help="also run the whole second tier, the long drills, the mutation checks and the fuzzer")
 PARSER.add_argument("--only", metavar="REGEX", help="run only the parts whose name matches")
-PARSER.add_argument("--resume", action="store_true", help="leave out the parts that have passed on the same source")
+PARSER.add_argument("--resume", action="store_true", help="leave out the parts that have passed on the same inputs; ignored with CI=true")
 PARSER.add_argument("--passed", metavar="FILE", help="leave out the tests that have passed in this output of `cargo test`")
 PARSER.add_argument("--no-install", action="store_true", help="use only the programs that are already installed")
 PARSER.add_argument("--list", action="store_true", help="print the names of the parts that would run")
@@ -58,13 +58,6 @@ def select(is_full: bool, only: str | None, changed: list[str]) -> list[Part]:
     return [part for part in parts if part.name in matches.stdout.splitlines()]
 
 
-def results_file(is_full: bool) -> Path:
-    """The results of all runs on this source. Some parts do more in the full gate."""
-    script = f"echo {str(is_full).lower()}; git rev-parse 'HEAD^{{tree}}'; git diff HEAD"
-    source = subprocess.run(script, shell=True, capture_output=True).stdout
-    return LOGS / f"results-{hashlib.sha256(source).hexdigest()[:16]}"
-
-
 def set_environment(may_install: bool) -> None:
     os.environ["PATH"] = f"{Path.cwd()}/target/python/bin:{Path.cwd()}/target/servers/bin:{os.environ['PATH']}"
     os.environ["ANKUSA_NO_INSTALL"] = "false" if may_install else "true"
@@ -82,18 +75,19 @@ def main() -> int:
     if options.passed and not os.path.isfile(options.passed):
         PARSER.error(f"{options.passed} is not a file")
     planned = select(options.full, options.only, changed_files(options.changed) if options.changed else [])
-    results = results_file(options.full)
-    if options.resume and results.exists():
-        latest = dict(re.findall(r"^== (.*): (ok|FAILED), ", results.read_text(), re.MULTILINE))
-        planned = [part for part in planned if latest.get(part.name) != "ok"]
+    results = Results(options.full)
+    may_resume = options.resume and os.environ.get("CI") != "true"
+    kept = {part.name: line for part in planned if may_resume and (line := results.last_pass(part))}
+    planned = [part for part in planned if part.name not in kept]
     if options.list or options.list_tools:
         lines = [line for part in planned for line in (part.needs.split() if options.list_tools else [part.name])]
         sys.stdout.write("".join(f"{line}\n" for line in lines))
         return 0
-    if not planned and options.only:
+    if not planned and not kept:
         PARSER.error(f"no part matches '{options.only}'; see --full --list")
+    for line in kept.values():
+        print(f"{line}, in an earlier run")
     if not planned:
-        print(results.read_text(), end="")
         return 0
 
     set_environment(not options.no_install)

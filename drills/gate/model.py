@@ -71,6 +71,8 @@ class Part:
     # A regular expression that matches the start of a changed file's path.
     paths: str = ""
     on_epoll: bool = False
+    # --resume repeats a long part after a change of the manual only if this is set.
+    reads_manual: bool = False
     # The Kafka brokers are stopped at this point, even if the part is not selected.
     stops_brokers: bool = False
 

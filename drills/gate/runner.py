@@ -18,6 +18,7 @@ from host import KAFKA_DIR, LOGS, Host, output
 from model import Lane, Part, Permit
 from needs import BUILD_PACKAGES, debian_packages, python_requirements, servers
 from parts import LINTS, STAGES
+from results import Results
 
 SLOWEST_TESTS = 20
 SUMMARY = LOGS / "summary"
@@ -51,11 +52,11 @@ def with_descendants(pids: Sequence[int]) -> list[int]:
 
 
 class Runner:
-    def __init__(self, host: Host, planned: Sequence[Part], is_full: bool, results: Path) -> None:
+    def __init__(self, host: Host, planned: Sequence[Part], is_full: bool, results: Results) -> None:
         self.host = host
         self.planned = planned
         self.is_full = is_full
-        self.results = results
+        self.result_files = {part.name: results.file_of(part) for part in planned}
         self.tools = sorted({need for part in planned for need in part.needs.split()})
         self.needs_build = any(part.needs_build for part in planned)
         self.started = time.monotonic()
@@ -104,7 +105,8 @@ class Runner:
         line = f"== {name}: {'ok' if is_ok else 'FAILED'}, {times}"
         self.show(f"{line}\n".encode())
         append(SUMMARY, line)
-        append(self.results, line)
+        if name in self.result_files:
+            append(self.result_files[name], line)
         return is_ok
 
     def stop(self, number: int, _frame: object) -> None:

@@ -34,6 +34,12 @@ def append(file: Path, line: str) -> None:
         stream.write(f"{line}\n")
 
 
+def place_in_summary(line: str) -> int:
+    """The parts that have passed come first, from the slowest to the fastest."""
+    passed = re.search(r": ok, (\d+) s", line)
+    return -int(passed[1]) if passed else 1
+
+
 def stop_brokers() -> None:
     if (KAFKA_DIR / "state").is_dir():
         subprocess.run(["drills/kafka", "down"], check=True)
@@ -225,6 +231,7 @@ class Runner:
             print(f"== from {log}:")
             if subprocess.run(["grep", "-a", "-m", "3", "-A", "12", "panicked at", log]).returncode != 0:
                 subprocess.run(["tail", "-n", "40", log])
-        print(SUMMARY.read_text(), end="")
+        for line in sorted(SUMMARY.read_text().splitlines(), key=place_in_summary):
+            print(line)
         print(f"== total: {time.monotonic() - self.started:.0f} s, {len(self.failed)} parts failed, {len(self.skipped)} not run")
         return not self.failed and not unreached and any(part.name in self.passed for part in self.planned)

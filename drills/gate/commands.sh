@@ -116,10 +116,8 @@ provider_tests() {
 
 # with_release COMMIT COMMAND...: builds a release from the git history.
 with_release() {
-  local old=$PWD/target/release-$1
-  mkdir -p "$old" && git archive "$1" | tar -x -C "$old" &&
-    (cd "$old" && cargo build --locked --profile test --bin ankusa --target-dir target) &&
-    ANKUSA_OLD_BINARY=$old/target/debug/ankusa "${@:2}"
+  local old
+  old=$(drills/build-release "$1") && ANKUSA_OLD_BINARY=$old "${@:2}"
 }
 
 compare_with_release() { drill operator --against "$ANKUSA_OLD_BINARY" "$@"; }

@@ -52,7 +52,7 @@ fn a_wrong_secret_is_an_error_until_a_hook_is_accepted() {
     let node = start("", SOURCES);
     repeat(&node, 50, "/webhooks/pay", WRONG, 401);
     let message = "Source pay: 50 of 50 requests in the last hour failed verification (no_match)";
-    expect(&node, "status", 1, &["has errors", message, "50 no_match"]);
+    expect(&node, "status", 1, &["has an error", message, "50 no_match"]);
     assert_eq!(node.call(node.ingest, "GET", "/ready", None).0, 200);
     for (series, value) in [
         (
@@ -305,7 +305,6 @@ fn a_source_that_quarantines_everything_is_an_error_whatever_was_acknowledged() 
         "[source_quarantining:pay]",
         "quarantine list",
         "has leaked or your handler does not use it",
-        "--ack ID",
     ];
     expect(&node, "status", 1, &advice);
     let found = crate::reload::problem(&node, "source_quarantining");

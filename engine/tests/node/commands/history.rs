@@ -167,7 +167,7 @@ fn status_names_a_failing_sink_and_its_next_step_repairs_the_node() {
         "status",
         1,
         &[
-            "healthy, but has errors",
+            "a source, a sink or another node has an error",
             "status:503",
             "1 accepted",
             "wal.type disk",

@@ -251,7 +251,7 @@ fn the_log_and_the_sink_get_the_login_and_the_bodies_fit_the_records() {
         .pem();
     fs::write(dir.path().join("ca.crt"), pem).unwrap();
     fs::write(dir.path().join("ca.jks"), b"\xfe\xed").unwrap();
-    let line = "--provider github --dual s3://hooks --kafka 127.0.0.1:9 --topic log --cores 1 --max-record-bytes 1000000 \
+    let line = "--provider stripe --dual s3://hooks --kafka 127.0.0.1:9 --topic log --cores 1 --max-record-bytes 1000000 \
         --to kafka://127.0.0.1:9/code --ssl-ca ca.crt --sasl scram_sha_512 --sasl-username edge";
     for (wrong, cause) in [
         (&*line.replace("ca.crt", "ca.jks"), "not a PEM file"),

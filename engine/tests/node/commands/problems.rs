@@ -22,7 +22,7 @@ fn a_failing_consumer_is_explained_and_is_not_a_failure_of_the_node() {
         |node: &Node| node.until("the error", || problem(node, "sink_failing").is_object());
     until_failing(&node);
     let parts = [
-        "healthy, but has errors",
+        "a source, a sink or another node has an error",
         "/CANARY-login",
         "--reveal",
         "[sink_failing:pay/out]",

@@ -1,4 +1,13 @@
-"""Follows the instructions of a Markdown page. docs/internals/testing.md lists the conventions."""
+"""Follows the instructions of a Markdown page.
+
+| In the page | The test |
+|---|---|
+| An `sh` block | Runs each line, which must succeed. A node or a consumer keeps its terminal busy. |
+| A `text` block | Requires its lines in the output of the last command, or of the consumer after "The consumer prints:". `…` matches any text. |
+| "Save this as `NAME`" | Writes the next block to that file. |
+| "In the first terminal", "second" or "third" | Switches to that shell. Each has its own variables and directory. |
+| "Stop the node with Ctrl-C", or "the consumer" | Sends `SIGINT` and waits for the exit. |
+"""
 
 import re
 import shlex

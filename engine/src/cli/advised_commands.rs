@@ -6,10 +6,11 @@ use std::path::Path;
 use regex::Regex;
 
 /// A value for each variable in the format of a command, and for each word that the operator replaces.
-const SAMPLES: [(&str, &str); 9] = [
+const SAMPLES: [(&str, &str); 10] = [
     ("{options}", "--tenant acme --source pay --sink app"),
     ("{source_options}", "--tenant acme --source pay"),
     ("{id}", "0000000000000001"),
+    ("{hook}", "01900000-0000-7000-8000-000000000000"),
     ("{hours}", "2"),
     ("{from}", "2026-01-01T00:00:00Z"),
     ("{since}", "2026-01-01T00:00:00Z"),

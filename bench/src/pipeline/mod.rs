@@ -112,10 +112,10 @@ enum Part {
 impl Part {
     /// Whether it can send `webhooks` or a directory. The others need a unique ID in each body.
     fn takes_samples(self) -> bool {
-        use Part::{Backlog, Dual, Latency, Modes, NewStore, Sustained, Throughput};
+        use Part::{Backlog, Dual, Latency, Modes, NewStore, Resend, Sustained, Throughput};
         matches!(
             self,
-            Throughput | Sustained | NewStore | Modes | Latency | Backlog | Dual
+            Throughput | Sustained | NewStore | Modes | Latency | Backlog | Dual | Resend
         )
     }
 }
@@ -269,7 +269,7 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
     let has_samples = args.common.bodies.iter().any(|own| own.samples().is_some());
     ensure!(
         !has_samples || args.parts.iter().all(|part| part.takes_samples()),
-        "--bodies must be sizes, except for the parts throughput, sustained, new-store, modes, latency, backlog and dual"
+        "--bodies must be sizes, except for the parts throughput, sustained, new-store, modes, latency, backlog, dual and resend"
     );
     let rig = Rig::start(&args.common)?;
     let mut report = args.common.report("pipeline");

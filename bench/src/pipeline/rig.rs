@@ -260,9 +260,19 @@ impl Running {
 
 /// Sends exactly `hooks` hooks at full speed.
 pub(super) fn fill(subject: &Subject, round: &Round, hooks: u64) -> Result<()> {
+    fill_with(subject, round, hooks, None)
+}
+
+/// Like [`fill`], with these bodies if they are samples.
+pub(super) fn fill_with(
+    subject: &Subject,
+    round: &Round,
+    hooks: u64,
+    bodies: Option<&Bodies>,
+) -> Result<()> {
     let mut plan = closed_loop(subject, round);
     plan.stop = Stop::Count(hooks);
-    let load = measure(subject, &plan)?.load;
+    let load = measure_with(subject, &plan, bodies.and_then(Bodies::samples))?.load;
     ensure!(
         load.acked.len() == hooks,
         "{} refused hooks: {:?}",

@@ -14,8 +14,9 @@ use crate::child::{NodePlan, get};
 use crate::measure::Round;
 use crate::peers::minio;
 use crate::pipeline::PipelineArgs;
+use crate::pipeline::bodies::Bodies;
 use crate::pipeline::history::fill::{HOUR_MS, hour_dir, object, sha256};
-use crate::pipeline::rig::{Rig, Running, Setup, fill};
+use crate::pipeline::rig::{Rig, Running, Setup, fill_with};
 use crate::report::Report;
 use crate::sys::unix_us;
 
@@ -62,13 +63,14 @@ pub(in crate::pipeline) fn run(
     for round in rig.rounds() {
         for job in &JOBS {
             for setup in setups(rig) {
-                let archived = Archived::new(rig, setup, &round, args)?;
+                let archived = Archived::new(rig, setup, &round, rig.args.bodies.first(), args)?;
                 archived.add_traffic(job.traffic)?;
                 archived.send_again(rig, &mut results, job, args)?;
             }
         }
         for setup in setups(rig) {
-            let archived = Archived::new(rig, setup, &round, args)?;
+            // The size of the body must be known.
+            let archived = Archived::new(rig, setup, &round, None, args)?;
             let name = &archived.running.subject.name;
             match archived.look_up(round.body_bytes) {
                 Ok(seconds) => results.add("hook show --body", "s", name, seconds),
@@ -85,6 +87,7 @@ impl Archived {
         rig: &Rig<'_>,
         mut setup: Setup,
         round: &Round,
+        bodies: Option<&Bodies>,
         args: &PipelineArgs,
     ) -> Result<Archived> {
         let bucket = Bucket::start(args.bucket_speed)?;
@@ -93,7 +96,7 @@ impl Archived {
         let plan = setup.plan.clone();
         let running = rig.node(setup)?;
         let first_ms = unix_us() / 1000;
-        fill(&running.subject, round, args.hooks)?;
+        fill_with(&running.subject, round, args.hooks, bodies)?;
         let period_ms = first_ms..unix_us() / 1000;
         running.settle()?;
         Ok(Archived {

@@ -83,8 +83,12 @@ impl Growth {
     pub(crate) fn observe(&mut self, seen: Observation, now_ms: u64) {
         let pace = seen.pace;
         let backlog = pace.due + seen.followers;
+        // A consumer that fails often opens its breaker for moments. A long stop counts as idle time below.
+        if pace.is_stopped {
+            return;
+        }
         // A busy sink that keeps up always has a few hooks waiting.
-        if pace.is_stopped || backlog as f64 <= pace.arrivals_per_second {
+        if backlog as f64 <= pace.arrivals_per_second {
             *self = Growth::default();
             return;
         }
@@ -145,6 +149,8 @@ mod tests {
     #[test]
     fn each_limit_is_named_after_a_minute() {
         assert_eq!(first_report(|_| {}), Some((60, Bottleneck::Auto)));
+        let interrupted = first_report(|seen| seen.pace.is_stopped = seen.pace.due % 2_000 == 0);
+        assert_eq!(interrupted, Some((60, Bottleneck::Auto)));
         let paced = first_report(|seen| seen.pace.adaptive.window = Some(1));
         assert_eq!(paced, Some((60, Bottleneck::Pacing)));
         let fixed = first_report(|seen| seen.pace.is_auto = false);

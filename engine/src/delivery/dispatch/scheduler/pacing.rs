@@ -342,7 +342,11 @@ impl Scheduler {
             due: lane.ready.count().into(),
             in_flight: in_flight.max(lane.inflight.rows),
             per_slot: lane.pace.meter.per_slot(),
-            bottleneck: lane.pace.growth.bottleneck(now_ms),
+            bottleneck: lane
+                .pace
+                .growth
+                .bottleneck(now_ms)
+                .filter(|_| !config.paused),
         })
     }
 }

@@ -75,7 +75,7 @@ pub(in crate::cli) fn run(
         &source,
     )
     .ok_or(InitError::Layout("sources"))?;
-    file.check(&new, &secrets)?;
+    file.check(&login.with_original_files(&new), &secrets)?;
     file.install(&new, &secrets, out)?;
     write!(
         out,

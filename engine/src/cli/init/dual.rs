@@ -262,8 +262,8 @@ impl DualArgs {
                 format!("brokers: {}", quoted(brokers)),
                 "compression: lz4".into(),
             ];
-            let settings = [&usual[..], &login.0].concat();
-            match login.0.is_empty() {
+            let settings = [&usual[..], &login.lines].concat();
+            match login.lines.is_empty() {
                 true => lines.add(&format!("  kafka: {{ {} }}", settings.join(", ")), ""),
                 false => lines.add(&format!("  kafka:\n    {}", settings.join("\n    ")), ""),
             }

@@ -1,5 +1,6 @@
 //! TLS and a login for Kafka, which the intake log and a sink share.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -35,9 +36,23 @@ pub(super) struct LoginArgs {
     sasl_username: Option<String>,
 }
 
-/// The settings `ssl` and `sasl`, each as one line of YAML without indentation.
 #[derive(Default)]
-pub(super) struct Login(pub(super) Vec<String>);
+pub(super) struct Login {
+    /// The settings `ssl` and `sasl`, each as one line of YAML without indentation.
+    pub(super) lines: Vec<String>,
+    /// By the path of each TLS file in `lines`, the path that the command was given. Both are YAML strings.
+    originals: BTreeMap<String, String>,
+}
+
+impl Login {
+    /// A configuration that can be checked before the copies of the TLS files are written.
+    pub(super) fn with_original_files(&self, yaml: &str) -> String {
+        let paths = self.originals.iter();
+        paths.fold(yaml.into(), |text, (copy, original)| {
+            text.replace(copy, original)
+        })
+    }
+}
 
 impl LoginArgs {
     pub(super) fn is_given(&self) -> bool {
@@ -61,6 +76,7 @@ impl LoginArgs {
             return Err(InitError::LoginWithoutKafka);
         }
         let mut files = Vec::new();
+        let mut originals = BTreeMap::new();
         for (key, given) in [
             ("ca", &self.ssl_ca),
             ("cert", &self.ssl_cert),
@@ -73,9 +89,9 @@ impl LoginArgs {
                 Values::Environment => given.clone(),
                 Values::Files => secrets.add_unused(base, &format!("kafka-{key}"), pem.trim_end()),
             };
-            let absolute = std::path::absolute(&path)?;
-            let text = absolute.to_str().ok_or(InitError::Path(path))?;
-            files.push(format!("{key}: {}", literal(text)));
+            let path = path_literal(&path)?;
+            files.push(format!("{key}: {path}"));
+            originals.insert(path, path_literal(given)?);
         }
         let mut lines = Vec::new();
         if !files.is_empty() {
@@ -96,12 +112,20 @@ impl LoginArgs {
                 literal(name)
             ));
         }
-        Ok(Login(lines))
+        Ok(Login { lines, originals })
     }
 }
 
 fn literal(text: &str) -> String {
     quoted(&text.replace("${", "$${"))
+}
+
+fn path_literal(path: &Path) -> Result<String, InitError> {
+    let absolute = std::path::absolute(path)?;
+    absolute
+        .to_str()
+        .map(literal)
+        .ok_or_else(|| InitError::Path(path.into()))
 }
 
 fn read_pem(path: &Path) -> Result<String, InitError> {

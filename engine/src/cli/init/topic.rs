@@ -42,7 +42,7 @@ impl Topic {
         let brokers = Vec::from_iter(self.brokers.iter().map(|broker| quoted(broker)));
         lines.add(&format!("        brokers: [{}]", brokers.join(", ")), "");
         lines.add(&format!("        topic: {}", quoted(&self.name)), "");
-        for line in &login.0 {
+        for line in &login.lines {
             lines.add(&format!("        {line}"), "");
         }
         if let Some(expression) = key_from {

@@ -283,3 +283,31 @@ fn the_log_and_the_sink_get_the_login_and_the_bodies_fit_the_records() {
         2
     );
 }
+
+#[test]
+#[cfg(feature = "kafka")]
+fn an_added_source_gets_copies_of_its_tls_file_and_password() {
+    let sink = Sink::start(200);
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let node = Node::from_init(dir, sink.address, "--provider stripe", |text| {
+        text.replace("${STRIPE_SECRET}", "whsec_only-for-a-test")
+    });
+    node.until_ready();
+    let path = |name: &str| node.dir.path().join(name);
+    let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
+    fs::write(path("ca.crt"), ca.cert.pem()).unwrap();
+    fs::write(path("env"), "KAFKA_PASSWORD=only-for-kafka").unwrap();
+    let add = "source add logs --verify none --env-file env --to kafka://127.0.0.1:9/logs \
+        --ssl-ca ca.crt --sasl plain --sasl-username edge";
+    expect(
+        &node,
+        add,
+        0,
+        &["Reloaded", "logs.kafka-ca", "logs.kafka-password"],
+    );
+    let written = fs::read_to_string(node.file()).unwrap();
+    assert!(
+        !written.contains("ca.crt") && !written.contains("only-for-kafka"),
+        "{written}"
+    );
+}

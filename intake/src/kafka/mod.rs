@@ -34,6 +34,7 @@ mod sink_client;
 mod stall;
 mod token;
 mod topic;
+mod turns;
 
 pub use publisher::KafkaPublisher;
 pub use settings::{KafkaSettings, Sasl, SaslMechanism, Tls};

@@ -15,7 +15,7 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use super::admin::Admin;
 use super::settings::{ClientSettings, KafkaSettings};
-use super::sink_client::{Kind, Native, Unusable, close, explain, open, produce, unusable};
+use super::sink_client::{Held, Kind, Native, Unusable, close, explain, open, produce, unusable};
 use super::topic;
 use crate::ask::lock;
 use crate::internal::Destination;
@@ -51,11 +51,16 @@ impl Client {
         timeout: impl Future<Output = ()>,
     ) -> Option<Result<(), SendError>> {
         let batched = lock(&self.batched).clone()?;
-        let place = self.places.clone().map(Semaphore::try_acquire_owned);
-        let place = place.transpose().ok()?;
+        let held = match self.places.clone() {
+            Some(places) => Some(Held {
+                _places: places.try_acquire_owned().ok()?,
+                _turn: batched.context().turns.try_take(message)?,
+            }),
+            None => None,
+        };
         tokio::select! {
             biased;
-            result = produce(&batched, message, place) => match result {
+            result = produce(&batched, message, held) => match result {
                 Err(SendError::TooLarge(_) | SendError::Invalid(_)) => None,
                 Err(_) if unusable(&batched).is_some() => None,
                 result => Some(result),
@@ -95,14 +100,30 @@ impl Client {
 
     /// Tries once more if the client turns out to be unusable.
     async fn send_batched(&self, message: &Message<'_>, places: u32) -> Result<(), SendError> {
-        let take_places = || async { self.places.clone()?.acquire_many_owned(places).await.ok() };
         let native = self.batched()?;
-        match produce(&native, message, take_places().await).await {
+        match self.send_in_turn(&native, message, places).await {
             Err(_) if unusable(&native).is_some() => {
-                produce(&self.batched()?, message, take_places().await).await
+                self.send_in_turn(&self.batched()?, message, places).await
             }
             result => result,
         }
+    }
+
+    async fn send_in_turn(
+        &self,
+        native: &Native,
+        message: &Message<'_>,
+        places: u32,
+    ) -> Result<(), SendError> {
+        let hold = async {
+            let all = self.places.clone()?;
+            // IMPORTANT: the turn first. A record that waits for one must not keep places from those that have theirs.
+            Some(Held {
+                _turn: native.context().turns.take(message).await,
+                _places: all.acquire_many_owned(places).await.ok()?,
+            })
+        };
+        produce(native, message, hold.await).await
     }
 
     /// Opens or replaces the client if necessary. Runs only on the producer's thread.

@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::leader_watch::{self, LeaderWatch};
 use super::settings::ClientSettings;
+use super::turns::{LINGER, Turn, Turns};
 use super::{codes, token};
 use crate::ask::lock;
 use crate::attempts::Key;
@@ -95,14 +96,18 @@ pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native,
             .set("log_level", "4")
             .set_log_level(RDKafkaLogLevel::Warning);
     }
-    if kind == Kind::IdCheck {
-        config.set("statistics.interval.ms", "100");
-    }
+    let statistics_ms = match kind {
+        Kind::IdCheck => "100",
+        // They have the number of partitions.
+        Kind::Idempotent => "2000",
+        Kind::Plain | Kind::Unbatched => "0",
+    };
     let native: Native = config
+        .set("statistics.interval.ms", statistics_ms)
         .set("acks", "all")
         .set("enable.idempotence", kind.needs_id().to_string())
         // A broker handles one request of a connection at a time, so large ones are fastest.
-        .set("linger.ms", "2")
+        .set("linger.ms", LINGER.as_millis().to_string())
         // With fewer, the round trip limits the rate. Idempotence allows no more.
         .set("max.in.flight.requests.per.connection", "5")
         .set("batch.num.messages", batch_max.to_string())
@@ -155,13 +160,18 @@ async fn watch(native: Weak<ThreadedProducer<Context>>) {
     }
 }
 
-/// `places` are held until the library reports the record, which can be after its sender's timeout.
+/// What the record of an ordered sink holds until the library reports it, which can be after its sender's timeout.
+pub(super) struct Held {
+    pub(super) _turn: Turn,
+    pub(super) _places: OwnedSemaphorePermit,
+}
+
 pub(super) async fn produce(
     native: &Native,
     message: &Message<'_>,
-    places: Option<OwnedSemaphorePermit>,
+    held: Option<Held>,
 ) -> Result<(), SendError> {
-    let result = match enqueue(native, message, places) {
+    let result = match enqueue(native, message, held) {
         Ok(report) => report.await.unwrap_or(Err(Code::Fail)),
         Err(code) => Err(code),
     };
@@ -171,7 +181,7 @@ pub(super) async fn produce(
 fn enqueue(
     native: &Native,
     message: &Message<'_>,
-    places: Option<OwnedSemaphorePermit>,
+    held: Option<Held>,
 ) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
     let mut headers = OwnedHeaders::new_with_capacity(message.headers.len());
     for (key, value) in headers_of(message) {
@@ -186,7 +196,7 @@ fn enqueue(
     let waiter = Box::new(Waiter {
         key,
         sender,
-        _places: places,
+        _held: held,
     });
     let mut record = BaseRecord::with_opaque_to(&message.destination, waiter)
         .payload(&message.value[..])
@@ -230,7 +240,7 @@ pub(super) fn explain(native: &Native, code: Code) -> SendError {
 pub(super) struct Waiter {
     key: Key,
     sender: oneshot::Sender<Result<(), Code>>,
-    _places: Option<OwnedSemaphorePermit>,
+    _held: Option<Held>,
 }
 
 /// Receives the events of a native client, on its polling thread.
@@ -243,6 +253,7 @@ pub(super) struct Context {
     logged_at: Mutex<Option<Instant>>,
     watch: LeaderWatch,
     pub(super) kind: Kind,
+    pub(super) turns: Turns,
     has_id: AtomicBool,
     is_id_refused: AtomicBool,
 }
@@ -256,6 +267,7 @@ impl Context {
             logged_at: Mutex::default(),
             watch: LeaderWatch::new(settings.publish_timeout_ms),
             kind,
+            turns: Turns::default(),
             has_id: AtomicBool::new(false),
             is_id_refused: AtomicBool::new(false),
         }
@@ -280,7 +292,7 @@ impl Context {
     }
 
     pub(super) fn has_id(&self) -> bool {
-        assert_eq!(self.kind, Kind::IdCheck, "only it has statistics");
+        assert_eq!(self.kind, Kind::IdCheck, "only it has frequent statistics");
         self.has_id.load(Ordering::Acquire)
     }
 }
@@ -289,6 +301,11 @@ impl ClientContext for Context {
     fn stats(&self, statistics: rdkafka::Statistics) {
         let has_id = statistics.eos.is_some_and(|state| state.producer_id >= 0);
         self.has_id.store(has_id, Ordering::Release);
+        for (name, topic) in statistics.topics {
+            // Partition -1 has the records that are not assigned yet.
+            let count = topic.partitions.keys().filter(|id| **id >= 0).count();
+            self.turns.set_partitions(name, count);
+        }
     }
 
     fn log(&self, _: RDKafkaLogLevel, facility: &str, text: &str) {

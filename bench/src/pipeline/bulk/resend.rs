@@ -158,7 +158,7 @@ impl Archived {
 
     /// The seconds until the body of one hook is shown.
     fn look_up(&self, body_bytes: usize) -> Result<f64> {
-        let (_, page) = get(self.running.node()?.admin, "/v1/hooks?limit=1")?;
+        let (_, page) = get(self.running.node()?.admin, "/v1/events?limit=1")?;
         let page: Value = serde_json::from_str(&page)?;
         let id = page["items"][0]["id"]
             .as_str()

@@ -206,6 +206,17 @@ impl World {
             .map(|_| End::Superseded)
     }
 
+    /// Only the first line of a request can be invalid. The others become hooks of their own even then.
+    pub(super) fn is_later_line(&self, event: usize) -> bool {
+        self.source_of(event).split == Some("lines")
+            && event > self.ledger.borrow().request_of(event).events.start
+    }
+
+    /// The hook of an invalid line follows those of the valid lines of its request.
+    pub(super) fn is_invalid_line(&self, event: usize) -> bool {
+        self.ledger.borrow().request_of(event).shape == Shape::NotJson && !self.is_later_line(event)
+    }
+
     /// The events that may supersede this one, including a retry of it. `None` if it is not debounced.
     pub(super) fn successors(&self, event: usize, sink: &Sink) -> Option<Vec<usize>> {
         let ledger = self.ledger.borrow();
@@ -215,7 +226,7 @@ impl World {
                 request.source,
                 ledger.events[event]
                     .group
-                    .filter(|_| request.shape == Shape::Expected)?,
+                    .filter(|_| request.shape == Shape::Expected || self.is_later_line(event))?,
             ))
         };
         let own_key = key(event).filter(|_| sink.debounces)?;

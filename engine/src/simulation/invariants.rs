@@ -182,6 +182,7 @@ impl World {
         (0..event).find(|&earlier| {
             let seen = &ledger.events[earlier];
             let is_in_batch = seen.request == ledger.events[event].request
+                && !self.is_invalid_line(earlier)
                 && own.ack.is_some_and(|ack| ack.batch.is_some());
             only_send(earlier)
                 .filter(has_stayed)

@@ -130,12 +130,10 @@ impl World {
     fn is_selected(&self, filter: Filter, number: usize) -> bool {
         let ledger = self.ledger.borrow();
         let (event, request) = (&ledger.events[number], ledger.request_of(number));
-        let is_valid_line = self.setup.sources[request.source].split == Some("lines")
-            && number > request.events.start;
         match filter {
             Filter::All => true,
             Filter::Source(at) => request.source == at,
-            _ if request.shape == Shape::NotJson && !is_valid_line => false,
+            _ if request.shape == Shape::NotJson && !self.is_later_line(number) => false,
             Filter::Type => event.kind == Some("sent"),
             Filter::Key(_, wanted) => number == wanted && event.has_id,
             Filter::Where(at) | Filter::Group(at) | Filter::Field(at) => {

@@ -124,7 +124,7 @@ class Gate(unittest.TestCase):
         self.assertIn("kill, epoll: ok", output)
 
     def test_a_resumed_gate_runs_only_what_has_not_passed_on_its_inputs(self) -> None:
-        self.stub("bin/git", r"printf 'docs/page.md\0engine/intro.md\0'")
+        self.stub("bin/git", r"printf 'docs/README.md\0engine/intro.md\0'")
         self.stub("target/debug/ankusa-drills", '[ "$1" = cores ]')
         self.stub("bin/faketime", "true")
         parts = ["cores", "kill", "operator, long", "sim, long"]
@@ -137,7 +137,7 @@ class Gate(unittest.TestCase):
         self.assertEqual(left(), ["kill"])
         for variables in ({"CI": "true"}, {"ANKUSA_SIM_SEED": "2"}, {"RUST": "1.99.0"}):
             self.assertEqual(left(**variables), parts)
-        self.stub("docs/page.md", "new")
+        self.stub("docs/README.md", "new")
         self.assertEqual(left(), parts[:-1])
         self.stub("engine/intro.md", "new")
         self.assertEqual(left(), parts)

@@ -481,7 +481,7 @@ impl<'p> Client<'p> {
             (&self.schedule, self.window_to, self.plan.stop)
         {
             let mut k = self.next_seq;
-            while self.start + schedule.due(k) < end {
+            while self.start + schedule.due(k) < end.min(now) {
                 let due = self.start + schedule.due(k);
                 k += 1;
                 self.tally.unsent += u64::from(due >= self.window_from);

@@ -52,7 +52,12 @@ fn a_wrong_secret_is_an_error_until_a_hook_is_accepted() {
     let node = start("", SOURCES);
     repeat(&node, 50, "/webhooks/pay", WRONG, 401);
     let message = "Source pay: 50 of 50 requests in the last hour failed verification (no_match)";
-    expect(&node, "status", 1, &["has an error", message, "50 no_match"]);
+    expect(
+        &node,
+        "status",
+        1,
+        &["has an error", message, "50 no_match"],
+    );
     assert_eq!(node.call(node.ingest, "GET", "/ready", None).0, 200);
     for (series, value) in [
         (

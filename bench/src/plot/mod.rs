@@ -248,7 +248,7 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let mut histogram = crate::load::new_histogram();
         for us in 1..=1000 {
-            histogram.record(us * 1000).unwrap();
+            histogram.record_n(us * 1000, 100).unwrap();
         }
         let path = dir.join("latency.svg");
         latency(

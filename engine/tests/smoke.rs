@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ankusa_harness::http::{self, Connection, Server};
+use ankusa_harness::internal::refuse_calls;
 use ankusa_harness::node::{self, Boot};
 use ankusa_harness::{free_address, poll, process};
 use serde_json::json;
@@ -138,15 +139,16 @@ fn acknowledged_hooks_survive_a_host_loss_in_dual_mode() {
     site.deliver_everything();
 }
 
-/// `eprintln!` panics if it cannot write.
+/// The standard library panics if it cannot seed a hash map.
 #[test]
 fn a_panic_aborts_the_process() {
     let dir = TempDir::new().unwrap();
-    let status = Command::new(env!("CARGO_BIN_EXE_ankusa"))
-        .args(["--env-file", "missing.env", "check-config"])
-        .current_dir(&dir)
-        .stderr(fs::File::options().write(true).open("/dev/full").unwrap())
-        .status()
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ankusa"));
+    command.arg("check-config").current_dir(&dir);
+    let output = refuse_calls(&mut command, &[libc::SYS_getrandom], libc::EIO)
+        .output()
         .unwrap();
-    assert_eq!(status.signal(), Some(libc::SIGABRT));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.contains("panicked"), "{errors}");
+    assert_eq!(output.status.signal(), Some(libc::SIGABRT));
 }

@@ -168,3 +168,46 @@ fn the_hooks_of_a_drain_are_copied_while_the_node_accepts_more() {
     site.lose_host();
     assert_says(site.run(binary(), "rehearse", 0), "2 from backup");
 }
+
+const FINAL_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Stops a node whose backlog takes minutes to upload, and loses its host. Returns how long the final backup had.
+fn stop_with_a_backlog(before_stop: impl Fn(&Site)) -> Duration {
+    let (mut site, proxy) = supervised();
+    site.set("ANKUSA_NODE_MEMORY_BYTES", "1GiB");
+    site.set("ANKUSA_WAL_SEGMENT_BYTES", "16 MiB");
+    site.set("ANKUSA_ARCHIVE_ENABLED", false);
+    site.serve();
+    site.run(binary(), "backup now", 0);
+    let body = json!("x".repeat(1_000_000));
+    let ids = Vec::from_iter((0..100).map(|_| site.node.post("app", &body)));
+    proxy.limit_uploads(200_000);
+    before_stop(&site);
+    site.node.signal("-TERM");
+    site.node.until_logged("uploading ahead");
+    let began = Instant::now();
+    site.node.signal("-TERM");
+    assert!(site.node.child.wait().unwrap().success());
+    let waited = began.elapsed();
+    assert_says(site.node.log(), "the final backup did not complete");
+    proxy.limit_uploads(u32::MAX);
+    site.lose_host();
+    site.serve();
+    site.assert_has(&ids);
+    waited
+}
+
+#[test]
+#[ignore = "slow: second tier"]
+fn a_final_backup_that_cannot_finish_ends_before_its_timeout() {
+    assert!(stop_with_a_backlog(|_| ()) < FINAL_BACKUP_TIMEOUT);
+}
+
+#[test]
+#[ignore = "slow: second tier"]
+fn a_final_backup_gets_its_whole_timeout_if_a_backup_was_requested() {
+    let request = |site: &Site| {
+        assert_eq!(site.node.order("POST", "/v1/backups", &json!({})).0, 202);
+    };
+    assert!(stop_with_a_backlog(request) >= FINAL_BACKUP_TIMEOUT);
+}

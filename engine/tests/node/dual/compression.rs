@@ -32,9 +32,9 @@ impl Site {
         let sink = Sink::start(200);
         let dual = Dual(Node::launch(sink.address, &[], |dir, ingest, admin| {
             let text = config(ingest, admin, sink.address, &intake)
-                .replace("cores: 2", "cores: 1, memory_bytes: 512 MiB")
                 .replace("2 MiB", "64 MiB")
                 .replace("1 MiB", &BODY_BYTES_MAX.to_string())
+                .replace("cores: 2", "cores: 1, memory_bytes: 512 MiB")
                 .replace("backup: { ", "backup: { interval_ms: 30m, ")
                 .replace("allow_unsigned: true", "allow_unsigned: true, paused: true");
             fs::write(dir.path().join("ankusa.yml"), text).unwrap();

@@ -1,7 +1,7 @@
 //! The state of the node's backups, and the handle through which any thread requests one.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -121,6 +121,8 @@ pub(crate) struct Shared {
     pub(crate) copied_bytes: AtomicU64,
     /// `backup.bytes_per_s`.
     pub(crate) bytes_per_s: AtomicU64,
+    /// The most files that a shard has been allowed to copy at once.
+    pub(crate) most_files: AtomicUsize,
     /// The start of the running backup.
     pub(crate) running: Mutex<Option<CopyMark>>,
     /// The last backup that this process has completed.

@@ -27,8 +27,6 @@ pub(super) struct EarlyEnd {
     timeout: Duration,
     /// The size of the stored hooks. No backup is smaller.
     live_bytes: u64,
-    /// Bytes count as copied when they enter the upload buffers, which hold this many.
-    buffer_bytes: u64,
 }
 
 /// The progress of the copies to one store.
@@ -39,6 +37,8 @@ struct Progress {
     now: CopyMark,
     /// An upper bound on the bytes that the store has.
     stored_bytes: u64,
+    /// Bytes count as copied when they enter the upload buffers, which hold this many.
+    buffer_bytes: u64,
 }
 
 impl Node<'_> {
@@ -61,7 +61,6 @@ impl Node<'_> {
         let of_cores = (0..self.cores).map(|_| system.recv_timeout(&answers, CORE_TIMEOUT).ok()?);
         Some(EarlyEnd {
             live_bytes: of_cores.sum::<Option<u64>>()?,
-            buffer_bytes: self.config.parallel_files() as u64 * FILE_TRANSFER_BYTES,
             system,
             timeout,
         })
@@ -93,6 +92,7 @@ impl EarlyEnd {
             return false;
         };
         let now = shared.mark(&self.system);
+        let files = shared.most_files.load(Ordering::SeqCst).max(1);
         completed.run >= shared.needed_run.load(Ordering::SeqCst)
             && store.state(self.system.wall_ms()) == BackupState::Fresh
             && self.cannot_finish(Progress {
@@ -100,6 +100,7 @@ impl EarlyEnd {
                 began,
                 now,
                 stored_bytes: completed.bytes_whole + now.bytes - completed.copied_bytes,
+                buffer_bytes: files as u64 * FILE_TRANSFER_BYTES,
             })
     }
 
@@ -113,7 +114,7 @@ impl EarlyEnd {
             (now.bytes - mark.bytes + uncounted_bytes) as f64 / (now.at - mark.at).as_secs_f64()
         };
         let rate =
-            rate_since(progress.hurried, self.buffer_bytes).max(rate_since(progress.began, 0));
+            rate_since(progress.hurried, progress.buffer_bytes).max(rate_since(progress.began, 0));
         let left = self.timeout.saturating_sub(waited);
         self.live_bytes.saturating_sub(progress.stored_bytes) as f64
             > RATE_MARGIN * rate * left.as_secs_f64()
@@ -146,13 +147,13 @@ mod tests {
                 system: System::REAL,
                 timeout: Duration::from_secs(60),
                 live_bytes: (1000 + remaining) << 20,
-                buffer_bytes: FILE_TRANSFER_BYTES,
             };
             let progress = Progress {
                 hurried: mark(0, 0),
                 began: mark(60, 60 * rate_before),
                 now: mark(60 + waited_s, 60 * rate_before + waited_s * rate),
                 stored_bytes: 1000 << 20,
+                buffer_bytes: FILE_TRANSFER_BYTES,
             };
             assert_eq!(
                 end.cannot_finish(progress),

@@ -118,7 +118,7 @@ pub(super) fn node_settings(at: usize, is_dual: bool, is_shared: bool) -> Value 
         "http": { "ip": "127.0.0.1", "max_body_bytes": "56 KiB" },
         "wal": { "type": mode, "segment_bytes": "1 MiB", "group_max_bytes": "64 KiB" },
         "backup": {
-            "enabled": true, "interval_ms": "20s", "max_age_ms": "30d",
+            "enabled": true, "interval_ms": "20s", "max_age_ms": "30d", "bytes_per_s": "512 MiB",
             "signing_key": "a-key-of-some-length", "store": { "type": "local", "root": "/unused" },
         },
         "fleet": {

@@ -60,6 +60,8 @@ impl Minio {
         for (key, bucket) in [("store", "primary"), ("secondary", "secondary")] {
             host.config["backup"][key] = self.store(bucket);
         }
+        // With the default limit, backups copy one file at a time.
+        host.config["backup"]["bytes_per_s"] = "512MiB".into();
     }
 
     /// The settings of an object store in `bucket`.

@@ -1,6 +1,7 @@
 //! Copies the shards into a backup: requests a checkpoint from each core in turn, keeps the segments
 //! pinned during the copy, and limits the rate. Small copies run in parallel, and so do the files of a large
-//! one to a bucket. With an ordered sink, all checkpoints are taken first. Blocking; runs on backup threads.
+//! one to a bucket, if the rate limit has been raised. With an ordered sink, all checkpoints are taken first.
+//! Blocking; runs on backup threads.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -280,24 +281,32 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
     }
 }
 
-/// Copies the checkpoint, and then the other files on up to `threads` threads.
+/// Copies the checkpoint, and then the other files on up to `threads_max` threads.
 fn send(
     mut copy: ShardCopy,
     folder: impl Fn() -> Box<dyn Folder> + Sync,
     files: &PinnedFiles<'_>,
     source: &BackupSource,
     throttle: &Throttle,
-    threads: usize,
+    threads_max: usize,
 ) -> Result<CopiedShard, SendError> {
     let checkpoint = copy.begin(&*folder(), files, source, &mut throttle.clone())?;
     let dir = &files.dir;
-    let others = throttle
-        .system
-        .try_map(&ShardFile::of(source), threads, |file| {
-            copy.send_file(*file, &*folder(), dir, source, &mut throttle.clone())
-        })?;
-    let copied = std::iter::once(checkpoint).chain(others).flatten();
-    Ok(copy.finish(source, copied.collect()))
+    let send_file = |file: &ShardFile<'_>| {
+        copy.send_file(*file, &*folder(), dir, source, &mut throttle.clone())
+    };
+    let mut copied = vec![checkpoint];
+    let others = ShardFile::of(source);
+    for (at, file) in others.iter().enumerate() {
+        // A reload can raise the limit during the copy.
+        let threads = throttle.allow_files(threads_max);
+        if threads > 1 {
+            copied.extend(throttle.system.try_map(&others[at..], threads, send_file)?);
+            break;
+        }
+        copied.push(send_file(file)?);
+    }
+    Ok(copy.finish(source, copied.into_iter().flatten().collect()))
 }
 
 fn ask(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Result<Answer, RunError> {

@@ -17,6 +17,10 @@ pub(super) const PIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How far a copy may run ahead of its rate. Commits wait behind the reads of a burst.
 const BURST_US: u64 = 2_000;
 
+/// The part of the rate limit for each file that is copied at once. It equals the default limit. At that rate,
+/// more files would only take the link from other connections, and send their parts in bursts that delay commits.
+const FILE_BYTES_PER_S: u64 = 64 << 20;
+
 /// Limits the copy rate until the node shuts down, and enforces [`PIN_TIMEOUT`]. Clones share both.
 #[derive(Clone)]
 pub(super) struct Throttle {
@@ -81,6 +85,14 @@ impl Throttle {
         self.system.now() >= lock(&self.pin).deadline
     }
 
+    /// How many files the current limit lets a shard copy at once, up to `files_max`.
+    pub(super) fn allow_files(&self, files_max: usize) -> usize {
+        let bytes_per_s = self.shared.bytes_per_s.load(Ordering::Relaxed);
+        let files = files_max.min(bytes_per_s.div_ceil(FILE_BYTES_PER_S) as usize);
+        self.shared.most_files.fetch_max(files, Ordering::SeqCst);
+        files
+    }
+
     /// The pause that these bytes cost at the current limit.
     fn pause_for(&self, bytes: u64) -> Duration {
         let now = self.system.now();
@@ -130,6 +142,16 @@ mod tests {
         lock(&throttle.pin).deadline = Instant::now();
         assert!(!throttle.spend(0));
         assert!(throttle.spend(1 << 32));
+    }
+
+    #[test]
+    fn only_a_limit_above_the_default_allows_several_files() {
+        for (mebibytes, files) in [(1, 1), (64, 1), (65, 2), (256, 4), (1 << 20, 5)] {
+            let throttle = throttle(mebibytes << 20);
+            assert_eq!(throttle.allow_files(5), files);
+            assert_eq!(throttle.allow_files(1), 1);
+            assert_eq!(throttle.shared.most_files.load(Ordering::SeqCst), files);
+        }
     }
 
     #[test]

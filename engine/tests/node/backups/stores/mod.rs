@@ -5,6 +5,7 @@ mod contract;
 mod directory;
 mod faults;
 mod gcs;
+mod parallel;
 mod restart;
 mod rotation;
 

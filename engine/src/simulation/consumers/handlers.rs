@@ -282,12 +282,17 @@ fn through_node(row: Row) -> Outcome {
         tick: Cell::new(Duration::from_millis(row.fault_ms / 2_000)),
     });
     HANDLER.set(Some(Rc::clone(&handler)));
-    let run_until = |at_ms: u64| {
-        world.sim.run_for(Duration::from_millis(
-            (handler.began_ms + at_ms).saturating_sub(world.now_ms()),
-        ))
-    };
     let process = world.hosts[0].process().unwrap();
+    let gaps = std::sync::Arc::clone(&process.cores.borrow()[0].node.gaps);
+    let run_until = |at_ms: u64| {
+        let left_ms = || (handler.began_ms + at_ms).saturating_sub(world.now_ms());
+        while left_ms() >= HOUR {
+            world.sim.run_for(Duration::from_millis(HOUR));
+            // The node records every lengthened timer as a stall. Saving those gaps would take most of the time.
+            gaps.record().expire(world.now_ms());
+        }
+        world.sim.run_for(Duration::from_millis(left_ms()))
+    };
     let statuses = Rc::<RefCell<Vec<u16>>>::default();
     for (event, at_ms) in row.events() {
         run_until(at_ms);

@@ -54,7 +54,7 @@ impl Client {
         let held = match self.places.clone() {
             Some(places) => Some(Held {
                 _places: places.try_acquire_owned().ok()?,
-                _turn: batched.context().turns.try_take(message)?,
+                turn: batched.context().turns.try_take(message)?,
             }),
             None => None,
         };
@@ -115,15 +115,16 @@ impl Client {
         message: &Message<'_>,
         places: u32,
     ) -> Result<(), SendError> {
-        let hold = async {
-            let all = self.places.clone()?;
-            // IMPORTANT: the turn first. A record that waits for one must not keep places from those that have theirs.
-            Some(Held {
-                _turn: native.context().turns.take(message).await,
-                _places: all.acquire_many_owned(places).await.ok()?,
-            })
+        let Some(all) = self.places.clone() else {
+            return produce(native, message, None).await;
         };
-        produce(native, message, hold.await).await
+        // IMPORTANT: the turn first. A record that waits for one must not keep places from those that have theirs.
+        let Some(turn) = native.context().turns.take(message).await else {
+            return Err(explain(native, Code::MessageTimedOut));
+        };
+        let taken = all.acquire_many_owned(places).await.ok();
+        let held = taken.map(|_places| Held { turn, _places });
+        produce(native, message, held).await
     }
 
     /// Opens or replaces the client if necessary. Runs only on the producer's thread.

@@ -162,7 +162,7 @@ async fn watch(native: Weak<ThreadedProducer<Context>>) {
 
 /// What the record of an ordered sink holds until the library reports it, which can be after its sender's timeout.
 pub(super) struct Held {
-    pub(super) _turn: Turn,
+    pub(super) turn: Turn,
     pub(super) _places: OwnedSemaphorePermit,
 }
 
@@ -193,11 +193,7 @@ fn enqueue(
     let (sender, report) = oneshot::channel();
     let watch = &native.context().watch;
     let key = watch.sent(&message.destination);
-    let waiter = Box::new(Waiter {
-        key,
-        sender,
-        _held: held,
-    });
+    let waiter = Box::new(Waiter { key, sender, held });
     let mut record = BaseRecord::with_opaque_to(&message.destination, waiter)
         .payload(&message.value[..])
         .headers(headers);
@@ -240,7 +236,7 @@ pub(super) fn explain(native: &Native, code: Code) -> SendError {
 pub(super) struct Waiter {
     key: Key,
     sender: oneshot::Sender<Result<(), Code>>,
-    _held: Option<Held>,
+    held: Option<Held>,
 }
 
 /// Receives the events of a native client, on its polling thread.
@@ -343,6 +339,9 @@ impl ProducerContext for Context {
         }
         if self.kind.needs_id() && result.is_err_and(|code| ID_REFUSALS.contains(&code)) {
             self.is_id_refused.store(true, Ordering::Release);
+        }
+        if let (Err(Code::MessageTimedOut), Some(held)) = (result, &waiter.held) {
+            held.turn.fail_waiting();
         }
         self.watch.reported(waiter.key, result.is_ok());
         // The receiver is gone after a timeout.

@@ -69,6 +69,16 @@ struct Partition {
 #[derive(Default)]
 pub(super) struct Turn(Option<Arc<Mutex<Partition>>>);
 
+impl Turn {
+    /// Fails the records that wait for this partition, because this one has timed out. In the client, they would
+    /// get a whole new timeout, outlast their attempts, and be stored beside their retries.
+    pub(super) fn fail_waiting(&self) {
+        if let Some(shared) = &self.0 {
+            lock(shared).queue.clear();
+        }
+    }
+}
+
 impl Drop for Turn {
     fn drop(&mut self) {
         let Some(shared) = &self.0 else { return };
@@ -119,12 +129,11 @@ impl Turns {
         is_admitted.then(|| Turn(Some(shared)))
     }
 
-    pub(super) async fn take(&self, message: &Message<'_>) -> Turn {
+    /// `None` if a record ahead of this one has timed out.
+    pub(super) async fn take(&self, message: &Message<'_>) -> Option<Turn> {
         match self.partition_of(message) {
-            Some(shared) => request(&shared, size_of_record(message))
-                .await
-                .unwrap_or_default(),
-            None => Turn::default(),
+            Some(shared) => request(&shared, size_of_record(message)).await.ok(),
+            None => Some(Turn::default()),
         }
     }
 
@@ -194,6 +203,19 @@ mod tests {
             let admitted = (0..200).filter(|number| load.admit(bytes, start + interval * *number));
             assert_eq!(admitted.count(), expected, "{bytes} {interval:?}");
         }
+    }
+
+    #[test]
+    fn a_timeout_fails_the_waiting_records_and_admits_later_ones() {
+        let shared = Arc::default();
+        let mut sent = Vec::from_iter((0..5).map(|_| request(&shared, BATCH_BYTES)));
+        let mut waiting = request(&shared, 10_000);
+        sent[0].try_recv().unwrap().fail_waiting();
+        assert!(matches!(
+            waiting.try_recv(),
+            Err(oneshot::error::TryRecvError::Closed)
+        ));
+        assert!(request(&shared, 10_000).try_recv().is_ok());
     }
 
     #[test]

@@ -6,6 +6,14 @@
 /// The wait before the first try. Most outages are deploys of a few seconds.
 pub(crate) const FIRST_TRY_MS: u64 = 1_000;
 
+/// How many tries fit into the first open period.
+const TRIES_MAX: u32 = 4;
+
+/// One hook can get all tries. An operator who allows no more attempts than that wants to limit a hook's runs.
+pub(crate) fn suit(attempts_max: u32) -> bool {
+    attempts_max > TRIES_MAX
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AddedTries {
     /// The end of the first open period.

@@ -8,6 +8,7 @@ use ankusa_wal::SinkNo;
 
 use super::lanes::LaneState;
 use super::{BreakerPolicy, BreakerState, RowId, Rows, Scheduler, Wheel};
+use crate::delivery::dispatch::health::added_tries;
 use crate::delivery::dispatch::health::gate::Gate;
 use crate::delivery::dispatch::health::results::Symptoms;
 use crate::delivery::dispatch::health::shared::SinkHealth;
@@ -118,11 +119,13 @@ impl Scheduler {
     ) {
         self.now_ms = now_ms;
         let lane = self.lanes.get_mut(sink);
+        let adds_tries =
+            lane.persistence.adds_tries && added_tries::suit(lane.retry().attempts_max);
         let gate = &mut lane.gate;
         let (state, wake_ms, closings) = (gate.state(), gate.wake_ms(), gate.closings());
         let policy = lane.persistence.breaker(self.limits.breaker);
         change(gate, &policy);
-        gate.sync(&policy, lane.persistence.adds_tries, now_ms);
+        gate.sync(&policy, adds_tries, now_ms);
         if gate.closings() != closings {
             lane.ready.mark_overdue();
         }

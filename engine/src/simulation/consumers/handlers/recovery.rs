@@ -83,6 +83,20 @@ fn a_lone_hook_that_fails_gets_only_its_attempts() {
 }
 
 #[test]
+fn with_one_attempt_an_open_breaker_runs_no_hook_twice() {
+    let row = Row {
+        fault: Fault::Status(500),
+        fault_ms: 25_000,
+        interval_ms: 4_000,
+        edit: ["outage_ms: 4d", "max_attempts: 1"],
+        ..OUTAGE
+    };
+    let outcome = on_executor(|| through_node(row));
+    assert_eq!(outcome.requests, row.events().count() as u64);
+    assert_eq!(outcome.dead_letters, 5);
+}
+
+#[test]
 fn the_short_periods_of_the_breaker_use_no_attempts() {
     let row = Row {
         fault: Fault::Refused,

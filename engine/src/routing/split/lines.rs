@@ -69,10 +69,34 @@ impl Line<'_> {
     }
 }
 
+/// The valid lines that become pieces of their own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Taken {
+    Values,
+    Objects,
+}
+
 /// Each valid line, and then the rest if there is one. There is at least one valid line.
 pub(super) async fn split<F: Future<Output = ()>>(
     body: &Bytes,
     limits: SplitLimits,
+    pause: &impl Fn() -> F,
+) -> Result<Vec<Piece>, SplitError> {
+    let pieces = cut(body, limits, Taken::Values, pause).await?;
+    let has_rest = pieces.last().is_some_and(|last| last.flaw.is_some());
+    let is_other_value = |piece: &Piece| piece.flaw.is_none() && !piece.body.starts_with(b"{");
+    // Beside invalid lines, a number or a string can be a part of a text, as in CSV or XML.
+    if has_rest && pieces.iter().any(is_other_value) {
+        drop(pieces);
+        return cut(body, limits, Taken::Objects, pause).await;
+    }
+    Ok(pieces)
+}
+
+async fn cut<F: Future<Output = ()>>(
+    body: &Bytes,
+    limits: SplitLimits,
+    taken: Taken,
     pause: &impl Fn() -> F,
 ) -> Result<Vec<Piece>, SplitError> {
     let mut lines = Lines {
@@ -94,7 +118,7 @@ pub(super) async fn split<F: Future<Output = ()>>(
             true => Some(SplitError::Line(line.number)),
             false => line.flaw(pause).await,
         };
-        if flaw.is_some() {
+        if flaw.is_some() || (taken == Taken::Objects && !line.text.starts_with(b"{")) {
             first_flaw = first_flaw.or(flaw);
             rest.extend_from_slice(line.raw);
             pause().await;

@@ -118,6 +118,17 @@ fn invalid_lines_form_one_piece_after_the_valid_ones() {
 }
 
 #[test]
+fn beside_invalid_lines_only_objects_are_split_off() {
+    assert_eq!(lines("<id>\n4711\n</id>"), Err(SplitError::Line(1)));
+    assert_eq!(
+        lines("4711\n\"Main Street\"\na,b"),
+        Err(SplitError::Line(3))
+    );
+    let broken = "{\"text\":\"a\n42\nb\"}";
+    assert_eq!(lines(&format!("{{}}\n{broken}\n")).unwrap(), ["{}", broken]);
+}
+
+#[test]
 fn pretty_printed_json_stays_whole_if_it_is_cut_or_concatenated() {
     let pretty = format!(
         "{:#}",

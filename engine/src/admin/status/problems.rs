@@ -181,6 +181,7 @@ impl Problems {
                 Advice::new()
                     .run("Check the intake log", "ankusa doctor")
                     .step("Do not restart the node during an outage: it recovers by itself, but cannot start without the log.")
+                    .step("If doctor passes and the log stays down, as after a change of its password, restart the node.")
             };
             let place = intake
                 .service

@@ -10,6 +10,7 @@ use super::changes::{self, Access, Changes};
 use super::config_command::reload;
 use super::stored::{self, FILE_NAME, Unpacked, Variables};
 use super::{InitError, confirm, discarded, host, system};
+use crate::cli::admin_client::CallError;
 use crate::cli::output::escape;
 use crate::cli::reload_command::{self, is_data_dir_locked};
 use crate::cli::service::{ENV_FILE, Service, systemctl};
@@ -132,10 +133,11 @@ pub(super) fn run(file: &Path, config: &Config, out: &mut dyn Write) -> Result<(
             .get(FLEET_CERTIFICATE)
             .map(|text| text.trim_end());
     let can_reload = is_running && !has_new_variables && !has_new_certificate;
-    let report = can_reload
-        .then(|| reload(config))
-        .transpose()
-        .map_err(InitError::Node)?;
+    let report = match can_reload.then(|| reload(config)).transpose() {
+        // A node that cannot finish its start, as with an outdated password, needs a restart.
+        Err(CallError::Refused { code, .. }) if code.as_deref() == Some("starting") => None,
+        result => result.map_err(InitError::Node)?,
+    };
     write!(out, "{}", changes.commit())?;
     for name in unused
         .into_iter()

@@ -212,7 +212,9 @@ impl TopicFacts {
             "retention.ms",
             &self.retention_ms,
             &|v| at_least(v, wanted_retention),
-            format!("at least {wanted_retention} (twice backup.max_age_ms) or -1"),
+            format!(
+                "at least {wanted_retention} (twice backup.max_age_ms) or -1, and more if you need longer to replace a lost host"
+            ),
             &wanted_retention.to_string(),
         );
         rule(

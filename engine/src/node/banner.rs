@@ -80,7 +80,9 @@ pub fn listening_line(config: &Config, ingest: SocketAddr, admin: Option<SocketA
     let line = format!("listening: hooks on {}://{ingest}", scheme(config));
     match admin {
         Some(admin) => {
-            format!("{line}, administration on http://{admin} (web console at /console/)")
+            let has_tls = config.sharing().admin_tls.is_some();
+            let scheme = if has_tls { "https" } else { "http" };
+            format!("{line}, administration on {scheme}://{admin} (web console at /console/)")
         }
         None => line,
     }

@@ -77,7 +77,9 @@ pub(super) fn judge(
     }
     let age_s = max_age_s(expected);
     if !stream.max_age.is_zero() && stream.max_age.as_secs() < age_s {
-        let must_be = format!("at least {age_s}s (twice backup.max_age_ms) or unlimited");
+        let must_be = format!(
+            "at least {age_s}s (twice backup.max_age_ms) or unlimited, and more if you need longer to replace a lost host"
+        );
         add(
             "max_age",
             &format!("{:?}", stream.max_age),

@@ -199,7 +199,7 @@ fn check_id(native: &Native) -> Option<String> {
         }
         if unusable(native).is_some() {
             return Some(format!(
-                "{NO_ID}. Allow IdempotentWrite on the cluster, and restart the node"
+                "{NO_ID}. Allow Write on the topic, and before Kafka 2.8 IdempotentWrite on the cluster. Then restart the node"
             ));
         }
         std::thread::sleep(Duration::from_millis(20));

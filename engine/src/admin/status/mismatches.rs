@@ -124,7 +124,7 @@ fn problem(config: &Config, names: SourceId<&str>, digest: &str, detail: &str) -
             "This source's signature does not cover the whole body, so they may be altered copies. Ask the provider whether it sent different events"
         }
         false => {
-            "If they are different events, add the event type or `{ body: sha256 }` to the source's dedupe.parts, and have the provider resend them"
+            "If they are different events, choose a field that is unique, or set the source's dedupe to `{ parts: [CURRENT_KEY, { body: sha256 }] }`. Then have the provider resend them"
         }
     };
     Problem::warning(

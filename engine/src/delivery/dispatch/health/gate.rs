@@ -101,7 +101,11 @@ impl Gate {
                 ..*policy
             };
             let until_ms = self.breaker.failure(&at_once, false, since_ms);
-            self.added = until_ms.filter(|_| adds_tries).map(AddedTries::until);
+            // First attempts then show the end of an outage, and the tries would only repeat known bad hooks.
+            let holds_first_attempts = hold != Hold::Retries;
+            self.added = until_ms
+                .filter(|_| adds_tries && holds_first_attempts)
+                .map(AddedTries::until);
             self.plan_added_try(since_ms);
             self.hold = Some(hold);
         }

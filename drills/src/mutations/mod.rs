@@ -238,6 +238,13 @@ const ADDED: &[Mutation] = &[
         "waits for a timeout before each step of the pacer's window",
     ),
     of(
+        "window_keeps_early_steps",
+        Test(
+            "delivery::dispatch::tests::stalls::a_handler_that_its_load_stalls_gets_one_quick_recovery",
+        ),
+        "grows the pacer's window quickly after every stall",
+    ),
+    of(
         "groups_share_a_queue",
         Test("simulation::groups::a_quiet_group_overtakes_a_backlog_after_each_fault"),
         "lets one group's backlog delay the others",

@@ -10,6 +10,7 @@
 //! Without an estimate it ramps up: it starts at a low rate, which every success raises.
 
 use super::cycle::{CYCLE_RESULTS_MIN, Cycle, Tally};
+use super::early_steps::EarlySteps;
 use super::latency::Latency;
 use super::levels::Levels;
 use super::refusal::{Record, Refusal};
@@ -86,6 +87,13 @@ pub(super) struct Controller {
     proven_until_ms: u64,
     /// A paced attempt has timed out while others succeeded. This outlasts the window that allowed it.
     hangs_under_load: bool,
+    early_steps: Option<EarlySteps>,
+    /// The consumer has stopped answering during early steps, so there are no further ones.
+    stalls_under_load: bool,
+}
+
+fn is_outage(took_ms: u64, quiet_ms: u64) -> bool {
+    quiet_ms >= took_ms.min(OUTAGE_MS)
 }
 
 impl Controller {
@@ -172,9 +180,29 @@ impl Controller {
 
     /// Records a timeout after `took_ms`. The last success was at least `quiet_ms` ago.
     pub(super) fn timed_out(&mut self, permit: Permit, took_ms: u64, quiet_ms: u64) {
-        let is_outage = quiet_ms >= took_ms.min(OUTAGE_MS);
         let is_paced = permit.serial > 0;
-        self.hangs_under_load = !is_outage && (is_paced || self.hangs_under_load);
+        self.hangs_under_load =
+            !is_outage(took_ms, quiet_ms) && (is_paced || self.hangs_under_load);
+    }
+
+    /// Takes the window's early steps back if they may have caused an outage, in which this attempt has timed out.
+    pub(super) fn check_early_steps(
+        &mut self,
+        permit: Permit,
+        took_ms: u64,
+        quiet_ms: u64,
+        now_ms: u64,
+    ) {
+        if !is_outage(took_ms, quiet_ms) || ankusa_wal::mutations::is("window_keeps_early_steps") {
+            return;
+        }
+        let earlier = self
+            .early_steps
+            .take_if(|steps| permit.serial >= steps.first_serial);
+        if let Some(steps) = earlier.filter(|steps| steps.are_recent(took_ms, now_ms)) {
+            self.stalls_under_load = true;
+            self.limit_window(steps.from_size, took_ms, now_ms);
+        }
     }
 
     /// Records a refusal that took `took_ms`.
@@ -268,7 +296,16 @@ impl Controller {
         } else if !self.latency.is_queueing(0.4)
             && let Some(window) = &mut self.window
         {
-            window.accepted(permit.level, self.hangs_under_load, now_ms);
+            let from_size = window.size();
+            let has_failed = self.hangs_under_load || self.stalls_under_load;
+            if window.accepted(permit.level, has_failed, now_ms) {
+                let first = EarlySteps {
+                    from_size,
+                    first_serial: self.serial + 1,
+                    last_ms: now_ms,
+                };
+                self.early_steps.get_or_insert(first).last_ms = now_ms;
+            }
         }
     }
 

@@ -9,6 +9,7 @@ mod auto;
 mod bucket;
 mod controller;
 mod cycle;
+mod early_steps;
 pub(crate) mod growth;
 mod latency;
 mod levels;

@@ -51,6 +51,8 @@ pub(crate) struct Ended {
     pub(crate) response: Response,
     /// The sink has a configured rate.
     pub(crate) has_rate: bool,
+    /// A broker queues what it gets, so the number of attempts does not stall it.
+    pub(crate) is_broker: bool,
     pub(crate) took_ms: u64,
     /// The node's other attempts in flight to the sink.
     pub(crate) others: u32,
@@ -203,6 +205,9 @@ impl State {
         self.busy_ms = self.busy_ms.max(now_ms + refusal.pause_ms);
         if refusal.is_timeout {
             self.controller.timed_out(permit, took_ms, ended.quiet_ms);
+        }
+        if refusal.is_timeout && !ended.is_broker {
+            (self.controller).check_early_steps(permit, took_ms, ended.quiet_ms, now_ms);
         }
         let streak = &mut self.streak;
         streak.begin(ended.others, self.controller.next_serial(), now_ms);

@@ -59,7 +59,8 @@ impl Window {
     }
 
     /// Records a success, and starts a trial if one is due. `hangs_under_load` says that an earlier window has failed.
-    pub(super) fn accepted(&mut self, level: u32, hangs_under_load: bool, now_ms: u64) {
+    /// Returns true for a trial that starts before the previous size has outlasted a timeout.
+    pub(super) fn accepted(&mut self, level: u32, hangs_under_load: bool, now_ms: u64) -> bool {
         self.credit = self.credit.saturating_add(u32::from(level >= self.size));
         self.accepted_above = self
             .accepted_above
@@ -68,8 +69,9 @@ impl Window {
         let has_failed = hangs_under_load
             || self.price > PRICE_MIN
             || ankusa_wal::mutations::is("window_always_waits");
-        if self.credit <= self.price || (has_failed && now_ms < self.next_trial_ms) {
-            return;
+        let is_early = now_ms < self.next_trial_ms;
+        if self.credit <= self.price || (has_failed && is_early) {
+            return false;
         }
         let has_succeeded = self.size > self.tested;
         let step = 2 * (self.size - self.tested);
@@ -79,5 +81,6 @@ impl Window {
         (self.tested, self.accepted_above) = (self.size, 0);
         self.size = self.size.saturating_add(step.clamp(1, self.size));
         (self.credit, self.next_trial_ms) = (0, now_ms + self.cost_ms * 5 / 4);
+        is_early
     }
 }

@@ -15,6 +15,7 @@ mod node_limits;
 mod pacing;
 mod pacing_rig;
 mod parts;
+mod stalls;
 mod stored;
 
 use std::cell::RefCell;

@@ -347,17 +347,15 @@ fn a_pull_names_and_keeps_what_it_discards_and_leaves_a_reference_to_another_dir
 #[test]
 fn a_pull_changes_the_file_of_a_node_that_cannot_finish_its_start() {
     let mut site = Move::with_key_file();
-    site.ack_and_back_up();
-    edit(site.node(), "X-Id", "X-New");
     expect(site.node(), "config push", 0, &[]);
-    let spare = site.start_spare(&[]);
-    spare.0.until_logged("owner_running");
-    expect(&spare.0, "config pull", 0, &["Restart the node."]);
-    assert!(
-        fs::read_to_string(spare.0.file())
-            .unwrap()
-            .contains("X-New")
-    );
+    let pushed = fs::read_to_string(site.node().file()).unwrap();
+    site.dual.0.stop();
+    edit(site.node(), "X-Id", "X-Old");
+    fs::rename(site.path("backup/intake=log"), site.path("unmounted")).unwrap();
+    site.dual.0.child = Dual::spawn(&site.dual.0.dir);
+    site.node().until_logged("is mounted");
+    expect(site.node(), "config pull", 0, &["Restart the node."]);
+    assert_eq!(fs::read_to_string(site.node().file()).unwrap(), pushed);
 }
 
 #[test]

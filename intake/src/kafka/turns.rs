@@ -210,7 +210,10 @@ mod tests {
         let shared = Arc::default();
         let mut sent = Vec::from_iter((0..5).map(|_| request(&shared, BATCH_BYTES)));
         let mut waiting = request(&shared, 10_000);
-        sent[0].try_recv().unwrap().fail_waiting();
+        sent[0]
+            .try_recv()
+            .expect("the first has a turn")
+            .fail_waiting();
         assert!(matches!(
             waiting.try_recv(),
             Err(oneshot::error::TryRecvError::Closed)

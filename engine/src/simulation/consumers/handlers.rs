@@ -289,7 +289,7 @@ fn through_node(row: Row) -> Outcome {
         while left_ms() >= HOUR {
             world.sim.run_for(Duration::from_millis(HOUR));
             // The node records every lengthened timer as a stall. Saving those gaps would take most of the time.
-            gaps.record().expire(world.now_ms());
+            gaps.record().expire(u64::MAX);
         }
         world.sim.run_for(Duration::from_millis(left_ms()))
     };

@@ -57,6 +57,12 @@ impl ManagedTable {
         cached.or_else(|| self.build(str::from_utf8(key).ok()?))
     }
 
+    /// Whether the settings log may have sources that the node has not read yet, as after a restore.
+    pub(super) fn may_be_incomplete(&self) -> bool {
+        let managed = &self.config.managed;
+        managed.pauses().is_held() && (managed.is_writable || managed.count() > 0)
+    }
+
     /// Drops the cached source, so that the next request uses the catalog's current revision.
     pub(super) fn invalidate(&self, tenant: &str, name: &str) {
         self.built

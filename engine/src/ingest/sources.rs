@@ -314,6 +314,12 @@ impl SourceTable {
             .filter(|source| accepts_sub_path(source, sub_path))
     }
 
+    /// Whether a path without a source may belong to a managed source that the node does not know yet.
+    pub(super) fn may_be_unread(&self, path: &[u8]) -> bool {
+        let managed = self.managed.get();
+        path.starts_with(&self.prefix) && managed.is_some_and(ManagedTable::may_be_incomplete)
+    }
+
     /// The source that a path without one was probably meant for.
     pub(crate) fn intended(&self, path: &[u8]) -> SourceId {
         let rest = path.strip_prefix(&*self.prefix).unwrap_or_default();

@@ -21,6 +21,8 @@ const DISK_RECOVERY_MS: u64 = 1_500;
 pub(super) const LOG_RECOVERY_MS: u64 = PUBLISH_TIMEOUT_MS + 2_000;
 /// The same for Redis, which a node checks once a second.
 const REDIS_RECOVERY_MS: u64 = 1_500;
+/// The same for the settings log, which a replacement must read to know every managed source.
+const SETTINGS_RECOVERY_MS: u64 = 5_000;
 /// How long `/ready` fails after a failed write.
 const DISK_UNREADY_MS: u64 = 5_000;
 /// How long a start may take while the backup store and the log are reachable.
@@ -37,6 +39,7 @@ pub(super) enum Excuse {
     Disk,
     Log,
     Redis,
+    Settings,
     /// Another attempt of the same request is in progress, or a fault has left it incomplete.
     OtherAttempt,
     WrongSecret,
@@ -52,6 +55,7 @@ impl Excuse {
             Excuse::Disk => "excused: disk",
             Excuse::Log => "excused: log",
             Excuse::Redis => "excused: Redis",
+            Excuse::Settings => "excused: settings",
             Excuse::OtherAttempt => "excused: other attempt",
             Excuse::WrongSecret => "excused: wrong secret",
             Excuse::Quota => "excused: quota",
@@ -161,6 +165,12 @@ impl World {
                 source.settings(&self.setup, conditions.file)["dedupe"]["on_fleet_down"] == "refuse"
                     && follows(host.redis.0.get(), REDIS_RECOVERY_MS)
             }
+            Excuse::Settings => {
+                source.is_managed
+                    && process.disk > 0
+                    && host.store.0.get() > process.started_ms
+                    && follows(host.store.0.get(), SETTINGS_RECOVERY_MS)
+            }
             Excuse::OtherAttempt => {
                 self.setup.has_fleet_dedupe
                     && request
@@ -205,6 +215,7 @@ impl World {
                 Excuse::Disk,
                 Excuse::Log,
                 Excuse::Redis,
+                Excuse::Settings,
                 Excuse::WrongSecret,
                 Excuse::Queue,
             ],

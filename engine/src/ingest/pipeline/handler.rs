@@ -70,6 +70,7 @@ impl<D: Disk> Handler for Ingest<D> {
             }
             Route::Health => return without_body(Admitted::Health),
             Route::Ready => return without_body(Admitted::Ready),
+            _ if self.sources.borrow().may_be_unread(head.path()) => Unrouted::UnreadSource,
             Route::NotFound => Unrouted::NotFound,
             _ if head.method() != b"POST" => Unrouted::WrongMethod { allow: "POST" },
             _ if head.content_length().is_some_and(|n| n > limit) => {

@@ -104,6 +104,26 @@ fn without_the_log_a_change_is_refused_but_a_pause_holds_and_a_replacement_waits
 }
 
 #[test]
+fn a_replacement_asks_for_a_retry_until_it_has_read_the_sources_that_its_backup_lacks() {
+    let (fleet, consumer) = (Fleet::new(200), Sink::start(200));
+    let [mut a, b] = fleet.pair();
+    a.ask(&["backup", "now"]);
+    remove_host(&mut a);
+    assert_eq!(b.order("POST", SOURCES, &source(&consumer)).0, 201);
+    fleet.block_settings(true);
+    run_again(&mut a);
+    let status = |path: &str| a.call(a.ingest, "POST", path, Some(&json!(1))).0;
+    for path in ["/webhooks/acme/pay", "/webhooks/acme.pay"] {
+        assert_eq!(status(path), 503, "{path}");
+    }
+    assert_eq!(status("/other"), 404);
+    assert_eq!(status("/webhooks/app"), 201);
+    fleet.block_settings(false);
+    a.until("the settings log", || status("/webhooks/acme/other") == 404);
+    assert_eq!(status("/webhooks/acme/pay"), 201);
+}
+
+#[test]
 fn local_settings_are_imported_and_a_conflict_is_kept_until_it_is_set() {
     let (fleet, first, second) = (Fleet::new(200), Sink::start(200), Sink::start(200));
     let [mut a, mut b] =

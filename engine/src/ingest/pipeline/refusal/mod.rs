@@ -48,7 +48,11 @@ pub(super) enum Kind {
 pub(super) enum Unrouted {
     NotFound,
     UnknownSource,
-    WrongMethod { allow: &'static str },
+    /// The source may be in the settings log. Many providers would not repeat the hook after a 404.
+    UnreadSource,
+    WrongMethod {
+        allow: &'static str,
+    },
     HeadTooLarge(HeadLimit),
     Http(HttpError),
 }
@@ -178,7 +182,7 @@ impl Unrouted {
     fn reason(self) -> &'static str {
         match self {
             Unrouted::NotFound => "not_found",
-            Unrouted::UnknownSource => "unknown_source",
+            Unrouted::UnknownSource | Unrouted::UnreadSource => "unknown_source",
             Unrouted::WrongMethod { .. } => NOT_ALLOWED,
             Unrouted::HeadTooLarge(_) | Unrouted::Http(HttpError::HeadTooLarge) => {
                 "headers_too_large"
@@ -195,6 +199,7 @@ impl Unrouted {
         match self {
             Unrouted::NotFound => answers::not_found(),
             Unrouted::UnknownSource => answers::unknown_source(),
+            Unrouted::UnreadSource => answers::starting(),
             Unrouted::WrongMethod { allow } => answers::method_not_allowed(allow),
             Unrouted::HeadTooLarge(limit) => answers::head_too_large(limit),
             Unrouted::Http(error) => answers::refusal(error),

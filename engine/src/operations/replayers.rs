@@ -2,10 +2,12 @@
 
 use std::error::Error;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ankusa_wal::Host;
 
 use crate::cores::Core;
+use crate::fleet::within;
 use crate::jobs::decisions::Tally;
 use crate::jobs::redrive::dead_letters::DeadLetters;
 use crate::jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
@@ -36,6 +38,9 @@ pub(crate) fn replayer(
         Kind::Dlq => Some(Rc::new(Redirect::new(core, shard))),
     }
 }
+
+/// When a count stops waiting for the archive. The admin API waits 10 seconds for the core.
+const ARCHIVE_WAIT_US: u64 = 9_000_000;
 
 /// The result of a dry run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,6 +77,7 @@ pub(crate) async fn count(
     };
     // Reading hooks must not keep the count of a large backlog from finishing.
     let reads_until_us = host.mono_us().midpoint(deadline_us);
+    let archive_until_us = host.mono_us() + ARCHIVE_WAIT_US;
     while !count.is_complete && host.mono_us() < deadline_us {
         let page = Page {
             selection: Rc::clone(&selection),
@@ -82,7 +88,17 @@ pub(crate) async fn count(
             replay: None,
             counts_decisions: host.mono_us() < reads_until_us,
         };
-        let step = Rc::clone(&replayer).step(page).await?;
+        let step = Rc::clone(&replayer).step(page);
+        // Over a slow link, one step can take longer than the whole count may.
+        let step = if kind.stores_copies() {
+            let left = Duration::from_micros(archive_until_us.saturating_sub(host.mono_us()));
+            match within(&**host, left, step).await {
+                Ok(step) => step?,
+                Err(_) => break,
+            }
+        } else {
+            step.await?
+        };
         has_gap |= step.has_gap;
         count.matched += step.moved;
         count.skipped += step.skipped;

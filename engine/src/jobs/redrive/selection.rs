@@ -65,7 +65,7 @@ impl Kind {
     }
 
     /// Whether jobs of this kind store hooks again. Those copies are not in the intake log.
-    pub(super) fn stores_copies(self) -> bool {
+    pub(crate) fn stores_copies(self) -> bool {
         matches!(self, Kind::Archive | Kind::Events)
     }
 

@@ -14,6 +14,8 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 struct Line<'b> {
     /// From 1.
     number: usize,
+    /// The blank lines before it.
+    blank: &'b [u8],
     /// With its line break.
     raw: &'b [u8],
     /// Without the white space around it. Never empty.
@@ -28,7 +30,9 @@ struct Lines<'b> {
 impl<'b> Lines<'b> {
     /// Skips blank lines.
     async fn next<F: Future<Output = ()>>(&mut self, pause: &impl Fn() -> F) -> Option<Line<'b>> {
+        let start = self.unread;
         while !self.unread.is_empty() {
+            let blank = &start[..start.len() - self.unread.len()];
             let end = memchr::memchr(b'\n', self.unread).map_or(self.unread.len(), |at| at + 1);
             let raw = self.unread.split_off(..end)?;
             self.count += 1;
@@ -39,6 +43,7 @@ impl<'b> Lines<'b> {
             if !text.is_empty() {
                 return Some(Line {
                     number: self.count,
+                    blank,
                     raw,
                     text,
                 });
@@ -105,6 +110,7 @@ async fn cut<F: Future<Output = ()>>(
     };
     let mut pieces = Vec::new();
     let mut rest = Vec::new();
+    let mut rest_end = 0;
     let mut first_flaw = None;
     let mut has_top_level_line = false;
     let mut is_expected = false;
@@ -118,9 +124,14 @@ async fn cut<F: Future<Output = ()>>(
             true => Some(SplitError::Line(line.number)),
             false => line.flaw(pause).await,
         };
+        // Blank lines can be a part of a text.
+        if !rest.is_empty() {
+            rest.extend_from_slice(line.blank);
+        }
         if flaw.is_some() || (taken == Taken::Objects && !line.text.starts_with(b"{")) {
             first_flaw = first_flaw.or(flaw);
             rest.extend_from_slice(line.raw);
+            rest_end = rest.len();
             pause().await;
         } else if pieces.len() == limits.elements {
             return Err(SplitError::TooManyLines(limits.elements));
@@ -133,6 +144,7 @@ async fn cut<F: Future<Output = ()>>(
         }
         is_expected = line.expects_value();
     }
+    rest.truncate(rest_end);
     // The intake log may have no room for a rest above the body limit.
     if !has_top_level_line || rest.len() > limits.body_bytes {
         return Err(first_flaw.unwrap_or(SplitError::Empty));

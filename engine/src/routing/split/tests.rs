@@ -129,6 +129,13 @@ fn beside_invalid_lines_only_objects_are_split_off() {
 }
 
 #[test]
+fn the_rest_keeps_the_blank_lines_between_its_lines() {
+    let body = "\n{\"m\":\"a\n\n{}\r\n \r\nb\"}\n\n{}\n";
+    let rest = "{\"m\":\"a\n\n \r\nb\"}";
+    assert_eq!(lines(body).unwrap(), ["{}", "{}", rest]);
+}
+
+#[test]
 fn pretty_printed_json_stays_whole_if_it_is_cut_or_concatenated() {
     let pretty = format!(
         "{:#}",

@@ -28,7 +28,7 @@ fn describe(seconds: u64, bytes: u64, limit: u64, place: &str) -> Option<String>
     // At half of the limit, its pauses take half of the time.
     let cause = match rate >= limit / 2 {
         true => "backup.bytes_per_s limits it; raise that and reload".into(),
-        false => format!("the speed of {place} limits it"),
+        false => format!("the speed of {place}, or a busy CPU or disk, limits it"),
     };
     Some(format!(
         "a backup has been running for {} min at {} per second, and {cause}",
@@ -47,6 +47,6 @@ mod tests {
             |seconds, rate| describe(seconds, seconds * rate, 1000, "s3://b").unwrap_or_default();
         assert_eq!(text(59, 1000), "");
         assert!(text(600, 750).contains("backup.bytes_per_s limits it"));
-        assert!(text(600, 0).ends_with("the speed of s3://b limits it"));
+        assert!(text(600, 0).contains("the speed of s3://b, or a busy CPU"));
     }
 }

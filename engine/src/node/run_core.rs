@@ -445,6 +445,7 @@ async fn serve(
         batch_memory: crate::routing::BatchMemory::new(
             config.queue.max_bytes / core.port.cores() as u64,
         ),
+        request_deadline: Duration::from_millis(config.http.limits.request_deadline_ms),
         gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
     };
     let ingest = Rc::new(Ingest::with_acceptor(parts, services));

@@ -51,8 +51,15 @@ pub(super) async fn for_reading<F: Future<Output = ()>>(
     decompress(body, READ_BYTES_MAX, pause).await
 }
 
-/// The bytes that the decompressed batches of one core may take. Batches wait in the order of their arrival.
+/// The bytes that the decompressed batches of one core may take.
 pub(crate) struct BatchMemory {
+    /// An additional quarter, so that small batches do not wait for large ones.
+    small: Budget,
+    large: Budget,
+}
+
+/// Its batches wait in the order of their arrival.
+struct Budget {
     bytes: u32,
     free: Arc<Semaphore>,
 }
@@ -62,10 +69,9 @@ pub(crate) type Reserved = Option<OwnedSemaphorePermit>;
 
 impl BatchMemory {
     pub(crate) fn new(bytes: u64) -> BatchMemory {
-        let bytes = u32::try_from(bytes.max(1)).unwrap_or(u32::MAX);
         BatchMemory {
-            bytes,
-            free: Arc::new(Semaphore::new(bytes as usize)),
+            small: Budget::new(bytes / 4),
+            large: Budget::new(bytes),
         }
     }
 
@@ -73,16 +79,43 @@ impl BatchMemory {
         BatchMemory::new(u64::MAX)
     }
 
-    /// Returns the plain body. One that exceeds the whole budget takes all of it.
+    /// Returns the plain body.
     pub(super) async fn expand<F: Future<Output = ()>>(
         &self,
         body: &Bytes,
         bytes_max: usize,
         pause: &impl Fn() -> F,
     ) -> Result<(Bytes, Reserved), MissingKey> {
+        assert!(bytes_max >= SMALL_BYTES_MAX, "a small batch is within it");
         if !is_gzip(body) {
             return Ok((body.clone(), None));
         }
+        if body.len() <= SMALL_BYTES_MAX {
+            match self.small.expand(body, SMALL_BYTES_MAX, pause).await {
+                Err(MissingKey::ExpansionLimit) => {}
+                small => return small,
+            }
+        }
+        self.large.expand(body, bytes_max, pause).await
+    }
+}
+
+impl Budget {
+    fn new(bytes: u64) -> Budget {
+        let bytes = u32::try_from(bytes.max(1)).unwrap_or(u32::MAX);
+        Budget {
+            bytes,
+            free: Arc::new(Semaphore::new(bytes as usize)),
+        }
+    }
+
+    /// A body that exceeds the whole budget takes all of it.
+    async fn expand<F: Future<Output = ()>>(
+        &self,
+        body: &[u8],
+        bytes_max: usize,
+        pause: &impl Fn() -> F,
+    ) -> Result<(Bytes, Reserved), MissingKey> {
         let bound = expansion_limit(body)
             .min(bytes_max)
             .min(self.bytes as usize);
@@ -116,15 +149,30 @@ pub(super) mod tests {
 
     #[test]
     fn a_batch_waits_until_its_largest_size_fits() {
-        let memory = BatchMemory::new(2_500);
+        let memory = Budget::new(2_500);
         let expand = |body: &Bytes, limit| memory.expand(body, limit, &never_yield).now_or_never();
         let body = compress(&[b' '; 1_000], 1);
         let held = [expand(&body, 9_000), expand(&body, 1_500)];
         assert!(held.iter().all(|own| matches!(own, Some(Ok(_)))));
         assert!(expand(&body, 1_500).is_none());
-        assert!(expand(&"[1]".into(), 1_500).is_some());
         drop(held);
         let oversized = expand(&compress(&[b' '; 5_000], 1), 9_000);
         assert_eq!(oversized.unwrap().unwrap().0.len(), 5_000);
+    }
+
+    #[test]
+    fn small_and_plain_batches_do_not_wait_for_large_ones() {
+        let memory = BatchMemory::new(1 << 20);
+        let expand = |body: &Bytes| memory.expand(body, 4 << 20, &never_yield).now_or_never();
+        let large = compress(&vec![b' '; SMALL_BYTES_MAX + 1], 1);
+        let small = compress(&vec![b' '; SMALL_BYTES_MAX], 1);
+        let held = expand(&large).unwrap().unwrap();
+        assert_eq!(held.0.len(), SMALL_BYTES_MAX + 1);
+        assert!(expand(&large).is_none());
+        let held_small = [(); 4].map(|()| expand(&small).unwrap().unwrap());
+        assert!(expand(&small).is_none());
+        assert!(expand(&"[1]".into()).is_some());
+        drop((held, held_small));
+        assert!(expand(&large).is_some());
     }
 }

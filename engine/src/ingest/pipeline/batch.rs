@@ -5,11 +5,13 @@
 //! its claim while it waits for another, so batches that overlap cannot deadlock.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::{Headers, Verification};
 use ankusa_wal::{Disk, HookId, mutations};
 use bytes::Bytes;
+use futures_lite::FutureExt as _;
 use futures_util::future::join_all;
 
 use super::accept::{NewHook, NotStored, Submitted};
@@ -17,6 +19,7 @@ use super::admission::Admission;
 use super::{Ingest, Outcome};
 use crate::config::routing::RoutingConfig;
 use crate::config::split::Split;
+use crate::dedupe::is_gzip;
 use crate::ingest::element::{self, Element};
 use crate::ingest::item::{HeaderSet, Kept};
 use crate::ingest::mint::Minter;
@@ -69,9 +72,14 @@ impl<D: Disk> Ingest<D> {
                 .filter(fits);
             Ok((head.ok_or(SplitError::LargeHead)?, pieces, reserved))
         };
-        let (head, pieces, _reserved) = match found.await {
-            Ok(found) => found,
-            Err(error) => return self.accept_whole(hook, rule, &error).await,
+        let late = async {
+            self.until_wait_is_late(hook).await;
+            None
+        };
+        let (head, pieces, _reserved) = match async { Some(found.await) }.or(late).await {
+            Some(Ok(found)) => found,
+            Some(Err(error)) => return self.accept_whole(hook, rule, &error).await,
+            None => return self.answer(hook, NotStored::Unavailable(Outcome::Overload)),
         };
         let head_of_rest = pieces
             .last()
@@ -154,6 +162,16 @@ impl<D: Disk> Ingest<D> {
             Some(outcome),
             answers::batch(first, hook.id, count, tally.duplicates),
         )
+    }
+
+    /// Completes at the deadline of a request that can wait for the memory to decompress its body.
+    async fn until_wait_is_late(&self, hook: &NewHook) {
+        if hook.is_released || !is_gzip(&hook.request.body) {
+            return std::future::pending().await;
+        }
+        let waited = Duration::from_micros(self.host.mono_us().saturating_sub(hook.started_us));
+        let left = self.services.request_deadline.saturating_sub(waited);
+        self.host.sleep(left).await;
     }
 
     /// The body limit of the source and its tenant.

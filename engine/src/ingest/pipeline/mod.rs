@@ -126,6 +126,8 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) arrivals: Option<Arrivals>,
     pub(crate) gaps: CoreGaps,
     pub(crate) batch_memory: crate::routing::BatchMemory,
+    /// Limits the wait for `batch_memory`.
+    pub(crate) request_deadline: std::time::Duration,
     pub(crate) order: Option<std::sync::Arc<crate::routing::order::NodeOrder>>,
 }
 
@@ -186,6 +188,7 @@ impl<D: Disk> Ingest<D> {
             gaps: CoreGaps::default(),
             order: None,
             batch_memory: crate::routing::BatchMemory::unlimited(),
+            request_deadline: std::time::Duration::from_secs(60),
         };
         Ingest::with_acceptor(parts, services)
     }

@@ -165,6 +165,39 @@ fn each_valid_line_is_a_hook_and_a_cut_one_does_not_suppress_its_resend() {
 }
 
 #[test]
+fn a_compressed_batch_waits_for_memory_only_until_its_deadline() {
+    use std::io::Write;
+    let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = hung.local_addr().unwrap();
+    let sink = format!("{{ type: http, url: 'http://{address}/', allow_unsigned: true }}");
+    let node = Node::start_as(
+        address,
+        &[
+            ("ANKUSA_NODE_CORES", "1"),
+            ("ANKUSA_HTTP_MAX_BODY_BYTES", "65536"),
+            ("ANKUSA_HTTP_LIMITS_REQUEST_DEADLINE_MS", "1000"),
+        ],
+        "wal: { type: none, publish_timeout_ms: 900 }\nqueue: { max_bytes: 1 MiB }\n",
+        &source("verify: none, split: { lines: true }", &[sink]),
+    );
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let line = format!("{}\n", json!({ "text": "a".repeat(40_000) }));
+    gzip.write_all(line.repeat(2).as_bytes()).unwrap();
+    let body = gzip.finish().unwrap();
+    let to = node.ingest;
+    let post = || post_to(to, "/webhooks/pay", "content-encoding: gzip\r\n", &body).2;
+    let answers = std::thread::scope(|scope| {
+        [(); 12]
+            .map(|()| scope.spawn(post))
+            .map(|thread| thread.join().unwrap())
+    });
+    assert!(
+        answers.iter().any(|answer| answer.contains("overload")),
+        "{answers:?}"
+    );
+}
+
+#[test]
 fn status_gives_the_step_that_splits_a_batch() {
     let sink = Sink::start(200);
     let node = start_with(&sink, "", "verify: none, split: { lines: true }", "");

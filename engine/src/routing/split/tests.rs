@@ -114,7 +114,7 @@ fn invalid_lines_form_one_piece_after_the_valid_ones() {
             [r#"{"id":1}"#, r#"{"id":3}"#, r#"{"id":4}"#, bad]
         );
     }
-    assert_eq!(lines("a\n{}\n\nb\n").unwrap(), ["{}", "a\nb"]);
+    assert_eq!(lines("a\n{}\n\nb\n").unwrap(), ["{}", "a\n\nb"]);
 }
 
 #[test]

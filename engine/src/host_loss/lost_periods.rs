@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use super::recent_losses::RecentLoss;
 use crate::config::{Config, DedupeScope};
 use crate::dedupe::fleet::{
-    Fleet, FleetError, Period, Periods, RecordComparison, Registration, unique_id, wall_ms,
+    Fleet, FleetError, Period, Periods, RecordComparison, Registration, Successor, unique_id,
+    wall_ms,
 };
 use crate::platform::metrics::Registry;
 use crate::platform::metrics::added::AddedMetric;
@@ -140,9 +141,15 @@ impl LostPeriods {
     }
 
     /// Adds the loss of the host of `node`, which may still be running.
-    pub(super) fn with_host(mut self, node: &str, loss: Loss, now_ms: u64) -> LostPeriods {
+    pub(super) fn with_host(
+        mut self,
+        node: &str,
+        successor: Successor,
+        loss: Loss,
+        now_ms: u64,
+    ) -> LostPeriods {
         self.open.get_or_insert_with(|| OpenPeriod {
-            id: Period::id_for(node, u128::from_be_bytes(unique_id().0) as u32),
+            id: Period::id_for(node, successor, u128::from_be_bytes(unique_id().0) as u32),
             resend_from_ms: u64::MAX,
         });
         self.with(loss, now_ms)
@@ -354,7 +361,7 @@ pub(crate) fn publish_of_peer(
     loss: Loss,
 ) -> Result<(), FleetError> {
     let periods = LostPeriods::default()
-        .with_host(node, loss, system.wall_ms())
+        .with_host(node, Successor::Rescue, loss, system.wall_ms())
         .periods;
     match (config.dedupe.scope, &config.dedupe.redis_url) {
         (DedupeScope::Fleet, Some(url)) => Fleet::publish(system, url, &config.dedupe, periods),

@@ -34,7 +34,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 pub(crate) use client::FleetClient;
 pub(crate) use error::FleetError;
-pub(crate) use lost::{Period, Periods, RecordComparison, Registration, wall_ms};
+pub(crate) use lost::{Period, Periods, RecordComparison, Registration, Successor, wall_ms};
 pub(crate) use protocol::unique_id;
 pub(crate) use server_info::ServerInfo;
 

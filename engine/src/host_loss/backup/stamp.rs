@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::restore::Restored;
 use crate::config::Config;
+use crate::dedupe::fleet::Successor;
 use crate::host_loss::lost_periods::{Loss, LostPeriods, QuarantineLoss, newest_quarantined_ms};
 use crate::jobs::redrive::restored::pause_all;
 use crate::platform::disk;
@@ -93,7 +94,8 @@ pub(super) fn stamp_shards(
         let had_loss = file.is_open();
         file.restored_from = Some(backup);
         if is_lossy {
-            file = file.with_host(&super::stores::prefix_of(&config), loss, own.wall_ms());
+            let node = super::stores::prefix_of(&config);
+            file = file.with_host(&node, Successor::Restore, loss, own.wall_ms());
         }
         if is_planned {
             file.set_planned(backup.1, own.wall_ms(), is_lossy, had_loss);

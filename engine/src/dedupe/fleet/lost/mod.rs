@@ -23,7 +23,7 @@ use ankusa_wal::HookId;
 use futures_util::future::try_join_all;
 use redis::RedisResult;
 
-pub(crate) use periods::{Period, Periods, wall_ms};
+pub(crate) use periods::{Period, Periods, Successor, wall_ms};
 pub(crate) use registration::{RecordComparison, Registration};
 
 use super::connection::Connection;
@@ -39,6 +39,8 @@ pub(super) struct LostKeys {
     system: System,
     namespace: String,
     periods: RefCell<Periods>,
+    /// The periods that this node's store has recorded.
+    own: Periods,
     /// The name of this node.
     node: OnceCell<String>,
     /// The periods that were known when this process first reached Redis.
@@ -50,6 +52,7 @@ impl LostKeys {
         LostKeys {
             system: system.clone(),
             namespace: namespace.into(),
+            own: periods.clone(),
             periods: RefCell::new(periods),
             node: OnceCell::new(),
             first_ids: OnceCell::new(),
@@ -111,14 +114,15 @@ impl LostKeys {
         try_join_all(writes).await.map(drop)
     }
 
-    /// Whether a hook is in the period of a restore or rescue of this node that happened while this process ran.
-    /// The hook may then be lost with this host, and no further period would be published.
+    /// Whether a hook is in the period of a restore or rescue of this node that happened while this process ran,
+    /// or of a rival's restore. The hook may then be lost with this host, and no further period would be published.
     fn is_given_up(&self, id: HookId) -> bool {
         let (Some(node), Some(first_ids)) = (self.node.get(), self.first_ids.get()) else {
             return false;
         };
         self.periods.borrow().covering(id).any(|period| {
-            period.id == Period::id_for(node, period.id) && !first_ids.contains(&period.id)
+            (period.is_of(node) && !first_ids.contains(&period.id))
+                || self.own.has_rival_in(period, node)
         })
     }
 

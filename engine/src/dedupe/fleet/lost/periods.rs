@@ -11,6 +11,16 @@ const PERIODS_MAX: usize = 64;
 /// How long a period is kept after its end: a day more than the longest allowed `ttl_seconds`.
 const RETENTION_MS: u64 = 366 * 24 * 3600 * 1000;
 
+/// Set in the ID of a restore's period. In IDs of 0.10.0 and earlier it is random.
+const RESTORE_BIT: u32 = 1 << 19;
+
+/// What has given up the hooks of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Successor {
+    Restore,
+    Rescue,
+}
+
 /// A range of hook ID times, in milliseconds since 1970. Both ends are included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Period {
@@ -68,6 +78,15 @@ impl Periods {
         !self.covering(id).all(names)
     }
 
+    /// Whether `period` is of another restore of `node`, from a backup that is no older than that of the restore in
+    /// these periods. The other host can then be the one that keeps the name.
+    pub(super) fn has_rival_in(&self, period: &Period, node: &str) -> bool {
+        let is_restore = |period: &Period| period.is_of(node) && period.id & RESTORE_BIT != 0;
+        let is_no_rival =
+            |own: &Period| own.id == period.id || (is_restore(own) && own.from_ms > period.from_ms);
+        is_restore(period) && !self.0.iter().any(is_no_rival)
+    }
+
     pub(super) fn covering(&self, id: HookId) -> impl Iterator<Item = &Period> {
         let time_ms = Period::time_of(id);
         let periods = self.0.iter();
@@ -94,9 +113,18 @@ impl Periods {
 
 impl Period {
     /// Puts a hash of the lost node's name into the upper 12 bits of an ID. A false match only allows duplicates.
-    pub(crate) fn id_for(node: &str, random: u32) -> u32 {
+    pub(crate) fn id_for(node: &str, successor: Successor, random: u32) -> u32 {
         let hash = siphasher::sip::SipHasher13::new().hash(node.as_bytes()) as u32;
-        hash << 20 | random & 0xF_FFFF
+        let kind = match successor {
+            Successor::Restore => RESTORE_BIT,
+            Successor::Rescue => 0,
+        };
+        hash << 20 | kind | random & (RESTORE_BIT - 1)
+    }
+
+    /// Whether the ID has the mark of a lost host of `node`.
+    pub(super) fn is_of(&self, node: &str) -> bool {
+        self.id & !RESTORE_BIT == Period::id_for(node, Successor::Rescue, self.id)
     }
 
     /// The time of receipt in a hook ID, which is a UUIDv7.
@@ -136,6 +164,23 @@ mod tests {
         assert!(!first.is_lost(at(150), &confirmation));
         assert!(!periods("7:100:200 7:90:300").is_lost(at(150), &confirmation));
         assert!(periods("7:100:200 77:140:300").is_lost(at(150), &confirmation));
+    }
+
+    #[test]
+    fn a_restore_of_the_same_or_a_newer_backup_is_a_rival() {
+        let period = |node, successor, random, from_ms| Period {
+            id: Period::id_for(node, successor, random),
+            from_ms,
+            to_ms: 900,
+        };
+        let restore = |random, from_ms| period("a", Successor::Restore, random, from_ms);
+        let own = Periods(vec![restore(1, 100)]);
+        let is_rival = |period| own.has_rival_in(&period, "a");
+        assert!(is_rival(restore(2, 100)) && is_rival(restore(2, 101)));
+        assert!(!is_rival(restore(1, 100)) && !is_rival(restore(2, 99)));
+        assert!(!is_rival(period("a", Successor::Rescue, u32::MAX, 100)));
+        assert!(!is_rival(period("b", Successor::Restore, 2, 100)));
+        assert!(Periods::default().has_rival_in(&restore(2, 0), "a"));
     }
 
     #[test]

@@ -84,7 +84,7 @@ impl Periods {
         let is_restore = |period: &Period| period.is_of(node) && period.id & RESTORE_BIT != 0;
         let is_no_rival =
             |own: &Period| own.id == period.id || (is_restore(own) && own.from_ms > period.from_ms);
-        is_restore(period) && !self.0.iter().any(is_no_rival)
+        is_restore(period) && self.0.iter().any(is_restore) && !self.0.iter().any(is_no_rival)
     }
 
     pub(super) fn covering(&self, id: HookId) -> impl Iterator<Item = &Period> {
@@ -180,7 +180,7 @@ mod tests {
         assert!(!is_rival(restore(1, 100)) && !is_rival(restore(2, 99)));
         assert!(!is_rival(period("a", Successor::Rescue, u32::MAX, 100)));
         assert!(!is_rival(period("b", Successor::Restore, 2, 100)));
-        assert!(Periods::default().has_rival_in(&restore(2, 0), "a"));
+        assert!(!Periods::default().has_rival_in(&restore(2, 0), "a"));
     }
 
     #[test]

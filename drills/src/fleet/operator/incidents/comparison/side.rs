@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::{env, fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
@@ -381,10 +381,14 @@ impl Side {
     }
 
     fn count_exit(&mut self, command: &'static str, options: &str) -> Result<()> {
-        let done = self
-            .node
-            .command(&format!("{command} {options}"))
-            .output()?;
+        let mut process = self.node.command(&format!("{command} {options}"));
+        // The gate's own variables match no key, so the strict check would fail on both sides.
+        for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+            if name.starts_with("ANKUSA_") && !self.node.variables.contains_key(name.as_str()) {
+                process.env_remove(name);
+            }
+        }
+        let done = process.output()?;
         fs::write(
             self.node.dir.join(format!("{command}.txt")),
             [done.stdout, done.stderr].concat(),

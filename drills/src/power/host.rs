@@ -355,6 +355,9 @@ impl Drop for Mounted {
             // SAFETY: the string is NUL-terminated and outlives the call.
             let result = unsafe { libc::umount2(dir.as_ptr(), flags) };
             if result == 0 {
+                // A mount namespace that was created meanwhile has a copy of the mount, so the next mount would
+                // get the same failed file system. Removing the mount point unmounts every copy.
+                let _ = fs::remove_dir(&self.dir);
                 return;
             }
             std::thread::sleep(Duration::from_millis(50));

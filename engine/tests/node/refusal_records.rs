@@ -102,6 +102,8 @@ fn start(settings: &str) -> Node {
             201
         );
     }
+    // A hook that still waits would make the verdict of any refusal `pending`.
+    node.until_is("/v1/report", "/verdict", "delivered");
     node
 }
 

@@ -17,6 +17,7 @@ use crate::syntax::SCAN_STEP_BYTES;
 use crate::syntax::field_scan::bom_len;
 
 const KEY_BYTES_MAX: usize = 256;
+/// A sink serves its groups in rotation from 4,096 buckets. The bucket is a part of the hook ID.
 const BUCKET_MASK: u16 = 0x0FFF;
 
 /// The text of a group. Hooks without a group have the empty key.

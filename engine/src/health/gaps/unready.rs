@@ -38,6 +38,9 @@ struct Period {
 }
 
 impl Period {
+    /// True if every pause between requests was shorter than half of the period, and the current
+    /// pause is at most twice the longest earlier one. A longer silence suggests that a balancer
+    /// has removed the node.
     fn has_steady_requests(&self, now_ms: u64) -> bool {
         let last_pause_ms = now_ms.saturating_sub(self.arrival_ms);
         let length_ms = now_ms.saturating_sub(self.first_ms);

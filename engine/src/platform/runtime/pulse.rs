@@ -1,4 +1,4 @@
-//! Wakes every executor from another thread 50 times a second, to work around a lost wake-up in glommio.
+//! Wakes every executor periodically from another thread, to work around a lost wake-up in glommio.
 //!
 //! glommio 0.9 can sleep while a task is ready. Its loop polls for I/O, which wakes the tasks of expired
 //! timers and arms the preemption timer. If the thread is then descheduled for longer than that timer,

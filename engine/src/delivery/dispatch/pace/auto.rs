@@ -143,7 +143,8 @@ impl AutoLimit {
             };
             (self.held_until_ms, self.before_probe) = (now_ms + self.hold_ms, None);
             let limit = self.ceiling.cancel_check().unwrap_or(limit);
-            // Lower limits after failures are left to the handling of refusals.
+            // Lower limits after failures are left to the handling of refusals. A few slow
+            // events can cause a proxy's timeouts while the consumer has free workers.
             (limit / GAIN).max(initial).min(limit)
         } else if let Some(mean_ms) = round.mean_ms(now_ms) {
             match self.bounded_limit(mean_ms, initial, now_ms) {

@@ -3,6 +3,11 @@
 //! The window is set when refusals point to a concurrency limit. While it is full, it grows on
 //! trial, and a refusal of the additional attempts takes the growth back. Failed trials become
 //! rarer, and successful ones more frequent and larger.
+//!
+//! After timeouts, the window grows with every few successes. It waits for the length of a timeout
+//! before each step only if a larger window has failed, or a paced attempt has timed out while
+//! others succeeded. If the consumer has an outage within one timeout of a step that did not wait,
+//! all such steps are taken back, and the window waits from then on.
 
 /// The range of successes between trials after one has failed.
 const PRICE_MIN: u32 = 4;

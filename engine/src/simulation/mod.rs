@@ -45,11 +45,13 @@ mod verdict;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::hash::Hasher;
 use std::rc::Rc;
 use std::time::Instant;
 
 use ankusa_net::dns::ResolverThreads;
 use ankusa_wal::sim::SimWorld;
+use siphasher::sip::SipHasher13;
 
 use self::consumers::Behavior;
 use self::hosts::Host;
@@ -108,6 +110,20 @@ struct Report {
     violations: Vec<String>,
     trace: Vec<(Vec<usize>, String)>,
     counts: BTreeMap<&'static str, u64>,
+}
+
+impl Report {
+    /// A hash of the trace and the counts. A change that keeps the behaviour of the nodes keeps this hash.
+    fn hash(&self) -> u64 {
+        let mut hasher = SipHasher13::new();
+        for (_, line) in &self.trace {
+            hasher.write(format!("{line}\n").as_bytes());
+        }
+        for (kind, count) in &self.counts {
+            hasher.write(format!("{kind}: {count}\n").as_bytes());
+        }
+        hasher.finish()
+    }
 }
 
 impl World {
@@ -257,10 +273,10 @@ fn run(seed: u64, resolver: &ResolverThreads) -> Report {
     if let Err(stuck) = world.sim.block_on(world.play()) {
         world.violate(stuck.to_string());
     }
-    world
-        .counts
-        .borrow_mut()
-        .insert("simulated ms", world.now_ms());
+    world.counts.borrow_mut().extend([
+        ("simulated ms", world.now_ms()),
+        ("scheduler steps", world.sim.steps()),
+    ]);
     world.leave();
     drop(std::mem::ManuallyDrop::into_inner(leak));
     Report {

@@ -74,14 +74,13 @@ fn the_fleet_keeps_its_invariants() {
             && failures.lock().unwrap().len() < setting("ANKUSA_FLEET_FAILURES", 1) as usize
         {
             let report = run(seed, &resolver);
+            println!("trace hash of seed {seed}: {:016x}", report.hash());
             for (event, count) in report.counts {
                 *counts.lock().unwrap().entry(event).or_default() += count;
             }
             if let Some(text) = report.violations.first() {
                 println!("seed {seed}: {text}\n");
                 failures.lock().unwrap().push(seed);
-            } else if seed % 100 == 0 {
-                println!("reached seed {seed}");
             }
         }
     };
@@ -118,10 +117,9 @@ fn the_fleet_keeps_its_invariants() {
 fn a_seed_always_gives_the_same_run() {
     let resolver = ResolverThreads::start().unwrap();
     for seed in 1..=2 {
-        assert_eq!(
-            run(seed, &resolver).trace,
-            run(seed, &resolver).trace,
-            "seed {seed}"
-        );
+        let first = run(seed, &resolver);
+        let second = run(seed, &resolver);
+        assert_eq!(first.trace, second.trace, "seed {seed}");
+        assert_eq!(first.counts, second.counts, "seed {seed}");
     }
 }

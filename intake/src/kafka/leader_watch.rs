@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
 
-use super::raw;
+use super::ask_broker;
 use super::stall::StallClock;
 use crate::ask::lock;
 use crate::attempts::Key;
@@ -108,7 +108,12 @@ impl LeaderWatch {
     /// Blocking.
     pub(super) fn refresh(&self, client: &Client<impl ClientContext>, refresh: Refresh) {
         if let Some(broker) = refresh.broker
-            && !raw::ask_broker(client.native_client(), broker, ANSWER_TIMEOUT)
+            && !ask_broker::answers(
+                client.native_client(),
+                broker,
+                &refresh.topic,
+                ANSWER_TIMEOUT,
+            )
         {
             lock(&self.state).brokers.rotate_left(1);
             return;

@@ -18,6 +18,7 @@
 pub mod codes;
 
 mod admin;
+mod ask_broker;
 mod batch;
 mod flusher;
 mod head;

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use atomic_waker::AtomicWaker;
 use rdkafka::bindings as sys;
-use rdkafka::client::NativeClient;
 
 use super::settings::{ClientSettings, LINGER_MS};
 use super::token;
@@ -29,35 +28,6 @@ use crate::record::HEADERS;
 /// The code of a fatal client error. The event for such an error has the code of its cause and a
 /// flag.
 pub(super) const FATAL: i32 = -150;
-
-/// Makes a client request the list of brokers from this broker. Blocking. Returns whether it has answered.
-pub(super) fn ask_broker(client: &NativeClient, broker: i32, timeout: Duration) -> bool {
-    let timeout_ms = timeout.as_millis() as c_int;
-    let mut error: [c_char; 128] = [0; 128];
-    let operation = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER;
-    // SAFETY: the client is borrowed, the operation is a valid one, and `error` has the given length. The
-    // request copies the options and counts its reference to the queue. Each object is destroyed once.
-    unsafe {
-        let options = sys::rd_kafka_AdminOptions_new(client.ptr(), operation);
-        sys::rd_kafka_AdminOptions_set_broker(options, broker, error.as_mut_ptr(), error.len());
-        sys::rd_kafka_AdminOptions_set_request_timeout(
-            options,
-            timeout_ms,
-            error.as_mut_ptr(),
-            error.len(),
-        );
-        let queue = sys::rd_kafka_queue_new(client.ptr());
-        sys::rd_kafka_DescribeCluster(client.ptr(), options, queue);
-        sys::rd_kafka_AdminOptions_destroy(options);
-        let event = sys::rd_kafka_queue_poll(queue, 2 * timeout_ms);
-        let has_answered = !event.is_null() && sys::rd_kafka_event_error(event) as i32 == 0;
-        if !event.is_null() {
-            sys::rd_kafka_event_destroy(event);
-        }
-        sys::rd_kafka_queue_destroy(queue);
-        has_answered
-    }
-}
 
 /// One delivery report.
 pub(super) struct Report {

@@ -3,8 +3,10 @@
 mod batches;
 mod no_group;
 mod no_name;
+mod scripted;
 mod short_end;
 mod sinks;
+mod sparse;
 mod threads;
 mod throttled;
 

@@ -35,6 +35,7 @@ mod sink_client;
 mod stall;
 mod token;
 mod topic;
+mod topic_id;
 mod turns;
 
 pub use publisher::KafkaPublisher;

@@ -3,22 +3,17 @@
 //!
 //! A denied request gives an error or a finding. An unreadable setting is never assumed to be
 //! correct.
-#![expect(
-    unsafe_code,
-    reason = "the topic id is only told through the library's raw calls"
-)]
 
-use std::ffi::{CStr, CString};
 use std::time::{Duration, Instant};
 
 use rdkafka::admin::{AdminOptions, ResourceSpecifier};
-use rdkafka::bindings as sys;
 use rdkafka::types::RDKafkaErrorCode;
 
 use super::admin::Admin;
+use super::topic_id;
 use crate::ask::wait_for;
 use crate::log::{AskError, Bounds};
-use crate::verify::{TopicFacts, is_known_identity};
+use crate::verify::TopicFacts;
 
 /// The timeout of one request.
 pub(super) const ASK_WAIT: Duration = Duration::from_secs(3);
@@ -85,7 +80,7 @@ pub(super) fn layout(admin: &Admin, wait: Duration) -> Result<Layout, AskError> 
 pub(super) fn facts(admin: &Admin) -> Result<TopicFacts, AskError> {
     let topic = admin.topic();
     let layout = known_layout(admin)?;
-    let identity = topic_id(admin, topic)?;
+    let identity = topic_id::read(admin, ASK_WAIT)?;
     let options = AdminOptions::new().request_timeout(Some(ASK_WAIT));
     let what = [ResourceSpecifier::Topic(topic)];
     let described = wait_for(admin.client.describe_configs(&what, &options))
@@ -154,99 +149,6 @@ pub(super) fn bounds(admin: &Admin, partition: u32) -> Result<Bounds, AskError> 
         earliest: u64::try_from(earliest).unwrap_or(0),
         head: u64::try_from(head).unwrap_or(0),
     })
-}
-
-/// Owns the library objects of one admin request, and destroys them in the required order.
-struct Question {
-    queue: *mut sys::rd_kafka_queue_t,
-    options: *mut sys::rd_kafka_AdminOptions_t,
-    names: *mut sys::rd_kafka_TopicCollection_t,
-    event: *mut sys::rd_kafka_event_t,
-}
-
-impl Drop for Question {
-    fn drop(&mut self) {
-        // SAFETY: each object was created by the library and is destroyed once. A null event is
-        // skipped.
-        unsafe {
-            if !self.event.is_null() {
-                sys::rd_kafka_event_destroy(self.event);
-            }
-            sys::rd_kafka_TopicCollection_destroy(self.names);
-            sys::rd_kafka_AdminOptions_destroy(self.options);
-            sys::rd_kafka_queue_destroy(self.queue);
-        }
-    }
-}
-
-/// The topic id, or an empty string if the brokers have no topic ids.
-fn topic_id(admin: &Admin, topic: &str) -> Result<String, AskError> {
-    let name = CString::new(topic).map_err(|_| AskError::NotFound(topic.to_owned()))?;
-    let rk = admin.native();
-    let wait_ms = ASK_WAIT.as_millis() as i32;
-    // SAFETY: `rk` lives as long as `admin`; every pointer below is checked before it is followed
-    // and belongs to `question`, which outlives its uses. The names are copied by the library.
-    unsafe {
-        let mut names = [name.as_ptr()];
-        let mut question = Question {
-            queue: sys::rd_kafka_queue_new(rk),
-            options: sys::rd_kafka_AdminOptions_new(
-                rk,
-                sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS,
-            ),
-            names: sys::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len()),
-            event: std::ptr::null_mut(),
-        };
-        sys::rd_kafka_AdminOptions_set_request_timeout(
-            question.options,
-            wait_ms,
-            std::ptr::null_mut(),
-            0,
-        );
-        sys::rd_kafka_DescribeTopics(rk, question.names, question.options, question.queue);
-        question.event = sys::rd_kafka_queue_poll(question.queue, wait_ms + 1_000);
-        if question.event.is_null() {
-            return Err(AskError::Unreachable(
-                "no response to DescribeTopics".to_owned(),
-            ));
-        }
-        let code = sys::rd_kafka_event_error(question.event) as i32;
-        if code != 0 {
-            return Err(admin.error(code));
-        }
-        let result = sys::rd_kafka_event_DescribeTopics_result(question.event);
-        let mut count = 0usize;
-        let topics = match result.is_null() {
-            true => std::ptr::null_mut(),
-            false => sys::rd_kafka_DescribeTopics_result_topics(result, &mut count),
-        };
-        if topics.is_null() || count == 0 {
-            return Err(AskError::Unreachable(
-                "no response to DescribeTopics".to_owned(),
-            ));
-        }
-        let error = sys::rd_kafka_TopicDescription_error(*topics);
-        if !error.is_null() {
-            let code = sys::rd_kafka_error_code(error) as i32;
-            if code != 0 {
-                return Err(admin.error(code));
-            }
-        }
-        let id = sys::rd_kafka_TopicDescription_topic_id(*topics);
-        let text = match id.is_null() {
-            true => std::ptr::null(),
-            false => sys::rd_kafka_Uuid_base64str(id),
-        };
-        if text.is_null() {
-            return Ok(String::new());
-        }
-        let id = CStr::from_ptr(text).to_string_lossy().into_owned();
-        Ok(if is_known_identity(&id) {
-            id
-        } else {
-            String::new()
-        })
-    }
 }
 
 #[cfg(test)]

@@ -160,3 +160,19 @@ fn no_empty_list_ends_the_process() {
         }
     });
 }
+
+/// A check of the topic makes several metadata requests, and any of them can be the one that fails.
+#[test]
+fn a_check_of_the_topic_survives_an_error_for_a_whole_metadata_request() {
+    let cluster = Scripted::start(1);
+    let log = KafkaLog::open(cluster.settings()).unwrap();
+    let mut requests = 0;
+    cluster.set_rule(move |request| {
+        requests += u32::from(request.api == scripted::METADATA);
+        let fails = request.api == scripted::METADATA && requests % 5 == 0;
+        fails.then(|| metadata(&[1], REBOOTSTRAP_REQUIRED))
+    });
+    for _ in 0..10 {
+        assert_eq!(ask(|| log.verify(EXPECTED)).unwrap().identity, TOPIC_ID);
+    }
+}

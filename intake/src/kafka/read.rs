@@ -63,129 +63,213 @@ pub(super) fn read_back(
 }
 
 fn read(
-    settings: &Arc<ClientSettings>,
+    settings: &ClientSettings,
     request: ReplayRequest,
     with_sinks: bool,
     bounds: Asked<Bounds>,
     feed: &mut Feed,
 ) -> Result<(), AskError> {
     let mut bounds = wait_for(bounds)?;
-    let is_confirmed = request.below.is_some();
     bounds.head = request.below.unwrap_or(bounds.head);
     let start = bounds.start(request.from)?;
-    let topic = &settings.topic;
-    let partition = request.partition as i32;
+    let mut reader = Reader {
+        settings,
+        partition: request.partition as i32,
+        bounds,
+        is_head_confirmed: request.below.is_some(),
+        start,
+        next: start,
+        silent_since: Instant::now(),
+        last_error: None,
+        missing_since: None,
+        end: End::Ahead,
+    };
     let mut chunker = Chunker::new(request, with_sinks);
     if start >= bounds.head {
         feed.send(Ok(chunker.finish(bounds.head)));
         return Ok(());
     }
-    let told = |error: &KafkaError| consumer_error(error, topic);
-    let consumer: BaseConsumer = settings
-        .consumer(settings.compression.fetch_bytes(settings.memory_bytes))
-        .create()
-        .map_err(|e| told(&e))?;
-    let read_from = |position: u64| {
-        let mut at = TopicPartitionList::new();
-        at.add_partition_offset(topic, partition, Offset::Offset(position as i64))?;
-        consumer.assign(&at)
-    };
-    read_from(start).map_err(|e| told(&e))?;
-    let mut next = start;
-    let mut heard = Instant::now();
-    let mut last_error = None;
-    // The topic existed a moment ago. A broker may not know it yet, so retry before reporting it as
-    // missing.
-    let mut missing: Option<Instant> = None;
-    let mut end = End::Ahead;
-    let mut token_given: Option<Instant> = None;
-    while feed.is_read() {
-        if token_given.is_none_or(|at| at.elapsed() > TOKEN_EVERY) {
-            token::give_to_client(consumer.client(), settings);
-            token_given = Some(Instant::now());
-        }
-        match consumer.poll(POLL_WAIT) {
-            None => {}
-            Some(Ok(message)) => {
-                heard = Instant::now();
-                (missing, end) = (None, End::Ahead);
-                let position = u64::try_from(message.offset()).unwrap_or(0);
-                next = position + 1;
-                let full = add(&mut chunker, position, &message);
-                let done = next >= bounds.head;
-                if full && !done {
-                    if !feed.send(Ok(chunker.take())) {
-                        return Ok(());
-                    }
-                    // Time spent waiting for the reader does not count towards the timeout.
-                    heard = Instant::now();
-                }
-                if done {
-                    feed.send(Ok(chunker.finish(bounds.head)));
-                    return Ok(());
-                }
-            }
-            // IMPORTANT: a confirmed head guarantees more records, so keep waiting.
-            Some(Err(KafkaError::PartitionEOF(_))) if is_confirmed => {
-                last_error = Some(format!("{topic} ends at {next} for now"));
-            }
-            Some(Err(KafkaError::PartitionEOF(_))) => match end {
-                End::Read => {
-                    feed.send(Ok(chunker.finish(bounds.head)));
-                    return Ok(());
-                }
-                _ => end = End::Said(Instant::now()),
-            },
-            Some(Err(error)) => match error.rdkafka_error_code() {
-                Some(RDKafkaErrorCode::AutoOffsetReset | RDKafkaErrorCode::OffsetOutOfRange) => {
-                    return Err(AskError::Truncated {
-                        wanted: start,
-                        earliest: bounds.earliest,
-                    });
-                }
-                // The client looks for a group coordinator anyway. Reading from a position needs
-                // none, so the node needs no group permission.
-                Some(RDKafkaErrorCode::GroupAuthorizationFailed) => {}
-                // IMPORTANT: do not continue. The client has lost its place in the batch and could
-                // resume at any position.
-                Some(RDKafkaErrorCode::BadMessage | RDKafkaErrorCode::BadCompression) => {
-                    return Err(AskError::Unreachable(format!(
-                        "{topic}, partition {partition}: a record at or soon after offset {next} is \
-                         corrupt on the leader; make another replica the leader"
-                    )));
-                }
-                _ => match told(&error) {
-                    AskError::Unreachable(text) => last_error = Some(text),
-                    AskError::NotFound(text) => {
-                        let since = *missing.get_or_insert_with(Instant::now);
-                        if since.elapsed() > MISSING_MAX {
-                            return Err(AskError::NotFound(text));
-                        }
-                        last_error = Some(format!("{text} does not exist"));
-                    }
-                    other => return Err(other),
-                },
-            },
-        }
-        // This may be the real end, because control records take positions too. If the head is
-        // unchanged, read the remaining positions once more: they may have become readable
-        // meanwhile.
-        if matches!(end, End::Said(at) if at.elapsed() > END_WAIT) {
-            match consumer.fetch_watermarks(topic, partition, END_WAIT) {
-                Ok((_, head)) if u64::try_from(head).is_ok_and(|head| head >= bounds.head) => {
-                    read_from(next).map_err(|e| told(&e))?;
-                    end = End::Read;
-                }
-                Ok((_, head)) => last_error = Some(format!("{topic} ends at {head} for now")),
-                Err(error) => last_error = Some(error.to_string()),
-            }
-        }
-        if heard.elapsed() > SILENCE_MAX {
-            let text = last_error.unwrap_or_else(|| "nothing was read for 15 s".to_owned());
-            return Err(AskError::Unreachable(text));
-        }
+    let consumer = reader.open()?;
+    if reader.consume(&consumer, &mut chunker, feed)? == Stop::AtHead {
+        feed.send(Ok(chunker.finish(bounds.head)));
     }
     Ok(())
+}
+
+/// Why a consumer has stopped without an error.
+#[derive(PartialEq, Eq)]
+enum Stop {
+    AtHead,
+    /// Nobody receives the chunks any more.
+    Abandoned,
+}
+
+/// The progress of one replay.
+struct Reader<'a> {
+    settings: &'a ClientSettings,
+    partition: i32,
+    bounds: Bounds,
+    is_head_confirmed: bool,
+    start: u64,
+    /// The position after the last record that was read.
+    next: u64,
+    /// Since when the reader has been waiting for a record.
+    silent_since: Instant,
+    last_error: Option<String>,
+    /// The topic existed a moment ago. A broker may not know it yet, so it is not reported as missing
+    /// at once.
+    missing_since: Option<Instant>,
+    end: End,
+}
+
+impl Reader<'_> {
+    /// Creates a consumer that starts at the next position.
+    fn open(&self) -> Result<BaseConsumer, AskError> {
+        let settings = self.settings;
+        let config = settings.consumer(settings.compression.fetch_bytes(settings.memory_bytes));
+        let consumer = config.create().map_err(|error| self.explain(&error))?;
+        self.seek(&consumer)?;
+        Ok(consumer)
+    }
+
+    fn seek(&self, consumer: &BaseConsumer) -> Result<(), AskError> {
+        let offset = Offset::Offset(self.next as i64);
+        let mut assignment = TopicPartitionList::new();
+        assignment
+            .add_partition_offset(&self.settings.topic, self.partition, offset)
+            .and_then(|()| consumer.assign(&assignment))
+            .map_err(|error| self.explain(&error))
+    }
+
+    fn explain(&self, error: &KafkaError) -> AskError {
+        consumer_error(error, &self.settings.topic)
+    }
+
+    /// Sends every full chunk to `feed`. The last chunk stays in `chunker`.
+    fn consume(
+        &mut self,
+        consumer: &BaseConsumer,
+        chunker: &mut Chunker,
+        feed: &mut Feed,
+    ) -> Result<Stop, AskError> {
+        let mut token_given: Option<Instant> = None;
+        while feed.is_read() {
+            if token_given.is_none_or(|at| at.elapsed() > TOKEN_EVERY) {
+                token::give_to_client(consumer.client(), self.settings);
+                token_given = Some(Instant::now());
+            }
+            let stop = match consumer.poll(POLL_WAIT) {
+                None => None,
+                Some(Ok(message)) => self.on_record(&message, chunker, feed),
+                Some(Err(KafkaError::PartitionEOF(_))) => self.on_end(),
+                Some(Err(error)) => self.on_error(&error).map(|()| None)?,
+            };
+            if let Some(stop) = stop {
+                return Ok(stop);
+            }
+            self.check_end(consumer)?;
+            if self.silent_since.elapsed() > SILENCE_MAX {
+                return Err(self.timeout());
+            }
+        }
+        Ok(Stop::Abandoned)
+    }
+
+    fn on_record(
+        &mut self,
+        message: &BorrowedMessage<'_>,
+        chunker: &mut Chunker,
+        feed: &mut Feed,
+    ) -> Option<Stop> {
+        let position = u64::try_from(message.offset()).unwrap_or(0);
+        self.next = position + 1;
+        self.missing_since = None;
+        self.end = End::Ahead;
+        let is_full = add(chunker, position, message);
+        if self.next >= self.bounds.head {
+            return Some(Stop::AtHead);
+        }
+        if is_full && !feed.send(Ok(chunker.take())) {
+            return Some(Stop::Abandoned);
+        }
+        // Time spent waiting for the receiver does not count towards the timeout.
+        self.silent_since = Instant::now();
+        None
+    }
+
+    /// Handles an end of partition below the head.
+    fn on_end(&mut self) -> Option<Stop> {
+        match self.end {
+            // IMPORTANT: a confirmed head guarantees more records, so keep waiting.
+            _ if self.is_head_confirmed => self.note_end_at(self.next),
+            End::Read => return Some(Stop::AtHead),
+            End::Ahead | End::Said(_) => self.end = End::Said(Instant::now()),
+        }
+        None
+    }
+
+    fn note_end_at(&mut self, end: u64) {
+        self.last_error = Some(format!("{} ends at {end} for now", self.settings.topic));
+    }
+
+    /// Fails unless the error can pass.
+    fn on_error(&mut self, error: &KafkaError) -> Result<(), AskError> {
+        match error.rdkafka_error_code() {
+            Some(RDKafkaErrorCode::AutoOffsetReset | RDKafkaErrorCode::OffsetOutOfRange) => {
+                return Err(AskError::Truncated {
+                    wanted: self.start,
+                    earliest: self.bounds.earliest,
+                });
+            }
+            // The client looks for a group coordinator anyway. Reading from a position needs
+            // none, so the node needs no group permission.
+            Some(RDKafkaErrorCode::GroupAuthorizationFailed) => {}
+            // IMPORTANT: do not continue. The client has lost its place in the batch and could
+            // resume at any position.
+            Some(RDKafkaErrorCode::BadMessage | RDKafkaErrorCode::BadCompression) => {
+                return Err(AskError::Unreachable(format!(
+                    "{}, partition {}: a record at or soon after offset {} is corrupt on the \
+                     leader; make another replica the leader",
+                    self.settings.topic, self.partition, self.next
+                )));
+            }
+            _ => match self.explain(error) {
+                AskError::Unreachable(text) => self.last_error = Some(text),
+                AskError::NotFound(text) => {
+                    let since = *self.missing_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() > MISSING_MAX {
+                        return Err(AskError::NotFound(text));
+                    }
+                    self.last_error = Some(format!("{text} does not exist"));
+                }
+                other => return Err(other),
+            },
+        }
+        Ok(())
+    }
+
+    /// A reported end may be the real one, because control records take positions too. If the head is
+    /// unchanged, the remaining positions are read once more: they may have become readable meanwhile.
+    fn check_end(&mut self, consumer: &BaseConsumer) -> Result<(), AskError> {
+        if !matches!(self.end, End::Said(at) if at.elapsed() > END_WAIT) {
+            return Ok(());
+        }
+        let watermarks = consumer.fetch_watermarks(&self.settings.topic, self.partition, END_WAIT);
+        match watermarks.map(|(_, head)| u64::try_from(head).unwrap_or(0)) {
+            Ok(head) if head >= self.bounds.head => {
+                self.seek(consumer)?;
+                self.end = End::Read;
+            }
+            Ok(head) => self.note_end_at(head),
+            Err(error) => self.last_error = Some(error.to_string()),
+        }
+        Ok(())
+    }
+
+    fn timeout(&mut self) -> AskError {
+        let text = self.last_error.take();
+        AskError::Unreachable(text.unwrap_or_else(|| "nothing was read for 15 s".to_owned()))
+    }
 }
 
 fn add(chunker: &mut Chunker, position: u64, message: &BorrowedMessage<'_>) -> bool {

@@ -38,7 +38,7 @@ const RATIO_MAX: usize = 256;
 
 #[cfg(feature = "kafka")]
 impl Compression {
-    /// The size of one fetch of a replay. A broker returns a larger batch whole.
+    /// The size of the largest fetch of a replay. A broker returns a larger batch whole.
     pub(crate) fn fetch_bytes(self, memory_bytes: Option<u64>) -> u64 {
         const FETCH_BYTES_MAX: u64 = 16_000_000;
         const EXPANDED_BYTES_MIN: u64 = 128 << 20;

@@ -7,8 +7,8 @@
 //! - It reads up to the requested head, even if a broker reports an earlier end. A newly elected
 //!   leader may not know yet what was confirmed.
 //!
-//! If no record arrives within a timeout, the replay fails, and the caller resumes it from its
-//! position.
+//! If no record arrives, the replay continues with smaller fetches; see `fetch_size`. If that does not
+//! help, it fails, and the caller resumes it from its position.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +21,7 @@ use rdkafka::types::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::admin::consumer_error;
+use super::fetch_size::{Change, FetchSize, Progress};
 use super::settings::ClientSettings;
 use super::token;
 use crate::ask::{Asked, Feed, wait_for};
@@ -33,7 +34,7 @@ const MISSING_MAX: Duration = Duration::from_secs(5);
 /// How long to wait before checking an end of partition that is below an unconfirmed head.
 const END_WAIT: Duration = Duration::from_secs(2);
 
-/// A replay fails if it reads no record for this long.
+/// A replay fails if one consumer reads no record for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Interval at which the OAUTHBEARER token is read again.
 const TOKEN_EVERY: Duration = Duration::from_secs(5);
@@ -43,6 +44,8 @@ const POLL_WAIT: Duration = Duration::from_millis(200);
 enum End {
     /// No end was reported since the last record.
     Ahead,
+    /// An end was reported below a confirmed head, so more records will follow.
+    Premature,
     /// An end was reported at this time.
     Said(Instant),
     /// The head was checked again, and the remaining positions are being read once more.
@@ -79,6 +82,7 @@ fn read(
         is_head_confirmed: request.below.is_some(),
         start,
         next: start,
+        fetch_size: FetchSize::new(settings.compression.fetch_bytes(settings.memory_bytes)),
         silent_since: Instant::now(),
         last_error: None,
         missing_since: None,
@@ -89,17 +93,25 @@ fn read(
         feed.send(Ok(chunker.finish(bounds.head)));
         return Ok(());
     }
-    let consumer = reader.open()?;
-    if reader.consume(&consumer, &mut chunker, feed)? == Stop::AtHead {
-        feed.send(Ok(chunker.finish(bounds.head)));
+    loop {
+        // The size of its fetches is fixed when a consumer is created.
+        let consumer = reader.open()?;
+        match reader.consume(&consumer, &mut chunker, feed)? {
+            Stop::Resized => {}
+            Stop::Abandoned => return Ok(()),
+            Stop::AtHead => {
+                feed.send(Ok(chunker.finish(bounds.head)));
+                return Ok(());
+            }
+        }
     }
-    Ok(())
 }
 
 /// Why a consumer has stopped without an error.
-#[derive(PartialEq, Eq)]
 enum Stop {
     AtHead,
+    /// The replay continues with another size of fetches.
+    Resized,
     /// Nobody receives the chunks any more.
     Abandoned,
 }
@@ -113,6 +125,7 @@ struct Reader<'a> {
     start: u64,
     /// The position after the last record that was read.
     next: u64,
+    fetch_size: FetchSize,
     /// Since when the reader has been waiting for a record.
     silent_since: Instant,
     last_error: Option<String>,
@@ -125,8 +138,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Creates a consumer that starts at the next position.
     fn open(&self) -> Result<BaseConsumer, AskError> {
-        let settings = self.settings;
-        let config = settings.consumer(settings.compression.fetch_bytes(settings.memory_bytes));
+        let config = self.settings.consumer(self.fetch_size.bytes());
         let consumer = config.create().map_err(|error| self.explain(&error))?;
         self.seek(&consumer)?;
         Ok(consumer)
@@ -152,12 +164,15 @@ impl Reader<'_> {
         chunker: &mut Chunker,
         feed: &mut Feed,
     ) -> Result<Stop, AskError> {
+        let opened = Instant::now();
+        self.silent_since = opened;
         let mut token_given: Option<Instant> = None;
         while feed.is_read() {
             if token_given.is_none_or(|at| at.elapsed() > TOKEN_EVERY) {
                 token::give_to_client(consumer.client(), self.settings);
                 token_given = Some(Instant::now());
             }
+            let position = self.next;
             let stop = match consumer.poll(POLL_WAIT) {
                 None => None,
                 Some(Ok(message)) => self.on_record(&message, chunker, feed),
@@ -168,11 +183,38 @@ impl Reader<'_> {
                 return Ok(stop);
             }
             self.check_end(consumer)?;
-            if self.silent_since.elapsed() > SILENCE_MAX {
+            let now = Instant::now();
+            let progress = Progress {
+                age: now - opened,
+                silence: now - self.silent_since,
+                has_record: self.next > position,
+            };
+            if self.resize(progress) {
+                return Ok(Stop::Resized);
+            }
+            if progress.silence > SILENCE_MAX {
                 return Err(self.timeout());
             }
         }
         Ok(Stop::Abandoned)
+    }
+
+    /// Returns whether the size of the fetches has changed.
+    fn resize(&mut self, progress: Progress) -> bool {
+        // A broker that reports an end has answered the fetch, so its size is not the cause.
+        if !matches!(self.end, End::Ahead) {
+            return false;
+        }
+        let change = self.fetch_size.adjust(progress);
+        if change == Some(Change::Smaller) {
+            tracing::info!(
+                partition = self.partition,
+                offset = self.next,
+                fetch_bytes = self.fetch_size.bytes(),
+                "waiting for records of the intake log; retrying with smaller fetches"
+            );
+        }
+        change.is_some()
     }
 
     fn on_record(
@@ -183,6 +225,7 @@ impl Reader<'_> {
     ) -> Option<Stop> {
         let position = u64::try_from(message.offset()).unwrap_or(0);
         self.next = position + 1;
+        self.last_error = None;
         self.missing_since = None;
         self.end = End::Ahead;
         let is_full = add(chunker, position, message);
@@ -201,9 +244,12 @@ impl Reader<'_> {
     fn on_end(&mut self) -> Option<Stop> {
         match self.end {
             // IMPORTANT: a confirmed head guarantees more records, so keep waiting.
-            _ if self.is_head_confirmed => self.note_end_at(self.next),
+            _ if self.is_head_confirmed => {
+                self.end = End::Premature;
+                self.note_end_at(self.next);
+            }
             End::Read => return Some(Stop::AtHead),
-            End::Ahead | End::Said(_) => self.end = End::Said(Instant::now()),
+            End::Ahead | End::Premature | End::Said(_) => self.end = End::Said(Instant::now()),
         }
         None
     }
@@ -267,8 +313,17 @@ impl Reader<'_> {
     }
 
     fn timeout(&mut self) -> AskError {
-        let text = self.last_error.take();
-        AskError::Unreachable(text.unwrap_or_else(|| "nothing was read for 15 s".to_owned()))
+        AskError::Unreachable(self.last_error.take().unwrap_or_else(|| {
+            format!(
+                "{}, partition {}: a fetch of {} KiB at offset {} returns no record; check the \
+                 link to the leader, its consumer quota and, with tiered storage, its \
+                 remote.fetch.max.wait.ms",
+                self.settings.topic,
+                self.partition,
+                self.fetch_size.bytes() >> 10,
+                self.next
+            )
+        }))
     }
 }
 

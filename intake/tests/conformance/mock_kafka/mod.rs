@@ -6,6 +6,7 @@ mod no_name;
 mod scripted;
 mod short_end;
 mod sinks;
+mod slow_tier;
 mod sparse;
 mod threads;
 mod throttled;

@@ -89,6 +89,7 @@ pub struct State {
     pub silent: Option<i32>,
     /// The brokers do not offer this request.
     pub missing_api: Option<i16>,
+    pub batches_per_fetch: usize,
     rule: Rule,
     batches: Vec<Batch>,
     requests: Vec<i16>,
@@ -109,6 +110,7 @@ impl Scripted {
             leader: 1,
             silent: None,
             missing_api: None,
+            batches_per_fetch: usize::MAX,
             rule: Box::new(|_| None),
             batches: Vec::new(),
             requests: Vec::new(),
@@ -242,7 +244,8 @@ impl State {
     fn read(&self, fetch: &Request) -> Vec<u8> {
         let mut records = Vec::new();
         let batches = self.batches.iter();
-        for batch in batches.filter(|batch| batch.end > fetch.fetch_offset()) {
+        let unread = batches.filter(|batch| batch.end > fetch.fetch_offset());
+        for batch in unread.take(self.batches_per_fetch) {
             if !records.is_empty() && records.len() + batch.bytes.len() > fetch.fetch_bytes() {
                 break;
             }

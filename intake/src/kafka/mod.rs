@@ -23,6 +23,7 @@ mod batch;
 mod fetch_size;
 mod flusher;
 mod head;
+mod headers;
 mod keeper;
 mod leader_watch;
 mod openssl;

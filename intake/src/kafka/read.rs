@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
-use rdkafka::message::{BorrowedMessage, Headers, Message};
+use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::types::RDKafkaErrorCode;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::admin::consumer_error;
 use super::fetch_size::{Change, FetchSize, Progress};
 use super::settings::ClientSettings;
-use super::token;
+use super::{headers, token};
 use crate::ask::{Asked, Feed, wait_for};
 use crate::log::{AskError, Bounds, ReplayRequest};
 use crate::replay::Chunker;
@@ -228,7 +228,8 @@ impl Reader<'_> {
         self.last_error = None;
         self.missing_since = None;
         self.end = End::Ahead;
-        let is_full = add(chunker, position, message);
+        let value = message.payload().map(Bytes::copy_from_slice);
+        let is_full = chunker.add(position, headers::of(message), value);
         if self.next >= self.bounds.head {
             return Some(Stop::AtHead);
         }
@@ -325,14 +326,4 @@ impl Reader<'_> {
             )
         }))
     }
-}
-
-fn add(chunker: &mut Chunker, position: u64, message: &BorrowedMessage<'_>) -> bool {
-    let value = message.payload().map(Bytes::copy_from_slice);
-    let headers = message.headers();
-    let headers = headers
-        .iter()
-        .flat_map(|headers| headers.iter())
-        .map(|header| (header.key, header.value));
-    chunker.add(position, headers, value)
 }

@@ -1,6 +1,7 @@
 //! The Kafka adapter against librdkafka's mock cluster, or against no broker at all.
 
 mod batches;
+mod foreign_header;
 mod no_group;
 mod no_name;
 mod scripted;

@@ -84,6 +84,11 @@ impl LeaderWatch {
         record
     }
 
+    /// The result of the latest call of [`LeaderWatch::sent`].
+    pub(super) fn newest(&self) -> Key {
+        Key(lock(&self.state).sent)
+    }
+
     pub(super) fn reported(&self, record: Key, is_confirmed: bool) {
         let now_us = self.now_us();
         let mut state = lock(&self.state);

@@ -20,6 +20,7 @@ pub mod codes;
 mod admin;
 mod ask_broker;
 mod batch;
+mod epoch_watch;
 mod fetch_size;
 mod flusher;
 mod head;

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::message::{Header, Message as _, OwnedHeaders};
 use rdkafka::producer::{
     BaseRecord, DeliveryResult, Producer, ProducerContext, PurgeConfig, ThreadedProducer,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use super::epoch_watch::{EpochWatch, Partition};
 use super::leader_watch::{self, LeaderWatch};
 use super::settings::ClientSettings;
 use super::turns::{LINGER, Turn, Turns};
@@ -69,6 +70,9 @@ pub(super) enum Unusable {
 pub(super) fn unusable(native: &Native) -> Option<Unusable> {
     if native.context().is_id_refused.load(Ordering::Acquire) {
         return Some(Unusable::NoId);
+    }
+    if lock(&native.context().epoch).is_lasting() {
+        return Some(Unusable::Fatal(Code::InvalidProducerEpoch.to_string()));
     }
     Some(match native.client().fatal_error()? {
         (code, _) if ID_REFUSALS.contains(&code) => Unusable::NoId,
@@ -252,6 +256,7 @@ pub(super) struct Context {
     pub(super) turns: Turns,
     has_id: AtomicBool,
     is_id_refused: AtomicBool,
+    epoch: Mutex<EpochWatch>,
 }
 
 impl Context {
@@ -266,6 +271,7 @@ impl Context {
             turns: Turns::default(),
             has_id: AtomicBool::new(false),
             is_id_refused: AtomicBool::new(false),
+            epoch: Mutex::default(),
         }
     }
 
@@ -284,6 +290,23 @@ impl Context {
         match self.lacks_tls_or_login {
             true => format!("{error}; if the brokers run, they may need the sink's ssl and sasl"),
             false => error.into(),
+        }
+    }
+
+    /// Passes the report on a record of an idempotent client to its [`EpochWatch`].
+    fn watch_epoch(&self, record: Key, report: &DeliveryResult<'_>) {
+        let (Ok(message) | Err((_, message))) = report;
+        let partition = Partition {
+            topic: message.topic(),
+            index: message.partition(),
+        };
+        match report {
+            Ok(_) => lock(&self.epoch).confirmed(partition),
+            Err((error, _)) if code_of(error) == Code::InvalidProducerEpoch => {
+                let newest = self.watch.newest();
+                lock(&self.epoch).refused(partition, record, newest);
+            }
+            Err(_) => {}
         }
     }
 
@@ -329,6 +352,9 @@ impl ProducerContext for Context {
     type DeliveryOpaque = Box<Waiter>;
 
     fn delivery(&self, result: &DeliveryResult<'_>, waiter: Self::DeliveryOpaque) {
+        if self.kind.needs_id() {
+            self.watch_epoch(waiter.key, result);
+        }
         let result = result
             .as_ref()
             .map(|_| ())

@@ -104,6 +104,19 @@ fn a_fatal_error_or_an_old_record_format_replaces_the_client() {
 }
 
 #[test]
+fn only_a_lasting_refusal_of_the_epoch_replaces_the_client() {
+    let rig = Rig::new(true);
+    let refuse = |requests| {
+        let errors = vec![Error::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_EPOCH; requests];
+        rig.brokers.cluster().request_errors(Produce, &errors);
+        assert!(matches!(rig.send(), Err(SendError::Broker(_))));
+        assert_eq!(rig.send(), Ok(()));
+        rig.brokers.count(InitProducerId)
+    };
+    assert_eq!([refuse(1), refuse(1), refuse(2)], [1, 1, 2]);
+}
+
+#[test]
 fn a_probe_needs_one_leader_and_a_check_needs_all() {
     let rig = Rig::new(false);
     for (partition, is_reachable) in [(0, true), (1, false)] {

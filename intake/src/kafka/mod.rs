@@ -25,6 +25,7 @@ mod fetch_size;
 mod flusher;
 mod head;
 mod headers;
+mod id_retry;
 mod keeper;
 mod leader_watch;
 mod openssl;

@@ -5,7 +5,9 @@
 //!
 //! An ordered sink has an idempotent client, so a broker drops a request that arrives after its retry. That
 //! works only within one producer ID. All records of such a sink therefore use one client, until it is unusable.
+//! If the brokers refuse an ID, the sink continues with a plain client; see `id_retry` for its return.
 
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,32 +16,37 @@ use rdkafka::producer::Producer;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::admin::Admin;
+use super::id_retry::IdRetry;
 use super::settings::{ClientSettings, KafkaSettings};
-use super::sink_client::{Held, Kind, Native, Unusable, close, explain, open, produce, unusable};
+use super::sink_client::{
+    Held, IdRefusal, Kind, Native, PLACES, Unusable, close, explain, is_outdated, open, produce,
+    unusable,
+};
 use super::topic;
 use crate::ask::lock;
 use crate::internal::Destination;
 use crate::producer::{CHECK_TIMEOUT, Message, SendError};
 
-/// More than the records that librdkafka holds.
-const PLACES: u32 = 1 << 20;
 const NO_ID: &str = "the brokers refuse a producer ID, so after a timeout an old record can follow newer ones of its key";
 
 pub(crate) struct Client {
     settings: Arc<ClientSettings>,
-    batched: Mutex<Option<Native>>,
+    batched: Arc<Mutex<Option<Native>>>,
     unbatched: OnceCell<Native>,
     /// Set for an ordered sink. A record holds one place until its report, or all to be sent alone.
     places: Option<Arc<Semaphore>>,
+    /// See [`IdRetry::tries`].
+    id_tries: Arc<AtomicU32>,
 }
 
 impl Client {
     pub(crate) fn new(settings: ClientSettings, is_ordered: bool) -> Client {
         Client {
             settings: Arc::new(settings),
-            batched: Mutex::default(),
+            batched: Arc::default(),
             unbatched: OnceCell::new(),
             places: is_ordered.then(|| Arc::new(Semaphore::new(PLACES as usize))),
+            id_tries: Arc::default(),
         }
     }
 
@@ -62,7 +69,7 @@ impl Client {
             biased;
             result = produce(&batched, message, held) => match result {
                 Err(SendError::TooLarge(_) | SendError::Invalid(_)) => None,
-                Err(_) if unusable(&batched).is_some() => None,
+                Err(_) if is_outdated(&batched) => None,
                 result => Some(result),
             },
             () = timeout => Some(Err(explain(&batched, Code::MessageTimedOut))),
@@ -98,11 +105,11 @@ impl Client {
         .await
     }
 
-    /// Tries once more if the client turns out to be unusable.
+    /// Tries once more if the client turns out to be unusable or superseded.
     async fn send_batched(&self, message: &Message<'_>, places: u32) -> Result<(), SendError> {
         let native = self.batched()?;
         match self.send_in_turn(&native, message, places).await {
-            Err(_) if unusable(&native).is_some() => {
+            Err(_) if is_outdated(&native) => {
                 self.send_in_turn(&self.batched()?, message, places).await
             }
             result => result,
@@ -130,13 +137,18 @@ impl Client {
     /// Opens or replaces the client if necessary. Runs only on the producer's thread.
     fn batched(&self) -> Result<Native, SendError> {
         let current = lock(&self.batched).clone();
+        let mut is_denied = false;
         let kind = match current {
             None if self.places.is_some() => Kind::Idempotent,
             None => Kind::Plain,
             Some(native) => match unusable(&native) {
                 None => return Ok(native),
-                Some(Unusable::NoId) => {
-                    tracing::warn!("an ordered Kafka sink continues without idempotence: {NO_ID}");
+                Some(Unusable::NoId(refusal)) => {
+                    tracing::warn!(
+                        "an ordered Kafka sink continues without idempotence: {}",
+                        advice(refusal)
+                    );
+                    is_denied = refusal == IdRefusal::Denied;
                     Kind::Plain
                 }
                 Some(Unusable::Fatal(error)) => {
@@ -152,6 +164,15 @@ impl Client {
         let native = open(&self.settings, kind)?;
         if let Some(replaced) = lock(&self.batched).replace(Arc::clone(&native)) {
             tokio::spawn(close(replaced));
+        }
+        if is_denied && let Some(places) = self.places.clone() {
+            let retry = IdRetry {
+                settings: Arc::clone(&self.settings),
+                current: Arc::downgrade(&self.batched),
+                places,
+                tries: Arc::clone(&self.id_tries),
+            };
+            tokio::spawn(retry.run());
         }
         Ok(native)
     }
@@ -190,6 +211,16 @@ impl Client {
     }
 }
 
+fn advice(refusal: IdRefusal) -> String {
+    let step = match refusal {
+        IdRefusal::Denied => {
+            "Allow Write on the topic, and before Kafka 2.8 IdempotentWrite on the cluster. The sink then gets an ID by itself"
+        }
+        IdRefusal::Unsupported => "Restart the node once they support idempotent producers",
+    };
+    format!("{NO_ID}. {step}")
+}
+
 /// Says why the client has no producer ID. Blocking.
 fn check_id(native: &Native) -> Option<String> {
     let deadline = Instant::now() + CHECK_TIMEOUT;
@@ -197,10 +228,10 @@ fn check_id(native: &Native) -> Option<String> {
         if native.context().has_id() {
             return None;
         }
-        if unusable(native).is_some() {
-            return Some(format!(
-                "{NO_ID}. Allow Write on the topic, and before Kafka 2.8 IdempotentWrite on the cluster. Then restart the node"
-            ));
+        match unusable(native) {
+            Some(Unusable::NoId(refusal)) => return Some(advice(refusal)),
+            Some(Unusable::Fatal(error)) => return Some(format!("{NO_ID}: {error}")),
+            None => {}
         }
         std::thread::sleep(Duration::from_millis(20));
     }

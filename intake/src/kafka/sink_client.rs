@@ -1,7 +1,7 @@
 //! One librdkafka producer of a sink: its settings, its events and the results of its records.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientContext;
@@ -28,16 +28,12 @@ const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between two log lines about the connection errors of one client.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The places of an ordered sink. They are more than the records that librdkafka holds.
+pub(super) const PLACES: u32 = 1 << 20;
+
 pub(super) type Native = Arc<ThreadedProducer<Context>>;
 
-/// The errors with which brokers refuse a producer ID, or a record that has one.
-const ID_REFUSALS: [Code; 4] = [
-    Code::ClusterAuthorizationFailed,
-    Code::UnsupportedFeature,
-    Code::UnsupportedForMessageFormat,
-    Code::UnsupportedVersion,
-];
-/// Further refusals of an ID. The library only logs them, and asks again without end.
+/// The refusals of a producer ID that the library only logs. It asks again without end.
 const LOGGED_ID_REFUSALS: [&str; 3] = [
     "API version not supported",
     "Invalid request",
@@ -61,23 +57,46 @@ impl Kind {
     }
 }
 
+/// Why the brokers refuse a producer ID, or the records that have one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IdRefusal {
+    /// An ACL is missing, which an administrator can add at any time.
+    Denied,
+    Unsupported,
+}
+
+impl IdRefusal {
+    fn of(code: Code) -> Option<IdRefusal> {
+        match code {
+            Code::ClusterAuthorizationFailed => Some(IdRefusal::Denied),
+            Code::UnsupportedFeature
+            | Code::UnsupportedForMessageFormat
+            | Code::UnsupportedVersion => Some(IdRefusal::Unsupported),
+            _ => None,
+        }
+    }
+}
+
 /// Why a client can send no further record.
 pub(super) enum Unusable {
-    NoId,
+    NoId(IdRefusal),
     Fatal(String),
 }
 
 pub(super) fn unusable(native: &Native) -> Option<Unusable> {
-    if native.context().is_id_refused.load(Ordering::Acquire) {
-        return Some(Unusable::NoId);
+    if let Some(refusal) = native.context().id_refusal.get() {
+        return Some(Unusable::NoId(*refusal));
     }
     if lock(&native.context().epoch).is_lasting() {
         return Some(Unusable::Fatal(Code::InvalidProducerEpoch.to_string()));
     }
-    Some(match native.client().fatal_error()? {
-        (code, _) if ID_REFUSALS.contains(&code) => Unusable::NoId,
-        (_, text) => Unusable::Fatal(text),
-    })
+    let (code, text) = native.client().fatal_error()?;
+    Some(IdRefusal::of(code).map_or(Unusable::Fatal(text), Unusable::NoId))
+}
+
+/// Whether a record that has failed in this client should go to the next one.
+pub(super) fn is_outdated(native: &Native) -> bool {
+    native.context().is_superseded.load(Ordering::Acquire) || unusable(native).is_some()
 }
 
 /// Closing blocks, so a core must never drop the last reference.
@@ -187,6 +206,9 @@ fn enqueue(
     message: &Message<'_>,
     held: Option<Held>,
 ) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
+    if native.context().is_superseded.load(Ordering::Acquire) {
+        return Err(Code::Outdated);
+    }
     let mut headers = OwnedHeaders::new_with_capacity(message.headers.len());
     for (key, value) in headers_of(message) {
         headers = headers.insert(Header {
@@ -255,7 +277,9 @@ pub(super) struct Context {
     pub(super) kind: Kind,
     pub(super) turns: Turns,
     has_id: AtomicBool,
-    is_id_refused: AtomicBool,
+    id_refusal: OnceLock<IdRefusal>,
+    /// Another client has taken over, so this one accepts no record.
+    is_superseded: AtomicBool,
     epoch: Mutex<EpochWatch>,
 }
 
@@ -270,7 +294,8 @@ impl Context {
             kind,
             turns: Turns::default(),
             has_id: AtomicBool::new(false),
-            is_id_refused: AtomicBool::new(false),
+            id_refusal: OnceLock::new(),
+            is_superseded: AtomicBool::new(false),
             epoch: Mutex::default(),
         }
     }
@@ -311,8 +336,12 @@ impl Context {
     }
 
     pub(super) fn has_id(&self) -> bool {
-        assert_eq!(self.kind, Kind::IdCheck, "only it has frequent statistics");
+        assert!(self.kind.needs_id(), "other clients have no statistics");
         self.has_id.load(Ordering::Acquire)
+    }
+
+    pub(super) fn supersede(&self) {
+        self.is_superseded.store(true, Ordering::Release);
     }
 }
 
@@ -329,7 +358,7 @@ impl ClientContext for Context {
 
     fn log(&self, _: RDKafkaLogLevel, facility: &str, text: &str) {
         if facility == "GETPID" && LOGGED_ID_REFUSALS.iter().any(|own| text.contains(own)) {
-            self.is_id_refused.store(true, Ordering::Release);
+            self.id_refusal.get_or_init(|| IdRefusal::Unsupported);
         }
     }
 
@@ -340,6 +369,10 @@ impl ClientContext for Context {
             return;
         }
         *lock(&self.connection_error) = Some(reason.to_owned());
+        // The sink logs a missing ACL once, and not for each client that asks for an ID again.
+        if IdRefusal::of(code_of(&error)) == Some(IdRefusal::Denied) {
+            return;
+        }
         let mut logged_at = lock(&self.logged_at);
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
@@ -363,8 +396,10 @@ impl ProducerContext for Context {
             *lock(&self.connection_error) = None;
             self.is_cut_off.store(false, Ordering::Relaxed);
         }
-        if self.kind.needs_id() && result.is_err_and(|code| ID_REFUSALS.contains(&code)) {
-            self.is_id_refused.store(true, Ordering::Release);
+        if self.kind.needs_id()
+            && let Some(refusal) = result.err().and_then(IdRefusal::of)
+        {
+            self.id_refusal.get_or_init(|| refusal);
         }
         if let (Err(Code::MessageTimedOut), Some(held)) = (result, &waiter.held) {
             held.turn.fail_waiting();

@@ -2,6 +2,7 @@
 
 mod batches;
 mod foreign_header;
+mod missing_acl;
 mod no_group;
 mod no_name;
 mod scripted;

@@ -63,6 +63,11 @@ impl Request {
         self.body.slice(26 + TOPIC.len()..)
     }
 
+    /// Whether the batch of a produce request has a producer ID.
+    pub fn is_idempotent(&self) -> bool {
+        self.batch().slice(43..).get_i64() >= 0
+    }
+
     fn fetch_offset(&self) -> i64 {
         self.body.slice(43 + TOPIC.len()..).get_i64()
     }

@@ -11,7 +11,7 @@ use crate::driver::{Driver, NODE, ask, eventually, read_back};
 
 const REBOOTSTRAP_REQUIRED: i16 = 129;
 
-fn ordered_sink(kafka: KafkaSettings) -> Producer {
+pub fn ordered_sink(kafka: KafkaSettings) -> Producer {
     let settings = KafkaClientSettings {
         kafka,
         sasl_extensions: Vec::new(),
@@ -23,7 +23,7 @@ fn ordered_sink(kafka: KafkaSettings) -> Producer {
     producer
 }
 
-fn send(sink: &Producer) -> Result<(), SendError> {
+pub fn send(sink: &Producer) -> Result<(), SendError> {
     let message = Message {
         destination: TOPIC.into(),
         key: None,

@@ -31,7 +31,10 @@ pub(crate) fn job_bytes(config: &Config) -> u64 {
     config.transfer_bytes() / JOB_SHARES
 }
 
-/// The objects that were read last, each with one request.
+/// The objects that a job has read last, each with one request.
+///
+/// Over a slow link, that request can outlast its step. The job therefore keeps this after a failed step.
+/// The next step then finds the object here, or reads it by frame, and never requests it whole again.
 pub(crate) struct Objects {
     bytes_max: u64,
     state: Mutex<OpenObjects>,
@@ -43,7 +46,14 @@ struct OpenObjects {
     open: VecDeque<(String, Arc<Vec<u8>>)>,
     bytes: u64,
     /// If more objects overlap than fit, the others are read by frame and not again whole.
-    read: BTreeSet<String>,
+    read: BTreeMap<String, Download>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Download {
+    /// It is running, or has failed.
+    Unfinished,
+    Finished,
 }
 
 impl Objects {
@@ -54,8 +64,11 @@ impl Objects {
         })
     }
 
-    fn allow_rereading(&self) {
-        lock(&self.state).read.clear();
+    /// Lets objects that have made room for others be read whole again. Call it only after the job has
+    /// made progress, or a step that needs more objects than fit could time out for ever.
+    pub(crate) fn allow_rereading(&self) {
+        let read = &mut lock(&self.state).read;
+        read.retain(|_, download| *download == Download::Unfinished);
     }
 
     /// The whole object. `None` if the caller must read its own part.
@@ -70,12 +83,14 @@ impl Objects {
                 return Ok(Some(Arc::clone(bytes)));
             }
             let fits = entry.size <= self.bytes_max / 2 && state.read.len() < READ_PATHS_MAX;
-            if !fits || !state.read.insert(entry.path.clone()) {
+            if !fits || state.read.contains_key(&entry.path) {
                 return Ok(None);
             }
+            state.read.insert(entry.path.clone(), Download::Unfinished);
         }
         let bytes = Arc::new(entry.request(store, 0, entry.size as u32)?);
         let mut state = lock(&self.state);
+        state.read.insert(entry.path.clone(), Download::Finished);
         state.bytes += entry.size;
         state
             .open
@@ -121,17 +136,16 @@ fn hour_of(id: &HookId) -> u64 {
 }
 
 impl ReadAhead {
-    pub(crate) fn new(system: &System, object_bytes_max: u64) -> Arc<ReadAhead> {
+    pub(crate) fn new(system: &System, objects: &Arc<Objects>) -> Arc<ReadAhead> {
         Arc::new(ReadAhead {
             system: system.clone(),
-            objects: Objects::new(object_bytes_max),
+            objects: Arc::clone(objects),
             state: Mutex::default(),
         })
     }
 
     /// Call it before each search. `is_archived` says that this node will upload no further hook of the job.
     pub(crate) fn begin_search(&self, is_archived: bool) {
-        self.objects.allow_rereading();
         let mut state = lock(&self.state);
         state.keeps_listing = is_archived;
         let kept = state.listing.as_ref().map(|kept| kept.hour);

@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_recovery::objects::BackupStore;
@@ -17,6 +18,7 @@ use super::ArchiveError;
 use super::erase;
 use super::feeder::each_held;
 use super::layout::{HOUR_MS, Listing, Period};
+use super::read_ahead::{Objects, job_bytes};
 use super::readers::read;
 use super::walk::{Next, Position, Walk};
 use crate::cores::{Core, ask};
@@ -58,6 +60,7 @@ pub(crate) struct Redrive {
     core: Rc<Core>,
     target: Target,
     walk: RefCell<Option<Walk>>,
+    objects: Arc<Objects>,
 }
 
 /// Stores hooks again, for the current sinks of their source.
@@ -78,7 +81,9 @@ impl Redrive {
     /// Returns `None` if the node has no archive store.
     pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>) -> Option<Redrive> {
         let has_store = core.config.borrow().archive.store.is_some();
+        let objects = Objects::new(job_bytes(&core.config.borrow()));
         has_store.then(|| Redrive {
+            objects,
             target: Target::new(Rc::clone(&core), shard),
             core,
             walk: RefCell::default(),
@@ -101,10 +106,10 @@ impl Redrive {
         let walk = self.walk.take().filter(|walk| walk.position == position);
         let (selection, limit) = (Selection::clone(&page.selection), page.limit);
         let (erasures, system) = (erase::count(&self.core), self.core.node.system.clone());
-        let object_bytes_max = super::read_ahead::job_bytes(&self.core.config.borrow());
+        let objects = Arc::clone(&self.objects);
         let (walk, (hooks, is_end)) = read(&self.core, TIMEOUT, move |store| {
             let mut walk = walk.map_or_else(|| Walk::new(system, store, period, position), Ok)?;
-            walk.object_bytes_max = object_bytes_max;
+            walk.whole = Some(objects);
             walk.note_erasures(store, erasures)?;
             let page = read_page(store, &mut walk, &selection, limit)?;
             Ok((walk, page))
@@ -123,6 +128,7 @@ impl Redrive {
             ..Step::default()
         };
         self.walk.replace(Some(walk));
+        self.objects.allow_rereading();
         self.target.add(hooks, &page, &mut step).await?;
         Ok(step)
     }

@@ -1,6 +1,7 @@
 //! Reads the hooks of a period in a repeatable order, from a position that can be saved. Blocking.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::objects::BackupStore;
@@ -40,8 +41,8 @@ pub(super) enum Next {
 /// An iteration over hours, objects, frames and lines. After an error it must be dropped.
 pub(super) struct Walk {
     pub(super) system: System,
-    /// The memory for reading an object of a bucket whole.
-    pub(super) object_bytes_max: u64,
+    /// If set, it reads the objects of a bucket whole.
+    pub(super) whole: Option<Arc<Objects>>,
     period: Period,
     pub(super) position: Position,
     hours: VecDeque<u64>,
@@ -70,7 +71,7 @@ impl Walk {
         hours.retain(|hour| *hour >= position.hour);
         Ok(Walk {
             system,
-            object_bytes_max: 0,
+            whole: None,
             period,
             position,
             hours: hours.into(),
@@ -121,7 +122,7 @@ impl Walk {
                 self.lines = entry.lines(store, &frame)?.into_iter().skip(done).collect();
             }
         } else if let Some(mut entry) = self.objects.pop_front() {
-            entry.whole = layout::is_bucket(store).then(|| Objects::new(self.object_bytes_max));
+            entry.whole = self.whole.clone().filter(|_| layout::is_bucket(store));
             let frames = entry.frames(store)?;
             if entry.path != self.position.object {
                 (self.position.object, self.position.line) = (entry.path.clone(), 0);

@@ -19,7 +19,7 @@ use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, SinkNo};
 
 use super::resend_order::LastCopies;
-use super::resend_stream::{BODIES_BYTES_MAX, READ_TIME, Stream};
+use super::resend_stream::{BODIES_BYTES_MAX, READ_TIME, Stream, objects_for};
 use super::search::{Purpose, Reach, Row, Search};
 use super::{HistoryError, Writers};
 use crate::cores::{Core, ask};
@@ -30,6 +30,7 @@ use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::redrive::split::Splitter;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::disk::NodeDisk;
+use crate::records::archive::read_ahead::Objects;
 use crate::records::archive::{PAGE_BYTES, Target};
 use crate::shard::Shard;
 
@@ -51,6 +52,7 @@ pub(crate) struct Resend {
     copies: RefCell<LastCopies>,
     /// `None` after a step that has failed.
     stream: Cell<Option<Stream>>,
+    objects: Arc<Objects>,
     /// The search has met something that it could not examine.
     has_gap: Cell<bool>,
 }
@@ -104,6 +106,7 @@ impl Resend {
             remaining: Cell::default(),
             copies: RefCell::default(),
             stream: Cell::default(),
+            objects: objects_for(&core, selection),
             has_gap: Cell::new(false),
             core,
         })
@@ -237,7 +240,7 @@ impl Resend {
         if !page.dry_run {
             self.target.check_room()?;
         }
-        let mut stream = Stream::resume(&self.core, self.stream.take(), &page);
+        let mut stream = Stream::resume(&self.core, self.stream.take(), &self.objects, &page);
         let first = HookId((u128::from(page.started_at_ms + 1) << 80).to_be_bytes());
         let (wanted, limit) = (&page.selection, page.limit.clamp(1, STEP_HOOKS));
         let is_selected = |sink: &SinkName| {

@@ -13,10 +13,10 @@ use ankusa_wal::HookId;
 use super::search::{Purpose, Row};
 use super::{HistoryError, bodies};
 use crate::cores::Core;
-use crate::jobs::redrive::job::Page;
+use crate::jobs::redrive::job::{Page, Selection};
 use crate::platform::element_id;
 use crate::platform::system::Deadline;
-use crate::records::archive::read_ahead::{ReadAhead, job_bytes};
+use crate::records::archive::read_ahead::{Objects, ReadAhead, job_bytes};
 use crate::records::archive::{PAGE_BYTES, erase, has_unarchived, period_of, readers};
 
 /// The time of one search, and of one read of bodies.
@@ -30,6 +30,17 @@ const SEARCH_TICKS: usize = 20;
 /// The states of the hooks are outdated if the job has made no step for this long.
 const IDLE_MAX: Duration = Duration::from_secs(2);
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The whole objects of a resend, which outlast its streams.
+pub(super) fn objects_for(core: &Core, wanted: &Selection) -> Arc<Objects> {
+    // Such a job needs few hooks of each object.
+    let is_sparse = !wanted.ids.is_empty() || wanted.field.is_some();
+    Objects::new(if is_sparse {
+        0
+    } else {
+        job_bytes(&core.config.borrow())
+    })
+}
 
 pub(super) struct Stream {
     core: Rc<Core>,
@@ -55,28 +66,34 @@ pub(super) struct Stream {
 
 impl Stream {
     /// Continues `before` as far as it is still valid for this step.
-    pub(super) fn resume(core: &Rc<Core>, before: Option<Stream>, page: &Page) -> Stream {
+    pub(super) fn resume(
+        core: &Rc<Core>,
+        before: Option<Stream>,
+        objects: &Arc<Objects>,
+        page: &Page,
+    ) -> Stream {
         let valid = before.filter(|own| !own.has_new_erasure());
-        let mut stream = valid.unwrap_or_else(|| Stream::new(core, page));
+        let mut stream = valid.unwrap_or_else(|| Stream::new(core, objects));
         // If the last step was not committed, the rows are ahead of the cursor.
         let last_step = stream.last_step.take();
+        let follows_step = last_step.is_some();
         if last_step.is_none_or(|(cursor, idle)| cursor != page.cursor || idle.has_passed()) {
             stream.rows.clear();
             stream.bodies.clear();
             stream.read = 0;
         }
+        if follows_step && stream.rows.is_empty() {
+            objects.allow_rereading();
+        }
         stream.step_hooks = stream.step_hooks.max(page.limit);
         stream
     }
 
-    fn new(core: &Rc<Core>, page: &Page) -> Stream {
+    fn new(core: &Rc<Core>, objects: &Arc<Objects>) -> Stream {
         let bytes = job_bytes(&core.config.borrow());
-        // Such a job needs few hooks of each object.
-        let wanted = &page.selection;
-        let is_sparse = !wanted.ids.is_empty() || wanted.field.is_some();
         Stream {
             core: Rc::clone(core),
-            archive: ReadAhead::new(&core.node.system, if is_sparse { 0 } else { bytes }),
+            archive: ReadAhead::new(&core.node.system, objects),
             bytes_max: (bytes / 8).clamp(PAGE_BYTES as u64, BODIES_BYTES_MAX),
             erasures: erase::count(core),
             is_archived: false,

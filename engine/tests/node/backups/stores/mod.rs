@@ -6,6 +6,7 @@ mod directory;
 mod faults;
 mod gcs;
 mod parallel;
+mod resend;
 mod restart;
 mod rotation;
 

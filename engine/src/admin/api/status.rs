@@ -130,6 +130,8 @@ responses! {
         pub obstacle: Option<Obstacle>,
         #[serde(skip)]
         pub service: Option<String>,
+        #[serde(skip)]
+        pub accepts_hooks: bool,
         pub breaker: String,
         pub topic: String,
         pub pending: u64,

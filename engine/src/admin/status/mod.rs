@@ -302,6 +302,7 @@ fn intake(intake: &Intake) -> IntakeStatus {
         state: intake.state().into(),
         obstacle: intake.status.obstacle(),
         service: intake.topic.service.map(String::from),
+        accepts_hooks: intake.accepts_hooks(),
         reason: intake.reason(),
         breaker: intake.log.breaker().word().into(),
         topic: intake.topic.name.clone(),

@@ -168,7 +168,15 @@ impl Problems {
     }
 
     fn check_intake(&mut self, intake: &IntakeStatus) {
-        if let Some(state @ (LogState::Down | LogState::Recovering)) = intake.state.known() {
+        if let Some(reason) = intake.reason.as_ref().filter(|_| intake.accepts_hooks) {
+            self.error(
+                Code::IntakeUnavailable,
+                &format!("The node is not ready, but still accepts hooks ({reason})."),
+                Advice::because("A load balancer sends no hooks to a node that is not ready.")
+                    .run("Check the intake log", "ankusa doctor")
+                    .step("Correct the setting before you restart the node, which cannot start until then."),
+            );
+        } else if let Some(state @ (LogState::Down | LogState::Recovering)) = intake.state.known() {
             let reason = intake
                 .reason
                 .as_ref()

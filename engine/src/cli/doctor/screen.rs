@@ -4,6 +4,7 @@ use super::Check;
 use crate::cli::operator::filters::counted;
 use crate::cli::operator::problems::render;
 use crate::cli::output::table;
+use crate::commit::log::with_command_config;
 use crate::config::Config;
 use crate::platform::advice::Advice;
 
@@ -83,15 +84,12 @@ impl Quoted<'_> {
     }
 }
 
-/// The command in `detail`, complete for a shell. Kafka's tools take TLS and a login only from a file.
+/// The command in `detail`, complete for a shell.
 pub(super) fn broker_command(detail: &str, is_secure: bool) -> Option<String> {
     let command = Quoted::find(detail)?
         .command
         .replace("<principal>", "PRINCIPAL");
-    Some(match is_secure {
-        true => command.replacen(".sh ", ".sh --command-config client.properties ", 1),
-        false => command,
-    })
+    Some(with_command_config(&command, is_secure))
 }
 
 #[cfg(test)]

@@ -18,12 +18,13 @@ pub use adapter::Adapter;
 pub use lazy_publisher::LazyPublisher;
 pub use status::{Phase, Status};
 pub use topic::Topic;
+pub(crate) use topic::with_command_config;
 
 use std::sync::Arc;
 
 use ankusa_intake::Readiness;
 
-use crate::commit::dual::{DualSettings, NodeLog};
+use crate::commit::dual::{BreakerState, DualSettings, NodeLog};
 use crate::config::Config;
 use crate::platform::states::LogState;
 
@@ -71,9 +72,19 @@ impl Intake {
         self.status.state(&self.log)
     }
 
+    /// Whether hooks are accepted. A wrong setting that cannot lose a record only makes the node unready.
+    pub(crate) fn accepts_hooks(&self) -> bool {
+        self.status.phase() == Phase::Serving
+            && self.log.breaker() == BreakerState::Closed
+            && !self.log.is_backlogged()
+            && !self.log.is_unsafe()
+            && !self.log.overlap.is_superseded()
+    }
+
     /// Why the log keeps the node unready, or `None` if it does not.
     pub fn reason(&self) -> Option<String> {
         let reason = self.status.reason(&self.log, self.adapter.log().ready())?;
+        let reason = with_command_config(&reason, self.topic.is_secure);
         let bucket = self
             .adapter
             .bucket()

@@ -12,6 +12,17 @@ use crate::config::{Config, IntakeConfig};
 /// A new topic gives the operator at least this long to replace a lost host.
 const RETENTION_MS_MIN: u64 = 48 * 3_600_000;
 
+/// Completes the Kafka commands in `text`. The tools take TLS settings and a login only from a file.
+pub(crate) fn with_command_config(text: &str, is_secure: bool) -> String {
+    match is_secure {
+        true => text.replace(
+            ".sh --bootstrap-server ",
+            ".sh --command-config client.properties --bootstrap-server ",
+        ),
+        false => text.to_owned(),
+    }
+}
+
 /// The topic that a configuration names.
 #[derive(Clone, Debug)]
 pub struct Topic {
@@ -25,6 +36,8 @@ pub struct Topic {
     stream_command: Option<String>,
     /// The name of the brokers' product.
     pub(crate) service: Option<&'static str>,
+    /// The brokers require TLS or a login.
+    pub(crate) is_secure: bool,
 }
 
 impl Topic {
@@ -55,6 +68,7 @@ impl Topic {
                 None => intake.topic.clone(),
             },
             brokers: intake.kafka.brokers.join(","),
+            is_secure: intake.kafka.ssl.is_some() || intake.kafka.sasl.is_some(),
             expected,
         }
     }

@@ -16,7 +16,7 @@ struct Site {
     topic: String,
 }
 
-fn kafka(args: &[&str]) {
+pub(super) fn kafka(args: &[&str]) {
     run(Command::new(std::env::var("ANKUSA_KAFKA").unwrap()).args(args));
 }
 

@@ -38,6 +38,43 @@ fn topic_that_turns_unsafe_stops_acknowledgements_until_it_is_repaired() {
 }
 
 #[test]
+#[ignore = "needs the brokers of drills/kafka"]
+fn with_kafka_status_tells_a_short_retention_from_an_unsafe_topic() {
+    use super::compression::kafka;
+    let topic = format!("retention-{}", std::process::id());
+    kafka(&["topic", "create", &topic, "1"]);
+    let mut script = std::process::Command::new(std::env::var("ANKUSA_KAFKA").unwrap());
+    let tls = crate::harness::stdout_of(script.arg("where"))
+        .trim()
+        .to_owned()
+        + "/tls";
+    let intake = format!(
+        "type: kafka, node_id: n-1, topic: {topic}, publish_timeout_ms: 10s, \
+         kafka: {{ brokers: ['127.0.0.1:19291'], \
+         ssl: {{ ca: {tls}/ca.crt, cert: {tls}/client.crt, key: {tls}/client.key }}, \
+         sasl: {{ mechanism: plain, username: ankusa, password: secret }} }}"
+    );
+    let dual = Dual::start(free_port(), &intake);
+    let problems_with = |setting: &str, finding: &str| {
+        kafka(&["topic", "set", &topic, setting]);
+        dual.0.until_some(finding, || {
+            let problems = dual.0.get("/v1/status").1["problems"].to_string();
+            problems.contains(finding).then_some(problems)
+        })
+    };
+    let problems = problems_with("retention.ms=60000", "retention.ms is 60000");
+    assert!(problems.contains("still accepts hooks"), "{problems}");
+    assert!(!problems.contains("Hooks are refused"), "{problems}");
+    let command = "kafka-configs.sh --command-config client.properties --bootstrap-server";
+    assert!(problems.contains(command), "{problems}");
+    assert_eq!(post(dual.0.ingest, "a", "{}").0, 201);
+
+    let problems = problems_with("min.insync.replicas=1", "min.insync.replicas is 1");
+    assert!(problems.contains("Hooks are refused"), "{problems}");
+    assert_eq!(post(dual.0.ingest, "b", "{}").0, 503);
+}
+
+#[test]
 fn unverified_topic_is_said_in_the_start_up_line() {
     let sink = Sink::start(200);
     let mut dual = Dual::start(sink.address, &format!("{MEMORY}, verify_topic: false"));

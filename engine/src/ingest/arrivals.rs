@@ -169,7 +169,7 @@ impl<D: Disk> Ingest<D> {
         );
         let content_type = head.header("content-type").unwrap_or_default();
         let request = routing::Request::incoming(&headers, content_type, &[], &item.request.body)
-            .on(Some(&*self.host));
+            .awaited(&self.request_turns);
         let event = EventType::read(type_parts(&item.source), &request, &pause).await;
         self.report_accepted(
             item,

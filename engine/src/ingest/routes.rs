@@ -12,7 +12,7 @@ use super::pipeline::accept::NewHook;
 use super::sources::Source;
 use crate::config::routing::RoutingConfig;
 use crate::platform::metrics::CoreMetrics;
-use crate::routing::{self, Decision, GroupKey, RoutingError};
+use crate::routing::{self, Decision, GroupKey, RequestTurns, RoutingError};
 use crate::syntax::field_scan::FoundFields;
 
 /// A committed hook that no sink wants.
@@ -42,6 +42,7 @@ pub(super) struct Route {
 /// Applies `group_by`, and the filters if `has_filters`. Yields when other tasks are due.
 pub(super) async fn route(
     host: &dyn Host,
+    turns: &RequestTurns,
     config: &RoutingConfig,
     has_filters: bool,
     hook: &NewHook,
@@ -52,16 +53,16 @@ pub(super) async fn route(
             pending::<()>().await;
         }
     };
-    if let Some(route) = read(host, config, has_filters, hook, kept, give_up).now_or_never() {
+    if let Some(route) = read(turns, config, has_filters, hook, kept, give_up).now_or_never() {
         return route;
     }
     let pause = || routing::yield_if_due(host);
     // Boxed, so that its state does not enlarge the future of every other request.
-    Box::pin(read(host, config, has_filters, hook, kept, pause)).await
+    Box::pin(read(turns, config, has_filters, hook, kept, pause)).await
 }
 
 async fn read<F: Future<Output = ()>>(
-    host: &dyn Host,
+    turns: &RequestTurns,
     config: &RoutingConfig,
     has_filters: bool,
     hook: &NewHook,
@@ -74,7 +75,7 @@ async fn read<F: Future<Output = ()>>(
     let target = source.endpoint.stored_target(head.target());
     let content_type = head.header("content-type").unwrap_or_default();
     let stored = routing::Request::incoming(&headers, content_type, &target, &hook.request.body);
-    let mut reading = routing::Reading::new(config, stored.on(Some(host)));
+    let mut reading = routing::Reading::new(config, stored.awaited(turns));
     let group = match config.group_by {
         None => None,
         // A forged request must not take the turn or the place of a genuine hook.

@@ -3,8 +3,6 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use ankusa_wal::Host;
-
 use super::{Request, RoutingError, Unreadable, form, gzip};
 use crate::dedupe::{MissingKey, is_gzip};
 use crate::expression::{self, DATA_BYTES_MAX, EvalError, Input, InputBudget, Value};
@@ -16,7 +14,7 @@ pub(super) const FORM_TYPE: &[u8] = b"application/x-www-form-urlencoded";
 pub(super) struct Body<'a> {
     /// Decompressed, once `decoded` is set.
     raw: Cow<'a, [u8]>,
-    host: Option<&'a dyn Host>,
+    turn_queue: Option<gzip::TurnQueue<'a>>,
     /// Held while `raw` is a large decompressed body.
     turn: Option<gzip::Turn>,
     content_type: &'a [u8],
@@ -40,7 +38,7 @@ impl<'a> Body<'a> {
         Body {
             raw: request.body.into(),
             content_type: request.content_type,
-            host: request.host,
+            turn_queue: request.turn_queue,
             turn: None,
             decoded: None,
             payload: None,
@@ -77,7 +75,7 @@ impl<'a> Body<'a> {
             // Boxed, so that its state does not enlarge the future of every other request.
             match Box::pin(gzip::for_reading(
                 &self.raw,
-                self.host,
+                self.turn_queue,
                 &mut self.turn,
                 pause,
             ))

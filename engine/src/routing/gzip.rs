@@ -1,14 +1,18 @@
 //! Decompresses whole bodies, within limits on the memory of a core.
 //!
-//! A body that is only read is dropped after a short computation, so a core holds one large one at a time. A batch
-//! is held until its elements are committed, so batches share a budget. No holder of the former waits for the latter.
+//! A body that is only read is dropped after a short computation, so its readers take turns. A core has one turn for
+//! requests and one for all other work, and so holds at most two large bodies. With a single turn, a provider would
+//! wait behind every running delivery.
+//!
+//! A batch is held until its elements are committed, so batches share a budget. The holder of a turn never waits for
+//! that budget.
 
 use std::any::Any;
 use std::sync::Arc;
 
 use ankusa_wal::Host;
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use crate::dedupe::{Chunks, MissingKey, expansion_limit, is_gzip};
 
@@ -17,8 +21,29 @@ pub(super) const READ_BYTES_MAX: usize = 4 << 20;
 /// A body up to this size takes about as much memory as its decoder, and does not wait for large ones.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// See [`Host::exclusive_turn`].
+/// The right to hold a large decompressed body. Dropping it lets the next reader begin.
 pub(super) type Turn = Box<dyn Any>;
+
+/// The requests of one core that wait for their [`Turn`], in the order of their arrival.
+#[derive(Default)]
+pub(crate) struct RequestTurns(Arc<Mutex<()>>);
+
+/// Where a reader waits for its [`Turn`].
+#[derive(Clone, Copy)]
+pub(super) enum TurnQueue<'a> {
+    Requests(&'a RequestTurns),
+    /// Deliveries and jobs use [`Host::exclusive_turn`].
+    Background(&'a dyn Host),
+}
+
+impl TurnQueue<'_> {
+    async fn wait(self) -> Turn {
+        match self {
+            TurnQueue::Requests(turns) => Box::new(Arc::clone(&turns.0).lock_owned().await),
+            TurnQueue::Background(host) => host.exclusive_turn().await,
+        }
+    }
+}
 
 pub(super) async fn decompress<F: Future<Output = ()>>(
     body: &[u8],
@@ -34,17 +59,17 @@ pub(super) async fn decompress<F: Future<Output = ()>>(
     Ok(bytes)
 }
 
-/// Sets `turn` if the body is large. A caller without a `host` reads one body at a time anyway.
+/// Sets `turn` if the body is large. A caller without a `queue` reads one body at a time anyway.
 pub(super) async fn for_reading<F: Future<Output = ()>>(
     body: &[u8],
-    host: Option<&dyn Host>,
+    queue: Option<TurnQueue<'_>>,
     turn: &mut Option<Turn>,
     pause: &impl Fn() -> F,
 ) -> Result<Vec<u8>, MissingKey> {
     assert!(turn.is_none(), "the task would wait for itself");
-    if let Some(host) = host {
+    if let Some(queue) = queue {
         match decompress(body, SMALL_BYTES_MAX, pause).await {
-            Err(MissingKey::ExpansionLimit) => *turn = Some(host.exclusive_turn().await),
+            Err(MissingKey::ExpansionLimit) => *turn = Some(queue.wait().await),
             small => return small,
         }
     }
@@ -145,6 +170,26 @@ pub(super) mod tests {
             flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(level));
         encoder.write_all(plain).unwrap();
         encoder.finish().unwrap().into()
+    }
+
+    #[test]
+    fn a_request_waits_for_other_requests_but_not_for_deliveries() {
+        crate::platform::runtime::on_test_core(|| async {
+            let host = crate::platform::runtime::CoreHost::new();
+            let turns = RequestTurns::default();
+            let body = compress(&vec![b' '; SMALL_BYTES_MAX + 1], 1);
+            let read = |queue| {
+                let mut turn = None;
+                let read = for_reading(&body, Some(queue), &mut turn, &never_yield).now_or_never();
+                read.and(turn)
+            };
+            let queues = [TurnQueue::Background(&*host), TurnQueue::Requests(&turns)];
+            let held = queues.map(read);
+            assert!(held.iter().all(Option::is_some));
+            assert!(queues.map(read).iter().all(Option::is_none));
+            drop(held);
+            assert!(queues.map(read).iter().all(Option::is_some));
+        });
     }
 
     #[test]

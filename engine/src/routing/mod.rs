@@ -30,7 +30,7 @@ pub(crate) use condition::{Condition, is_decision, is_success};
 pub(crate) use counts::Filters;
 pub(crate) use event_type::{EventType, matches as matches_event_type};
 pub(crate) use group::{GroupKey, HashedGroup, bucket_of};
-pub(crate) use gzip::{BatchMemory, Reserved};
+pub(crate) use gzip::{BatchMemory, RequestTurns, Reserved};
 pub(crate) use request::Request;
 pub(crate) use scans::{BodyScan, BodyScans};
 pub(crate) use select::{Decision, Skipped, skipped_sinks};

@@ -5,6 +5,7 @@ use ankusa_wal::format::envelope::{Envelope, HeaderPairs};
 use ankusa_wal::hook::Headers;
 
 use super::body::Body;
+use super::gzip::{RequestTurns, TurnQueue};
 use super::{RoutingError, Unreadable};
 use crate::config::routing::RoutingConfig;
 use crate::expression::{EvalError, Expression, Input, InputBudget, Value, Variable};
@@ -25,7 +26,7 @@ pub(crate) struct Request<'a> {
     pub(super) is_whole_batch: bool,
     /// A false result drops the hook.
     is_filtered: bool,
-    pub(super) host: Option<&'a dyn Host>,
+    pub(super) turn_queue: Option<TurnQueue<'a>>,
 }
 
 #[derive(Clone, Copy)]
@@ -45,7 +46,7 @@ impl<'a> Request<'a> {
             status: 0,
             is_whole_batch: false,
             is_filtered: false,
-            host: None,
+            turn_queue: None,
         }
     }
 
@@ -65,13 +66,24 @@ impl<'a> Request<'a> {
             status: 0,
             is_whole_batch: false,
             is_filtered: false,
-            host: None,
+            turn_queue: None,
         }
     }
 
-    /// For a task that runs beside others of its kind. Its core then limits the memory of decompressed bodies.
+    /// For a delivery or a job that runs beside others. Its core then limits the memory of decompressed bodies.
     pub(crate) fn on(self, host: Option<&'a dyn Host>) -> Request<'a> {
-        Request { host, ..self }
+        Request {
+            turn_queue: host.map(TurnQueue::Background),
+            ..self
+        }
+    }
+
+    /// Like [`Request::on`], for a task whose provider waits for the response.
+    pub(crate) fn awaited(self, turns: &'a RequestTurns) -> Request<'a> {
+        Request {
+            turn_queue: Some(TurnQueue::Requests(turns)),
+            ..self
+        }
     }
 
     /// A consumer's response, for `success_when`.

@@ -254,7 +254,8 @@ impl<D: Disk> Ingest<D> {
         let has_filters = hook.source.filters.is_some() && self.commit.wal().is_some();
         let config = hook.source.endpoint.config.options.routing.as_ref();
         let config = config.filter(|config| has_filters || config.group_by.is_some())?;
-        let route = routes::route(&*self.host, config, has_filters, hook, kept).await;
+        let turns = &self.request_turns;
+        let route = routes::route(&*self.host, turns, config, has_filters, hook, kept).await;
         if let Some(rule) = &config.group_by {
             let tags = hook.tags.get_or_insert_default();
             match route.group.transpose() {

@@ -103,6 +103,7 @@ pub struct Ingest<D: Disk> {
     pub(crate) services: Services<D>,
     pub(crate) traffic: Traffic,
     challenges: refusal::challenge::Waiting,
+    pub(super) request_turns: crate::routing::RequestTurns,
 }
 
 /// What a node adds to the released [`PipelineParts`].
@@ -206,6 +207,7 @@ impl<D: Disk> Ingest<D> {
         Ingest {
             traffic: Traffic::new(Rc::clone(&parts.host)),
             challenges: Default::default(),
+            request_turns: Default::default(),
             host: parts.host,
             sources: RefCell::new(parts.sources),
             claims: parts.claims,

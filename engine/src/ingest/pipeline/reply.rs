@@ -205,7 +205,7 @@ impl<D: Disk> Ingest<D> {
         let target = source.endpoint.stored_target(head.target());
         let content_type = head.header("content-type").unwrap_or_default();
         let stored = routing::Request::incoming(&headers, content_type, &target, &request.body)
-            .on(Some(&*self.host));
+            .awaited(&self.request_turns);
         routing::is_decision(rule, stored, || routing::yield_if_due(&*self.host)).await
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::{Headers, Verification};
-use ankusa_wal::{Disk, HookId, mutations};
+use ankusa_wal::{Disk, HookId, Host, mutations};
 use bytes::Bytes;
 use futures_lite::FutureExt as _;
 use futures_util::future::join_all;
@@ -28,11 +28,116 @@ use crate::ingest::tags::Tags;
 use crate::ingest::{answers, fingerprint, routes};
 use crate::platform::budget::Amount;
 use crate::platform::metrics::added::AddedMetric;
-use crate::routing::{self, SplitError, SplitLimits};
+use crate::routing::{self, Piece, SplitError, SplitLimits};
 use crate::syntax::{CREDENTIAL, describes_body};
 
 /// The elements that are submitted together. The next ones are prepared while these are written.
 const WINDOW: usize = 256;
+
+/// A request that has been split. Nothing of it is stored yet.
+struct Batch {
+    /// The headers that the elements share.
+    head: Request,
+    /// Never empty.
+    pieces: Vec<Piece>,
+}
+
+impl Batch {
+    /// Fails if the headers of all elements together would exceed the limit.
+    fn new(
+        hook: &NewHook,
+        rule: &Split,
+        pieces: Vec<Piece>,
+        limits: SplitLimits,
+    ) -> Result<Batch, SplitError> {
+        let content_type = element::content_type(content_type(hook), rule);
+        let head = element_head(&hook.request, &hook.source, content_type)
+            .filter(|head| head.head_bytes().len() * pieces.len() <= limits.repeated_bytes)
+            .ok_or(SplitError::LargeHead)?;
+        Ok(Batch { head, pieces })
+    }
+
+    /// The number of hooks, and their approximate size.
+    fn size(&self) -> Amount {
+        let head_bytes = self.head.head_bytes().len();
+        let sizes = self
+            .pieces
+            .iter()
+            .map(|piece| head_bytes + piece.body.len() + piece.context.len());
+        Amount::new(self.pieces.len() as u64, sizes.sum::<usize>() as u64)
+    }
+}
+
+/// What the hooks of one batch have in common.
+struct Template<'a> {
+    request: &'a NewHook,
+    rule: &'a Split,
+    head: Request,
+    /// The headers of the hook that has the invalid lines, if there is one.
+    head_of_rest: Option<Request>,
+    /// See [`Tags::single`].
+    single: Option<Bytes>,
+    admission: Rc<Admission>,
+}
+
+impl<'a> Template<'a> {
+    fn new(request: &'a NewHook, rule: &'a Split, batch: Batch) -> (Template<'a>, Vec<Piece>) {
+        let admission = Admission::new(batch.size(), request.is_released);
+        let Batch { head, pieces } = batch;
+        let head_of_rest = pieces
+            .last()
+            .filter(|last| last.flaw.is_some())
+            .and_then(|_| element_head(&request.request, &request.source, content_type(request)));
+        let template = Template {
+            request,
+            rule,
+            head,
+            head_of_rest,
+            single: pieces[0].is_single.then(|| request.request.body.clone()),
+            admission,
+        };
+        (template, pieces)
+    }
+
+    async fn hook_of(&self, element: Element, host: &dyn Host) -> NewHook {
+        let request = self.request;
+        let head = element
+            .flaw()
+            .and(self.head_of_rest.as_ref())
+            .unwrap_or(&self.head);
+        NewHook {
+            request: ankusa_net::internal::with_body(head, element.body().clone()),
+            source: Rc::clone(&request.source),
+            id: match request.is_released && mutations::is("release_mints_element_ids") {
+                true => {
+                    let random = fingerprint::random_bits(host, element.body()).await;
+                    Minter::new(0).mint(request.received_at_ms, random)
+                }
+                false => element.id(self.rule, host).await,
+            },
+            // Each element has its own deadline, or every retry of a slow batch would end at the same element.
+            started_us: host.mono_us(),
+            tags: Some(Box::new(Tags {
+                admission: Some(Rc::clone(&self.admission)),
+                single: self.single.clone(),
+                ..Tags::of(element)
+            })),
+            ..*request
+        }
+    }
+
+    /// Whether this result of one element keeps the later ones from being submitted.
+    fn is_ended_by(&self, submitted: &Result<Submitted, NotStored>) -> bool {
+        match submitted {
+            // Nobody resends the rest of a kept batch, so it continues after an element that is carried.
+            Err(NotStored::Unavailable(Outcome::IntakePending)) => {
+                !self.request.is_kept_in_outage()
+            }
+            Err(NotStored::Unavailable(_) | NotStored::Limited(_)) => true,
+            Err(NotStored::Duplicate(_) | NotStored::Kept(_)) | Ok(_) => false,
+        }
+    }
+}
 
 /// What became of the elements so far.
 #[derive(Default)]
@@ -51,98 +156,52 @@ impl<D: Disk> Ingest<D> {
         rule: &Split,
         is_wanted: &mut dyn FnMut(HookId) -> bool,
     ) -> (Option<Outcome>, Response) {
-        let (source, pause) = (&hook.source, || routing::yield_if_due(&*self.host));
-        let of_batch = hook
-            .request
-            .head()
-            .header("content-type")
-            .unwrap_or_default();
-        let found = async {
-            if hook.verification == Verification::Flagged {
-                return Err(SplitError::Flagged);
-            }
-            let encoding = hook.request.head().header("content-encoding");
-            let limits = SplitLimits::REQUEST.of_request(self.body_bytes_max(source), encoding);
-            let memory = &self.services.batch_memory;
-            let (pieces, reserved) =
-                routing::split_within(memory, rule, &hook.request.body, limits, pause).await?;
-            let fits =
-                |head: &Request| head.head_bytes().len() * pieces.len() <= limits.repeated_bytes;
-            let head = element_head(&hook.request, source, element::content_type(of_batch, rule))
-                .filter(fits);
-            Ok((head.ok_or(SplitError::LargeHead)?, pieces, reserved))
-        };
+        let split = async { Some(self.split_request(hook, rule).await) };
         let late = async {
             self.until_wait_is_late(hook).await;
             None
         };
-        let (head, pieces, _reserved) = match async { Some(found.await) }.or(late).await {
-            Some(Ok(found)) => found,
-            Some(Err(error)) => return self.accept_whole(hook, rule, &error).await,
-            None => return self.answer(hook, NotStored::Unavailable(Outcome::Overload)),
-        };
-        let head_of_rest = pieces
-            .last()
-            .filter(|last| last.flaw.is_some())
-            .and_then(|_| element_head(&hook.request, source, of_batch));
-        let head_of =
-            |element: &Element| element.flaw().and(head_of_rest.as_ref()).unwrap_or(&head);
+        match split.or(late).await {
+            Some(Ok((batch, _reserved))) => self.commit_batch(hook, rule, batch, is_wanted).await,
+            Some(Err(error)) => self.accept_whole(hook, rule, &error).await,
+            None => self.answer(hook, NotStored::Unavailable(Outcome::Overload)),
+        }
+    }
+
+    async fn split_request(
+        &self,
+        hook: &NewHook,
+        rule: &Split,
+    ) -> Result<(Batch, routing::Reserved), SplitError> {
+        if hook.verification == Verification::Flagged {
+            return Err(SplitError::Flagged);
+        }
+        let encoding = hook.request.head().header("content-encoding");
+        let limits = SplitLimits::REQUEST.of_request(self.body_bytes_max(&hook.source), encoding);
+        let memory = &self.services.batch_memory;
+        let pause = || routing::yield_if_due(&*self.host);
+        let (pieces, reserved) =
+            routing::split_within(memory, rule, &hook.request.body, limits, pause).await?;
+        Ok((Batch::new(hook, rule, pieces, limits)?, reserved))
+    }
+
+    /// Commits the elements window by window, and responds for all of them.
+    async fn commit_batch(
+        &self,
+        hook: &mut NewHook,
+        rule: &Split,
+        batch: Batch,
+        is_wanted: &mut dyn FnMut(HookId) -> bool,
+    ) -> (Option<Outcome>, Response) {
+        let (template, pieces) = Template::new(hook, rule, batch);
         let count = pieces.len();
-        let single = pieces[0].is_single.then(|| hook.request.body.clone());
-        let sizes = pieces
-            .iter()
-            .map(|piece| head.head_bytes().len() + piece.body.len() + piece.context.len());
-        let admission = Admission::new(
-            Amount::new(count as u64, sizes.sum::<usize>() as u64),
-            hook.is_released,
-        );
-        let prepare = async |element: Element| NewHook {
-            request: ankusa_net::internal::with_body(head_of(&element), element.body().clone()),
-            source: Rc::clone(source),
-            id: match hook.is_released && mutations::is("release_mints_element_ids") {
-                true => {
-                    let random = fingerprint::random_bits(&*self.host, element.body()).await;
-                    Minter::new(0).mint(hook.received_at_ms, random)
-                }
-                false => element.id(rule, &*self.host).await,
-            },
-            // Each element has its own deadline, or every retry of a slow batch would end at the same element.
-            started_us: self.host.mono_us(),
-            tags: Some(Box::new(Tags {
-                admission: Some(Rc::clone(&admission)),
-                single: single.clone(),
-                ..Tags::of(element)
-            })),
-            ..*hook
-        };
-        // One at a time, the elements are committed in their order. That is slow only if a claim must wait.
-        let is_serial =
-            self.claims.is_local() || source.routing().is_some_and(RoutingConfig::has_sequence);
         let mut elements = Element::all(hook.id, pieces).peekable();
-        let (mut tally, mut written) = (Tally::default(), Vec::new());
-        // Nobody resends the rest of such a batch, so it continues after an element that is carried.
-        let is_kept = hook.is_kept_in_outage();
-        let ends_batch = |submitted: &Result<Submitted, NotStored>| match submitted {
-            Err(NotStored::Unavailable(Outcome::IntakePending)) => !is_kept,
-            Err(NotStored::Unavailable(_) | NotStored::Limited(_)) => true,
-            Err(NotStored::Duplicate(_) | NotStored::Kept(_)) | Ok(_) => false,
-        };
-        while elements.peek().is_some() && (tally.failure.is_none() || is_kept) {
-            let (mut window, mut claiming) = (Vec::with_capacity(count.min(WINDOW)), Vec::new());
-            for element in elements.by_ref().take(WINDOW) {
-                let mut element = prepare(element).await;
-                match is_serial {
-                    _ if !is_wanted(element.id) => {}
-                    true => window.push(self.submit(&mut element).await),
-                    false => claiming.push(async move { self.submit(&mut element).await }),
-                }
-                if window.last().is_some_and(ends_batch) {
-                    break;
-                }
-                pause().await;
-            }
-            window.extend(join_all(claiming).await);
-            let has_refusal = window.iter().any(ends_batch);
+        let mut tally = Tally::default();
+        let mut written = Vec::new();
+        while elements.peek().is_some() && (tally.failure.is_none() || hook.is_kept_in_outage()) {
+            let next = elements.by_ref().take(WINDOW);
+            let window = self.submit_window(&template, next, is_wanted).await;
+            let has_refusal = window.iter().any(|result| template.is_ended_by(result));
             self.confirm_all(std::mem::replace(&mut written, window), &mut tally)
                 .await;
             if has_refusal {
@@ -162,6 +221,34 @@ impl<D: Disk> Ingest<D> {
             Some(outcome),
             answers::batch(first, hook.id, count, tally.duplicates),
         )
+    }
+
+    /// Begins the commit of `elements`, and returns the result for each in their order.
+    async fn submit_window(
+        &self,
+        template: &Template<'_>,
+        elements: impl Iterator<Item = Element>,
+        is_wanted: &mut dyn FnMut(HookId) -> bool,
+    ) -> Vec<Result<Submitted, NotStored>> {
+        // One at a time, the elements are committed in their order. That is slow only if a claim must wait.
+        let routing = template.request.source.routing();
+        let is_serial = self.claims.is_local() || routing.is_some_and(RoutingConfig::has_sequence);
+        let mut window = Vec::with_capacity(elements.size_hint().0);
+        let mut claiming = Vec::new();
+        for element in elements {
+            let mut element = template.hook_of(element, &*self.host).await;
+            match is_serial {
+                _ if !is_wanted(element.id) => {}
+                true => window.push(self.submit(&mut element).await),
+                false => claiming.push(async move { self.submit(&mut element).await }),
+            }
+            if window.last().is_some_and(|last| template.is_ended_by(last)) {
+                break;
+            }
+            routing::yield_if_due(&*self.host).await;
+        }
+        window.extend(join_all(claiming).await);
+        window
     }
 
     /// Completes at the deadline of a request that can wait for the memory to decompress its body.
@@ -284,6 +371,11 @@ impl<D: Disk> Ingest<D> {
             metrics.add_at(metric, 0, by);
         }
     }
+}
+
+fn content_type(hook: &NewHook) -> &[u8] {
+    let head = hook.request.head();
+    head.header("content-type").unwrap_or_default()
 }
 
 /// A request with the headers that also hold for an element.

@@ -45,10 +45,10 @@ pub(crate) fn expansion_limit(body: &[u8]) -> usize {
 
 impl<'b> Chunks<'b> {
     pub(crate) fn of(body: &'b [u8]) -> Self {
-        Chunks::up_to(body, EXPANDED_BYTES_MAX)
+        Chunks::up_to(body, expansion_limit(body).min(EXPANDED_BYTES_MAX))
     }
 
-    /// `bytes_max` limits only a decompressed body.
+    /// `bytes_max` limits only a decompressed body. The limit on the ratio does not apply.
     pub(crate) fn up_to(body: &'b [u8], bytes_max: usize) -> Self {
         if !is_gzip(body) {
             return Chunks::Plain(body.chunks(SCAN_STEP_BYTES));
@@ -56,7 +56,7 @@ impl<'b> Chunks<'b> {
         Chunks::Gzip(Box::new(Gzip {
             decoder: MultiGzDecoder::new(Input(body.take(INPUT_STEP_BYTES as u64))),
             buffer: vec![0; SCAN_STEP_BYTES],
-            left: expansion_limit(body).min(bytes_max),
+            left: bytes_max,
         }))
     }
 

@@ -161,7 +161,13 @@ pub(super) fn bodies_differ(source: &Source, original: HookId, id: HookId) -> bo
         return fingerprint::differ(original, id);
     };
     let has_bucket = source.routing().is_some_and(|own| own.group_by.is_some());
-    let mask = if has_bucket { 0xFFF } else { u32::MAX };
+    let has_wide_index = [original, id]
+        .into_iter()
+        .any(element_id::may_have_wide_index);
+    let mask = match has_bucket || has_wide_index {
+        true => 0xFFF,
+        false => u32::MAX,
+    };
     (element_id::is_derived(original) || !rule.key.is_fingerprint_hashed)
         && (element_id::fingerprint(original) ^ element_id::fingerprint(id)) & mask != 0
 }
@@ -209,7 +215,7 @@ impl<'a> StoredBatch<'a> {
             .iter()
             .map(|(name, value)| name.len() + value.len())
             .sum();
-        ((head_bytes + hook.target.len()) * pieces.len() <= limits.repeated_bytes).then_some((
+        ((head_bytes + hook.target.len()) * pieces.len() <= limits.head_bytes).then_some((
             StoredBatch {
                 hook,
                 source,

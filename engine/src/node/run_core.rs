@@ -445,6 +445,10 @@ async fn serve(
         batch_memory: crate::routing::BatchMemory::new(
             config.queue.max_bytes / core.port.cores() as u64,
         ),
+        large_batches: home.map(|_| crate::ingest::large_batch::LargeBatches {
+            shared: Arc::clone(&core.node.limits.large_batches),
+            log: core.intake.as_ref().map(|intake| Arc::clone(&intake.log)),
+        }),
         request_deadline: Duration::from_millis(config.http.limits.request_deadline_ms),
         gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
     };

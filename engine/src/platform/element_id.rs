@@ -13,6 +13,9 @@
 //! | 20 | The rest of the tag |
 //! | 12 | The rest of the fingerprint |
 //!
+//! In a batch of more than 16,384 elements, the 14 bits have only the upper part of the index. Its lowest 12 bits
+//! replace the upper part of the fingerprint, so such an element has no room for a group.
+//!
 //! Two requests of one core never share the first 64 bits. Requests of different cores in the same millisecond
 //! share both these and the tag with a probability of 1 in 2^32.
 
@@ -26,7 +29,10 @@ const REQUEST_BIT: u128 = 1 << 75;
 const LOWER_HALF: u128 = u64::MAX as u128;
 const VARIANT: u128 = 1 << 63;
 const TAG: u128 = 0xF000_FFFF_F000;
-const INDEXES: usize = 1 << 14;
+/// The most elements whose index fits its 14 bits, so that the ID has room for a group.
+pub(crate) const GROUPED_ELEMENTS_MAX: usize = 1 << 14;
+/// The highest value of those bits in a larger batch, which has at most 100,001 hooks.
+const WIDE_INDEX_MAX: u128 = 100_000 >> 12;
 
 fn bits(id: HookId) -> u128 {
     u128::from_be_bytes(id.0)
@@ -38,8 +44,7 @@ fn tag(request: HookId) -> u128 {
 
 /// The id of the element at `index` among `count`.
 pub(crate) fn derive(request: HookId, index: usize, count: usize, fingerprint: u32) -> HookId {
-    // Only a replay splits a batch whose index needs more bits. Its elements claim no key and get no bucket.
-    let position = match count > INDEXES {
+    let position = match count > GROUPED_ELEMENTS_MAX {
         true => ((index >> 12) as u128) << 48 | (index as u128 & 0xFFF) << 32,
         false => (index as u128) << 48 | u128::from(fingerprint >> 12 & 0xFFF) << 32,
     };
@@ -60,6 +65,12 @@ pub(crate) fn fingerprint(id: HookId) -> u32 {
         true => (bits(id) >> 20 & 0xFF_F000 | bits(id) & 0xFFF) as u32,
         false => (bits(id) & 0xFF_FFFF) as u32,
     }
+}
+
+/// Whether only the lowest 12 bits of [`fingerprint`] can be trusted, because the others may be a part of the index.
+/// An ID does not show the size of its batch, so this also holds for the first elements of a small one.
+pub(crate) fn may_have_wide_index(id: HookId) -> bool {
+    is_derived(id) && bits(id) >> 48 & 0x3FFF <= WIDE_INDEX_MAX
 }
 
 /// Whether `ids_in` yields the request of the element `id`.
@@ -120,7 +131,7 @@ mod tests {
     #[test]
     fn elements_sort_in_order_and_are_covered_only_by_themselves_and_their_request() {
         let [request, other] = [REQUEST, REQUEST + 1].map(|bits| HookId(bits.to_be_bytes()));
-        for count in [3, INDEXES, INDEXES + 1] {
+        for count in [3, GROUPED_ELEMENTS_MAX, GROUPED_ELEMENTS_MAX + 1] {
             let ids = Vec::from_iter((0..count).map(|at| derive(request, at, count, !(at as u32))));
             assert!(ids.is_sorted_by(|a, b| a < b));
             assert!(ids.iter().all(|id| covers(&[request, other], *id)));
@@ -128,6 +139,16 @@ mod tests {
             assert!(!covers(&ids[1..], ids[0]) && !covers(&ids, request));
             assert!(ErasedSet([request].into()).contains(&ids[2]));
         }
+    }
+
+    #[test]
+    fn every_element_of_a_wide_batch_is_known_to_lack_a_part_of_its_fingerprint() {
+        let id = |index, count| derive(HookId(REQUEST.to_be_bytes()), index, count, 0xAB_CDEF);
+        for index in [0, 4_096, 100_000] {
+            assert!(may_have_wide_index(id(index, 100_001)));
+            assert_eq!(fingerprint(id(index, 100_001)) & 0xFFF, 0xDEF);
+        }
+        assert!(!may_have_wide_index(id(25, 26)));
     }
 
     #[test]

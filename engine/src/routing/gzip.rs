@@ -73,7 +73,7 @@ pub(super) async fn for_reading<F: Future<Output = ()>>(
             small => return small,
         }
     }
-    decompress(body, READ_BYTES_MAX, pause).await
+    decompress(body, expansion_limit(body).min(READ_BYTES_MAX), pause).await
 }
 
 /// The bytes that the decompressed batches of one core may take.
@@ -111,12 +111,15 @@ impl BatchMemory {
         bytes_max: usize,
         pause: &impl Fn() -> F,
     ) -> Result<(Bytes, Reserved), MissingKey> {
-        assert!(bytes_max >= SMALL_BYTES_MAX, "a small batch is within it");
         if !is_gzip(body) {
             return Ok((body.clone(), None));
         }
         if body.len() <= SMALL_BYTES_MAX {
-            match self.small.expand(body, SMALL_BYTES_MAX, pause).await {
+            match self
+                .small
+                .expand(body, SMALL_BYTES_MAX.min(bytes_max), pause)
+                .await
+            {
                 Err(MissingKey::ExpansionLimit) => {}
                 small => return small,
             }
@@ -141,9 +144,7 @@ impl Budget {
         bytes_max: usize,
         pause: &impl Fn() -> F,
     ) -> Result<(Bytes, Reserved), MissingKey> {
-        let bound = expansion_limit(body)
-            .min(bytes_max)
-            .min(self.bytes as usize);
+        let bound = bytes_max.min(self.bytes as usize);
         let reserved = Arc::clone(&self.free)
             .acquire_many_owned(bound as u32)
             .await;

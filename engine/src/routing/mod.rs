@@ -35,7 +35,7 @@ pub(crate) use request::Request;
 pub(crate) use scans::{BodyScan, BodyScans};
 pub(crate) use select::{Decision, Skipped, skipped_sinks};
 pub(crate) use shape::{Shaped, hints, shape};
-pub(crate) use split::{Piece, SplitError, SplitLimits, split, split_within};
+pub(crate) use split::{Piece, Shortage, SplitError, SplitLimits, split, split_within};
 
 use crate::config::routing::RoutingConfig;
 use crate::dedupe::MissingKey;

@@ -3,6 +3,8 @@
 //! Each element is an ordinary hook, and the response is 2xx only if all of them are committed or duplicates.
 //! The limits [admit](super::admission) a batch whole, but a fault can leave a part of it stored. No element holds
 //! its claim while it waits for another, so batches that overlap cannot deadlock.
+//!
+//! A request that exceeds the ordinary limits continues in [`super::large_batch`].
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,10 +34,10 @@ use crate::routing::{self, Piece, SplitError, SplitLimits};
 use crate::syntax::{CREDENTIAL, describes_body};
 
 /// The elements that are submitted together. The next ones are prepared while these are written.
-const WINDOW: usize = 256;
+pub(super) const WINDOW: usize = 256;
 
 /// A request that has been split. Nothing of it is stored yet.
-struct Batch {
+pub(super) struct Batch {
     /// The headers that the elements share.
     head: Request,
     /// Never empty.
@@ -44,7 +46,7 @@ struct Batch {
 
 impl Batch {
     /// Fails if the headers of all elements together would exceed the limit.
-    fn new(
+    pub(super) fn new(
         hook: &NewHook,
         rule: &Split,
         pieces: Vec<Piece>,
@@ -52,13 +54,13 @@ impl Batch {
     ) -> Result<Batch, SplitError> {
         let content_type = element::content_type(content_type(hook), rule);
         let head = element_head(&hook.request, &hook.source, content_type)
-            .filter(|head| head.head_bytes().len() * pieces.len() <= limits.repeated_bytes)
+            .filter(|head| head.head_bytes().len() * pieces.len() <= limits.head_bytes)
             .ok_or(SplitError::LargeHead)?;
         Ok(Batch { head, pieces })
     }
 
     /// The number of hooks, and their approximate size.
-    fn size(&self) -> Amount {
+    pub(super) fn size(&self) -> Amount {
         let head_bytes = self.head.head_bytes().len();
         let sizes = self
             .pieces
@@ -162,8 +164,12 @@ impl<D: Disk> Ingest<D> {
             None
         };
         match split.or(late).await {
-            Some(Ok((batch, _reserved))) => self.commit_batch(hook, rule, batch, is_wanted).await,
-            Some(Err(error)) => self.accept_whole(hook, rule, &error).await,
+            Some(Ok((batch, _reserved))) => {
+                self.commit_batch(hook, rule, batch, is_wanted, &mut |_| WINDOW)
+                    .await
+            }
+            // Boxed, so that its state does not enlarge the future of every other batch.
+            Some(Err(error)) => Box::pin(self.accept_large(hook, rule, error, is_wanted)).await,
             None => self.answer(hook, NotStored::Unavailable(Outcome::Overload)),
         }
     }
@@ -176,8 +182,7 @@ impl<D: Disk> Ingest<D> {
         if hook.verification == Verification::Flagged {
             return Err(SplitError::Flagged);
         }
-        let encoding = hook.request.head().header("content-encoding");
-        let limits = SplitLimits::REQUEST.of_request(self.body_bytes_max(&hook.source), encoding);
+        let limits = self.ordinary_limits(hook);
         let memory = &self.services.batch_memory;
         let pause = || routing::yield_if_due(&*self.host);
         let (pieces, reserved) =
@@ -185,21 +190,32 @@ impl<D: Disk> Ingest<D> {
         Ok((Batch::new(hook, rule, pieces, limits)?, reserved))
     }
 
-    /// Commits the elements window by window, and responds for all of them.
-    async fn commit_batch(
+    pub(super) fn ordinary_limits(&self, hook: &NewHook) -> SplitLimits {
+        let encoding = hook.request.head().header("content-encoding");
+        SplitLimits::REQUEST.of_request(self.body_bytes_max(&hook.source), encoding)
+    }
+
+    /// Commits the elements window by window, and responds for all of them. `next_window` gets the number of
+    /// submitted elements, and returns the size of the next window.
+    pub(super) async fn commit_batch(
         &self,
         hook: &mut NewHook,
         rule: &Split,
         batch: Batch,
         is_wanted: &mut dyn FnMut(HookId) -> bool,
+        next_window: &mut dyn FnMut(usize) -> usize,
     ) -> (Option<Outcome>, Response) {
         let (template, pieces) = Template::new(hook, rule, batch);
         let count = pieces.len();
         let mut elements = Element::all(hook.id, pieces).peekable();
         let mut tally = Tally::default();
         let mut written = Vec::new();
+        let mut submitted = 0;
         while elements.peek().is_some() && (tally.failure.is_none() || hook.is_kept_in_outage()) {
-            let next = elements.by_ref().take(WINDOW);
+            let size = next_window(submitted);
+            assert!(size > 0, "an empty window would never end the batch");
+            submitted += size;
+            let next = elements.by_ref().take(size);
             let window = self.submit_window(&template, next, is_wanted).await;
             let has_refusal = window.iter().any(|result| template.is_ended_by(result));
             self.confirm_all(std::mem::replace(&mut written, window), &mut tally)
@@ -274,7 +290,7 @@ impl<D: Disk> Ingest<D> {
         of_source.min(of_tenant.unwrap_or(u64::MAX))
     }
 
-    async fn accept_whole(
+    pub(super) async fn accept_whole(
         &self,
         hook: &mut NewHook,
         rule: &Split,

@@ -6,6 +6,7 @@ pub(super) mod admission;
 mod batch;
 pub(crate) mod counts;
 mod handler;
+pub(crate) mod large_batch;
 mod previous_key;
 mod refusal;
 pub(crate) mod reply;
@@ -129,6 +130,8 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) batch_memory: crate::routing::BatchMemory,
     /// Limits the wait for `batch_memory`.
     pub(crate) request_deadline: std::time::Duration,
+    /// Without it, a batch beyond the ordinary limits is stored whole.
+    pub(crate) large_batches: Option<large_batch::LargeBatches>,
     pub(crate) order: Option<std::sync::Arc<crate::routing::order::NodeOrder>>,
 }
 
@@ -188,6 +191,7 @@ impl<D: Disk> Ingest<D> {
             arrivals: None,
             gaps: CoreGaps::default(),
             order: None,
+            large_batches: None,
             batch_memory: crate::routing::BatchMemory::unlimited(),
             request_deadline: std::time::Duration::from_secs(60),
         };

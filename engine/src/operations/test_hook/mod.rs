@@ -236,7 +236,7 @@ pub(crate) fn prepare(
         let elements = futures_lite::future::block_on(crate::routing::split(
             split,
             &body,
-            crate::routing::SplitLimits::REQUEST,
+            crate::routing::SplitLimits::REQUEST.for_large_batch(false),
             crate::routing::never_yield,
         ));
         draft.body = elements

@@ -130,6 +130,11 @@ impl Headroom {
         state.shards.values().any(|shard| shard.free_bytes == 0) || state.check_disk(bytes).is_ok()
     }
 
+    /// The memory that is left below [`PAUSE_PERCENT`] of the limit.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        lock(&self.0).memory_bytes.unwrap_or(u64::MAX)
+    }
+
     pub(crate) fn check_memory(&self, bytes: u64) -> Result<(), Shortage> {
         let fits = lock(&self.0).memory_bytes.is_none_or(|left| bytes < left);
         fits.then_some(()).ok_or(Shortage::Memory)

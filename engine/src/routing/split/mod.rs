@@ -14,17 +14,29 @@ use bytes::Bytes;
 use super::gzip::{self, BatchMemory, Reserved};
 use crate::config::split::{Remedy, Split, Unsplit};
 use crate::dedupe::{MissingKey, expansion_limit};
+use crate::platform::element_id::GROUPED_ELEMENTS_MAX;
 
 /// Common HTTP servers accept 8 KiB for all headers together.
 const CONTEXT_BYTES_MAX: usize = 4 << 10;
 const OTHER_ENCODINGS: [&str; 7] = ["zstd", "br", "deflate", "zlib", "snappy", "lz4", "compress"];
 const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
 
+/// What one element takes until its batch is committed: its piece, its entry in the index and its dedupe key.
+const ELEMENT_MEMORY_BYTES: usize = 256;
+
 #[derive(Clone, Copy)]
 pub(crate) struct SplitLimits {
     elements: usize,
-    /// Applies to the headers of all elements together, and again to their contexts.
-    pub(crate) repeated_bytes: usize,
+    /// Applies to the headers of all elements together.
+    pub(crate) head_bytes: usize,
+    /// Applies to the contexts of all elements together.
+    context_bytes: usize,
+    /// Applies to a decompressed body.
+    expanded_bytes: usize,
+    /// Whether a gzip body may also expand only to [`expansion_limit`].
+    limits_ratio: bool,
+    /// Whether each ID needs room for a group.
+    has_groups: bool,
     /// The body limit of the source.
     body_bytes: usize,
     /// Set if the request declares an encoding that the node cannot read.
@@ -32,18 +44,54 @@ pub(crate) struct SplitLimits {
 }
 
 impl SplitLimits {
+    /// A request within these limits is always split. One beyond them is a *large batch*.
     pub(crate) const REQUEST: SplitLimits = SplitLimits {
         elements: 10_000,
-        repeated_bytes: 32 << 20,
+        head_bytes: 32 << 20,
+        context_bytes: 32 << 20,
+        expanded_bytes: gzip::READ_BYTES_MAX,
+        limits_ratio: true,
+        has_groups: false,
         body_bytes: gzip::READ_BYTES_MAX,
         encoding: None,
     };
     /// No provider waits for a replay.
     pub(crate) const REPLAY: SplitLimits = SplitLimits {
-        elements: 100_000,
-        repeated_bytes: 128 << 20,
-        ..SplitLimits::REQUEST
+        head_bytes: 128 << 20,
+        context_bytes: 128 << 20,
+        ..SplitLimits::REQUEST.for_large_batch(false)
     };
+
+    /// The limits within which a node splits a request if it has the time and the room.
+    pub(crate) const fn for_large_batch(self, has_groups: bool) -> SplitLimits {
+        SplitLimits {
+            elements: 100_000,
+            limits_ratio: false,
+            has_groups,
+            ..self
+        }
+    }
+
+    /// Lowers the limits until a batch within them takes at most `bytes` of memory.
+    pub(crate) fn within_memory(self, bytes: usize) -> SplitLimits {
+        SplitLimits {
+            elements: self.elements.min(bytes / 2 / ELEMENT_MEMORY_BYTES),
+            context_bytes: self.context_bytes.min(bytes / 4),
+            expanded_bytes: self.expanded_bytes.min(bytes / 4),
+            ..self
+        }
+    }
+
+    /// Whether `error` comes from one of these limits that is lower than in `other`.
+    pub(crate) fn is_stricter_than(self, other: SplitLimits, error: &SplitError) -> bool {
+        match error {
+            SplitError::TooMany(_) | SplitError::TooManyLines(_) => self.elements < other.elements,
+            SplitError::LargeHead => self.context_bytes < other.context_bytes,
+            SplitError::LargeExpansion(_) => self.expanded_bytes < other.expanded_bytes,
+            SplitError::Ratio => self.limits_ratio && !other.limits_ratio,
+            _ => false,
+        }
+    }
 
     /// The limits for a request with this `Content-Encoding`, to a source with this body limit.
     pub(crate) fn of_request(self, body_bytes: u64, encoding: Option<&[u8]>) -> SplitLimits {
@@ -53,6 +101,7 @@ impl SplitLimits {
         };
         SplitLimits {
             body_bytes: body_bytes as usize,
+            expanded_bytes: (body_bytes as usize).max(gzip::READ_BYTES_MAX),
             encoding: OTHER_ENCODINGS.into_iter().find(is_declared),
             ..self
         }
@@ -100,6 +149,29 @@ pub(crate) enum SplitError {
     LargeExpansion(usize),
     #[error("the body expands to more than 100 times its size")]
     Ratio,
+    #[error("it has more than {GROUPED_ELEMENTS_MAX} elements, which is the limit with group_by")]
+    TooManyForGroups,
+    #[error("an element exceeds the source's max_body_bytes after decompression")]
+    LargeElement,
+    #[error(transparent)]
+    Shortage(#[from] Shortage),
+}
+
+/// What the node has lacked to split a large batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Shortage {
+    #[error("its elements would have taken more than half of http.limits.request_deadline_ms")]
+    Time,
+    #[error("the node had too little free memory for its elements")]
+    Memory,
+    #[error("large batches already held half of queue.max_bytes, or this one exceeds that")]
+    Queue,
+    #[error("the store had too little room for its elements")]
+    Store,
+    #[error("its elements would have exceeded the tenant's max_queue or max_queue_bytes")]
+    Quota,
+    #[error("intake.pending had too little room to keep its elements during an outage")]
+    Pending,
 }
 
 impl SplitError {
@@ -114,10 +186,12 @@ impl SplitError {
 
     fn remedy(&self) -> Remedy {
         match self {
-            SplitError::TooMany(_) | SplitError::TooManyLines(_) | SplitError::LargeHead => {
-                Remedy::Replay
-            }
-            SplitError::LargeExpansion(_) => Remedy::BodyLimit,
+            SplitError::TooMany(_)
+            | SplitError::TooManyLines(_)
+            | SplitError::TooManyForGroups
+            | SplitError::LargeHead
+            | SplitError::Shortage(_) => Remedy::Replay,
+            SplitError::LargeExpansion(_) | SplitError::LargeElement => Remedy::BodyLimit,
             SplitError::Encoding(_) => Remedy::Gzip,
             SplitError::Ratio => Remedy::NoCompression,
             SplitError::Body(_) | SplitError::Line(_) => Remedy::Format,
@@ -164,18 +238,15 @@ pub(crate) async fn split_within<F: Future<Output = ()>>(
     limits: SplitLimits,
     pause: impl Fn() -> F,
 ) -> Result<(Vec<Piece>, Reserved), SplitError> {
-    let bytes_max = limits.body_bytes.max(gzip::READ_BYTES_MAX);
-    let (json, reserved) =
-        memory
-            .expand(body, bytes_max, &pause)
-            .await
-            .map_err(|error| match error {
-                MissingKey::ExpansionLimit if expansion_limit(body) <= bytes_max => {
-                    SplitError::Ratio
-                }
-                MissingKey::ExpansionLimit => SplitError::LargeExpansion(bytes_max),
-                error => error.into(),
-            })?;
+    let bytes_max = limits.expanded_bytes;
+    let by_ratio =
+        Some(expansion_limit(body)).filter(|max| limits.limits_ratio && *max <= bytes_max);
+    let expanded = memory.expand(body, by_ratio.unwrap_or(bytes_max), &pause);
+    let (json, reserved) = expanded.await.map_err(|error| match error {
+        MissingKey::ExpansionLimit if by_ratio.is_some() => SplitError::Ratio,
+        MissingKey::ExpansionLimit => SplitError::LargeExpansion(bytes_max),
+        error => error.into(),
+    })?;
     if json.starts_with(ZSTD_MAGIC) {
         return Err(SplitError::Encoding("zstd"));
     }
@@ -185,10 +256,14 @@ pub(crate) async fn split_within<F: Future<Output = ()>>(
         Err(error) => error.remedy() == Remedy::Format,
     };
     // Compressed bytes can contain a valid line. But a proxy may also have decoded the body and left the header.
-    match limits.encoding.filter(|_| is_malformed) {
-        Some(name) => Err(SplitError::Encoding(name)),
-        None => Ok((pieces?, reserved)),
+    if let Some(name) = limits.encoding.filter(|_| is_malformed) {
+        return Err(SplitError::Encoding(name));
     }
+    let pieces = pieces?;
+    if limits.has_groups && pieces.len() > GROUPED_ELEMENTS_MAX {
+        return Err(SplitError::TooManyForGroups);
+    }
+    Ok((pieces, reserved))
 }
 
 async fn split_plain<F: Future<Output = ()>>(

@@ -185,6 +185,38 @@ fn a_compressed_batch_expands_to_the_body_limit_and_names_its_obstacle() {
         count(&compress(&vec![b' '; 1_100_000], 6), 8_000_000, ""),
         Err(SplitError::Ratio)
     );
+    let repeated = compress("{\"a\":1}\n".repeat(90_000).as_bytes(), 6);
+    let large_count = |body: &Bytes, limits: SplitLimits| {
+        let pause = crate::routing::never_yield;
+        block_on(split(&Split::default(), body, limits, pause)).map(|all| all.len())
+    };
+    let padded = compress(
+        format!("1{}\n", " ".repeat(2_000)).repeat(700).as_bytes(),
+        6,
+    );
+    let large = SplitLimits::REQUEST.for_large_batch(false);
+    let grouped = SplitLimits::REQUEST.for_large_batch(true);
+    let lines = |count| Bytes::from("1\n".repeat(count));
+    for (body, limits, expected) in [
+        (&padded, SplitLimits::REQUEST, Err(SplitError::Ratio)),
+        (&padded, large, Ok(700)),
+        (&padded, SplitLimits::REPLAY, Ok(700)),
+        (
+            &padded,
+            large.within_memory(4 << 20),
+            Err(SplitError::LargeExpansion(1 << 20)),
+        ),
+        (&repeated, large, Ok(90_000)),
+        (
+            &repeated,
+            large.within_memory(4 << 20),
+            Err(SplitError::TooManyLines(8_192)),
+        ),
+        (&lines(16_384), grouped, Ok(16_384)),
+        (&lines(16_385), grouped, Err(SplitError::TooManyForGroups)),
+    ] {
+        assert_eq!(large_count(body, limits), expected);
+    }
     let zstd = zstd::bulk::compress(b"{}\n[]\n1\n", 1).unwrap();
     assert_eq!(
         count(&zstd.into(), 1_000, ""),

@@ -233,7 +233,7 @@ impl<F: Future<Output = ()>, P: Fn() -> F> Walk<'_, P> {
         for run in &mut runs {
             self.context_bytes
                 .update(|bytes| bytes + run.items.len() * (before.len() + after.len()));
-            if self.context_bytes.get() > self.limits.repeated_bytes {
+            if self.context_bytes.get() > self.limits.context_bytes {
                 return Err(SplitError::LargeHead);
             }
             run.before = [before, &run.before].concat();

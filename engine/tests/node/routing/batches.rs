@@ -202,7 +202,7 @@ fn status_gives_the_step_that_splits_a_batch() {
     let sink = Sink::start(200);
     let node = start_with(&sink, "", "verify: none, split: { lines: true }", "");
     for (headers, body, step) in [
-        ("", &*"1\n".repeat(10_001), "A replay or resend is enough"),
+        ("", &*"1\n".repeat(100_001), "A replay or resend is enough"),
         ("content-encoding: br\r\n", "x\n1", "use gzip"),
         ("", "[\n{},\n{}\n]", "set split: { json: $ }"),
     ] {

@@ -4,6 +4,7 @@ mod batch_presets;
 mod batches;
 mod filters;
 mod groups;
+mod large_batches;
 mod operator;
 mod recipes;
 mod request_shape;

@@ -22,7 +22,7 @@ fn no_filter_on_the_body_and_no_debounce_drops_a_whole_batch() {
     );
     let node = Node::start_as(sink.address, &[], &format!("{DISK}{ARCHIVE}"), &source);
     let entries = [
-        json!([{ "events": bounces(10_001) }]),
+        json!([{ "events": bounces(16_385) }]),
         json!([{ "items": bounces(20) }]),
         json!([{ "events": [], "items": bounces(1) }]),
         json!([{ "events": bounces(1), "items": bounces(1) }]),
@@ -86,7 +86,13 @@ fn every_kind_of_replay_splits_a_whole_batch_under_the_current_settings() {
 #[test]
 fn a_replay_splits_a_batch_that_was_too_large_for_a_request() {
     let sink = Sink::start(200);
-    let node = start_with(&sink, "", "verify: none, split: $", "when: body.n == 10000");
+    let quota = "rate_limits: { default: { max_queue: 10000 } }\n";
+    let node = start_with(
+        &sink,
+        quota,
+        "verify: none, split: $",
+        "when: body.n == 10000",
+    );
     let batch = bounces(10_001);
     node.post("pay", &batch);
     replay_archive(&node);

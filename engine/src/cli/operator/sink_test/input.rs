@@ -147,13 +147,14 @@ impl Sample {
             .endpoint
             .max_body_bytes
             .unwrap_or(config.http.max_body_bytes);
-        let pieces = futures_lite::future::block_on(routing::split(
-            rule,
-            &batch,
-            SplitLimits::REQUEST
-                .of_request(body_bytes, encoding.map(|[_, value]| value.as_bytes())),
-            never_yield,
-        ));
+        let encoding = encoding.map(|[_, value]| value.as_bytes());
+        let mut limits = SplitLimits::REQUEST.of_request(body_bytes, encoding);
+        if config.has_wal() {
+            let routing = source.endpoint.options.routing.as_ref();
+            limits = limits.for_large_batch(routing.is_some_and(|own| own.group_by.is_some()));
+        }
+        let pieces =
+            futures_lite::future::block_on(routing::split(rule, &batch, limits, never_yield));
         Some(pieces.map(|pieces| {
             Element::all(HookId::default(), pieces)
                 .map(sample)

@@ -1,0 +1,94 @@
+//! Batches of more than 10,000 elements, and those that compress very well.
+
+use super::batches::{bodies, start_with};
+use super::*;
+use crate::reload::problem;
+
+const LINES: &str = "verify: none, split: { lines: true }";
+/// An unoptimized node on a busy host needs more time than the default allows.
+const PATIENT_MS: &str = "60000";
+
+fn lines(ids: std::ops::Range<u32>) -> Vec<u8> {
+    let line = |id| format!("{{\"id\":{id}}}\n").into_bytes();
+    ids.flat_map(line).collect()
+}
+
+/// Lines of `bytes` each, in a gzip body that is less than a hundredth of their size.
+fn stack_traces(count: u32, bytes: usize) -> Vec<u8> {
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), Default::default());
+    for id in 0..count {
+        writeln!(gzip, "{}", json!({ "id": id, "trace": "x".repeat(bytes) })).unwrap();
+    }
+    let body = gzip.finish().unwrap();
+    assert!(body.len() * 100 < count as usize * bytes);
+    body
+}
+
+/// Starts a node whose sink is paused, so that the store keeps every hook.
+fn start(deadline_ms: &str, settings: &str, keys: &str) -> Node {
+    let sink = Sink::start(200);
+    let sinks = [http_sink(&sink, "out", "paused: true")];
+    let env = [
+        ("ANKUSA_NODE_CORES", "1"),
+        ("ANKUSA_HTTP_LIMITS_REQUEST_DEADLINE_MS", deadline_ms),
+    ];
+    let source = source(&format!("{LINES}{keys}"), &sinks);
+    Node::start_as(sink.address, &env, settings, &source)
+}
+
+fn stored(node: &Node) -> Value {
+    node.get("/v1/wal").1["wal"]["hooks"].clone()
+}
+
+#[test]
+fn a_batch_that_compresses_well_is_split() {
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", LINES, "");
+    let body = stack_traces(70, 20_000);
+    assert_eq!(post_raw(&node, "pay", "", &body).0, 201);
+    until_finished(&node);
+    assert_eq!(BTreeSet::from_iter(bodies(&sink, "out")).len(), 70);
+    assert!(problem(&node, "batch_unsplit").is_null());
+}
+
+#[test]
+#[ignore = "slow: second tier"]
+fn a_retry_in_a_batch_of_another_size_is_a_duplicate_and_no_mismatch() {
+    let node = start(PATIENT_MS, DISK, "");
+    // The IDs of the second batch have another layout than those of the others.
+    for ids in [0..100, 0..16_500, 16_000..16_600] {
+        assert_eq!(post_raw(&node, "pay", "", &lines(ids)).0, 201);
+    }
+    assert_eq!(stored(&node), 16_600);
+    assert!(problem(&node, "dedupe_mismatch").is_null());
+    assert_eq!(post_raw(&node, "pay", "", br#"{"id":5000,"x":1}"#).0, 201);
+    assert!(problem(&node, "dedupe_mismatch").is_object());
+}
+
+#[test]
+fn a_large_batch_is_stored_whole_if_anything_could_refuse_an_element() {
+    let many = lines(0..10_001);
+    let quota = format!("{DISK}rate_limits: {{ default: {{ max_queue: 5000 }} }}\n");
+    let small_store = "wal: { segment_bytes: 2 MiB, max_live_hooks: 12000 }\n";
+    let grouped = lines(0..16_385);
+    let long_line = stack_traces(1, 1_100_000);
+    for (deadline_ms, settings, keys, body, cause) in [
+        (
+            PATIENT_MS,
+            DISK,
+            ", group_by: body.id",
+            &grouped,
+            "group_by",
+        ),
+        (PATIENT_MS, DISK, "", &long_line, "an element exceeds"),
+        (PATIENT_MS, &quota, "", &many, "max_queue"),
+        (PATIENT_MS, small_store, "", &many, "too little room"),
+        ("1000", DISK, "", &grouped, "request_deadline_ms"),
+    ] {
+        let node = start(deadline_ms, settings, keys);
+        assert_eq!(post_raw(&node, "pay", "", body).0, 201, "{cause}");
+        assert_eq!(stored(&node), 1, "{cause}");
+        let problem = problem(&node, "batch_unsplit").to_string();
+        assert!(problem.contains(cause), "{problem}");
+    }
+}

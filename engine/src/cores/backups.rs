@@ -340,7 +340,7 @@ impl Backups {
     /// Takes the final backup of the closed shards in every store at once, and calls `tick` while it
     /// waits. Returns true if at least one store completed the backup within `timeout`.
     pub fn last(&self, timeout: Duration, tick: impl FnMut()) -> bool {
-        self.last_on(&System::REAL, timeout, || (), tick, |_, _| false)
+        self.last_on(&System::REAL, timeout, || (), tick, |_, _| None)
     }
 
     /// Shortens the final backup by copying what the open shards have so far. The result tells whether
@@ -361,14 +361,15 @@ impl Backups {
     }
 
     /// Like [`Backups::last`]. If backups are enabled, `meanwhile` runs during the backup. `gives_up`
-    /// gets a store and its mark at the start of this call, and can end the wait for that store.
+    /// gets a store and its mark at the start of this call, and ends the wait for that store by returning the
+    /// bytes that it lacks.
     pub(crate) fn last_on(
         &self,
         system: &System,
         timeout: Duration,
         meanwhile: impl FnOnce(),
         mut tick: impl FnMut(),
-        gives_up: impl Fn(&Backups, CopyMark) -> bool,
+        gives_up: impl Fn(&Backups, CopyMark) -> Option<u64>,
     ) -> bool {
         if !self.is_on() {
             return true;
@@ -381,11 +382,21 @@ impl Backups {
         meanwhile();
         let mut has_succeeded = false;
         for (store, (began, done)) in self.stores().zip(pending) {
-            let has_ended = wait(system, &done, end, &mut tick, || gives_up(store, began));
+            let end = wait(system, &done, end, &mut tick, || gives_up(store, began));
             store.shared.is_given_up.store(true, Ordering::SeqCst);
-            if !has_ended {
-                tracing::warn!("the final backup to {} timed out", store.place());
+            match end {
+                WaitEnd::Finished => {}
+                WaitEnd::TimedOut => {
+                    tracing::warn!("the final backup to {} timed out", store.place());
+                }
+                WaitEnd::GivenUp { lacking_bytes } => tracing::warn!(
+                    "gave up the final backup to {}, because at least {} MiB remained and could not be uploaded \
+                     in time; the intake log has those hooks, so a replacement recovers them",
+                    store.place(),
+                    lacking_bytes.div_ceil(1 << 20)
+                ),
             }
+            let has_ended = matches!(end, WaitEnd::Finished);
             has_succeeded |= has_ended && store.runs().2.error.is_none();
         }
         has_succeeded
@@ -412,20 +423,31 @@ impl Backups {
     }
 }
 
+/// Why the wait for a final backup has ended.
+#[derive(Clone, Copy)]
+enum WaitEnd {
+    Finished,
+    TimedOut,
+    GivenUp { lacking_bytes: u64 },
+}
+
 fn wait(
     system: &System,
     done: &Receiver<()>,
     end: Instant,
     tick: &mut impl FnMut(),
-    gives_up: impl Fn() -> bool,
-) -> bool {
+    gives_up: impl Fn() -> Option<u64>,
+) -> WaitEnd {
     loop {
         tick();
         let left = system.until(end);
         match system.recv_timeout(done, left.min(Duration::from_millis(100))) {
-            Ok(()) => return true,
-            Err(RecvTimeoutError::Timeout) if !left.is_zero() && !gives_up() => {}
-            Err(_) => return false,
+            Ok(()) => return WaitEnd::Finished,
+            Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
+            Err(_) => return WaitEnd::TimedOut,
+        }
+        if let Some(lacking_bytes) = gives_up() {
+            return WaitEnd::GivenUp { lacking_bytes };
         }
     }
 }

@@ -84,24 +84,25 @@ fn bytes_in_log(core: &Core) -> Option<u64> {
 }
 
 impl EarlyEnd {
-    /// Whether to stop waiting for a store. `began` is its mark at the start of the final backup.
-    pub(super) fn applies(&self, store: &Backups, began: CopyMark) -> bool {
+    /// If the node should stop waiting for a store, the bytes that the store still lacks at least. `began` is its
+    /// mark at the start of the final backup.
+    pub(super) fn given_up_bytes(&self, store: &Backups, began: CopyMark) -> Option<u64> {
         let shared = &store.shared;
         // The backup of an earlier process may refer to another log.
-        let Some(completed) = *lock(&shared.completed) else {
-            return false;
-        };
+        let completed = (*lock(&shared.completed))?;
         let now = shared.mark(&self.system);
         let files = shared.most_files.load(Ordering::SeqCst).max(1);
-        completed.run >= shared.needed_run.load(Ordering::SeqCst)
+        let progress = Progress {
+            hurried: shared.hurried.get().copied().unwrap_or(began),
+            began,
+            now,
+            stored_bytes: completed.bytes_whole + now.bytes - completed.copied_bytes,
+            buffer_bytes: files as u64 * FILE_TRANSFER_BYTES,
+        };
+        let gives_up = completed.run >= shared.needed_run.load(Ordering::SeqCst)
             && store.state(self.system.wall_ms()) == BackupState::Fresh
-            && self.cannot_finish(Progress {
-                hurried: shared.hurried.get().copied().unwrap_or(began),
-                began,
-                now,
-                stored_bytes: completed.bytes_whole + now.bytes - completed.copied_bytes,
-                buffer_bytes: files as u64 * FILE_TRANSFER_BYTES,
-            })
+            && self.cannot_finish(progress);
+        gives_up.then(|| self.live_bytes.saturating_sub(progress.stored_bytes))
     }
 
     fn cannot_finish(&self, progress: Progress) -> bool {

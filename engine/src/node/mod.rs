@@ -558,11 +558,7 @@ impl Node<'_> {
         }
         tracing::info!("taking the final backup");
         let early_end = self.early_end(timeout);
-        let gives_up = |store: &_, began| {
-            early_end
-                .as_ref()
-                .is_some_and(|own| own.applies(store, began))
-        };
+        let gives_up = |store: &_, began| early_end.as_ref()?.given_up_bytes(store, began);
         let (watchdog, beats) = (&mut self.watchdog, &self.beats);
         if !self.backups.last_on(
             &self.state.system,

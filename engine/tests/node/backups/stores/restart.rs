@@ -172,7 +172,7 @@ fn the_hooks_of_a_drain_are_copied_while_the_node_accepts_more() {
 const FINAL_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stops a node whose backlog takes minutes to upload, and loses its host. Returns how long the final backup had.
-fn stop_with_a_backlog(before_stop: impl Fn(&Site)) -> Duration {
+fn stop_with_a_backlog(before_stop: impl Fn(&Site), warning: &str) -> Duration {
     let (mut site, proxy) = supervised();
     site.set("ANKUSA_NODE_MEMORY_BYTES", "1GiB");
     site.set("ANKUSA_WAL_SEGMENT_BYTES", "16 MiB");
@@ -190,6 +190,7 @@ fn stop_with_a_backlog(before_stop: impl Fn(&Site)) -> Duration {
     assert!(site.node.child.wait().unwrap().success());
     let waited = began.elapsed();
     assert_says(site.node.log(), "the final backup did not complete");
+    assert_says(site.node.log(), warning);
     proxy.limit_uploads(u32::MAX);
     site.lose_host();
     site.serve();
@@ -200,7 +201,7 @@ fn stop_with_a_backlog(before_stop: impl Fn(&Site)) -> Duration {
 #[test]
 #[ignore = "slow: second tier"]
 fn a_final_backup_that_cannot_finish_ends_before_its_timeout() {
-    assert!(stop_with_a_backlog(|_| ()) < FINAL_BACKUP_TIMEOUT);
+    assert!(stop_with_a_backlog(|_| (), "MiB remained") < FINAL_BACKUP_TIMEOUT);
 }
 
 #[test]
@@ -209,5 +210,5 @@ fn a_final_backup_gets_its_whole_timeout_if_a_backup_was_requested() {
     let request = |site: &Site| {
         assert_eq!(site.node.order("POST", "/v1/backups", &json!({})).0, 202);
     };
-    assert!(stop_with_a_backlog(request) >= FINAL_BACKUP_TIMEOUT);
+    assert!(stop_with_a_backlog(request, " timed out") >= FINAL_BACKUP_TIMEOUT);
 }

@@ -48,6 +48,16 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
+    /// The number of cores that have not answered, if the store of every other core is up. `store` is then `down`,
+    /// but nothing points to the disk.
+    pub(crate) fn late_cores(&self) -> usize {
+        let answers = || self.cores.iter().flatten();
+        match answers().all(|state| *state == StoreState::Up) {
+            true => self.cores.len() - answers().count(),
+            false => 0,
+        }
+    }
+
     fn into_words(self) -> Whole {
         let cores = self.cores.into_iter().map(|own| own.map(StoreState::word));
         Whole {

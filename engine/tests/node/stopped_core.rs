@@ -71,6 +71,7 @@ fn no_partial_result_looks_complete() {
         });
         let text = command(&["status"]);
         assert!(text.contains("incomplete, because a core"), "{text}");
+        assert!(!text.contains("disk errors"), "{text}");
     });
     drop(stuck);
     let (status, wal) = node.get("/v1/wal");

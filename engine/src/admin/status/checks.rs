@@ -26,6 +26,8 @@ use crate::shard::mismatches::Mismatch;
 #[derive(Default)]
 pub(super) struct Inputs {
     pub(super) silent_cores: usize,
+    /// The cores whose silence is the only reason why the store counts as down.
+    pub(super) late_cores: usize,
     /// The newest hook whose dedupe key was evicted.
     pub(super) evicted: Option<ankusa_wal::HookId>,
     pub(super) traffic: Report,
@@ -51,7 +53,10 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(acme.and_then(|problem| lock(&problem.0).clone()));
     set.extend(problems::find(
         view,
-        inputs.silent_cores,
+        problems::Unanswered {
+            status: inputs.silent_cores,
+            readiness: inputs.late_cores,
+        },
         capacity::nearest_limit(
             &config,
             crate::health::memory::problem(core).is_some(),

@@ -150,6 +150,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     });
     let mut inputs = checks::Inputs {
         silent_cores: reports.iter().filter(|report| report.is_err()).count(),
+        late_cores: ready.late_cores(),
         traffic,
         ..checks::Inputs::default()
     };

@@ -71,7 +71,7 @@ fn of_node(results: &mut Results) {
             let status = status(json!({ part: members }));
             results.add(
                 &format!("{part}/{state}"),
-                problems::find(&status, 0, Limit::Disk, |_| 0),
+                problems::find(&status, Default::default(), Limit::Disk, |_| 0),
             );
         }
     }

@@ -28,16 +28,27 @@ const FREE_HOOKS: &str =
 #[derive(Default)]
 struct Problems(Vec<Problem>);
 
+const SLOW_CORE_STEP: &str = "Check the node's log and the CPU load of the host.";
+
+/// How many cores have not answered each of two requests in time.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Unanswered {
+    pub(super) status: usize,
+    /// Zero if a core that did answer has reported a fault of its store.
+    pub(super) readiness: usize,
+}
+
 /// The problems of the node, apart from its sinks.
 pub(super) fn find(
     status: &Status,
-    silent_cores: usize,
+    unanswered: Unanswered,
     limit: Limit,
     gauge: impl Fn(Metric) -> u64,
 ) -> Vec<Problem> {
     let mut found = Problems::default();
     let has_large_quarantine = gauge(Metric::QuarantineBytes) > gauge(Metric::StoreLiveBytes) / 4;
-    status.store.iter().for_each(|store| {
+    let store = status.store.iter().filter(|_| unanswered.readiness == 0);
+    store.for_each(|store| {
         found.check_store(
             store,
             limit,
@@ -46,7 +57,18 @@ pub(super) fn find(
         )
     });
     status.intake.iter().for_each(|log| found.check_intake(log));
+    if unanswered.readiness > 0 && unanswered.status == 0 {
+        found.error(
+            Code::CoreUnavailable,
+            &format!(
+                "Cores that did not answer the readiness check in time: {}.",
+                unanswered.readiness
+            ),
+            SLOW_CORE_STEP,
+        );
+    }
     if !status.ready
+        && unanswered.readiness == 0
         && found
             .0
             .iter()
@@ -58,11 +80,11 @@ pub(super) fn find(
             "Check the node's log. It may be starting, stopping, or waiting for a backup or the intake log.",
         );
     }
-    if silent_cores > 0 {
+    if let silent_cores @ 1.. = unanswered.status {
         found.error(
             Code::CoreUnavailable,
             &format!("Cores that do not respond and are missing from the counts: {silent_cores}."),
-            "Check the node's log and the CPU load of the host.",
+            SLOW_CORE_STEP,
         );
     }
     status
@@ -474,7 +496,11 @@ mod tests {
     use super::*;
 
     fn find(status: &Status, silent_cores: usize, gauge: impl Fn(Metric) -> u64) -> Vec<Problem> {
-        let mut found = super::find(status, silent_cores, Limit::Disk, gauge);
+        let unanswered = Unanswered {
+            status: silent_cores,
+            readiness: 0,
+        };
+        let mut found = super::find(status, unanswered, Limit::Disk, gauge);
         found.extend(status.sinks.iter().flat_map(|sink| of_sink(status, sink)));
         found
     }
@@ -583,6 +609,19 @@ mod tests {
                 warns,
                 "{free} {live}"
             );
+        }
+    }
+
+    #[test]
+    fn a_late_core_is_not_a_fault_of_the_store() {
+        let view = status_with(&json!({ "ready": false, "store": { "state": "down" } }));
+        for (status, readiness, expected) in [
+            (0, 1, &[Code::CoreUnavailable][..]),
+            (1, 1, &[Code::CoreUnavailable]),
+            (1, 0, &[Code::StoreUnavailable, Code::CoreUnavailable]),
+        ] {
+            let found = super::find(&view, Unanswered { status, readiness }, Limit::Disk, |_| 0);
+            assert_eq!(Vec::from_iter(found.iter().map(|own| own.code)), expected);
         }
     }
 

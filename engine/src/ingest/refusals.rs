@@ -29,6 +29,13 @@ pub(super) fn not_found(head: &Head<'_>, is_hook: bool) {
     }
 }
 
+/// Logs a request that may be for a managed source that the node has not read yet.
+pub(super) fn unread_source(head: &Head<'_>) {
+    let path = head.path();
+    let path = path[..path.len().min(PATH_BYTES_MAX)].escape_ascii();
+    crate::log_limited!(warn, LOG_INTERVAL, %path, "request refused with 503: the node has not yet read the shared settings, which may have a source with this path");
+}
+
 /// Logs a 413. `bytes` is the announced length, if there is one. `node_limit` is `http.max_body_bytes`.
 pub(super) fn too_large(source: &Source, bytes: Option<u64>, limit: u64, node_limit: u64) {
     let endpoint = &source.endpoint;

@@ -315,7 +315,7 @@ impl SourceTable {
     }
 
     /// Whether a path without a source may belong to a managed source that the node does not know yet.
-    pub(super) fn may_be_unread(&self, path: &[u8]) -> bool {
+    pub(crate) fn may_be_unread(&self, path: &[u8]) -> bool {
         let managed = self.managed.get();
         path.starts_with(&self.prefix) && managed.is_some_and(ManagedTable::may_be_incomplete)
     }

@@ -21,7 +21,7 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
                 problem.severity,
                 problem.code,
                 Subject::Node,
-                "Hooks got 404, because no source on this node has their path.",
+                "Hooks were refused, because this node knows no source with their path.",
                 Advice::new()
                     .run("See the paths", "ankusa status")
                     .step("If a provider uses one, correct its URL or add the source."),

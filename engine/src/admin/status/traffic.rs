@@ -171,11 +171,21 @@ fn silent_source(silent: &Silent) -> Problem {
 fn unknown_path(unknown: &UnknownPath, accepted: u64) -> Problem {
     // The console shows text between backticks as a command.
     let (path, requests) = (unknown.path.replace('`', "%60"), unknown.requests);
+    let (result, advice) = match unknown.may_be_unread {
+        true => (
+            "got 503: the node has not yet read the shared settings, which may have a source with that path",
+            Advice::new().run("Check the access to the backup store", "ankusa doctor"),
+        ),
+        false => (
+            "got 404: no source on this node has that path",
+            wrong_path(&[]),
+        ),
+    };
     Problem::new(
         Severity::error_if(accepted == 0),
         Code::UnknownSource,
         Subject::Path(unknown.path.clone()),
-        format!("{requests} hooks for \"{path}\" got 404: no source on this node has that path."),
-        wrong_path(&[]).step(RESEND),
+        format!("{requests} hooks for \"{path}\" {result}."),
+        advice.step(RESEND),
     )
 }

@@ -118,7 +118,9 @@ fn explain(cause: Cause) -> &'static str {
         Cause::Verification => "requests failed verification",
         Cause::ProviderKey => "the provider's key was unavailable",
         Cause::TooLarge => "requests were too large",
-        Cause::UnknownSource => "requests got 404, because no source had their path",
+        Cause::UnknownSource => {
+            "requests were refused, because the node knew no source with their path"
+        }
         Cause::InvalidRequest => "requests had a wrong method, or were invalid or incomplete",
         Cause::Silence => "no hook arrived within expect_every_ms",
         Cause::QuarantineExpired => "hooks expired in quarantine",

@@ -71,6 +71,8 @@ pub(crate) struct UnknownPath {
     pub path: String,
     pub requests: u64,
     pub is_problem: bool,
+    /// The node responds 503, because the path may belong to a managed source that it has not read yet.
+    pub may_be_unread: bool,
 }
 
 /// The traffic history of a node.
@@ -233,6 +235,7 @@ impl TrafficMonitor {
             }
             report.unknown_paths.push(UnknownPath {
                 is_problem,
+                may_be_unread: sources.may_be_unread(path.as_bytes()),
                 path,
                 requests,
             });

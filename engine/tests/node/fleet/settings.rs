@@ -116,6 +116,9 @@ fn a_replacement_asks_for_a_retry_until_it_has_read_the_sources_that_its_backup_
     for path in ["/webhooks/acme/pay", "/webhooks/acme.pay"] {
         assert_eq!(status(path), 503, "{path}");
     }
+    (0..10).for_each(|_| assert_eq!(status("/webhooks/acme/pay"), 503));
+    assert!(until_problem(&a, "unknown_source").contains("got 503"));
+    a.until_logged("has not yet read the shared settings");
     assert_eq!(status("/other"), 404);
     assert_eq!(status("/webhooks/app"), 201);
     fleet.block_settings(false);

@@ -77,7 +77,10 @@ impl<D: Disk> Ingest<D> {
     ) -> Response {
         let sources = self.sources();
         let origin = sources.origin_of_misdirected(head, route);
-        log::not_found(head, origin.is_some());
+        match refusal {
+            Unrouted::UnreadSource => log::unread_source(head),
+            _ => log::not_found(head, origin.is_some()),
+        }
         if origin.is_some() {
             self.traffic.not_found(head.path());
             self.sample_refusal(Refused {

@@ -153,7 +153,7 @@ pub(in crate::cli) fn run(
         ReplayCommand::Show { job, wait } => {
             let view = context.get(&format!("{ROUTE}/{}", job.id))?;
             return match wait {
-                true => follow(context, view, None, job.format),
+                true => follow(context, view, None, None, job.format),
                 false => print(context, &view, job.format),
             };
         }
@@ -223,17 +223,25 @@ pub(super) fn start(
             ),
         );
     }
-    let (mut total, mut is_complete) = (None, true);
+    let named = request.ids.as_ref().filter(|_| kind == "events");
+    let named = named.map(|ids| std::collections::BTreeSet::from_iter(ids).len() as u64);
+    let mut total = None;
+    let mut is_complete = true;
+    let mut waits = args.wait;
     if args.wait || asks || needs_match(&request) {
         let count = count(context, &request)?;
-        is_complete = match (kind, &request.ids) {
-            ("events", None) => super::search::is_resend_complete(context, &request.filter)?,
-            _ => kind != "events" || count.complete,
-        };
+        if kind == "events" && named.is_none() {
+            is_complete = super::search::is_resend_complete(context, &request.filter)?;
+        }
+        // A count can run out of time, but the job continues. Only its end shows whether it has found every hook.
+        if !waits && !count.complete && named.is_some_and(|named| count.matched < named) {
+            eprintln!("The count has not found every hook, so the command waits for the job.");
+            waits = true;
+        }
         if needs_match(&request) && is_complete {
             check_match(context, &request, &count)?;
         }
-        if !args.wait {
+        if !waits {
             warn_if_skipped(context, names, kind, count.skipped);
         }
         warn_if_upgrade(&count);
@@ -241,7 +249,7 @@ pub(super) fn start(
         if asks && (count.matched > 0 || !count.complete) && ask(&question)? != Some(true) {
             return Err(Failure::Failed("cancelled; nothing was sent"));
         }
-        if kind == "events" && !asks && !args.wait && !args.format.json {
+        if kind == "events" && !asks && !waits && !args.format.json {
             eprintln!("Resending {}.", matched(&count, kind));
         }
         total = count.complete.then(|| count.matched + count.skipped);
@@ -257,8 +265,8 @@ pub(super) fn start(
         let _ = count(context, &request);
     }
     let view = context.call("POST", ROUTE, &request)?;
-    match args.wait {
-        true => follow(context, view, total, args.format)?,
+    match waits {
+        true => follow(context, view, total, named, args.format)?,
         false => print(context, &view, args.format)?,
     }
     is_complete.then_some(()).ok_or(INCOMPLETE)
@@ -291,11 +299,12 @@ fn count(context: &Context<'_>, request: &ReplayRequest) -> Result<Response<DryR
     count
 }
 
-/// Shows the progress of a job until it stops or reports an error.
+/// Shows the progress of a job until it stops or reports an error. `named` is the number of IDs that a resend names.
 fn follow(
     context: &mut Context<'_>,
     mut job: Response<Replay>,
     total: Option<u64>,
+    named: Option<u64>,
     format: Format,
 ) -> Result<(), Failure> {
     let id = text(&job.id);
@@ -314,7 +323,7 @@ fn follow(
     progress.end();
     print(context, &job, format)?;
     match job.state.as_str() {
-        "done" if job.incomplete => Err(INCOMPLETE),
+        "done" if job.incomplete && named.is_none_or(|named| job.moved < named) => Err(INCOMPLETE),
         "done" if job.moved == 0 => Err(Failure::Failed(
             "the replay finished without queuing a hook",
         )),

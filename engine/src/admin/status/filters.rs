@@ -68,14 +68,30 @@ fn dropped_query(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) 
 }
 
 fn missing_key(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) -> Option<Problem> {
-    let reason = options.key_counts.never_found(since_ms)?;
+    let run = options.key_counts.long_run(since_ms)?;
+    let source = names.full_name();
     let source_options = names.name_options();
+    let (code, finding) = match run.follows_a_key {
+        true => (
+            Code::DedupeKeyStopped,
+            format!(
+                "The last {} hooks of source {source} have not had its dedupe key",
+                run.hooks
+            ),
+        ),
+        false => (
+            Code::DedupeKeyMissing,
+            format!(
+                "No hook of source {source} has had its dedupe key since the source was loaded"
+            ),
+        ),
+    };
     Some(Problem::warning(
-        Code::DedupeKeyMissing,
+        code,
         Subject::source(names),
         format!(
-            "No hook of source {} has had its dedupe key since the source was loaded, so the sender's retries are delivered again. In the latest, {reason}.",
-            names.full_name()
+            "{finding}, so the sender's retries are delivered again. In the latest, {}.",
+            run.reason
         ),
         Advice::new()
             .run(

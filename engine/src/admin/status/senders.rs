@@ -9,7 +9,7 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
     let mut has_unknown_path = false;
     problems.into_iter().filter_map(move |mut listed| {
         let problem = &mut listed.problem;
-        if problem.code == Code::HooksGap {
+        if matches!(problem.code, Code::HooksGap | Code::DedupeKeyStopped) {
             return None;
         }
         if problem.code == Code::UnknownSource {
@@ -50,6 +50,7 @@ mod tests {
             Problem::warning(Code::UnknownSource, path("/a"), text, ""),
             Problem::warning(Code::UnknownSource, path(text), text, ""),
             Problem::warning(Code::DedupeMismatch, Subject::Node, text, ""),
+            Problem::warning(Code::DedupeKeyStopped, Subject::Node, text, ""),
         ]);
         let told = Vec::from_iter(for_notification(set.into_sorted()));
         let [paths, mismatch] = &told[..] else {

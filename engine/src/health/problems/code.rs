@@ -151,6 +151,7 @@ codes! {
     BatchLinesInvalid = "batch_lines_invalid", Source, General, Harmless;
     QueryNotForwarded = "query_not_forwarded", Source, General, Harmless;
     DedupeKeyMissing = "dedupe_key_missing", Source, Own, Harmless;
+    DedupeKeyStopped = "dedupe_key_stopped", Source, Never, Harmless;
     DedupeMismatch = "dedupe_mismatch", Source, Own, Loss;
     DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);
     GroupMissing = "group_missing", Source, General, Harmless;

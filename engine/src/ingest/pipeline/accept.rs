@@ -354,7 +354,7 @@ impl<D: Disk> Ingest<D> {
         }
         let counts = &source.endpoint.config.options.key_counts;
         // A test hook is made to have the key.
-        if !counts.was_found() && !is_whole && source.test.is_none() {
+        if (key.is_err() || !counts.is_healthy()) && !is_whole && source.test.is_none() {
             match &key {
                 Ok(_) if head.header("user-agent") == Some(TEST_AGENT.as_bytes()) => {}
                 Ok(_) => counts.note_found(),

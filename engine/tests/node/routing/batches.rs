@@ -486,3 +486,22 @@ fn status_warns_if_no_element_has_its_key_but_not_of_pings() {
         assert_eq!(problem(&node, "dedupe_key_missing").is_object(), warns);
     }
 }
+
+#[test]
+fn status_warns_of_a_long_run_without_the_key_after_hooks_that_had_it() {
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", "verify: none, split: $", "paused: true");
+    let keyed = |id: u32| json!([{ "id": id }]);
+    for (batch, warns) in [
+        (keyed(1), false),
+        (bounces(199), false),
+        (keyed(2), false),
+        (Value::from(vec![json!({ "type": "ping" }); 250]), false),
+        (bounces(199), true),
+        (keyed(3), false),
+    ] {
+        node.post("pay", &batch);
+        assert_eq!(problem(&node, "dedupe_key_stopped").is_object(), warns);
+        assert!(problem(&node, "dedupe_key_missing").is_null());
+    }
+}

@@ -31,7 +31,7 @@ groups:
         expr: |
           sum without (severity) (ankusa_problems{
             code!~"not_ready|disk_low|archive_behind|hooks_.*|(store|backup|settings|fleet)_.*|intake_(stuck|unavailable)|peer_(silent|rescue_(paused|incomplete|running))",
-            code!~"verification_failing|provider_unavailable|quarantine_refusing|source_silent|dedupe_(key_missing|key_stopped|mismatch|window_short)|backfill_rate_limited",
+            code!~"verification_failing|provider_unavailable|quarantine_refusing|source_silent|dedupe_(key_missing|key_stopped|mismatch|url_changes|window_short)|backfill_rate_limited",
             code!~"sink_(failing|paused)|dead_letters|backlog_old"})
         for: 10m
         labels: { severity: ticket }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ankusa_wal::Host;
 
 use crate::config::Config;
+use crate::config::dedupe_key::UrlRule;
 use crate::config::resolved::SourceOptions;
 use crate::config::routing::SinkRouting;
 use crate::health::problems::{Code, Problem, Set, Subject};
@@ -26,6 +27,7 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
         let names = source.id();
         found.extend(dropped_query(names, source.options(), since_ms));
         found.extend(missing_key(names, source.options(), since_ms));
+        found.extend(changing_urls(names, source.options(), since_ms));
         let Some(routing) = source.routing() else {
             continue;
         };
@@ -99,6 +101,23 @@ fn missing_key(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) ->
                 format!("ankusa sink test {source_options} --last 1"),
             )
             .step("Correct the source's dedupe, and reload."),
+    ))
+}
+
+fn changing_urls(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) -> Option<Problem> {
+    let UrlRule::Separate(repeats) = &options.urls else {
+        return None;
+    };
+    let retries = repeats.retries(since_ms)?;
+    Some(Problem::warning(
+        Code::DedupeUrlChanges,
+        Subject::source(names),
+        format!(
+            "At least {retries} events of source {} have arrived again with another query. Because of dedupe.per_url, each copy is delivered.",
+            names.full_name()
+        ),
+        Advice::from("If the copies are the sender's retries, set the source's dedupe.per_url to false, and reload.")
+            .step("If each URL needs its own copy, change nothing."),
     ))
 }
 

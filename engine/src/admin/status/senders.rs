@@ -3,13 +3,19 @@
 use crate::health::problems::{Code, Listed, Problem, Scope, Subject};
 use crate::platform::advice::Advice;
 
+const NOT_NOTIFIED: [Code; 3] = [
+    Code::HooksGap,
+    Code::DedupeKeyStopped,
+    Code::DedupeUrlChanges,
+];
+
 /// The problems as notifications report them. Anyone can choose a path, so one problem that quotes none stands
 /// for all unknown paths. `problems` has the most urgent first.
 pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Listed> {
     let mut has_unknown_path = false;
     problems.into_iter().filter_map(move |mut listed| {
         let problem = &mut listed.problem;
-        if matches!(problem.code, Code::HooksGap | Code::DedupeKeyStopped) {
+        if NOT_NOTIFIED.contains(&problem.code) {
             return None;
         }
         if problem.code == Code::UnknownSource {
@@ -51,6 +57,7 @@ mod tests {
             Problem::warning(Code::UnknownSource, path(text), text, ""),
             Problem::warning(Code::DedupeMismatch, Subject::Node, text, ""),
             Problem::warning(Code::DedupeKeyStopped, Subject::Node, text, ""),
+            Problem::warning(Code::DedupeUrlChanges, Subject::Node, text, ""),
         ]);
         let told = Vec::from_iter(for_notification(set.into_sorted()));
         let [paths, mismatch] = &told[..] else {

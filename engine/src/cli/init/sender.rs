@@ -160,7 +160,7 @@ impl SenderArgs {
                     "    dedupe: {{ {location}: {}, per_url: true }}",
                     literal(name)
                 ),
-                "",
+                "set per_url to false if a retry changes the query",
             );
         }
         let header = self.header.as_deref();
@@ -218,7 +218,9 @@ impl SenderArgs {
         };
         let repeats = match self.event_id {
             Some(_) => {
-                "A request with the ID of an earlier one is discarded, so no two events may share an ID."
+                "A request with the ID of an earlier one is discarded, so no two events may share an ID.\n\
+                 With per_url: true, that holds only within one URL, including its query. If the sender changes\n\
+                 the query of a retry, set per_url to false."
             }
             None => "Without --event-id, a request that the sender repeats is delivered again.",
         };

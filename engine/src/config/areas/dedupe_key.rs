@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::{DedupeKeyFrom, SourceConfig, VerifyConfig};
+use crate::config::resolved::url_repeats::UrlRepeats;
 use crate::config::text::{Rule, rule};
 use crate::config::values::Reader;
 use crate::platform::recent_hooks::RecentHooks;
@@ -26,7 +27,8 @@ pub(crate) enum UrlRule {
     Merge,
     /// They are duplicates and mismatches. Holds a hash of each hook's URL, for all cores.
     Report(Arc<RecentHooks>),
-    Separate,
+    /// They are different hooks.
+    Separate(Arc<UrlRepeats>),
 }
 
 impl PartialEq for UrlRule {
@@ -44,7 +46,7 @@ impl UrlRule {
             .flatten()
             .any(|part| part == "query" || part == "sub_path");
         match dedupe.has("per_url") {
-            true if dedupe.boolean("per_url") => UrlRule::Separate,
+            true if dedupe.boolean("per_url") => UrlRule::Separate(Arc::default()),
             false if forwards_url => UrlRule::Report(Arc::default()),
             _ => UrlRule::Merge,
         }

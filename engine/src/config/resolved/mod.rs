@@ -8,6 +8,7 @@ mod key_counts;
 mod options;
 mod source;
 mod stores;
+pub(crate) mod url_repeats;
 
 pub(super) use catalog::LazySources;
 pub(crate) use catalog::Sources;

@@ -153,6 +153,7 @@ codes! {
     DedupeKeyMissing = "dedupe_key_missing", Source, Own, Harmless;
     DedupeKeyStopped = "dedupe_key_stopped", Source, Never, Harmless;
     DedupeMismatch = "dedupe_mismatch", Source, Own, Loss;
+    DedupeUrlChanges = "dedupe_url_changes", Source, Never, Harmless;
     DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);
     GroupMissing = "group_missing", Source, General, Harmless;
     // Its prefix keeps it out of `AnkusaProblem` in the alert rules of earlier releases.

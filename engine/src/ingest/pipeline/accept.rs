@@ -366,7 +366,9 @@ impl<D: Disk> Ingest<D> {
             }
         }
         let key = key.inspect_err(|reason| self.observer.key_missing(source.index, *reason));
-        let key = urls::scoped(key.ok()?, source, head.target());
+        let key = key.ok()?;
+        urls::watch_for_retries(hook, &key);
+        let key = urls::scoped(key, source, head.target());
         Some(self.hashed(source, key, *ttl_s))
     }
 

@@ -179,6 +179,33 @@ fn an_event_id_deduplicates_and_a_new_sink_leaves_the_retries() {
 }
 
 #[test]
+fn status_names_per_url_if_retries_change_the_query_but_not_for_two_fixed_urls() {
+    let (node, notes) = init("--verify none --event-id json:uuid");
+    assert!(notes.contains("set per_url to false"), "{notes}");
+    let committed =
+        || node.metric(r#"ankusa_ingest_requests_total{source_id="sender",outcome="committed"}"#);
+    let mut ids = 0..;
+    let mut send = |queries: [&str; 2]| {
+        for id in ids.by_ref().take(25) {
+            for query in queries {
+                let body = format!(r#"{{"uuid":"u{id}"}}"#);
+                let target = format!("/webhooks/sender?{query}");
+                assert_eq!(post_to(node.ingest, &target, "", body.as_bytes()).0, 201);
+            }
+        }
+        crate::reload::problem(&node, "dedupe_url_changes")
+    };
+    assert!(send(["env=prod", "env=staging"]).is_null());
+    let retries = ["ver=1", "ver=1&retry_count=1"];
+    assert!(send(retries).to_string().contains("dedupe.per_url"));
+    assert_eq!(committed(), 100.0);
+    crate::reload::edit(&node, "per_url: true", "per_url: false");
+    node.reload();
+    assert!(send(retries).is_null());
+    assert_eq!(committed(), 125.0);
+}
+
+#[test]
 fn a_wrong_option_is_named_and_nothing_is_written() {
     let dir = tempfile::tempdir().unwrap();
     for (options, cause) in [

@@ -252,14 +252,32 @@ impl SourceTable {
         self.tenant_certificates.fetch.get_or_init(|| fetch);
     }
 
-    /// The source of a path that has a trailing slash or a sub-path. `tenant/source` takes
-    /// precedence over `source`.
-    fn parent(&self, path: &[u8]) -> Option<&Rc<Source>> {
+    /// The source of the file whose path precedes a trailing slash or a sub-path, and that sub-path. `tenant/source`
+    /// takes precedence over `source`.
+    fn above<'p>(&self, path: &'p [u8]) -> Option<(&Rc<Source>, &'p [u8])> {
         let slashes = (0..path.len()).filter(|&at| path[at] == b'/').take(2);
         let sources =
             slashes.filter_map(|at| Some((self.by_path.get(&path[..at])?, &path[at + 1..])));
-        let (source, sub_path) = sources.last()?;
+        sources.last()
+    }
+
+    /// The source that accepts a path with a trailing slash or a sub-path.
+    fn parent(&self, path: &[u8]) -> Option<&Rc<Source>> {
+        let (source, sub_path) = self.above(path)?;
         accepts_sub_path(source, sub_path).then_some(source)
+    }
+
+    /// For a path that no source accepts, the source that would accept it with `sub_paths`.
+    pub(super) fn without_sub_paths(&self, path: &[u8]) -> Option<Rc<Source>> {
+        let rest = path.strip_prefix(&*self.prefix)?;
+        let managed = || {
+            let key_bytes = memchr::memchr_iter(b'/', rest).nth(1)?;
+            self.managed.get()?.get(&rest[..key_bytes])
+        };
+        let in_file = self.above(rest).map(|(source, _)| Rc::clone(source));
+        in_file
+            .or_else(managed)
+            .filter(|source| !source.endpoint.config.sub_paths)
     }
 
     /// Adds the managed sources; only the first call has an effect.

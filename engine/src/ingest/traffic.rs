@@ -169,6 +169,9 @@ impl Traffic {
 
     /// Counts a new hook or a duplicate.
     pub(super) fn accepted(&self, source: &Rc<Source>, started_us: u64, is_test: bool) {
+        if is_test {
+            source.endpoint.config.options.near_misses.note_test_hook();
+        }
         self.update(source, |delta| {
             delta.all.accepted += 1;
             delta.all.tests += u64::from(is_test);

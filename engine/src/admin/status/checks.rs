@@ -138,6 +138,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         .filter_map(|row| super::drops::problem(&config, &nodes.node, row));
     report_many(host, &mut set, dropped).await;
     filters::check(host, &config, now_ms, &mut set).await;
+    set.extend(super::near_misses::problems(core, &config, now_ms).await);
     report_many(host, &mut set, traffic::problems(&inputs.traffic)).await;
     report_many(host, &mut set, inputs.of_cores).await;
     report_many(host, &mut set, crate::pull::warnings(core)).await;

@@ -22,6 +22,7 @@ mod intake;
 mod loss;
 mod mismatches;
 mod missed;
+mod near_misses;
 pub(super) mod notifications;
 #[cfg(test)]
 mod pinned;

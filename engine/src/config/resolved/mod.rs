@@ -5,6 +5,7 @@ mod catalog;
 mod credentials;
 mod fixed;
 mod key_counts;
+pub(crate) mod near_misses;
 mod options;
 mod source;
 mod stores;

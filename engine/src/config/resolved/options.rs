@@ -24,6 +24,7 @@ pub(crate) struct SourceOptions {
     pub(crate) ignores_mismatch: bool,
     pub(crate) previous_key: Option<PreviousKey>,
     pub(crate) key_counts: Arc<super::key_counts::KeyCounts>,
+    pub(crate) near_misses: Arc<super::near_misses::NearMisses>,
     pub(crate) expect_every_ms: Option<u64>,
     pub(crate) reply: Option<Arc<ReplyRule>>,
     pub(crate) urls: UrlRule,

@@ -166,6 +166,7 @@ codes! {
     Quarantined = "quarantined", Source, General, Counted;
     RequestsDropped = "requests_dropped", Source, General, Gap(Dropped);
     SourceOnSeveralNodes = "source_on_several_nodes", Source, General, Harmless;
+    SourceOnlyRefuses = "source_only_refuses", Source, General, Harmless;
     SourceQuarantining = "source_quarantining", Source, General, Counted;
     SourceSilent = "source_silent", Source, Own, Gap(Silence);
     UnknownSource = "unknown_source", Source, General, Gap(UnknownSource);

@@ -206,6 +206,36 @@ fn status_names_per_url_if_retries_change_the_query_but_not_for_two_fixed_urls()
 }
 
 #[test]
+fn status_names_the_setting_that_refuses_the_only_sender_of_an_unverified_source() {
+    let (mut node, _) = init("--verify none");
+    let refuse = |node: &Node, count, method, path: &str, status| {
+        let body = serde_json::json!({ "id": 1 });
+        for _ in 0..count {
+            let path = format!("/webhooks/sender{path}");
+            assert_eq!(node.call(node.ingest, method, &path, Some(&body)).0, status);
+        }
+        crate::reload::problem(node, "source_only_refuses")
+    };
+    // A test hook does not show that the sender gets through.
+    expect(&node, "send --source sender", 0, &[]);
+    assert!(refuse(&node, 9, "GET", "?order=1", 405).is_null());
+    assert!(
+        refuse(&node, 1, "GET", "?order=1", 405)
+            .to_string()
+            .contains("methods")
+    );
+    assert!(
+        refuse(&node, 1, "POST", "/v1/batch", 404)
+            .to_string()
+            .contains("sub_paths")
+    );
+    assert!(refuse(&node, 1, "POST", "", 201).is_null());
+    node.kill();
+    node.start_again(&[]);
+    assert!(refuse(&node, 20, "GET", "", 405).is_null());
+}
+
+#[test]
 fn a_wrong_option_is_named_and_nothing_is_written() {
     let dir = tempfile::tempdir().unwrap();
     for (options, cause) in [

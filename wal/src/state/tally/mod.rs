@@ -161,6 +161,19 @@ pub fn of_shard(state: &State) -> Hourly {
         .unwrap_or_default()
 }
 
+/// The sum of a source's `counters` over all hours that are kept.
+pub fn total_of_source(state: &State, tenant: &[u8], source: &[u8], counters: &[u8]) -> u64 {
+    let name = [tenant, b"/", source, b"/"].concat();
+    let Some(at) = state.tally.by_name.get(&name[..]) else {
+        return 0;
+    };
+    let counts = state.tally.series[*at as usize]
+        .counts
+        .range(0..HOURS.end as u32);
+    let wanted = counts.filter(|(_, counter, _)| counters.contains(counter));
+    wanted.map(|(_, _, count)| count).sum()
+}
+
 /// The number of stored counts. Each takes 16 bytes of memory and 12 in a checkpoint.
 pub fn entries(state: &State) -> usize {
     state.tally.entries

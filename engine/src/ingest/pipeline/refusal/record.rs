@@ -9,6 +9,7 @@ use ankusa_wal::Disk;
 use ankusa_wal::internal::tally::{self, Owner};
 
 use super::{Kind, Labels, Metric, Refusal, Unrouted, failure_label};
+use crate::config::resolved::near_misses::NearMiss;
 use crate::ingest::arrivals::Refused;
 use crate::ingest::counts::{REFUSED, REFUSED_KEPT, REFUSED_STRAY, Sender, Unverified};
 use crate::ingest::marks::Origin;
@@ -29,6 +30,9 @@ impl<D: Disk> Ingest<D> {
             Metric::Requests(outcome) => self.observer.ended(source.index, outcome, refusal.micros),
             Metric::Refused => self.observer.refused(labels.reason),
             Metric::None => {}
+        }
+        if let (Kind::WrongMethod, Some(head)) = (&refusal.kind, &refusal.head) {
+            self.note_near_miss(source, head, NearMiss::Method);
         }
         let is_deferred = self.defer_challenge(&refusal);
         match labels.counted_as {
@@ -76,6 +80,13 @@ impl<D: Disk> Ingest<D> {
         route: &Route,
     ) -> Response {
         let sources = self.sources();
+        if let Some(source) = sources.without_sub_paths(head.path()) {
+            let cause = match source.endpoint.accepts(head.method()) {
+                true => NearMiss::SubPath,
+                false => NearMiss::MethodAndSubPath,
+            };
+            self.note_near_miss(&source, head, cause);
+        }
         let origin = sources.origin_of_misdirected(head, route);
         match refusal {
             Unrouted::UnreadSource => log::unread_source(head),
@@ -96,6 +107,14 @@ impl<D: Disk> Ingest<D> {
             self.services.gaps.add(&sources.intended(head.path()), gap);
         }
         self.refuse_unrouted(refusal)
+    }
+
+    /// A source with a credential needs no such count, because the credential marks its sender's requests.
+    fn note_near_miss(&self, source: &Source, head: &Head<'_>, cause: NearMiss) {
+        if source.trusts(head.peer().ip()) {
+            let options = &source.endpoint.config.options;
+            options.near_misses.note(self.host.wall_ms(), cause);
+        }
     }
 
     /// Counts and logs a failed verification, also of a request that is then stored. Returns its label.

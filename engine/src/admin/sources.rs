@@ -20,7 +20,7 @@ use crate::config::managed::ManagedSource;
 use crate::config::{Config, SinkConfig, SinkKind, SourceConfig, resolved};
 use crate::cores::Core;
 use crate::cores::ask;
-use crate::delivery::dispatch::driver::Failure;
+use crate::delivery::dispatch::driver::LastFailure;
 use crate::delivery::dispatch::{BreakerState, LaneState, SinkPace, Symptoms};
 use crate::platform::names::{SinkId, SourceId};
 use crate::platform::states::SinkBreaker;
@@ -37,7 +37,7 @@ pub(super) struct SinkLoad {
     pub retry_after_until_ms: Option<u64>,
     pub pace: Option<SinkPace>,
     pub symptoms: Option<Symptoms>,
-    pub last_failure: Option<Failure>,
+    pub last_failure: Option<LastFailure>,
 }
 
 impl SinkLoad {

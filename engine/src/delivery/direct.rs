@@ -14,7 +14,7 @@ use ankusa_wal::{Envelope, Host, Seq, SinkName, SinkNo, TaskClass};
 use futures_lite::FutureExt;
 use futures_util::future::join_all;
 
-use super::dispatch::driver::Failure;
+use super::dispatch::driver::LastFailure;
 use super::dispatch::{Cause, Limits, Outcome, Parsed, Plan, Report, SinkTable};
 use crate::commit::group::driver::NotTaken;
 use crate::commit::group::{Item, Remains, Verdict};
@@ -65,7 +65,7 @@ struct DirectSink {
 #[derive(Clone, Default)]
 pub(crate) struct SinkState {
     pub(crate) in_flight: u32,
-    pub(crate) last_failure: Option<Failure>,
+    pub(crate) last_failure: Option<LastFailure>,
 }
 
 impl Direct {
@@ -183,7 +183,7 @@ impl Direct {
             "a sink did not confirm a hook; the request gets 503"
         );
         let at_ms = self.host.wall_ms();
-        sink.state.borrow_mut().last_failure = Some(Failure {
+        sink.state.borrow_mut().last_failure = Some(LastFailure {
             at_ms,
             cause,
             error,

@@ -8,7 +8,7 @@ use crate::routing::yield_if_due;
 impl<B: Backlog + 'static> Dispatch<B> {
     /// The counts since the last call and the current backlog, by `TENANT/SOURCE/SINK`. Omits idle sinks.
     pub(crate) async fn take_activity(&self) -> Vec<(String, Minute)> {
-        let Inner { backlog, host, .. } = &*self.inner;
+        let Dispatcher { backlog, host, .. } = &*self.inner;
         let mut samples = Vec::new();
         for sink in backlog.sinks() {
             let mut sample = std::mem::take(&mut *self.inner.activity(sink));
@@ -30,7 +30,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     pub(super) fn activity(&self, sink: SinkNo) -> RefMut<'_, Minute> {
         RefMut::map(self.activity.borrow_mut(), |all| {
             let at = usize::from(sink.0);

@@ -11,7 +11,7 @@ use crate::delivery::dispatch::LONG_PAUSE_MS;
 use crate::delivery::dispatch::retry::dead_code;
 use crate::platform::system::lock;
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Makes one attempt, and returns its outcome and when it ended. The row stays due in the store
     /// until `finish` records the outcome.
     pub(super) async fn attempt(
@@ -270,8 +270,8 @@ impl<B: Backlog + 'static> Inner<B> {
             if self.take_cancellation(seq, sink) {
                 reason = dead_code::CANCELLED;
             }
-            if let Some(own) = self.sequence(sink) {
-                own.change(|sequence| sequence.end(seq, true));
+            if let Some(sequenced) = self.sequence(sink) {
+                sequenced.change(|sequence| sequence.end(seq, true));
             }
             self.replayed.forget(seq, sink);
         }

@@ -39,7 +39,7 @@ impl Batching {
     }
 
     /// Ends the batch if it is due. Returns false while its hooks must wait.
-    pub(super) fn release(&self, now_ms: u64) -> bool {
+    pub(super) fn take_if_due(&self, now_ms: u64) -> bool {
         if (1..HOOKS_MAX).contains(&self.hooks.get()) && now_ms < self.next_ms.get() {
             self.has_waited.set(true);
             return false;

@@ -55,7 +55,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Whether an operator has cancelled a row during the attempt that now ends.
     pub(super) fn take_cancellation(&self, seq: Seq, sink: SinkNo) -> bool {
         let running = &mut self.cancellations.borrow_mut().running;
@@ -78,8 +78,8 @@ impl<B: Backlog + 'static> Inner<B> {
             .borrow_mut()
             .remove(&[(row, sink)])
             .is_empty();
-        if let Some(own) = self.sequence(sink) {
-            own.change(|sequence| is_taken |= sequence.withdraw(seq));
+        if let Some(sequenced) = self.sequence(sink) {
+            sequenced.change(|sequence| is_taken |= sequence.withdraw(seq));
         }
         if !is_taken {
             return false;

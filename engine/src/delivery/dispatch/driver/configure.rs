@@ -19,24 +19,24 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Applies the current configuration to a batch of sinks. Each of the others gets it in a later batch, or
     /// before its next use.
-    pub(super) fn learn_all(&self) {
+    pub(super) fn configure_all_sinks(&self) {
         self.outdated
             .replace(BTreeSet::from_iter(self.backlog.sinks()));
-        self.update_sinks();
+        self.configure_outdated_sinks();
     }
 
     /// Updates a batch of outdated sinks. Returns true if more may remain.
-    pub(super) fn update_sinks(&self) -> bool {
+    pub(super) fn configure_outdated_sinks(&self) -> bool {
         let next = || self.outdated.borrow().first().copied();
-        (0..SLICE_SINKS).all(|_| next().is_some_and(|sink| self.update(sink)))
+        (0..SLICE_SINKS).all(|_| next().is_some_and(|sink| self.configure_if_outdated(sink)))
     }
 
     /// Configures an outdated sink, except an unused one that is removed or built on demand. Returns whether
     /// it was outdated.
-    pub(super) fn update(&self, sink: SinkNo) -> bool {
+    pub(super) fn configure_if_outdated(&self, sink: SinkNo) -> bool {
         if !self.outdated.borrow_mut().remove(&sink) {
             return false;
         }
@@ -48,22 +48,22 @@ impl<B: Backlog + 'static> Inner<B> {
                 || table.plan(&name).is_none()
         });
         if !can_wait {
-            self.learn(sink);
+            self.configure_sink(sink);
         }
         true
     }
 
     /// Returns the decision, unless it rests on an outdated state of its sink. The row is then scheduled again.
-    pub(super) fn confirm(&self, decision: Decision) -> Option<Decision> {
+    pub(super) fn unless_outdated(&self, decision: Decision) -> Option<Decision> {
         let (Decision::Start(Start { row, sink, .. }) | Decision::SinkGone(row, sink)) = decision;
         if !self.outdated.borrow().contains(&sink) {
             return Some(decision);
         }
         if let Decision::Start(start) = decision {
-            self.cancel(start);
+            self.withdraw_start(start);
         }
-        self.update(sink);
-        self.moved
+        self.configure_if_outdated(sink);
+        self.requeued
             .borrow_mut()
             .extend(self.backlog.seq_of(row).map(|seq| (seq, sink)));
         self.wake();
@@ -71,7 +71,7 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// Applies the current configuration of a sink to its lane.
-    pub(super) fn learn(&self, sink: SinkNo) {
+    pub(super) fn configure_sink(&self, sink: SinkNo) {
         let Some(name) = self.backlog.sink_name(sink) else {
             return;
         };

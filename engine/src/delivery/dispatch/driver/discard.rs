@@ -22,7 +22,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 continue;
             }
             if !inner.backlog.has_room() {
-                inner.moved.borrow_mut().push_back((seq, sink));
+                inner.requeued.borrow_mut().push_back((seq, sink));
                 continue;
             }
             inner.end_row(

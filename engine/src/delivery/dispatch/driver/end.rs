@@ -15,7 +15,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     #[inline]
     pub(super) fn end(&self, ending: Ending<'_>, end: End, at_ms: u64) -> bool {
         let count = |owner: Owner<'_>, id| {
@@ -86,8 +86,8 @@ impl<B: Backlog + 'static> Inner<B> {
         let Some(seq) = self.backlog.seq_of(row) else {
             return;
         };
-        if let Some(own) = self.sequence(sink) {
-            own.change(|sequence| sequence.end(seq, false));
+        if let Some(sequenced) = self.sequence(sink) {
+            sequenced.change(|sequence| sequence.end(seq, false));
         }
         if end == End::Delivered {
             let received_ms = self.backlog.received_ms(row).unwrap_or(at_ms);

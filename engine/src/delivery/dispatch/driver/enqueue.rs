@@ -13,13 +13,13 @@ pub(super) enum Arrival {
     Stored,
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Schedules a row that is due at the wall-clock time `due_ms`.
     pub(super) fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks, arrival: Arrival) {
         let is_new = arrival == Arrival::New;
-        self.update(sink);
+        self.configure_if_outdated(sink);
         if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
-            self.learn(sink);
+            self.configure_sink(sink);
             if self.backlog.sink_name(sink).is_none() {
                 // A repair discarded this sink's name, and a number with rows is not reused, so the hook's
                 // destination is unknown. Make it a dead letter, where the operator can see it.
@@ -34,11 +34,11 @@ impl<B: Backlog + 'static> Inner<B> {
         }
         match self
             .sequence(sink)
-            .and_then(|own| Some((own, self.backlog.seq_of(row)?)))
+            .and_then(|sequenced| Some((sequenced, self.backlog.seq_of(row)?)))
         {
-            Some((own, seq)) => {
-                self.announce(&own, seq, arrival);
-                own.change(|sequence| sequence.add(seq, is_new));
+            Some((sequenced, seq)) => {
+                self.announce(&sequenced, seq, arrival);
+                sequenced.change(|sequence| sequence.add(seq, is_new));
             }
             None => self.schedule(row, sink, due_ms, now),
         }
@@ -57,10 +57,10 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// Schedules a batch of newly durable hooks and replayed rows. Returns true if more remain.
-    pub(super) fn take_up(&self) -> bool {
+    pub(super) fn schedule_reported(&self) -> bool {
         let (mut found, now) = (smallvec::SmallVec::<[_; 8]>::new(), self.clocks());
-        let is_released = self.batching.release(now.mono_ms);
-        let is_due = |range: &(Seq, Seq, bool)| is_released || !range.2;
+        let is_batch_due = self.batching.take_if_due(now.mono_ms);
+        let is_due = |range: &(Seq, Seq, bool)| is_batch_due || !range.2;
         for _ in 0..SLICE_ROWS {
             let mut ranges = self.durable.borrow_mut();
             let Some((first, last, is_new)) = ranges.front_mut().filter(|range| is_due(range))
@@ -92,7 +92,7 @@ impl<B: Backlog + 'static> Inner<B> {
             }
         }
         for _ in 0..SLICE_ROWS {
-            let Some((seq, wanted)) = self.moved.borrow_mut().pop_front() else {
+            let Some((seq, wanted)) = self.requeued.borrow_mut().pop_front() else {
                 break;
             };
             self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
@@ -104,6 +104,6 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.add(row, sink, due_ms, now, Arrival::Stored);
             }
         }
-        self.durable.borrow().front().is_some_and(is_due) || !self.moved.borrow().is_empty()
+        self.durable.borrow().front().is_some_and(is_due) || !self.requeued.borrow().is_empty()
     }
 }

@@ -75,7 +75,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Frees the slot of a delivery whose message a consumer has received.
     pub(super) fn begin_lease(&self, start: Start, seq: Seq, outcome: Outcome, grant: Grant) {
         let (message, now) = (

@@ -72,7 +72,7 @@ mod workers;
 pub(crate) use cancel::Cancelled;
 pub(crate) use sequences::GroupStatus;
 pub(crate) use sink_gauges::SinkGauges;
-pub(crate) use status::Failure;
+pub(crate) use status::LastFailure;
 
 /// How often attempt deadlines and open breakers are checked, while there are any.
 const SWEEP_MS: u64 = 200;
@@ -92,7 +92,7 @@ struct Clocks {
 
 /// The dispatcher of one shard. Clones share the same state.
 pub struct Dispatch<B: Backlog> {
-    inner: Rc<Inner<B>>,
+    inner: Rc<Dispatcher<B>>,
 }
 
 impl<B: Backlog> Clone for Dispatch<B> {
@@ -103,8 +103,8 @@ impl<B: Backlog> Clone for Dispatch<B> {
     }
 }
 
-struct Inner<B: Backlog> {
-    own: Weak<Inner<B>>,
+struct Dispatcher<B: Backlog> {
+    this: Weak<Dispatcher<B>>,
     host: Rc<dyn Host>,
     backlog: B,
     metrics: Rc<CoreMetrics>,
@@ -120,7 +120,7 @@ struct Inner<B: Backlog> {
     labels: RefCell<Vec<Option<SourceSinkLabel>>>,
     tenants: RefCell<HashMap<Box<[u8]>, TenantNo>>,
     /// The last failed attempt of each sink.
-    failures: RefCell<HashMap<SinkNo, Failure>>,
+    failures: RefCell<HashMap<SinkNo, LastFailure>>,
     /// The hook of each sink's last failed retry.
     failed_retries: RefCell<BTreeMap<SinkNo, Seq>>,
     /// The counts that the timeline has not taken yet, by sink number.
@@ -143,11 +143,11 @@ struct Inner<B: Backlog> {
     durable: RefCell<VecDeque<(Seq, Seq, bool)>>,
     batching: batching::Batching,
     /// Rows that a replay made due. They are scheduled without the other rows of their hook.
-    moved: RefCell<VecDeque<(Seq, SinkNo)>>,
-    released: RefCell<VecDeque<sequences::Released>>,
+    requeued: RefCell<VecDeque<(Seq, SinkNo)>>,
+    ungrouped: RefCell<VecDeque<sequences::Ungrouped>>,
     /// While the startup scan runs: its end seq, and the hooks below it that were reported as durable since
     /// it began. The scan skips those hooks.
-    named: RefCell<Option<(Seq, SeqSet)>>,
+    scan_skips: RefCell<Option<(Seq, SeqSet)>>,
     is_started: Cell<bool>,
     deadlines: Deadlines,
     idle_workers: workers::IdleWorkers,
@@ -169,8 +169,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
     ) -> Dispatch<B> {
         let now_ms = host.mono_us() / 1_000;
         Dispatch {
-            inner: Rc::new_cyclic(|own| Inner {
-                own: Weak::clone(own),
+            inner: Rc::new_cyclic(|this| Dispatcher {
+                this: Weak::clone(this),
                 sequences: RefCell::default(),
                 host,
                 backlog,
@@ -195,11 +195,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 throttle: Rc::default(),
                 durable: RefCell::default(),
                 batching: Default::default(),
-                moved: RefCell::default(),
-                released: RefCell::default(),
+                requeued: RefCell::default(),
+                ungrouped: RefCell::default(),
                 outdated: RefCell::default(),
                 leaving: RefCell::default(),
-                named: RefCell::default(),
+                scan_skips: RefCell::default(),
                 is_started: Cell::new(false),
                 deadlines: Deadlines::default(),
                 idle_workers: Default::default(),
@@ -224,7 +224,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         // again before the first outcome is applied.
         inner.durable.borrow_mut().clear();
         let end = inner.backlog.next_seq();
-        *inner.named.borrow_mut() = Some((end, SeqSet::new()));
+        *inner.scan_skips.borrow_mut() = Some((end, SeqSet::new()));
         self.inner
             .host
             .spawn(TaskClass::Dispatch, Box::pin(run(inner, end)));
@@ -242,7 +242,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 
     fn report(&self, seq: Seq, is_new: bool) {
-        self.inner.name(seq);
+        self.inner.skip_in_scan(seq);
         self.inner.order.get().inspect(|order| order.note_report());
         let mut ranges = self.inner.durable.borrow_mut();
         match ranges.back_mut() {
@@ -275,12 +275,12 @@ impl<B: Backlog + 'static> Dispatch<B> {
     pub(crate) fn made_due(&self, seq: Seq, sink: SinkNo) {
         let cancellations = &self.inner.cancellations;
         cancellations.borrow_mut().unapplied.remove(&(seq, sink));
-        if self.inner.named.borrow().is_some() {
+        if self.inner.scan_skips.borrow().is_some() {
             // The running scan will skip this hook, so all of its rows must be scheduled here.
             return self.durable(seq);
         }
         // Schedule only this row. Another row of the hook may look due while its outcome is still queued.
-        self.inner.moved.borrow_mut().push_back((seq, sink));
+        self.inner.requeued.borrow_mut().push_back((seq, sink));
         self.inner.wake();
     }
 
@@ -293,7 +293,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         for row in removed {
             // The id may have been reused already.
             if let Some((seq, facts)) = inner.backlog.seq_of(row).zip(inner.backlog.facts(row)) {
-                inner.moved.borrow_mut().push_back((seq, facts.sink));
+                inner.requeued.borrow_mut().push_back((seq, facts.sink));
             }
         }
         inner.wake();
@@ -304,7 +304,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     pub fn set_table(&self, table: Rc<dyn SinkTable>) {
         *self.inner.table.borrow_mut() = table;
         self.inner.labels.borrow_mut().clear();
-        self.inner.learn_all();
+        self.inner.configure_all_sinks();
         self.inner.wake();
     }
 
@@ -316,7 +316,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         if self.inner.scheduler.borrow().sink(sink) != LaneState::Unknown
             || self.inner.may_block_others(sink)
         {
-            self.inner.learn(sink);
+            self.inner.configure_sink(sink);
             self.inner.wake();
         }
     }
@@ -351,7 +351,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// Pauses or resumes a sink, until a reload changes its `paused` setting. Returns false if the sink is
     /// not configured.
     pub fn set_paused(&self, sink: SinkNo, paused: bool) -> bool {
-        self.inner.update(sink);
+        self.inner.configure_if_outdated(sink);
         let LaneState::Live(config) = self.inner.scheduler.borrow().sink(sink) else {
             return false;
         };
@@ -374,9 +374,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
     /// The current state of a sink. Looks up its configuration on first use.
     pub fn sink_state(&self, sink: SinkNo) -> LaneState {
-        self.inner.update(sink);
+        self.inner.configure_if_outdated(sink);
         if self.inner.scheduler.borrow().sink(sink) == LaneState::Unknown {
-            self.inner.learn(sink);
+            self.inner.configure_sink(sink);
         }
         match self.inner.is_leaving(sink) {
             true => LaneState::Gone,
@@ -388,7 +388,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
     pub fn sink_load(&self, sink: SinkNo) -> (u32, u32) {
         let (ready, inflight) = self.inner.scheduler.borrow().sink_load(sink);
         (
-            ready + self.inner.sequence(sink).map_or(0, |own| own.waiting()),
+            ready
+                + self
+                    .inner
+                    .sequence(sink)
+                    .map_or(0, |sequenced| sequenced.waiting()),
             inflight + self.inner.leases.borrow().count_of(sink),
         )
     }
@@ -419,7 +423,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// or later.
     pub fn makes_room(&self) -> bool {
         let inner = &self.inner;
-        let is_looking = || inner.named.borrow().is_some() || !inner.durable.borrow().is_empty();
+        let is_looking =
+            || inner.scan_skips.borrow().is_some() || !inner.durable.borrow().is_empty();
         let has_rows = || {
             let counts = inner.scheduler.borrow().counts();
             counts.ready_count
@@ -457,9 +462,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
+async fn run<B: Backlog + 'static>(inner: Rc<Dispatcher<B>>, end: Seq) {
     let mut scan_from = Some(0);
-    inner.learn_all();
+    inner.configure_all_sinks();
     let mut timer: Option<(u64, LocalFuture<()>)> = None;
     let mut sweep_at = 0;
     while !inner.is_stopping.get() {
@@ -468,8 +473,9 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
         if let Some(from) = scan_from {
             scan_from = inner.scan(from, end);
         }
-        let mut has_more = inner.update_sinks() | inner.release_rows() | scan_from.is_some();
-        has_more |= inner.take_up();
+        let mut has_more =
+            inner.configure_outdated_sinks() | inner.requeue_ungrouped() | scan_from.is_some();
+        has_more |= inner.schedule_reported();
         inner.publish_progress(has_more);
         has_more |= inner.expire_leases(now_ms);
         has_more |= inner.advance(now_ms);
@@ -511,7 +517,7 @@ async fn run<B: Backlog + 'static>(inner: Rc<Inner<B>>, end: Seq) {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     fn now_ms(&self) -> u64 {
         self.host.mono_us() / 1_000
     }
@@ -590,7 +596,7 @@ impl<B: Backlog + 'static> Inner<B> {
                 self.wake();
             }
             drop(scheduler);
-            match self.confirm(decision?)? {
+            match self.unless_outdated(decision?)? {
                 Decision::Start(start) => {
                     if let Some(start) = self.keep_order(start) {
                         return Some(start);

@@ -18,7 +18,7 @@ const LOOK_MS_MAX: u64 = 50;
 /// How often the results are synced for which no other shard waits.
 const SYNC_INTERVAL_MS: u64 = 1_000;
 /// The hooks that are remembered between their release and their scheduling.
-const RELEASED_MAX: usize = 1_024;
+const FROM_QUARANTINE_MAX: usize = 1_024;
 /// How long a replay waits until its rows have been read.
 const READ_WAIT_MS: u64 = 5_000;
 
@@ -30,7 +30,7 @@ pub(super) struct ShardOrder {
     /// While the reported hooks never run out: the progress once this hook has been scheduled.
     checkpoint: Cell<Option<(Seq, u64)>>,
     /// The stamps of the hooks that are being released, with their replays.
-    released: RefCell<VecDeque<(u64, ReplayId)>>,
+    from_quarantine: RefCell<VecDeque<(u64, ReplayId)>>,
 }
 
 impl ShardOrder {
@@ -57,10 +57,11 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn next_look_ms(&self, own: &Sequenced, now_ms: u64) -> Option<u64> {
+    pub(super) fn next_look_ms(&self, sequenced: &Sequenced, now_ms: u64) -> Option<u64> {
         let interval_ms =
             (now_ms.saturating_sub(self.changed_ms) / 16).clamp(LOOK_MS_MIN, LOOK_MS_MAX);
-        own.shared
+        sequenced
+            .shared
             .as_ref()?
             .borrow()
             .must_poll()
@@ -80,13 +81,13 @@ impl<B: Backlog + 'static> Dispatch<B> {
             progress: Cell::new(NOT_STARTED),
             have_all_started: Cell::new(false),
             checkpoint: Cell::new(None),
-            released: RefCell::default(),
+            from_quarantine: RefCell::default(),
         });
         // A command can have used a sink during the recovery.
         let in_use = Vec::from_iter(self.inner.sequences.borrow().keys().copied());
         for sink in in_use {
             self.inner.set_grouping(sink, None);
-            self.inner.learn(sink);
+            self.inner.configure_sink(sink);
         }
     }
 
@@ -101,7 +102,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
             let counts = inner
                 .backlog
                 .with_state(|state| Some(state.sink_counts(sink)));
-            if counts.is_some_and(|own| own.waiting + own.dead > 0) && inner.rules(sink).is_ordered
+            if counts.is_some_and(|counts| counts.waiting + counts.dead > 0)
+                && inner.rules(sink).is_ordered
             {
                 sinks.insert(sink);
             }
@@ -131,9 +133,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// Makes a hook that `replay` is about to release from quarantine go last.
     pub(crate) fn expect_release(&self, id: HookId, replay: ReplayId) {
         if let Some(order) = self.inner.order.get() {
-            let mut released = order.released.borrow_mut();
-            released.truncate(RELEASED_MAX - 1);
-            released.push_front((stamp_of(id), replay));
+            let mut from_quarantine = order.from_quarantine.borrow_mut();
+            from_quarantine.truncate(FROM_QUARANTINE_MAX - 1);
+            from_quarantine.push_front((stamp_of(id), replay));
         }
     }
 
@@ -163,7 +165,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         seq: Seq,
     ) -> bool {
         let inner = &self.inner;
-        let Some((order, own)) = inner.order.get().zip(inner.sequence(sink)) else {
+        let Some((order, sequenced)) = inner.order.get().zip(inner.sequence(sink)) else {
             return false;
         };
         let of_others = order
@@ -171,27 +173,28 @@ impl<B: Backlog + 'static> Dispatch<B> {
             .replays
             .reached_beside(replay.0, order.shard, inner.now_ms());
         reached <= of_others
-            && inner.with_shared(&own, |shared, local| shared.is_held(seq, local)) == Some(true)
+            && inner.with_shared(&sequenced, |shared, local| shared.is_held(seq, local))
+                == Some(true)
     }
 
     /// Waits until the other shards can see the rows of ordered sinks that `replay` has reported so far.
     pub(crate) async fn until_claimed(&self, replay: ReplayId) {
         let inner = &self.inner;
-        let Some(order) = inner.order.get().filter(|own| own.node.is_in_use()) else {
+        let Some(order) = inner.order.get().filter(|order| order.node.is_in_use()) else {
             return;
         };
         let end = inner.backlog.next_seq();
         let until_ms = inner.now_ms() + READ_WAIT_MS;
-        let is_reading = |own: &Rc<Sequenced>| {
-            own.shared.is_some()
-                && own
+        let is_reading = |sequenced: &Rc<Sequenced>| {
+            sequenced.shared.is_some()
+                && sequenced
                     .sequence
                     .borrow()
                     .next_unread()
                     .is_some_and(|seq| seq < end)
         };
         let is_pending = || {
-            !inner.moved.borrow().is_empty()
+            !inner.requeued.borrow().is_empty()
                 || inner
                     .durable
                     .borrow()
@@ -205,27 +208,27 @@ impl<B: Backlog + 'static> Dispatch<B> {
             inner.host.sleep(Duration::from_millis(LOOK_MS_MIN)).await;
         }
         order
-            .released
+            .from_quarantine
             .borrow_mut()
-            .retain(|(_, own)| *own != replay);
-        for own in inner
+            .retain(|(_, of)| *of != replay);
+        for sequenced in inner
             .sequences
             .borrow()
             .values()
-            .filter(|own| own.sequence.borrow().has_chains())
+            .filter(|sequenced| sequenced.sequence.borrow().has_chains())
         {
-            inner.publish_claims(own);
+            inner.publish_claims(sequenced);
         }
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     fn rules(&self, sink: SinkNo) -> crate::config::grouping::SequenceRules {
         let grouping = self
             .backlog
             .sink_name(sink)
             .and_then(|name| self.table.borrow().grouping(&name));
-        grouping.map(|own| own.rules).unwrap_or_default()
+        grouping.map(|grouping| grouping.rules).unwrap_or_default()
     }
 
     /// Whether a dead letter of the sink can hold hooks of other shards, so that the sink is in use.
@@ -244,11 +247,12 @@ impl<B: Backlog + 'static> Inner<B> {
         let Some(order) = self
             .order
             .get()
-            .filter(|own| own.progress.get() != CAUGHT_UP)
+            .filter(|order| order.progress.get() != CAUGHT_UP)
         else {
             return;
         };
-        let is_starting = || self.named.borrow().is_some() || !self.outdated.borrow().is_empty();
+        let is_starting =
+            || self.scan_skips.borrow().is_some() || !self.outdated.borrow().is_empty();
         if order.progress.get() == NOT_STARTED && is_starting() {
             return;
         }
@@ -272,9 +276,12 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// The ranks of resent hooks depend on the stamps that the other shards have stored.
-    pub(super) fn have_others_started(&self, own: &Sequenced) -> bool {
-        let order = self.order.get().filter(|own| !own.have_all_started.get());
-        let Some(order) = order.filter(|_| own.shared.is_some()) else {
+    pub(super) fn have_other_shards_started(&self, sequenced: &Sequenced) -> bool {
+        let order = self
+            .order
+            .get()
+            .filter(|order| !order.have_all_started.get());
+        let Some(order) = order.filter(|_| sequenced.shared.is_some()) else {
             return true;
         };
         order
@@ -296,10 +303,12 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// Withdraws the claims of a replaced sequence. Those of a removed sink stay while other shards may still deliver to it.
-    pub(super) async fn leave_order(&self, own: &Sequenced) {
-        let Some(shared) = &own.shared else { return };
+    pub(super) async fn leave_order(&self, sequenced: &Sequenced) {
+        let Some(shared) = &sequenced.shared else {
+            return;
+        };
         let until_ms = self.now_ms() + 2 * removal::GRACE_MS;
-        while self.sequence(own.sink).is_none()
+        while self.sequence(sequenced.sink).is_none()
             && self.now_ms() < until_ms
             && !self.is_stopping.get()
             && !ankusa_wal::mutations::is("order_ignores_removals")
@@ -320,33 +329,35 @@ impl<B: Backlog + 'static> Inner<B> {
     /// `None` unless the sink shares its order.
     pub(super) fn with_shared<T>(
         &self,
-        own: &Sequenced,
+        sequenced: &Sequenced,
         change: impl FnOnce(&mut SharedOrder, Local<'_>) -> T,
     ) -> Option<T> {
-        let mut shared = own.shared.as_ref()?.borrow_mut();
+        let mut shared = sequenced.shared.as_ref()?.borrow_mut();
         let local = Local {
-            sequence: &own.sequence.borrow(),
+            sequence: &sequenced.sequence.borrow(),
             stamp_of: &|seq| self.stamp(seq),
         };
         Some(change(&mut shared, local))
     }
 
     /// Call it before the sequence gets the row.
-    pub(super) fn announce(&self, own: &Sequenced, seq: Seq, arrival: Arrival) {
-        let (Some(order), Some(shared)) = (self.order.get(), &own.shared) else {
+    pub(super) fn announce(&self, sequenced: &Sequenced, seq: Seq, arrival: Arrival) {
+        let (Some(order), Some(shared)) = (self.order.get(), &sequenced.shared) else {
             return;
         };
         let Some(stamp) = self.stamp(seq) else { return };
         let replay = match arrival {
             Arrival::New => {
-                let released = order.released.borrow();
-                released
+                let from_quarantine = order.from_quarantine.borrow();
+                from_quarantine
                     .iter()
-                    .find(|(own, _)| *own == stamp)
+                    .find(|(of, _)| *of == stamp)
                     .map(|(_, replay)| *replay)
             }
             // During the scan, a dead letter that is replayed arrives in this way too.
-            Arrival::Copied if self.named.borrow().is_none() => self.replayed.of(seq, own.sink),
+            Arrival::Copied if self.scan_skips.borrow().is_none() => {
+                self.replayed.of(seq, sequenced.sink)
+            }
             Arrival::Copied | Arrival::Stored => None,
         };
         let late = replay.map(|replay| match order.node.replays.stamp(replay.0) {
@@ -365,48 +376,48 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// Returns true if a row that its own shard would deliver need not wait for the others.
-    pub(super) fn offer(&self, own: &Sequenced, seq: Seq) -> bool {
-        self.publish_claims(own);
+    pub(super) fn offer(&self, sequenced: &Sequenced, seq: Seq) -> bool {
+        self.publish_claims(sequenced);
         let offer = |shared: &mut SharedOrder, local: Local<'_>| {
             shared.offer(
                 seq,
-                self.replayed.of(seq, own.sink).map(|replay| replay.0),
+                self.replayed.of(seq, sequenced.sink).map(|replay| replay.0),
                 local,
             )
         };
-        self.with_shared(own, offer).unwrap_or(true)
+        self.with_shared(sequenced, offer).unwrap_or(true)
     }
 
-    fn publish_claims(&self, own: &Sequenced) {
-        if own.shared.is_some() && own.has_adopted.get() {
-            let changes = SharedOrder::changes(&mut own.sequence.borrow_mut());
-            self.with_shared(own, |shared, local| shared.publish(changes, local));
+    fn publish_claims(&self, sequenced: &Sequenced) {
+        if sequenced.shared.is_some() && sequenced.has_adopted.get() {
+            let changes = SharedOrder::changes(&mut sequenced.sequence.borrow_mut());
+            self.with_shared(sequenced, |shared, local| shared.publish(changes, local));
         }
     }
 
     /// Publishes what has changed, and schedules the rows whose turn has come. Returns true if more may remain.
     pub(super) fn advance_order(
         &self,
-        own: &Rc<Sequenced>,
+        sequenced: &Rc<Sequenced>,
         watch: &mut Watch,
         now_ms: u64,
     ) -> bool {
-        let Some(shared) = &own.shared else {
+        let Some(shared) = &sequenced.shared else {
             return false;
         };
         // The whole backlog becomes dead letters together, so that one replay keeps its order.
-        if self.is_leaving(own.sink) && shared.borrow().seat().is_any_abandoned() {
-            self.end_grace(own.sink);
+        if self.is_leaving(sequenced.sink) && shared.borrow().seat().is_any_abandoned() {
+            self.end_grace(sequenced.sink);
             return true;
         }
-        self.publish_claims(own);
+        self.publish_claims(sequenced);
         let advance = |shared: &mut SharedOrder, local: Local<'_>| {
             shared.advance(local, now_ms, SLICE_ROWS as usize, &mut watch.due)
         };
-        let has_more = self.with_shared(own, advance) == Some(true) || !watch.due.is_empty();
+        let has_more = self.with_shared(sequenced, advance) == Some(true) || !watch.due.is_empty();
         for seq in watch.due.drain(..) {
-            if let Some((row, due_ms)) = self.due_or_end(own, seq) {
-                self.schedule(row, own.sink, due_ms, self.clocks());
+            if let Some((row, due_ms)) = self.due_or_end(sequenced, seq) {
+                self.schedule(row, sequenced.sink, due_ms, self.clocks());
                 self.wake();
             }
         }
@@ -416,11 +427,11 @@ impl<B: Backlog + 'static> Inner<B> {
         }
         if let Some(unsynced) = shared.begin_sync(now_ms >= watch.sync_ms) {
             watch.sync_ms = now_ms + SYNC_INTERVAL_MS;
-            let (own, sync) = (Rc::clone(own), self.backlog.sync());
+            let (sequenced, sync) = (Rc::clone(sequenced), self.backlog.sync());
             let task = async move {
-                if let (true, Some(shared)) = (sync.await, &own.shared) {
+                if let (true, Some(shared)) = (sync.await, &sequenced.shared) {
                     shared.borrow_mut().end_sync(unsynced);
-                    own.change(|_| {});
+                    sequenced.change(|_| {});
                 }
             };
             self.host.spawn(TaskClass::Dispatch, Box::pin(task));

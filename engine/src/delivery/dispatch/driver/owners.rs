@@ -16,14 +16,14 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 || inner.scheduler.borrow().is_in_flight(row);
         }
         !inner.is_started.get()
-            || inner.named.borrow().is_some()
+            || inner.scan_skips.borrow().is_some()
             || inner
                 .durable
                 .borrow()
                 .iter()
                 .any(|(first, last, _)| (*first..=*last).contains(&seq))
-            || inner.released.borrow().iter().any(|(of, _)| *of == sink)
-            || inner.moved.borrow().contains(&(seq, sink))
+            || inner.ungrouped.borrow().iter().any(|(of, _)| *of == sink)
+            || inner.requeued.borrow().contains(&(seq, sink))
             || self.group_wait(seq, sink).is_some()
     }
 }

@@ -6,14 +6,14 @@ use crate::delivery::sinks::PROBE_INTERVAL_MS;
 /// How soon a shard notices the success of another.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// The first probe is sent at once, so that it also sees a short outage.
     pub(super) fn watch_outage(&self, sink: SinkNo) {
-        let own = Weak::clone(&self.own);
+        let this = Weak::clone(&self.this);
         let host = Rc::clone(&self.host);
         let task = async move {
             let mut next_probe_ms = 0;
-            while let Some(inner) = own.upgrade() {
+            while let Some(inner) = this.upgrade() {
                 if inner.is_stopping.get()
                     || !inner
                         .scheduler

@@ -21,7 +21,7 @@ impl<B: Backlog> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Reads what the history needs, or `None` if it is disabled. Call it before the attempt, while
     /// the hook is in the CPU cache.
     pub(super) fn subject<'a>(&self, start: &Start, stored: &Parsed<'a>) -> Option<Subject<'a>> {

@@ -24,14 +24,14 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     pub(super) fn is_leaving(&self, sink: SinkNo) -> bool {
         self.leaving.borrow().contains_key(&sink)
     }
 
     pub(super) fn end_grace(&self, sink: SinkNo) {
         self.leaving.borrow_mut().insert(sink, 0);
-        self.learn(sink);
+        self.configure_sink(sink);
         self.wake();
     }
 
@@ -45,12 +45,12 @@ impl<B: Backlog + 'static> Inner<B> {
         }
         let end_ms = self.now_ms() + GRACE_MS;
         self.leaving.borrow_mut().insert(sink, end_ms);
-        let own = Weak::clone(&self.own);
+        let this = Weak::clone(&self.this);
         let grace = self.host.sleep(Duration::from_millis(GRACE_MS + 1));
         let remove = async move {
             grace.await;
-            if let Some(inner) = own.upgrade().filter(|inner| inner.is_leaving(sink)) {
-                inner.learn(sink);
+            if let Some(inner) = this.upgrade().filter(|inner| inner.is_leaving(sink)) {
+                inner.configure_sink(sink);
                 inner.wake();
             }
         };
@@ -69,7 +69,7 @@ impl<B: Backlog + 'static> Inner<B> {
             .with_state(|state| Some(state.sink_counts(sink).waiting));
         let waiting = stored.unwrap_or_else(|| scheduler.sink_load(sink).0.into());
         let is_recent =
-            |failure: &Failure| self.host.wall_ms().saturating_sub(failure.at_ms) < FAILING_MS;
+            |failure: &LastFailure| self.host.wall_ms().saturating_sub(failure.at_ms) < FAILING_MS;
         !lane.paused
             && scheduler.demand(sink).is_none()
             && scheduler.breaker(sink) == BreakerState::Closed

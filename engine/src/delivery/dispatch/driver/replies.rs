@@ -60,7 +60,7 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// The ID of a hook, if its request waits. `seq` is not called while no request waits.
     pub(super) fn awaited_id(&self, seq: impl FnOnce() -> Option<Seq>) -> Option<HookId> {
         let waiters = self.waiters.borrow();
@@ -170,7 +170,7 @@ impl<B: Backlog + 'static> Inner<B> {
         status
     }
 
-    /// Like [`Inner::reply`], and returns the outcome of the delivery. A decision is complete when its answer
+    /// Like [`Dispatcher::reply`], and returns the outcome of the delivery. A decision is complete when its answer
     /// reaches the provider. A reply changes nothing for an event: the provider may not follow a redirect.
     pub(super) fn relay(
         &self,

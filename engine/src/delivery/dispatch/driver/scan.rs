@@ -6,13 +6,13 @@
 use super::*;
 use crate::delivery::dispatch::scheduler::pacing::RAMP_BACKLOG_MIN;
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Makes the scan skip this hook, because the caller schedules it.
-    pub(super) fn name(&self, seq: Seq) {
-        if let Some((end, named)) = self.named.borrow_mut().as_mut()
+    pub(super) fn skip_in_scan(&self, seq: Seq) {
+        if let Some((end, skips)) = self.scan_skips.borrow_mut().as_mut()
             && seq < *end
         {
-            named.insert(seq);
+            skips.insert(seq);
         }
     }
 
@@ -24,7 +24,7 @@ impl<B: Backlog + 'static> Inner<B> {
         });
         let now = self.clocks();
         for (row, sink, due_ms) in found {
-            if !self.is_named(row) {
+            if !self.is_skipped_by_scan(row) {
                 self.add(row, sink, due_ms, now, enqueue::Arrival::Stored);
                 let mut scheduler = self.scheduler.borrow_mut();
                 if scheduler.sink_load(sink).0 == RAMP_BACKLOG_MIN {
@@ -33,17 +33,17 @@ impl<B: Backlog + 'static> Inner<B> {
             }
         }
         if next.is_none() {
-            *self.named.borrow_mut() = None;
+            *self.scan_skips.borrow_mut() = None;
         }
         next
     }
 
     /// Whether the row's hook was reported directly since the scan began, and so is scheduled that way.
-    fn is_named(&self, row: RowId) -> bool {
-        let named = self.named.borrow();
-        named.as_ref().is_some_and(|(_, named)| {
+    fn is_skipped_by_scan(&self, row: RowId) -> bool {
+        let skips = self.scan_skips.borrow();
+        skips.as_ref().is_some_and(|(_, skips)| {
             let seq = self.backlog.seq_of(row);
-            seq.is_some_and(|seq| named.contains(seq))
+            seq.is_some_and(|seq| skips.contains(seq))
         })
     }
 }

@@ -44,7 +44,7 @@ struct Placement {
 }
 
 /// The rows of a replaced sequence that have not been scheduled again.
-pub(super) type Released = (SinkNo, Box<dyn Iterator<Item = Option<Seq>>>);
+pub(super) type Ungrouped = (SinkNo, Box<dyn Iterator<Item = Option<Seq>>>);
 
 /// The groups of one sink on one shard, for `status`.
 pub(crate) struct GroupStatus {
@@ -83,12 +83,14 @@ impl<B: Backlog + 'static> Dispatch<B> {
             && self
                 .inner
                 .sequence(sink)
-                .is_some_and(|own| own.grouping.rules.is_ordered)
+                .is_some_and(|sequenced| sequenced.grouping.rules.is_ordered)
     }
 
     /// The sinks with `debounce`, each with the longest time of a burst.
     pub(crate) fn debouncing_sinks(&self) -> BTreeMap<SinkNo, u64> {
-        let max_ms = |own: &Rc<Sequenced>| Some((own.sink, own.grouping.rules.debounce?.max_ms));
+        let max_ms = |sequenced: &Rc<Sequenced>| {
+            Some((sequenced.sink, sequenced.grouping.rules.debounce?.max_ms))
+        };
         self.inner
             .sequences
             .borrow()
@@ -103,7 +105,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         for sink in inner.backlog.sinks() {
             let name = inner.backlog.sink_name(sink).filter(&is_selected);
             let grouping = name.and_then(|name| inner.table.borrow().grouping(&name));
-            if grouping.is_some_and(|own| own.rules.is_ordered) {
+            if grouping.is_some_and(|grouping| grouping.rules.is_ordered) {
                 return true;
             }
             routing::yield_if_due(&*inner.host).await;
@@ -118,14 +120,14 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
     pub(crate) fn group_status(&self) -> Vec<GroupStatus> {
         let backlog = &self.inner.backlog;
-        let status = |own: &Rc<Sequenced>| {
-            let sequence = own.sequence.borrow();
+        let status = |sequenced: &Rc<Sequenced>| {
+            let sequence = sequenced.sequence.borrow();
             let id = |seq: &Seq| {
                 backlog.with_state(|state| Some(state.hook(state.slot_of_seq(*seq)?)?.id))
             };
             (sequence.has_chains() || sequence.is_full()).then_some(())?;
             Some(GroupStatus {
-                sink: backlog.sink_name(own.sink)?,
+                sink: backlog.sink_name(sequenced.sink)?,
                 blocked: sequence
                     .blocked()
                     .first()
@@ -143,7 +145,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     pub(super) fn sequence(&self, sink: SinkNo) -> Option<Rc<Sequenced>> {
         self.sequences.borrow().get(&sink).cloned()
     }
@@ -153,7 +155,7 @@ impl<B: Backlog + 'static> Inner<B> {
         self.sequences
             .borrow()
             .values()
-            .map(|own| own.waiting())
+            .map(|sequenced| sequenced.waiting())
             .sum()
     }
 
@@ -161,12 +163,14 @@ impl<B: Backlog + 'static> Inner<B> {
     pub(super) fn set_grouping(&self, sink: SinkNo, grouping: Option<Grouping>) {
         let is_fair = grouping
             .as_ref()
-            .is_some_and(|own| own.routing.group_by.is_some());
-        let is_ordered = grouping.as_ref().is_some_and(|own| own.rules.is_ordered);
+            .is_some_and(|grouping| grouping.routing.group_by.is_some());
+        let is_ordered = grouping
+            .as_ref()
+            .is_some_and(|grouping| grouping.rules.is_ordered);
         self.scheduler
             .borrow_mut()
             .set_grouped(sink, is_fair, is_ordered);
-        let grouping = grouping.filter(|own| own.rules != Default::default());
+        let grouping = grouping.filter(|grouping| grouping.rules != Default::default());
         let old = self.sequence(sink);
         if old.as_ref().map(|old| &old.grouping) == grouping.as_ref() {
             return;
@@ -176,11 +180,13 @@ impl<B: Backlog + 'static> Inner<B> {
             old.is_replaced.set(true);
             old.change(|sequence| {
                 let rows = std::mem::take(sequence).into_rows();
-                self.released.borrow_mut().push_back((sink, Box::new(rows)));
+                self.ungrouped
+                    .borrow_mut()
+                    .push_back((sink, Box::new(rows)));
             });
             self.wake();
         }
-        let (Some(grouping), Some(inner)) = (grouping, self.own.upgrade()) else {
+        let (Some(grouping), Some(inner)) = (grouping, self.this.upgrade()) else {
             return;
         };
         let was_in_use = self.scheduler.borrow().sink(sink) != LaneState::Unknown;
@@ -188,7 +194,7 @@ impl<B: Backlog + 'static> Inner<B> {
         let shared = is_ordered
             .then(|| self.join_order(sink, &grouping, &mut sequence))
             .flatten();
-        let own = Rc::new(Sequenced {
+        let sequenced = Rc::new(Sequenced {
             sink,
             sequence: RefCell::new(sequence),
             shared: shared.map(RefCell::new),
@@ -198,14 +204,16 @@ impl<B: Backlog + 'static> Inner<B> {
             is_adopting: Cell::new(is_ordered && was_in_use),
             has_adopted: Cell::new(false),
         });
-        self.sequences.borrow_mut().insert(sink, Rc::clone(&own));
+        self.sequences
+            .borrow_mut()
+            .insert(sink, Rc::clone(&sequenced));
         let task = async move {
             // The caller has not finished with the sink.
             inner.host.yield_now().await;
-            inner.adopt(&own).await;
-            inner.run_sequence(&own).await;
-            if own.is_replaced.get() {
-                inner.leave_order(&own).await;
+            inner.adopt(&sequenced).await;
+            inner.run_sequence(&sequenced).await;
+            if sequenced.is_replaced.get() {
+                inner.leave_order(&sequenced).await;
             }
         };
         self.host.spawn(TaskClass::Dispatch, Box::pin(task));
@@ -221,10 +229,11 @@ impl<B: Backlog + 'static> Inner<B> {
                 .rows(state.slot_of_seq(seq)?)
                 .map(|row| state.row(row))
             {
-                if let (RowState::Dead { .. }, Some(own)) = (row.state, self.sequence(row.sink))
-                    && own.grouping.rules.blocks
+                if let (RowState::Dead { .. }, Some(sequenced)) =
+                    (row.state, self.sequence(row.sink))
+                    && sequenced.grouping.rules.blocks
                 {
-                    own.change(|sequence| sequence.add(seq, false));
+                    sequenced.change(|sequence| sequence.add(seq, false));
                 }
             }
             Some(())
@@ -234,53 +243,56 @@ impl<B: Backlog + 'static> Inner<B> {
     /// Returns the delivery, unless an earlier row of its group must go first.
     pub(super) fn keep_order(&self, start: Start) -> Option<Start> {
         let mut gives_way = false;
-        if let Some(own) = self.sequence(start.sink)
+        if let Some(sequenced) = self.sequence(start.sink)
             && let Some(seq) = self.backlog.seq_of(start.row)
         {
-            gives_way = own.is_adopting.get();
-            own.change(|sequence| match gives_way {
+            gives_way = sequenced.is_adopting.get();
+            sequenced.change(|sequence| match gives_way {
                 true => sequence.add(seq, false),
                 false => gives_way = sequence.gives_way(seq),
             });
             gives_way = gives_way
-                || self.with_shared(&own, |shared, local| shared.gives_way(seq, local))
+                || self.with_shared(&sequenced, |shared, local| shared.gives_way(seq, local))
                     == Some(true);
         }
         if !gives_way {
             return Some(start);
         }
-        self.cancel(start);
+        self.withdraw_start(start);
         None
     }
 
     /// Takes a row out of the scheduler instead of making its attempt.
-    pub(super) fn cancel(&self, start: Start) {
+    pub(super) fn withdraw_start(&self, start: Start) {
         self.scheduler
             .borrow_mut()
             .end_attempt(start, ForSink::NOTHING, self.now_ms());
     }
 
     /// Queues a batch of the rows of replaced sequences for scheduling. Returns true if more may remain.
-    pub(super) fn release_rows(&self) -> bool {
-        let mut released = self.released.borrow_mut();
+    pub(super) fn requeue_ungrouped(&self) -> bool {
+        let mut ungrouped = self.ungrouped.borrow_mut();
         for _ in 0..SLICE_ROWS {
-            let Some((sink, rows)) = released.front_mut() else {
+            let Some((sink, rows)) = ungrouped.front_mut() else {
                 return false;
             };
             match rows.next() {
-                Some(seq) => self.moved.borrow_mut().extend(seq.map(|seq| (seq, *sink))),
-                None => drop(released.pop_front()),
+                Some(seq) => self
+                    .requeued
+                    .borrow_mut()
+                    .extend(seq.map(|seq| (seq, *sink))),
+                None => drop(ungrouped.pop_front()),
             }
         }
         true
     }
 
     fn group_wait(&self, seq: Seq, sink: SinkNo) -> Option<&'static str> {
-        let own = self.sequence(sink)?;
-        let elsewhere = self.with_shared(&own, |shared, local| shared.waits_for(seq, local));
+        let sequenced = self.sequence(sink)?;
+        let elsewhere = self.with_shared(&sequenced, |shared, local| shared.waits_for(seq, local));
         elsewhere
             .flatten()
-            .or_else(|| own.sequence.borrow().waits_for(seq))
+            .or_else(|| sequenced.sequence.borrow().waits_for(seq))
     }
 
     pub(super) fn waits_in_group(&self, seq: Seq, sink: SinkNo) -> bool {
@@ -288,18 +300,18 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     pub(super) fn has_followers(&self, seq: Seq, sink: SinkNo) -> bool {
-        self.sequence(sink).is_some_and(|own| {
-            own.sequence.borrow().has_followers(seq)
-                || self.with_shared(&own, |shared, local| shared.has_followers(seq, local))
+        self.sequence(sink).is_some_and(|sequenced| {
+            sequenced.sequence.borrow().has_followers(seq)
+                || self.with_shared(&sequenced, |shared, local| shared.has_followers(seq, local))
                     == Some(true)
         })
     }
 
     /// Ends all bursts at a shutdown, so that the next start delivers only their newest hooks.
     pub(super) fn end_bursts(&self) {
-        for own in self.sequences.borrow().clone().into_values() {
-            while self.take_step(&own, u64::MAX) {}
-            own.change(|_| {});
+        for sequenced in self.sequences.borrow().clone().into_values() {
+            while self.take_step(&sequenced, u64::MAX) {}
+            sequenced.change(|_| {});
         }
     }
 
@@ -323,14 +335,14 @@ impl<B: Backlog + 'static> Inner<B> {
 
     /// Takes the stored rows that nothing else reports: dead letters that block, and the backlog of a sink that
     /// a reload has made ordered.
-    async fn adopt(&self, own: &Sequenced) {
-        let (rules, sink) = (own.grouping.rules, own.sink);
+    async fn adopt(&self, sequenced: &Sequenced) {
+        let (rules, sink) = (sequenced.grouping.rules, sequenced.sink);
         let counts = self
             .backlog
             .with_state(|state| Some(state.sink_counts(sink)));
         let (waiting, dead) = counts.map_or((0, 0), |counts| (counts.waiting, counts.dead));
         let (wants_due, wants_dead) = (
-            own.is_adopting.get() && waiting > 0,
+            sequenced.is_adopting.get() && waiting > 0,
             rules.blocks && dead > 0,
         );
         let scan = |state: &State, mut at| {
@@ -347,7 +359,7 @@ impl<B: Backlog + 'static> Inner<B> {
                     _ => false,
                 };
                 if let Some(hook) = state.hook(slot).filter(|hook| is_wanted && hook.is_durable) {
-                    own.sequence.borrow_mut().add(hook.seq, false);
+                    sequenced.sequence.borrow_mut().add(hook.seq, false);
                     if let Some(row) = state
                         .rows(slot)
                         .find(|row| wants_due && state.row(*row).sink == sink)
@@ -359,91 +371,104 @@ impl<B: Backlog + 'static> Inner<B> {
             Some(at)
         };
         let mut from = (wants_due || wants_dead).then_some(0);
-        while let Some(at) = from.filter(|_| !own.is_replaced.get()) {
+        while let Some(at) = from.filter(|_| !sequenced.is_replaced.get()) {
             from = self.backlog.with_state(|state| scan(state, at));
             self.host.yield_now().await;
         }
-        if own.is_adopting.get() && self.is_started.get() {
-            while !self.released.borrow().is_empty() && !self.is_stopping.get() {
+        if sequenced.is_adopting.get() && self.is_started.get() {
+            while !self.ungrouped.borrow().is_empty() && !self.is_stopping.get() {
                 self.host.sleep(Duration::from_millis(1)).await;
             }
             // A row that has just ended looks due until the store has applied its result.
             self.backlog.sync().await;
         }
-        own.is_adopting.set(false);
-        own.has_adopted.set(true);
+        sequenced.is_adopting.set(false);
+        sequenced.has_adopted.set(true);
     }
 
-    async fn run_sequence(&self, own: &Rc<Sequenced>) {
+    async fn run_sequence(&self, sequenced: &Rc<Sequenced>) {
         let mut watch = order::Watch::default();
         let (mut sweep_ms, mut timer) = (0, None);
         let mut failing: Option<(Seq, u64)> = None;
         let mut read_at_ms = 0;
-        while !own.is_replaced.get() && !self.is_stopping.get() {
+        while !sequenced.is_replaced.get() && !self.is_stopping.get() {
             let now_ms = self.now_ms();
             if now_ms >= sweep_ms {
                 sweep_ms = now_ms + SWEEP_MS;
-                let heads = own.sequence.borrow_mut().heads_to_check(CHECKED_HEADS);
+                let heads = sequenced
+                    .sequence
+                    .borrow_mut()
+                    .heads_to_check(CHECKED_HEADS);
                 for seq in heads {
-                    self.due_or_end(own, seq);
+                    self.due_or_end(sequenced, seq);
                 }
             }
-            if self.advance_order(own, &mut watch, now_ms) | self.take_step(own, now_ms) {
+            if self.advance_order(sequenced, &mut watch, now_ms) | self.take_step(sequenced, now_ms)
+            {
                 routing::yield_if_due(&*self.host).await;
                 continue;
             }
             // The startup scan finds the rows in any order.
             let may_read = self.is_started.get()
-                && self.named.borrow().is_none()
+                && self.scan_skips.borrow().is_none()
                 && now_ms >= read_at_ms
-                && self.have_others_started(own);
-            let unread = own.sequence.borrow().next_unread();
+                && self.have_other_shards_started(sequenced);
+            let unread = sequenced.sequence.borrow().next_unread();
             if let Some(seq) = unread.filter(|_| may_read) {
                 let since_ms = failing
                     .take()
                     .filter(|(of, _)| *of == seq)
                     .map_or(now_ms, |(_, ms)| ms);
-                match self.read_group(own, seq).await {
+                match self.read_group(sequenced, seq).await {
                     Ok(Some(Placement { id, key, is_resent })) => {
-                        if own.sequence.borrow().first_unread() == Some(seq) {
-                            self.with_shared(own, |shared, _| {
+                        if sequenced.sequence.borrow().first_unread() == Some(seq) {
+                            self.with_shared(sequenced, |shared, _| {
                                 shared.note_read(seq, stamp_of(id), is_resent)
                             });
                         }
-                        own.sequence.borrow_mut().place(seq, id, key, now_ms);
+                        sequenced.sequence.borrow_mut().place(seq, id, key, now_ms);
                     }
                     Err(error @ ReadError::Io { .. }) if now_ms < since_ms + UNREADABLE_MS_MAX => {
                         self.log_unreadable(seq, &error);
                         (failing, read_at_ms) = (Some((seq, since_ms)), sweep_ms);
                     }
-                    _ => own.sequence.borrow_mut().skip(seq),
+                    _ => sequenced.sequence.borrow_mut().skip(seq),
                 }
                 routing::yield_if_due(&*self.host).await;
                 continue;
             }
             let has_room = self.backlog.has_room();
-            let must_poll = unread.is_some() || !has_room || own.sequence.borrow().has_chains();
-            let end_ms = own.sequence.borrow().next_end_ms().filter(|_| has_room);
+            let must_poll =
+                unread.is_some() || !has_room || sequenced.sequence.borrow().has_chains();
+            let end_ms = sequenced
+                .sequence
+                .borrow()
+                .next_end_ms()
+                .filter(|_| has_room);
             let wake_at_ms = end_ms
                 .into_iter()
                 .chain(must_poll.then_some(sweep_ms))
-                .chain(watch.next_look_ms(own, now_ms))
+                .chain(watch.next_look_ms(sequenced, now_ms))
                 .min();
             let mut has_waited = false;
             let woken = poll_fn(|cx| match std::mem::replace(&mut has_waited, true) {
                 true => Poll::Ready(()),
                 false => {
-                    own.waker.set(Some(cx.waker().clone()));
+                    sequenced.waker.set(Some(cx.waker().clone()));
                     Poll::Pending
                 }
             });
             self.until(&mut timer, wake_at_ms).or(woken).await;
-            own.waker.set(None);
+            sequenced.waker.set(None);
         }
     }
 
     /// `None` if the hook cannot be parsed.
-    async fn read_group(&self, own: &Sequenced, seq: Seq) -> Result<Option<Placement>, ReadError> {
+    async fn read_group(
+        &self,
+        sequenced: &Sequenced,
+        seq: Seq,
+    ) -> Result<Option<Placement>, ReadError> {
         let bytes = self.backlog.read(seq).await?;
         let Ok(hook) = Envelope::parse(&bytes) else {
             return Ok(None);
@@ -451,7 +476,7 @@ impl<B: Backlog + 'static> Inner<B> {
         let (request, pause) = (routing::Request::stored(&hook), || {
             routing::yield_if_due(&*self.host)
         });
-        let key = routing::Reading::new(&own.grouping.routing, request.on(Some(&*self.host)))
+        let key = routing::Reading::new(&sequenced.grouping.routing, request.on(Some(&*self.host)))
             .group(pause)
             .await
             .ok();
@@ -467,40 +492,40 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 
     /// The row and its due time. If it is not due, the sequence learns of its end.
-    pub(super) fn due_or_end(&self, own: &Sequenced, seq: Seq) -> Option<(RowId, u64)> {
-        let is_dead = match self.row_state(seq, own.sink) {
+    pub(super) fn due_or_end(&self, sequenced: &Sequenced, seq: Seq) -> Option<(RowId, u64)> {
+        let is_dead = match self.row_state(seq, sequenced.sink) {
             Some((row, RowState::Due { due_ms })) => return Some((row, due_ms)),
             other => matches!(other, Some((_, RowState::Dead { .. }))),
         };
-        own.sequence.borrow_mut().end(seq, is_dead);
+        sequenced.sequence.borrow_mut().end(seq, is_dead);
         None
     }
 
     /// Returns false if there is nothing to do, or no room for an outcome.
-    fn take_step(&self, own: &Sequenced, now_ms: u64) -> bool {
+    fn take_step(&self, sequenced: &Sequenced, now_ms: u64) -> bool {
         let is_due = |seq| {
             matches!(
-                self.row_state(seq, own.sink),
+                self.row_state(seq, sequenced.sink),
                 Some((_, RowState::Due { .. }))
             )
         };
         let step = self
             .backlog
             .has_room()
-            .then(|| own.sequence.borrow_mut().next(now_ms, is_due));
+            .then(|| sequenced.sequence.borrow_mut().next(now_ms, is_due));
         let Some(step @ (Step::Deliver(seq) | Step::Supersede(seq, _))) = step.flatten() else {
             return false;
         };
-        match (self.due_or_end(own, seq), step) {
+        match (self.due_or_end(sequenced, seq), step) {
             (None, _) => {}
-            (Some(_), Step::Deliver(_)) if !self.offer(own, seq) => {}
+            (Some(_), Step::Deliver(_)) if !self.offer(sequenced, seq) => {}
             (Some((row, due_ms)), Step::Deliver(_)) => {
-                self.schedule(row, own.sink, due_ms, self.clocks());
+                self.schedule(row, sequenced.sink, due_ms, self.clocks());
                 self.wake();
             }
             (Some((row, _)), Step::Supersede(_, newest)) => self.end_row(
                 row,
-                own.sink,
+                sequenced.sink,
                 0,
                 End::Superseded,
                 Some(newest),

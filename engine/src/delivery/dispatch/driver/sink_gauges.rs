@@ -48,7 +48,9 @@ impl SinkGauges {
             let values = self.0.entry(label).or_default();
             values.backlog += counts.waiting;
             values.dead += counts.dead;
-            values.blocked_groups += inner.sequence(sink).map_or(0, |own| own.blocked());
+            values.blocked_groups += inner
+                .sequence(sink)
+                .map_or(0, |sequenced| sequenced.blocked());
             if let LaneState::Live(lane) = scheduler.sink(sink) {
                 values.is_paused |= lane.paused;
                 // A paused sink gets no probes, so its breaker cannot close.
@@ -60,7 +62,9 @@ impl SinkGauges {
                 continue;
             }
             if let Some(pace) = scheduler.pace(sink, mono_ms) {
-                let followers = inner.sequence(sink).map_or(0, |own| own.followers());
+                let followers = inner
+                    .sequence(sink)
+                    .map_or(0, |sequenced| sequenced.followers());
                 scheduler.observe_backlog(sink, pace, followers, mono_ms);
                 let rate_limit = pace
                     .rate_limit()
@@ -116,7 +120,7 @@ impl SinkGauges {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// The metric label of a sink. It is cached until the next reload.
     pub(super) fn label(&self, sink: SinkNo) -> SourceSinkLabel {
         let (mut labels, at) = (self.labels.borrow_mut(), usize::from(sink.0));

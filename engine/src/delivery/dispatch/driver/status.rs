@@ -11,7 +11,7 @@ use crate::delivery::dispatch::{FAILED_ATTEMPTS, SinkPace, Symptoms};
 
 /// A failed attempt.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure {
+pub(crate) struct LastFailure {
     /// When the attempt ended, wall clock milliseconds.
     pub(crate) at_ms: u64,
     pub(crate) cause: Cause,
@@ -26,7 +26,7 @@ pub(crate) struct SinkStatus {
     pub(crate) breaker: BreakerState,
     pub(crate) next_probe_at_ms: Option<u64>,
     pub(crate) retry_after_until_ms: Option<u64>,
-    pub(crate) last_failure: Option<Failure>,
+    pub(crate) last_failure: Option<LastFailure>,
     pub(crate) pace: Option<SinkPace>,
     pub(crate) symptoms: Option<Symptoms>,
 }
@@ -49,7 +49,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 .scheduler
                 .borrow()
                 .symptoms(sink)
-                .is_some_and(|own| own.missed_replies.is_some() || own.is_refusing_decisions)
+                .is_some_and(|symptoms| {
+                    symptoms.missed_replies.is_some() || symptoms.is_refusing_decisions
+                })
             || matches!(inner.scheduler.borrow().sink(sink), LaneState::Live(lane) if lane.paused)
             || matches!(inner.plans.borrow().get(usize::from(sink.0)), Some(Some(plan)) if plan.paused)
     }
@@ -94,7 +96,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Records a failed attempt and logs it, rate-limited per sink.
     pub(super) fn note_failure(
         &self,
@@ -107,7 +109,7 @@ impl<B: Backlog + 'static> Inner<B> {
             tracing::warn!(tenant, source, sink, %cause, error, "delivery attempt failed");
         }
         let at_ms = self.host.wall_ms();
-        let failure = Failure {
+        let failure = LastFailure {
             at_ms,
             cause,
             error,

@@ -5,7 +5,7 @@ use super::*;
 
 /// The work of one dispatcher from the start of a shutdown.
 pub(crate) struct LastWork<B: Backlog> {
-    inner: Rc<Inner<B>>,
+    inner: Rc<Dispatcher<B>>,
     running: Vec<Running>,
     /// The hooks below this seq were scheduled before the shutdown, or have been tried since.
     untried_from: Seq,

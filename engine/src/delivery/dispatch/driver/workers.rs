@@ -34,7 +34,7 @@ impl IdleWorkers {
     }
 }
 
-impl<B: Backlog + 'static> Inner<B> {
+impl<B: Backlog + 'static> Dispatcher<B> {
     /// Gives each delivery that may start to a worker. Returns true if it stopped at the batch limit.
     pub(super) fn start_workers(self: &Rc<Self>) -> bool {
         for _ in 0..SLICE_ROWS {
@@ -70,7 +70,7 @@ impl<B: Backlog + 'static> Inner<B> {
     }
 }
 
-async fn work<B: Backlog + 'static>(inner: Rc<Inner<B>>, first: Start) {
+async fn work<B: Backlog + 'static>(inner: Rc<Dispatcher<B>>, first: Start) {
     let (mailbox, mut report) = (Rc::default(), Report::default());
     report.shard = inner.shard.get();
     let mut next = Some(first);

@@ -49,7 +49,8 @@ impl EventTypes {
                 self.successes += 1;
                 self.unexplained_rejections = 0;
             }
-            Attempted::Failed(own) if own.cause.status().is_some() && !own.may_be_overload() => {}
+            Attempted::Failed(failure)
+                if failure.cause.status().is_some() && !failure.may_be_overload() => {}
             _ => return false,
         }
         if self.by_name.len() < TYPES_MAX && !self.by_name.contains_key(name) {

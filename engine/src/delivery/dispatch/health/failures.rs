@@ -40,35 +40,37 @@ impl SharedFailures {
 
     /// Returns the state after `change`.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Failures)) -> Failures {
-        let mut own = lock(&self.failures);
-        change(&mut own);
-        let has_counts = own.rejected_events > 0 || own.refused_decisions > 0 || own.run.hooks > 0;
+        let mut failures = lock(&self.failures);
+        change(&mut failures);
+        let has_counts = failures.rejected_events > 0
+            || failures.refused_decisions > 0
+            || failures.run.hooks > 0;
         self.has_any
-            .store(has_counts || own.since_ms.is_some(), Relaxed);
-        *own
+            .store(has_counts || failures.since_ms.is_some(), Relaxed);
+        *failures
     }
 
     /// Records a failure. Returns whether it is the first.
     pub(crate) fn begin(&self, now_ms: u64) -> bool {
         let mut is_first = false;
-        self.change(|own| {
-            is_first = own.since_ms.is_none();
-            own.since_ms.get_or_insert(now_ms.max(1));
+        self.change(|failures| {
+            is_first = failures.since_ms.is_none();
+            failures.since_ms.get_or_insert(now_ms.max(1));
         });
         is_first
     }
 
     pub(crate) fn add_to_run(&self) -> Run {
-        self.change(|own| own.run.hooks += 1).run
+        self.change(|failures| failures.run.hooks += 1).run
     }
 
     /// Records that the handler has accepted an event or a decision.
     #[inline]
     pub(crate) fn end(&self) {
         if self.has_any.load(Relaxed) {
-            self.change(|own| {
-                *own = Failures {
-                    run: own.run,
+            self.change(|failures| {
+                *failures = Failures {
+                    run: failures.run,
                     ..Failures::default()
                 }
             });

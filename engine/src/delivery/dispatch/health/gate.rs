@@ -141,7 +141,10 @@ impl Gate {
     pub(crate) fn start(&mut self, is_retry: bool, now_ms: u64) -> Ticket {
         self.added.take_if(|added| now_ms >= added.until_ms);
         let is_half_open = self.state() == BreakerState::HalfOpen;
-        let held_until_ms = self.added.filter(|_| is_half_open).map(|own| own.until_ms);
+        let held_until_ms = self
+            .added
+            .filter(|_| is_half_open)
+            .map(|added| added.until_ms);
         if let Some(until_ms) = held_until_ms {
             // A try that hangs must not delay the probe at the end of the period.
             self.breaker.open_until(until_ms);

@@ -113,7 +113,8 @@ impl Results {
             || (attempt > QUICK_RETRIES && !self.has_succeeded.load(Relaxed))
             || (failure.is_permanent && !self.rejects_every_hook());
         if failure.is_rejection() && counts {
-            self.failures.change(|own| own.rejected_events += 1);
+            self.failures
+                .change(|failures| failures.rejected_events += 1);
         }
     }
 
@@ -184,9 +185,9 @@ impl Results {
     pub(crate) fn reset(&self) {
         self.rejections.store(0, Relaxed);
         self.slow_timeout_ms.store(0, Relaxed);
-        self.failures.change(|own| {
-            own.rejected_events = 0;
-            own.refused_decisions = 0;
+        self.failures.change(|failures| {
+            failures.rejected_events = 0;
+            failures.refused_decisions = 0;
         });
         for flag in [
             &self.has_retry_timed_out,

@@ -48,7 +48,7 @@ impl Demand {
     pub(crate) fn admits(&self, in_flight: impl FnOnce() -> u32, signal: &Arc<Signal>) -> bool {
         let mut state = lock(&self.state);
         let has_room = in_flight() < state.limit;
-        if !has_room && !state.blocked.iter().any(|own| Arc::ptr_eq(own, signal)) {
+        if !has_room && !state.blocked.iter().any(|other| Arc::ptr_eq(other, signal)) {
             state.blocked.push(Arc::clone(signal));
         }
         state.may_have_rows |= !has_room;

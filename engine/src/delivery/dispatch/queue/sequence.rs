@@ -95,16 +95,17 @@ impl Sequence {
     pub(super) fn first(&self, key: &HashedGroup) -> First {
         let chain = self.chains.get(key);
         First {
-            of_chain: chain.map(|own| {
-                own.waiting
+            of_chain: chain.map(|chain| {
+                chain
+                    .waiting
                     .first()
-                    .map_or(own.head, |seq| own.head.min(*seq))
+                    .map_or(chain.head, |seq| chain.head.min(*seq))
             }),
             of_burst: self
                 .bursts
                 .get(key)
-                .and_then(|own| Some(own.hooks.first()?.1)),
-            is_blocked: chain.is_some_and(|own| self.blocked.contains(&own.head)),
+                .and_then(|burst| Some(burst.hooks.first()?.1)),
+            is_blocked: chain.is_some_and(|chain| self.blocked.contains(&chain.head)),
         }
     }
 
@@ -114,7 +115,7 @@ impl Sequence {
 
     /// The group of the first row of a chain, unless that is a dead letter.
     pub(super) fn key_of_head(&self, seq: Seq) -> Option<&Key> {
-        let is_head = |key: &&Key| self.chains.get(*key).is_some_and(|own| own.head == seq);
+        let is_head = |key: &&Key| self.chains.get(*key).is_some_and(|chain| chain.head == seq);
         self.key_of(seq)
             .filter(is_head)
             .filter(|_| !self.blocked.contains(&seq))
@@ -285,7 +286,7 @@ impl Sequence {
             return false;
         };
         if let Some(burst) = self.bursts.get_mut(&key)
-            && let Some(at) = burst.hooks.iter().position(|(_, own)| *own == seq)
+            && let Some(at) = burst.hooks.iter().position(|(_, member)| *member == seq)
         {
             burst.hooks.swap_remove(at);
             if self.rules.blocks {

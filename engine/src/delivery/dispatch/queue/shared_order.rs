@@ -159,10 +159,10 @@ impl SharedOrder {
     }
 
     fn rank(&self, seq: Seq, local: Local<'_>) -> Option<Rank> {
-        let own = (local.stamp_of)(seq)?;
+        let id_stamp = (local.stamp_of)(seq)?;
         let Some(late) = self.late.get(&seq) else {
             return Some(Rank {
-                stamp: own,
+                stamp: id_stamp,
                 original: 0,
             });
         };
@@ -174,7 +174,7 @@ impl SharedOrder {
             .filter(|_| late.replay.is_none());
         Some(Rank {
             stamp: next.map_or(late.stamp, |(_, stamp)| late.stamp.min(*stamp)),
-            original: own,
+            original: id_stamp,
         })
     }
 
@@ -459,8 +459,8 @@ impl SharedOrder {
             .get(key)
             .filter(|group| group.active.is_none())?;
         let others = self.seat.others(key, self.chain_rank(key, local)?);
-        let is_blocked =
-            others.has_earlier_dead_letter && group.claim.is_some_and(|own| !own.is_dead_letter);
+        let is_blocked = others.has_earlier_dead_letter
+            && group.claim.is_some_and(|claim| !claim.is_dead_letter);
         match is_blocked {
             true => Some("dead_letter"),
             false => self.offered.contains(&seq).then_some("earlier_hook"),

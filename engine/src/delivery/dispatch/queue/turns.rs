@@ -123,7 +123,7 @@ mod tests {
                 .for_each(|row| turns.push(links, *row, *row as u16 / 10, place));
             let is_kept = |row| {
                 rows.iter()
-                    .position(|own| *own == row)
+                    .position(|other| *other == row)
                     .is_some_and(|at| removed >> at & 1 == 0)
             };
             for row in rows {
@@ -135,7 +135,7 @@ mod tests {
             let mut expected = kept.clone();
             expected.sort_by_key(|row| {
                 kept.iter()
-                    .filter(|own| (row / 10 * 10..*row).contains(own))
+                    .filter(|other| (row / 10 * 10..*row).contains(other))
                     .count()
             });
             assert_eq!(turns.count() as usize, kept.len());

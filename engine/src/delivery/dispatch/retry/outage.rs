@@ -81,30 +81,30 @@ impl Outage {
         waiting: &mut BTreeMap<RowId, Waiting>,
         mut change: impl FnMut(RowId, &mut Waiting),
     ) {
-        waiting.retain(|row, own| {
-            change(*row, own);
-            *own != Waiting::default()
+        waiting.retain(|row, wait| {
+            change(*row, wait);
+            *wait != Waiting::default()
         });
     }
 
     pub(crate) fn suspend(&mut self, row: RowId) {
-        if let Some(own) = self.record(row) {
-            own.is_suspended = true;
+        if let Some(wait) = self.record(row) {
+            wait.is_suspended = true;
         }
     }
 
     pub(crate) fn take_suspended(&mut self) -> Vec<RowId> {
         let mut rows = Vec::new();
-        Self::change_all(&mut self.waiting, |row, own| {
-            rows.extend(std::mem::take(&mut own.is_suspended).then_some(row));
+        Self::change_all(&mut self.waiting, |row, wait| {
+            rows.extend(std::mem::take(&mut wait.is_suspended).then_some(row));
         });
         rows
     }
 
     /// Withdraws the early retry that the row's last failure has allowed.
     pub(crate) fn keep_delay(&mut self, row: RowId) {
-        if let Some(own) = self.waiting.get_mut(&row) {
-            own.in_run = own.in_run.map(|_| false);
+        if let Some(wait) = self.waiting.get_mut(&row) {
+            wait.in_run = wait.in_run.map(|_| false);
         }
     }
 
@@ -131,7 +131,7 @@ impl Outage {
         let follows_success = self
             .waiting
             .get(&row)
-            .is_none_or(|own| own.in_run.is_none());
+            .is_none_or(|wait| wait.in_run.is_none());
         let is_extra = follows_success
             && matches!(failure.early(), Early::Once | Early::Others)
             && !failure.may_be_overload();
@@ -160,15 +160,15 @@ impl Outage {
     /// Stops looking for the end of an outage if neither a row nor the breaker waits for it.
     pub(crate) fn end_if_idle(&mut self, is_breaker_open: bool, is_due: impl Fn(RowId) -> bool) {
         let has_due = |waits: fn(&Waiting) -> bool| {
-            (self.waiting.iter()).any(|(row, own)| waits(own) && is_due(*row))
+            (self.waiting.iter()).any(|(row, wait)| waits(wait) && is_due(*row))
         };
-        let keeps_run = has_due(|own| own.in_run.is_some());
-        if !is_breaker_open && !has_due(|own| own.for_connection) {
+        let keeps_run = has_due(|wait| wait.in_run.is_some());
+        if !is_breaker_open && !has_due(|wait| wait.for_connection) {
             self.probe = Probe::No;
         }
-        Self::change_all(&mut self.waiting, |_, own| {
-            own.for_connection &= self.probe != Probe::No;
-            own.in_run.take_if(|_| !keeps_run);
+        Self::change_all(&mut self.waiting, |_, wait| {
+            wait.for_connection &= self.probe != Probe::No;
+            wait.in_run.take_if(|_| !keeps_run);
         });
     }
 
@@ -197,7 +197,7 @@ impl Outage {
         self.follow(shared);
         let probe = sink.probe(failure.meaning.probe);
         self.probe = self.probe.max(probe);
-        let was_in_run = self.record(row).map(|own| own.in_run.is_some());
+        let was_in_run = self.record(row).map(|wait| wait.in_run.is_some());
         let joins_run =
             was_in_run == Some(false) && sink.recovers_early() && failure.early() != Early::Never;
         if joins_run {
@@ -209,12 +209,12 @@ impl Outage {
             Early::Once => !self.early.get(&row).is_some_and(EarlyRetries::is_spent),
             Early::Never | Early::Others => false,
         };
-        if let Some(own) = self.record(row) {
-            own.for_connection = probe != Probe::No;
-            if joins_run || own.in_run.is_some() {
-                own.in_run = Some(is_released_by_success);
+        if let Some(wait) = self.record(row) {
+            wait.for_connection = probe != Probe::No;
+            if joins_run || wait.in_run.is_some() {
+                wait.in_run = Some(is_released_by_success);
             }
-            if *own == Waiting::default() {
+            if *wait == Waiting::default() {
                 self.waiting.remove(&row);
             }
         }
@@ -239,8 +239,8 @@ impl Outage {
         let before = std::mem::replace(&mut self.run, run);
         if run.number != before.number {
             let was_outage = run.outages_before != before.outages_before;
-            Self::change_all(&mut self.waiting, |row, own| {
-                if own.in_run.take() == Some(true) && was_outage {
+            Self::change_all(&mut self.waiting, |row, wait| {
+                if wait.in_run.take() == Some(true) && was_outage {
                     self.recovered.insert(row);
                 }
             });
@@ -254,8 +254,8 @@ impl Outage {
             return false;
         }
         let has_ended = std::mem::take(&mut self.probe) == Probe::Yes;
-        Self::change_all(&mut self.waiting, |row, own| {
-            if std::mem::take(&mut own.for_connection) && has_ended {
+        Self::change_all(&mut self.waiting, |row, wait| {
+            if std::mem::take(&mut wait.for_connection) && has_ended {
                 self.recovered.insert(row);
             }
         });
@@ -286,17 +286,17 @@ mod tests {
                 },
                 status => Outcome::retry(Cause::Status(status.parse().expect("a status"))),
             };
-            let own = &mut shards[usize::from(hook - b'a') % 2];
+            let shard = &mut shards[usize::from(hook - b'a') % 2];
             match Attempted::of(outcome).failure() {
                 Some(failure) => {
                     let timing = Timing {
                         is_early_probe: false,
                         is_long_outage: step.ends_with("-long"),
                     };
-                    own.note_timing(RowId(hook.into()), failure, timing, &shared);
-                    own.note_failure(RowId(hook.into()), failure, sink, &shared);
+                    shard.note_timing(RowId(hook.into()), failure, timing, &shared);
+                    shard.note_failure(RowId(hook.into()), failure, sink, &shared);
                 }
-                None => own.note_success(RowId(hook.into()), &shared),
+                None => shard.note_success(RowId(hook.into()), &shared),
             }
             for shard in &mut shards {
                 shard.follow(&shared);

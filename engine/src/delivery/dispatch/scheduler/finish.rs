@@ -162,7 +162,9 @@ impl Scheduler {
     ) -> Verdict {
         let attempts = start.attempt - u32::from(single == Single::Expired);
         let result = Attempted::of(outcome);
-        let is_unseen = result.failure().is_some_and(|own| !own.meaning.was_seen);
+        let is_unseen = result
+            .failure()
+            .is_some_and(|failure| !failure.meaning.was_seen);
         // An added try uses no attempt, unless the handler may have run.
         if single == Single::Decision && is_unseen && start.ticket.held_until_ms.is_some() {
             return self.finish_undelivered(start, result, now_ms, 0);
@@ -176,7 +178,9 @@ impl Scheduler {
                 ForSink::NOTHING
             }
             Single::Refused => {
-                results.failures.change(|own| own.refused_decisions += 1);
+                results
+                    .failures
+                    .change(|failures| failures.refused_decisions += 1);
                 ForSink::ANSWERED
             }
             Single::Decision => {

@@ -128,7 +128,7 @@ impl Scheduler {
             let has_place = windows
                 .sinks
                 .get(&sink)
-                .is_some_and(|own| own.attempts.is_pending());
+                .is_some_and(|leases| leases.attempts.is_pending());
             let in_flight = || windows.node_inflight(sink).saturating_sub(has_place.into());
             if !demand.admits(in_flight, &windows.signal) {
                 if let Some(leases) = windows.sinks.get_mut(&sink) {

@@ -97,7 +97,7 @@ impl Ceiling {
         let tolerance_ms = (TOLERANCE * before.mean_ms).max(1.0);
         if [before, round]
             .iter()
-            .all(|own| (own.fastest_ms - steady_ms).abs() <= tolerance_ms)
+            .all(|measured| (measured.fastest_ms - steady_ms).abs() <= tolerance_ms)
         {
             self.passed_checks += 1;
             self.next_check_ms = now_ms + INTERVAL_MS_MIN;

@@ -48,7 +48,7 @@ pub(crate) use retry::dead_code;
 pub use retry::{backoff, verdict};
 pub use scheduler::{Counts, Decision, Limits, RowFacts, Rows, Scheduler, Start};
 pub use store::backlog;
-pub(crate) use verdict::Persistence;
+pub(crate) use verdict::RetryOptions;
 pub use verdict::{DeadReason, Verdict};
 
 pub mod gauges {

@@ -15,7 +15,7 @@ use super::{Delivery, Sink};
 use crate::config::delivery::SinkPacing;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::{
-    Attempt, AutoShare, Cause, Demand, Outcome, Parsed, Persistence, Report, SinkHealth, Target,
+    Attempt, AutoShare, Cause, Demand, Outcome, Parsed, Report, RetryOptions, SinkHealth, Target,
 };
 use crate::ingest::reply::deciding_sink;
 use crate::routing::yield_if_due;
@@ -43,7 +43,7 @@ pub struct NamedSink {
     pub(super) pacing: SinkPacing,
     /// Set for an HTTP sink with `concurrency: auto`.
     pub(crate) auto_share: Option<Arc<AutoShare>>,
-    pub(crate) persistence: Persistence,
+    pub(crate) retry_options: RetryOptions,
     /// The report of the last [`Target::deliver`], which only other programs call.
     pub(super) last: RefCell<Report>,
 }
@@ -60,18 +60,18 @@ impl NamedSink {
     /// Whether the hook is a decision for this sink. Either its name or its settings may have changed since.
     pub(crate) fn decides(&self, hook: &Envelope<'_>) -> bool {
         deciding_sink(hook)
-            .is_some_and(|name| self.persistence.handler.decides || name == self.name.as_bytes())
+            .is_some_and(|name| self.retry_options.handler.decides || name == self.name.as_bytes())
     }
 
     pub(crate) fn is_unsigned_test(&self, hook: &Envelope<'_>) -> bool {
-        self.persistence.handler.expects_provider()
+        self.retry_options.handler.expects_provider()
             && hook.verification != Verification::Verified
             && hook.headers().any(|(name, _)| name == TEST_MARK)
     }
 
     /// A body from `--data` does not count, because it may be a real event.
     pub(crate) fn is_generated_test(&self, hook: &Envelope<'_>) -> bool {
-        self.persistence.handler.is_adopted
+        self.retry_options.handler.is_adopted
             && hook.headers().any(|(name, value)| {
                 name.eq_ignore_ascii_case(b"user-agent") && value == TEST_AGENT.as_bytes()
             })
@@ -136,7 +136,7 @@ impl NamedSink {
                     yield_if_due(&*self.host)
                 })
                 .await;
-            if self.persistence.handler.expects_provider()
+            if self.retry_options.handler.expects_provider()
                 && delivery.hook.verification != Verification::Flagged
             {
                 report.event_type.clone_from(&shaped.event);

@@ -22,7 +22,7 @@ use super::{Sink, SinkContext, SinkError};
 use crate::config::resolved::Source;
 use crate::config::{Compat, Config, RetryConfig, SinkKind};
 use crate::delivery::dispatch::plan::Grouping;
-use crate::delivery::dispatch::{Persistence, Plan, RetryPolicy, SinkTable};
+use crate::delivery::dispatch::{Plan, RetryOptions, RetryPolicy, SinkTable};
 use crate::platform::metrics::SinkLabel;
 
 /// Added to an HTTP sink's timeout to get the attempt's deadline, so that the sink's timeout fires first.
@@ -170,7 +170,7 @@ impl CoreSinks {
                 .filter(|_| pacing.is_auto)
                 .map(|http| context.files.registry.auto_share(&key, http.url.origin()));
             let is_broker = matches!(built, Sink::Broker(_)) && sink.pull().is_none();
-            let persistence = Persistence {
+            let retry_options = RetryOptions {
                 outage_ms: config.delivery.outage_ms,
                 // A handler that was written for its provider does not expect overlapping attempts.
                 timeout_delay_ms: http
@@ -196,7 +196,7 @@ impl CoreSinks {
                     fingerprint,
                     pacing,
                     auto_share,
-                    persistence,
+                    retry_options,
                     last: RefCell::default(),
                     sink: built,
                     shaper,

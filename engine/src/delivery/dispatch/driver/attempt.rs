@@ -56,14 +56,14 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let reply_by_ms = self.prepare_reply(seq, start.sink, report);
         if let Some((sink, hook)) = plan.target.as_named_sink().zip(hook) {
             if sink.is_unsigned_test(hook) {
-                start.single = Some(Single::UnsignedTest);
+                start.no_retry = Some(NoRetry::UnsignedTest);
             } else if sink.decides(hook) {
                 // IMPORTANT: every path by which a stored decision becomes due again ends here.
                 if reply_by_ms.is_none() && replay.is_none() {
-                    start.single = Some(Single::Expired);
+                    start.no_retry = Some(NoRetry::Expired);
                     return (Outcome::retry(Cause::Timeout), self.clocks());
                 }
-                start.single = Some(Single::Decision);
+                start.no_retry = Some(NoRetry::Decision);
                 deadline_ms = deadline_ms.min(reply_by_ms.unwrap_or(u64::MAX));
             }
         }
@@ -79,15 +79,15 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             outcome = self.relay(start, seq, outcome, report);
         }
         let attempted = Attempted::of(outcome);
-        if let (None, Some(failure)) = (start.single, attempted.failure())
+        if let (None, Some(failure)) = (start.no_retry, attempted.failure())
             && matches!(failure.meaning.blame, Blame::Rejected | Blame::Error)
             && let Some((sink, hook)) = plan.target.as_named_sink().zip(hook)
             && sink.is_generated_test(hook)
         {
-            start.single = Some(Single::RejectedTest);
+            start.no_retry = Some(NoRetry::RejectedTest);
         }
-        report.is_unsigned_test = start.single == Some(Single::UnsignedTest);
-        if let (Some(name), None) = (&report.event_type, start.single) {
+        report.is_unsigned_test = start.no_retry == Some(NoRetry::UnsignedTest);
+        if let (Some(name), None) = (&report.event_type, start.no_retry) {
             let mut scheduler = self.scheduler.borrow_mut();
             let mut types = lock(&scheduler.health(start.sink).results.event_types);
             start.is_unwanted_type = types.note(name.as_str(), attempted, start.attempt);
@@ -148,7 +148,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             let received_ms = self.backlog.received_ms(row).unwrap_or(now.wall_ms);
             start.age_ms = now.wall_ms.saturating_sub(received_ms);
         }
-        let single = (start.single).filter(|_| !matches!(outcome, Outcome::NotMade { .. }));
+        let no_retry = (start.no_retry).filter(|_| !matches!(outcome, Outcome::NotMade { .. }));
         let (now_ms, random) = (now.mono_ms, self.host.random());
         let mut scheduler = self.scheduler.borrow_mut();
         // Only the shard that opens or closes the breaker logs it.
@@ -158,9 +158,11 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let seq_now = self.backlog.seq_of(row);
         // A row that was erased during its attempt must not be scheduled again.
         let is_due = outcome == Outcome::Delivered || self.backlog.facts(row).is_some();
-        let verdict = match (seq_now == seq && is_due, single) {
+        let verdict = match (seq_now == seq && is_due, no_retry) {
             (true, None) => scheduler.finish(start, outcome, now_ms, random),
-            (true, Some(single)) => scheduler.finish_single(start, single, outcome, now_ms),
+            (true, Some(no_retry)) => {
+                scheduler.finish_without_retry(start, no_retry, outcome, now_ms)
+            }
             (false, _) => {
                 scheduler.let_go(start, outcome, now_ms);
                 Verdict::Unchanged
@@ -219,7 +221,10 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 self.wake();
             }
             Verdict::Dead { attempts, .. }
-                if matches!(single, Some(Single::UnsignedTest | Single::RejectedTest)) =>
+                if matches!(
+                    no_retry,
+                    Some(NoRetry::UnsignedTest | NoRetry::RejectedTest)
+                ) =>
             {
                 self.end_row(row, sink, attempts, End::Tested, None, now.wall_ms);
             }

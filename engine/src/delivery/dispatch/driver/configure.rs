@@ -134,9 +134,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let is_adaptive = after.is_some_and(|plan| plan.target.adapts_pace());
         let rate = after.and_then(|plan| plan.target.rate_limit());
         let named = after.and_then(|plan| plan.target.as_named_sink());
-        scheduler.set_persistence(
+        scheduler.set_retry_options(
             sink,
-            named.map(|named| named.persistence).unwrap_or_default(),
+            named.map(|named| named.retry_options).unwrap_or_default(),
         );
         scheduler.set_auto_concurrency(
             sink,

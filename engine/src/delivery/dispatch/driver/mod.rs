@@ -31,7 +31,7 @@ use crate::delivery::dispatch::queue::lease::{Leases, Summary};
 use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
 use crate::delivery::dispatch::scheduler::gauges::Gauges;
 use crate::delivery::dispatch::scheduler::lanes::{LaneConfig, LaneState, TenantNo};
-use crate::delivery::dispatch::scheduler::{Decision, Limits, Scheduler, Single, Start};
+use crate::delivery::dispatch::scheduler::{Decision, Limits, NoRetry, Scheduler, Start};
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::dispatch::store::oldest::Oldest;
 use crate::delivery::dispatch::store::replayed::Replayed;

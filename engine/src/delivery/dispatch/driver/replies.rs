@@ -180,9 +180,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         report: &Report,
     ) -> Outcome {
         match self.reply(Some(seq), start.sink, outcome, report) {
-            _ if start.single != Some(Single::Decision) => outcome,
+            _ if start.no_retry != Some(NoRetry::Decision) => outcome,
             Ok(status) if Cause::Status(status).meaning().blame == Blame::Rejected => {
-                start.single = Some(Single::Refused);
+                start.no_retry = Some(NoRetry::Refused);
                 Outcome::Delivered
             }
             Ok(status) if Cause::Status(status).is_error_status() => outcome,

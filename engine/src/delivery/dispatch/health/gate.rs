@@ -18,7 +18,7 @@ use ankusa_wal::state::RowId;
 use super::added_tries::AddedTries;
 use super::breaker::{Breaker, BreakerPolicy, BreakerState};
 use super::shared::{Phase, SinkHealth, Streak};
-use crate::delivery::dispatch::outcome::{ForBreaker, ForSink, Hold};
+use crate::delivery::dispatch::outcome::{BreakerScope, ForBreaker, ForSink};
 
 /// The circumstances in which an attempt started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(crate) struct Gate {
     /// Set during the first open period.
     added: Option<AddedTries>,
     /// `None` while the breaker is closed.
-    hold: Option<Hold>,
+    scope: Option<BreakerScope>,
     /// This shard's rows that are counted in the streak: at most `BreakerPolicy::failures`.
     counted: Vec<RowId>,
     /// How often the breaker closed or was reset. Failures of earlier attempts are not counted.
@@ -58,8 +58,8 @@ impl Gate {
         self.breaker.state()
     }
 
-    pub(crate) fn hold(&self) -> Option<Hold> {
-        self.hold
+    pub(crate) fn scope(&self) -> Option<BreakerScope> {
+        self.scope
     }
 
     pub(crate) fn closings(&self) -> u64 {
@@ -93,21 +93,21 @@ impl Gate {
             self.counted.clear();
             self.breaker = Breaker::new();
             self.added = None;
-            self.closings += u64::from(self.hold.take().is_some());
+            self.closings += u64::from(self.scope.take().is_some());
         }
-        if let (Phase::Open { since_ms, hold }, None) = (streak.phase, self.hold) {
+        if let (Phase::Open { since_ms, scope }, None) = (streak.phase, self.scope) {
             let at_once = BreakerPolicy {
                 failures: 1,
                 ..*policy
             };
             let until_ms = self.breaker.failure(&at_once, false, since_ms);
             // First attempts then show the end of an outage, and the tries would only repeat known bad hooks.
-            let holds_first_attempts = hold != Hold::Retries;
+            let holds_first_attempts = scope != BreakerScope::Retries;
             self.added = until_ms
                 .filter(|_| adds_tries && holds_first_attempts)
                 .map(AddedTries::until);
             self.plan_added_try(since_ms);
-            self.hold = Some(hold);
+            self.scope = Some(scope);
         }
         let reconnects = self.health.reconnects();
         if std::mem::replace(&mut self.seen_reconnects, reconnects) != reconnects {
@@ -154,13 +154,13 @@ impl Gate {
             closings: self.closings,
             is_retry,
             is_probe: self.breaker.start(),
-            is_trial: self.hold.is_some(),
+            is_trial: self.scope.is_some(),
         }
     }
 
     /// Whether the attempt overlapped a time in which the sink as a whole was failing.
     pub(crate) fn was_failing(&self, ticket: Ticket) -> bool {
-        self.hold.is_some() || ticket.closings != self.closings
+        self.scope.is_some() || ticket.closings != self.closings
     }
 
     /// Whether the attempt is a retry that probes the sink sooner than `policy` would.
@@ -195,23 +195,23 @@ impl Gate {
         if ticket.held_until_ms.is_some() {
             self.plan_added_try(now_ms);
         }
-        let (hold, is_once_per_hook, is_retry) = match result.breaker {
+        let (scope, is_once_per_hook, is_retry) = match result.breaker {
             ForBreaker::Nothing => return self.breaker.forget(ticket.is_probe),
             ForBreaker::Success => return self.health.end_streak(ticket.is_trial),
             ForBreaker::Failure {
-                hold,
+                scope,
                 is_once_per_hook,
                 counts_as_retry,
-            } => (hold, is_once_per_hook, ticket.is_retry || counts_as_retry),
+            } => (scope, is_once_per_hook, ticket.is_retry || counts_as_retry),
         };
         if ticket.is_trial {
             self.breaker.failure(policy, ticket.is_probe, now_ms);
-            if hold == Hold::All {
-                self.hold = Some(Hold::All);
+            if scope == BreakerScope::All {
+                self.scope = Some(BreakerScope::All);
             } else if ticket.is_probe {
-                self.hold = Some(Hold::Retries);
+                self.scope = Some(BreakerScope::Retries);
             }
-        } else if self.hold.is_none() {
+        } else if self.scope.is_none() {
             let is_due = matches!(self.seen.phase, Phase::Closed { failures, .. } if failures >= policy.failures);
             let is_counted = is_once_per_hook && self.counted.contains(&row);
             if (is_due && !may_open) || (is_counted && !is_due) {
@@ -219,7 +219,7 @@ impl Gate {
             }
             let limit = if may_open { policy.failures } else { u32::MAX };
             self.counted.push(row);
-            self.health.count_failure(limit, hold, is_retry, now_ms);
+            self.health.count_failure(limit, scope, is_retry, now_ms);
         }
     }
 }

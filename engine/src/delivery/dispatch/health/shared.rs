@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::results::Results;
-use crate::delivery::dispatch::outcome::Hold;
+use crate::delivery::dispatch::outcome::BreakerScope;
 use crate::delivery::dispatch::pace::Pacer;
 
 /// Shortest interval between two log lines about the same event of one sink.
@@ -44,7 +44,7 @@ pub(crate) struct Streak {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Closed { failures: u32, has_retries: bool },
-    Open { since_ms: u64, hold: Hold },
+    Open { since_ms: u64, scope: BreakerScope },
 }
 
 /// Events whose log lines are rate-limited per sink.
@@ -61,9 +61,15 @@ impl SinkHealth {
         Streak::unpack(self.streak.load(Relaxed))
     }
 
-    /// Counts a failure, and opens the breaker with `hold` at the `limit`th. A streak that includes
+    /// Counts a failure, and opens the breaker with `scope` at the `limit`th. A streak that includes
     /// retries may consist of known bad hooks, so it does not hold back first attempts.
-    pub(crate) fn count_failure(&self, limit: u32, hold: Hold, is_retry: bool, now_ms: u64) {
+    pub(crate) fn count_failure(
+        &self,
+        limit: u32,
+        scope: BreakerScope,
+        is_retry: bool,
+        now_ms: u64,
+    ) {
         self.update(|streak| {
             let Phase::Closed {
                 failures,
@@ -73,18 +79,18 @@ impl SinkHealth {
                 return None;
             };
             let (failures, has_retries) = (failures + 1, has_retries || is_retry);
-            let phase = match hold {
+            let phase = match scope {
                 _ if failures < limit => Phase::Closed {
                     failures,
                     has_retries,
                 },
-                Hold::Recent if has_retries => Phase::Open {
+                BreakerScope::Recent if has_retries => Phase::Open {
                     since_ms: now_ms,
-                    hold: Hold::Retries,
+                    scope: BreakerScope::Retries,
                 },
-                hold => Phase::Open {
+                scope => Phase::Open {
                     since_ms: now_ms,
-                    hold,
+                    scope,
                 },
             };
             Some(Streak { phase, ..streak })
@@ -158,16 +164,16 @@ impl Streak {
                 failures,
                 has_retries,
             } => (0, (u64::from(failures) << 1) | u64::from(has_retries)),
-            Phase::Open { since_ms, hold } => (hold as u64, since_ms & Streak::PAYLOAD),
+            Phase::Open { since_ms, scope } => (scope as u64, since_ms & Streak::PAYLOAD),
         };
         (u64::from(self.epoch) << 42) | (tag << 40) | payload
     }
 
     fn unpack(word: u64) -> Streak {
         let payload = word & Streak::PAYLOAD;
-        let open = |hold| Phase::Open {
+        let open = |scope| Phase::Open {
             since_ms: payload,
-            hold,
+            scope,
         };
         Streak {
             epoch: (word >> 42) as u32,
@@ -176,9 +182,9 @@ impl Streak {
                     failures: (payload >> 1) as u32,
                     has_retries: payload & 1 == 1,
                 },
-                1 => open(Hold::All),
-                2 => open(Hold::Recent),
-                _ => open(Hold::Retries),
+                1 => open(BreakerScope::All),
+                2 => open(BreakerScope::Recent),
+                _ => open(BreakerScope::Retries),
             },
         }
     }

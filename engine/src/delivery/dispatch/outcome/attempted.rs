@@ -1,6 +1,6 @@
 //! The result of an attempt with its [`Meaning`], and what follows from it for the sink. Pure.
 
-use super::meaning::{Blame, Early, Hold, IfPermanent, Load, Meaning};
+use super::meaning::{Blame, BreakerScope, Early, IfPermanent, Load, Meaning};
 use super::{Cause, Outcome, RETRY_AFTER_MS_MAX};
 use crate::config::handler::HandlerRules;
 
@@ -34,7 +34,7 @@ pub(crate) enum ForBreaker {
     Nothing,
     Success,
     Failure {
-        hold: Hold,
+        scope: BreakerScope,
         is_once_per_hook: bool,
         /// An opening lets first attempts pass, as if this one had been a retry.
         counts_as_retry: bool,
@@ -80,7 +80,7 @@ impl FailedAttempt {
         let may_be_intended = self.is_rejection() && handler.expects_provider();
         let pause_ms = self.pause_ms().filter(|_| !may_be_intended);
         let failure = ForBreaker::Failure {
-            hold: self.meaning.hold,
+            scope: self.meaning.scope,
             is_once_per_hook: self.meaning.was_seen,
             counts_as_retry: may_be_intended,
         };
@@ -157,7 +157,7 @@ impl Attempted {
             Attempted::Unsent { cause, again_ms } => match (Outcome::NotMade { cause, again_ms }) {
                 Outcome::BLOCKED => {
                     let failure = ForBreaker::Failure {
-                        hold: Hold::All,
+                        scope: BreakerScope::All,
                         is_once_per_hook: false,
                         counts_as_retry: false,
                     };

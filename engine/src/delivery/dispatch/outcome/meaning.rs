@@ -8,7 +8,7 @@ pub(crate) struct Meaning {
     pub(crate) blame: Blame,
     /// The consumer may have seen the hook. The breaker then counts a hook only once.
     pub(crate) was_seen: bool,
-    pub(crate) hold: Hold,
+    pub(crate) scope: BreakerScope,
     pub(crate) load: Load,
     pub(crate) early: Early,
     pub(crate) probe: Probe,
@@ -34,7 +34,7 @@ pub(crate) enum Blame {
 
 /// The deliveries that an open breaker holds back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum BreakerScope {
     /// All of them.
     All = 1,
     /// All except those that have already waited for an earlier opening.
@@ -95,13 +95,13 @@ impl Meaning {
     /// `is_marked` tells a connect timeout from a refused connection, and a broker's refusal from its other errors.
     #[rustfmt::skip]
     pub(super) fn of(cause: Cause, is_marked: bool) -> Meaning {
-        use {Blame::*, Early::*, Hold::*, IfPermanent::*, Load::*, Probe::*};
+        use {Blame::*, Early::*, BreakerScope::*, IfPermanent::*, Load::*, Probe::*};
         use Cause::{Broker, Connect, Redirect, Status};
-        let row = |blame, was_seen, hold, load, early, probe, if_permanent, is_of_server| {
-            Meaning { blame, was_seen, hold, load, early, probe, if_permanent, is_of_server }
+        let row = |blame, was_seen, scope, load, early, probe, if_permanent, is_of_server| {
+            Meaning { blame, was_seen, scope, load, early, probe, if_permanent, is_of_server }
         };
         match cause {
-            //                                   blame     seen   hold     load     early    probe  permanent server
+            //                                   blame     seen   scope    load     early    probe  permanent server
             Cause::THROTTLED              => row(Innocent, false, All,     Limited, Never,   No,    Works,    false),
             Cause::TOKEN                  => row(Innocent, false, All,     Unknown, Never,   No,    Works,    false),
             Cause::TRANSFORM              => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Ignored,  false),

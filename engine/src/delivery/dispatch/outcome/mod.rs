@@ -8,7 +8,7 @@ mod meaning;
 use std::fmt;
 
 pub(crate) use attempted::{Attempted, FailedAttempt, ForBreaker, ForPace, ForSink};
-pub(crate) use meaning::{Blame, Early, Hold, IfPermanent, Load, Probe};
+pub(crate) use meaning::{Blame, BreakerScope, Early, IfPermanent, Load, Probe};
 
 /// The longest Retry-After that is honoured, milliseconds.
 pub const RETRY_AFTER_MS_MAX: u64 = 3_600_000;

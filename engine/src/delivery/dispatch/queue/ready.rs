@@ -7,7 +7,7 @@ use ankusa_wal::SinkNo;
 
 use super::links::{Links, Place, Position};
 use super::turns::Turns;
-use crate::delivery::dispatch::outcome::Hold;
+use crate::delivery::dispatch::outcome::BreakerScope;
 
 /// Queues for rows with 0, 1, 2 and more failed attempts.
 pub(crate) const QUEUES: usize = 4;
@@ -114,15 +114,19 @@ impl ReadyRows {
         self.queues.iter().position(|queue| !queue.is_empty())
     }
 
-    /// The next queue, in rotation, whose first row may start under `hold`.
-    pub(crate) fn next_in_turn(&self, hold: Option<Hold>, may_retry: bool) -> Option<usize> {
+    /// The next queue, in rotation, whose first row may start under `scope`.
+    pub(crate) fn next_in_turn(
+        &self,
+        scope: Option<BreakerScope>,
+        may_retry: bool,
+    ) -> Option<usize> {
         let mut rotation = (0..QUEUES).map(|step| (self.turn + step) % QUEUES);
         rotation.find(|&queue| {
-            let passes = match hold {
+            let passes = match scope {
                 None => true,
-                Some(Hold::All) => false,
-                Some(Hold::Retries) if queue == UNTRIED => true,
-                Some(Hold::Recent | Hold::Retries) => self.overdue[queue] > 0,
+                Some(BreakerScope::All) => false,
+                Some(BreakerScope::Retries) if queue == UNTRIED => true,
+                Some(BreakerScope::Recent | BreakerScope::Retries) => self.overdue[queue] > 0,
             };
             passes && !self.queues[queue].is_empty() && (may_retry || queue == UNTRIED)
         })

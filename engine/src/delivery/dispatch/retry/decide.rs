@@ -3,7 +3,7 @@
 use ankusa_wal::state::ATTEMPTS_MAX;
 
 use super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
-use super::verdict::{DeadReason, Persistence, Verdict};
+use super::verdict::{DeadReason, RetryOptions, Verdict};
 use crate::delivery::dispatch::health::breaker::BreakerPolicy;
 use crate::delivery::dispatch::outcome::{Blame, Cause, FailedAttempt, IfPermanent, QUICK_RETRIES};
 use crate::delivery::dispatch::pace::Diagnosis;
@@ -17,7 +17,7 @@ const OVERLOAD_DELAY_MS_MAX: u64 = 1_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Circumstances {
     pub(crate) retry: RetryPolicy,
-    pub(crate) sink: Persistence,
+    pub(crate) sink: RetryOptions,
     pub(crate) breaker: BreakerPolicy,
     /// The number of the attempt, from 1.
     pub(crate) attempt: u32,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ankusa_wal::state::RowId;
 
-use super::verdict::Persistence;
+use super::verdict::RetryOptions;
 use crate::delivery::dispatch::health::failures::{Run, SharedFailures};
 use crate::delivery::dispatch::outcome::{Blame, Early, FailedAttempt, Probe};
 
@@ -191,7 +191,7 @@ impl Outage {
         &mut self,
         row: RowId,
         failure: FailedAttempt,
-        sink: &Persistence,
+        sink: &RetryOptions,
         shared: &SharedFailures,
     ) {
         self.follow(shared);
@@ -270,7 +270,7 @@ mod tests {
 
     /// Each step is a hook's letter and its result. Hooks `a` and `c` are on one shard, and `b` and `d` on another.
     /// Returns the hooks that are retried early.
-    fn early_retries(history: &str, sink: &Persistence) -> String {
+    fn early_retries(history: &str, sink: &RetryOptions) -> String {
         let shared = SharedFailures::default();
         let mut shards = [Outage::default(), Outage::default()];
         let mut retried = String::new();
@@ -313,13 +313,13 @@ mod tests {
 
     #[test]
     fn a_success_releases_hooks_only_if_several_have_failed_in_a_row() {
-        let plain = Persistence {
+        let plain = RetryOptions {
             is_probed: true,
-            ..Persistence::default()
+            ..RetryOptions::default()
         };
         let mut adopted = plain;
         adopted.handler.is_adopted = true;
-        let with_breaker_times = Persistence {
+        let with_breaker_times = RetryOptions {
             is_probed: false,
             ..adopted
         };

@@ -7,7 +7,7 @@ use crate::delivery::dispatch::outcome::Probe;
 
 /// The retry settings of a sink that [`RetryPolicy`] does not have.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Persistence {
+pub(crate) struct RetryOptions {
     /// For how long an outage suspends the limit on attempts.
     pub(crate) outage_ms: u64,
     /// The shortest delay after a timeout, because the consumer may still be processing the hook.
@@ -20,7 +20,7 @@ pub(crate) struct Persistence {
     pub(crate) adds_tries: bool,
 }
 
-impl Persistence {
+impl RetryOptions {
     /// Whether hooks are tried early to find the end of an outage, and retried early after it.
     pub(crate) fn recovers_early(&self) -> bool {
         self.is_probed && self.handler.is_adopted

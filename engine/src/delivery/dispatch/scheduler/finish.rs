@@ -12,7 +12,7 @@ use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
 
 /// Why a delivery has no retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Single {
+pub(crate) enum NoRetry {
     /// A decision whose request waits, or which an operator replays.
     Decision,
     /// A decision whose provider has received the handler's 4xx.
@@ -57,7 +57,7 @@ impl Scheduler {
             ..
         } = start;
         self.sync(sink, now_ms);
-        let for_sink = result.for_sink(self.lanes.get_mut(sink).persistence.handler);
+        let for_sink = result.for_sink(self.lanes.get_mut(sink).retry_options.handler);
         let finding = self.report(&start, for_sink, now_ms);
         let verdict = result.failure().map_or(Verdict::Unchanged, |failure| {
             self.judge(&start, failure, finding, now_ms, random)
@@ -104,7 +104,7 @@ impl Scheduler {
         if stalls_group && failure.early() != Early::Never {
             results.failures.add_to_run();
         }
-        if lane.persistence.handler.expects_provider() {
+        if lane.retry_options.handler.expects_provider() {
             results.note_rejection(failure, start.attempt);
         }
         if failure.meaning.blame == Blame::Slow && lane.pace.is_slow_beside(start, now_ms) {
@@ -121,13 +121,13 @@ impl Scheduler {
             is_early_probe: lane.gate.is_early_probe(start.ticket, &self.limits.breaker),
             is_long_outage: failing_ms >= self.limits.breaker.open_ms,
         };
-        let is_early = lane.persistence.recovers_early()
+        let is_early = lane.retry_options.recovers_early()
             && lane
                 .outage
                 .note_timing(start.row, failure, timing, &results.failures);
         let circumstances = Circumstances {
             retry: lane.retry(),
-            sink: lane.persistence,
+            sink: lane.retry_options,
             breaker: self.limits.breaker,
             attempt: start.attempt,
             age_ms: start.age_ms,
@@ -153,42 +153,42 @@ impl Scheduler {
     }
 
     /// Like [`Scheduler::finish`], for a delivery that has no retries.
-    pub(crate) fn finish_single(
+    pub(crate) fn finish_without_retry(
         &mut self,
         start: Start,
-        single: Single,
+        no_retry: NoRetry,
         outcome: Outcome,
         now_ms: u64,
     ) -> Verdict {
-        let attempts = start.attempt - u32::from(single == Single::Expired);
+        let attempts = start.attempt - u32::from(no_retry == NoRetry::Expired);
         let result = Attempted::of(outcome);
         let is_unseen = result
             .failure()
             .is_some_and(|failure| !failure.meaning.was_seen);
         // An added try uses no attempt, unless the handler may have run.
-        if single == Single::Decision && is_unseen && start.ticket.held_until_ms.is_some() {
+        if no_retry == NoRetry::Decision && is_unseen && start.ticket.held_until_ms.is_some() {
             return self.finish_undelivered(start, result, now_ms, 0);
         }
         let lane = self.lanes.get_mut(start.sink);
         let results = &lane.gate.health.results;
-        let for_sink = match single {
-            Single::Expired | Single::UnsignedTest => ForSink::NOTHING,
-            Single::RejectedTest => {
+        let for_sink = match no_retry {
+            NoRetry::Expired | NoRetry::UnsignedTest => ForSink::NOTHING,
+            NoRetry::RejectedTest => {
                 results.note_rejected_test();
                 ForSink::NOTHING
             }
-            Single::Refused => {
+            NoRetry::Refused => {
                 results
                     .failures
                     .change(|failures| failures.refused_decisions += 1);
                 ForSink::ANSWERED
             }
-            Single::Decision => {
+            NoRetry::Decision => {
                 results.note(result, false, now_ms);
                 // A decision has a short deadline and its own code, so events may still succeed.
                 match result.failure() {
                     Some(failure) if failure.meaning.was_seen => ForSink::NOTHING,
-                    _ => result.for_sink(lane.persistence.handler),
+                    _ => result.for_sink(lane.retry_options.handler),
                 }
             }
         };
@@ -205,7 +205,7 @@ impl Scheduler {
     /// Ends an attempt whose row id no longer belongs to its hook. Frees its capacity and updates the sink's
     /// breaker, but decides nothing about the row.
     pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
-        let handler = self.lanes.get_mut(start.sink).persistence.handler;
+        let handler = self.lanes.get_mut(start.sink).retry_options.handler;
         self.end_attempt(start, Attempted::of(outcome).for_sink(handler), now_ms);
     }
 

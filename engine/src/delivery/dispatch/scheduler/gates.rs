@@ -120,10 +120,10 @@ impl Scheduler {
         self.now_ms = now_ms;
         let lane = self.lanes.get_mut(sink);
         let adds_tries =
-            lane.persistence.adds_tries && added_tries::suit(lane.retry().attempts_max);
+            lane.retry_options.adds_tries && added_tries::suit(lane.retry().attempts_max);
         let gate = &mut lane.gate;
         let (state, wake_ms, closings) = (gate.state(), gate.wake_ms(), gate.closings());
-        let policy = lane.persistence.breaker(self.limits.breaker);
+        let policy = lane.retry_options.breaker(self.limits.breaker);
         change(gate, &policy);
         gate.sync(&policy, adds_tries, now_ms);
         if gate.closings() != closings {

@@ -15,12 +15,12 @@ use ankusa_wal::SinkNo;
 use super::pacing::{LanePace, Waiting};
 use crate::delivery::dispatch::health::breaker::BreakerState;
 use crate::delivery::dispatch::health::gate::Gate;
-use crate::delivery::dispatch::outcome::Hold;
+use crate::delivery::dispatch::outcome::BreakerScope;
 use crate::delivery::dispatch::queue::links::{Fifo, Links};
 use crate::delivery::dispatch::queue::ready::{AWAITED, DECISIONS, ReadyRows};
 use crate::delivery::dispatch::retry::backoff::RetryPolicy;
 use crate::delivery::dispatch::retry::outage::Outage;
-use crate::delivery::dispatch::retry::verdict::Persistence;
+use crate::delivery::dispatch::retry::verdict::RetryOptions;
 
 /// The credit granted per turn, in bytes.
 pub(crate) const QUANTUM: i64 = 256 * 1024;
@@ -100,7 +100,7 @@ pub(crate) struct Lane {
     pub(crate) gate: Gate,
     pub(crate) pace: LanePace,
     pub(crate) ready: ReadyRows,
-    pub(crate) persistence: Persistence,
+    pub(crate) retry_options: RetryOptions,
     pub(crate) outage: Outage,
     /// When the backlog began, and when a row of it last started.
     pub(crate) waiting_since_ms: u64,
@@ -126,7 +126,7 @@ impl Lane {
             gate: Gate::default(),
             pace: LanePace::default(),
             ready: ReadyRows::default(),
-            persistence: Persistence::default(),
+            retry_options: RetryOptions::default(),
             outage: Outage::default(),
             waiting_since_ms: 0,
             started_ms: 0,
@@ -229,11 +229,11 @@ impl Lane {
             && self.pace.waiting == Waiting::None
             && self.retries_inflight < config.retries_max();
         // A group has one row here, so a first attempt is of a group that is not failing.
-        let hold = match self.gate.hold() {
-            Some(Hold::Recent) if self.is_ordered => Some(Hold::Retries),
-            hold => hold,
+        let scope = match self.gate.scope() {
+            Some(BreakerScope::Recent) if self.is_ordered => Some(BreakerScope::Retries),
+            scope => scope,
         };
-        self.ready.next_in_turn(hold, may_retry)
+        self.ready.next_in_turn(scope, may_retry)
     }
 }
 

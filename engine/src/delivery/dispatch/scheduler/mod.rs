@@ -30,7 +30,7 @@ use crate::delivery::dispatch::queue::links::{Links, Place};
 use crate::delivery::dispatch::queue::ready::{QUEUES, is_awaited, is_retry};
 use crate::delivery::dispatch::queue::turns::NO_GROUP;
 use crate::delivery::dispatch::queue::wheel::Wheel;
-use crate::delivery::dispatch::retry::verdict::Persistence;
+use crate::delivery::dispatch::retry::verdict::RetryOptions;
 
 mod awaited;
 mod finish;
@@ -41,7 +41,7 @@ pub(crate) mod pacing;
 mod reconnect;
 mod windows;
 
-pub(crate) use finish::Single;
+pub(crate) use finish::NoRetry;
 
 /// The stored properties of a row that scheduling needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +123,7 @@ pub struct Start {
     pub(crate) age_ms: u64,
     /// The handler has rejected the hook, and has accepted none of its event type.
     pub(crate) is_unwanted_type: bool,
-    pub(crate) single: Option<Single>,
+    pub(crate) no_retry: Option<NoRetry>,
 }
 
 /// The action that [`Scheduler::next`] requests.
@@ -450,8 +450,8 @@ impl Scheduler {
         self.links.bytes() + self.lanes.bytes() + self.wheel.bytes() + size_of::<Scheduler>()
     }
 
-    pub(crate) fn set_persistence(&mut self, sink: SinkNo, persistence: Persistence) {
-        self.lanes.get_mut(sink).persistence = persistence;
+    pub(crate) fn set_retry_options(&mut self, sink: SinkNo, retry_options: RetryOptions) {
+        self.lanes.get_mut(sink).retry_options = retry_options;
     }
 
     /// Sets whether the sink serves the groups of its rows in turn, and whether it is `ordered`.
@@ -543,7 +543,7 @@ impl Scheduler {
             has_followers: false,
             age_ms: 0,
             is_unwanted_type: false,
-            single: None,
+            no_retry: None,
         }
     }
 

@@ -274,7 +274,7 @@ impl Scheduler {
             permit: start.permit,
             response,
             has_rate: pace.rate.is_some(),
-            is_broker: lane.persistence.is_broker,
+            is_broker: lane.retry_options.is_broker,
             took_ms,
             others: level() - 1,
             quiet_ms: pacer.quiet_ms(now_ms),

@@ -25,7 +25,7 @@ impl Scheduler {
             Attempted::Delivered => lane.outage.note_success(row, shared),
             Attempted::Failed(failure) => {
                 lane.outage
-                    .note_failure(row, failure, &lane.persistence, shared);
+                    .note_failure(row, failure, &lane.retry_options, shared);
                 let attempts_max = lane.retry().attempts_max;
                 let is_error = failure.meaning.blame == Blame::Error;
                 match verdict {
@@ -45,7 +45,7 @@ impl Scheduler {
     /// Returns false if the task must end.
     pub(crate) fn keeps_watching(&mut self, sink: SinkNo, rows: &impl Rows) -> bool {
         let lane = self.lanes.get_mut(sink);
-        let is_probed = lane.persistence.is_probed;
+        let is_probed = lane.retry_options.is_probed;
         let is_open = lane.gate.state() != BreakerState::Closed;
         lane.outage.end_if_idle(is_probed && is_open, |row| {
             is_probed && is_due(row, sink, rows)
@@ -102,7 +102,7 @@ impl Scheduler {
                 .into_iter()
                 .partition(|row| is_closed && matches!(place(row), Some(Place::Ready { .. })));
         recovered.retain(is_delayed);
-        if lane.persistence.handler.is_adopted && !recovered.is_empty() {
+        if lane.retry_options.handler.is_adopted && !recovered.is_empty() {
             outage.prune(|row| is_due(row, sink, rows));
             recovered.retain(|row| outage.allow_early(*row));
         }

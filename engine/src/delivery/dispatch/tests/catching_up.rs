@@ -8,7 +8,7 @@ use ankusa_wal::sim::SimRng;
 
 use super::failures_rig::{Response, Rig, SINK};
 use super::*;
-use crate::delivery::dispatch::{Cause, Outcome, Persistence, Verdict};
+use crate::delivery::dispatch::{Cause, Outcome, RetryOptions, Verdict};
 use crate::platform::budget::Budgets;
 
 /// One hook arrives per tick.
@@ -106,15 +106,15 @@ impl Case {
     }
 
     fn rig(&self) -> Rig {
-        let mut persistence = Persistence {
+        let mut retry_options = RetryOptions {
             is_probed: self.kind != Kind::File,
             is_broker: self.kind == Kind::Broker,
             adds_tries: self.adds_tries,
-            ..Persistence::default()
+            ..RetryOptions::default()
         };
         if self.kind == Kind::Adopted {
-            persistence.handler.is_adopted = true;
-            persistence.timeout_delay_ms = self.timeout_ms;
+            retry_options.handler.is_adopted = true;
+            retry_options.timeout_delay_ms = self.timeout_ms;
         }
         let config = LaneConfig {
             tenant: TenantNo(0),
@@ -129,7 +129,7 @@ impl Case {
             name: Box::default(),
         };
         let budgets = Budgets::new(self.shards);
-        let mut rig = Rig::new(self.shards, persistence, config.retry);
+        let mut rig = Rig::new(self.shards, retry_options, config.retry);
         rig.tick_ms = TICK_MS;
         for scheduler in rig.shards.iter_mut().map(|shard| &mut shard.scheduler) {
             scheduler.share_limits(&budgets);
@@ -155,7 +155,7 @@ impl Case {
             outcome,
             took_ms,
             has_followers: false,
-            single: None,
+            no_retry: None,
             random,
         };
         let timeout = after(self.timeout_ms, Outcome::retry(Cause::Timeout));

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use super::failures_rig::{Attempt, Response, Rig, SINK};
 use super::*;
 use crate::config::handler::HandlerRules;
-use crate::delivery::dispatch::scheduler::Single;
-use crate::delivery::dispatch::{BreakerState, Cause, Outcome, Persistence, Verdict};
+use crate::delivery::dispatch::scheduler::NoRetry;
+use crate::delivery::dispatch::{BreakerState, Cause, Outcome, RetryOptions, Verdict};
 
 const LEGEND: &str = "\
 # What follows a failure. `UPDATE_FAILURES=1 drills/test unit dispatch::tests::failures` writes this file.
@@ -77,18 +77,18 @@ pub(super) fn failures() -> Vec<(String, Outcome)> {
     all
 }
 
-pub(super) fn sinks() -> [(&'static str, Persistence); 5] {
-    let http = Persistence {
+pub(super) fn sinks() -> [(&'static str, RetryOptions); 5] {
+    let http = RetryOptions {
         outage_ms: 100_000,
         is_probed: true,
         adds_tries: true,
-        ..Persistence::default()
+        ..RetryOptions::default()
     };
-    let broker = Persistence {
+    let broker = RetryOptions {
         is_broker: true,
         ..http
     };
-    let handler = |is_adopted, is_probed| Persistence {
+    let handler = |is_adopted, is_probed| RetryOptions {
         timeout_delay_ms: 10_000,
         handler: HandlerRules {
             is_adopted,
@@ -114,7 +114,7 @@ struct Situation {
     hooks: u64,
     fails: fn(u32, u64) -> bool,
     has_followers: bool,
-    single: Option<Single>,
+    no_retry: Option<NoRetry>,
 }
 
 const OUTAGE: Situation = Situation {
@@ -122,7 +122,7 @@ const OUTAGE: Situation = Situation {
     hooks: 12,
     fails: |hook, now_ms| hook > 0 && now_ms < 70_000,
     has_followers: false,
-    single: None,
+    no_retry: None,
 };
 const SITUATIONS: [Situation; 7] = [
     Situation {
@@ -153,12 +153,12 @@ const SITUATIONS: [Situation; 7] = [
     },
     Situation {
         name: "decisions fail",
-        single: Some(Single::Decision),
+        no_retry: Some(NoRetry::Decision),
         ..OUTAGE
     },
     Situation {
         name: "unsigned test hooks fail",
-        single: Some(Single::UnsignedTest),
+        no_retry: Some(NoRetry::UnsignedTest),
         ..OUTAGE
     },
 ];
@@ -171,7 +171,7 @@ fn fails_probes(failure: Outcome) -> bool {
     )
 }
 
-fn play(situation: &Situation, sink: Persistence, failure: Outcome) -> String {
+fn play(situation: &Situation, sink: RetryOptions, failure: Outcome) -> String {
     let mut rig = Rig::new(1, sink, RETRY);
     let mut snapshot = String::new();
     while rig.now_ms < END_MS {
@@ -190,7 +190,7 @@ fn play(situation: &Situation, sink: Persistence, failure: Outcome) -> String {
             },
             took_ms: 0,
             has_followers: situation.has_followers,
-            single: situation.single,
+            no_retry: situation.no_retry,
             random: 3_000,
         });
     }

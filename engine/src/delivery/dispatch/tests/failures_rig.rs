@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::delivery::dispatch::scheduler::Single;
+use crate::delivery::dispatch::scheduler::NoRetry;
 use crate::delivery::dispatch::{
-    AutoShare, Decision, Limits, Outcome, Persistence, Scheduler, SinkHealth, Start, Verdict,
+    AutoShare, Decision, Limits, Outcome, RetryOptions, Scheduler, SinkHealth, Start, Verdict,
 };
 
 pub(super) const SINK: SinkNo = SinkNo(0);
@@ -18,7 +18,7 @@ pub(super) struct Response {
     pub(super) outcome: Outcome,
     pub(super) took_ms: u64,
     pub(super) has_followers: bool,
-    pub(super) single: Option<Single>,
+    pub(super) no_retry: Option<NoRetry>,
     pub(super) random: u64,
 }
 
@@ -52,13 +52,13 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    pub(super) fn new(shards: usize, persistence: Persistence, retry: RetryPolicy) -> Rig {
+    pub(super) fn new(shards: usize, retry_options: RetryOptions, retry: RetryPolicy) -> Rig {
         let health = Arc::<SinkHealth>::default();
         let limit = Arc::<AutoShare>::default();
         let shard = |_| {
             let mut scheduler = Scheduler::new(Limits::default(), 0);
             scheduler.share_health(SINK, Arc::clone(&health));
-            scheduler.set_persistence(SINK, persistence);
+            scheduler.set_retry_options(SINK, retry_options);
             scheduler.set_auto_concurrency(SINK, true, Some(Arc::clone(&limit)));
             scheduler.set_pacing(SINK, true, None);
             let config = LaneConfig {
@@ -133,9 +133,9 @@ impl Rig {
         let own = &mut self.shards[shard];
         let scheduler = &mut own.scheduler;
         let is_sent = !matches!(outcome, Outcome::NotMade { .. });
-        let verdict = match response.single.filter(|_| is_sent) {
+        let verdict = match response.no_retry.filter(|_| is_sent) {
             None => scheduler.finish(start, outcome, self.now_ms, response.random),
-            Some(single) => scheduler.finish_single(start, single, outcome, self.now_ms),
+            Some(no_retry) => scheduler.finish_without_retry(start, no_retry, outcome, self.now_ms),
         };
         if scheduler.note_attempt(row, SINK, outcome, verdict) {
             own.next_probe_ms = Some(self.now_ms);

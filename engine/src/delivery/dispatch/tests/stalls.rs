@@ -4,22 +4,22 @@ use ankusa_wal::sim::SimRng;
 
 use super::failures_rig::{Response, Rig};
 use super::*;
-use crate::delivery::dispatch::{Cause, Outcome, Persistence, Verdict};
+use crate::delivery::dispatch::{Cause, Outcome, RetryOptions, Verdict};
 
 const TIMEOUT_MS: u64 = 30_000;
 const WORK_MS: u64 = 300;
 
 fn rig(shards: usize, adds_tries: bool) -> Rig {
-    let persistence = Persistence {
+    let retry_options = RetryOptions {
         is_probed: true,
         adds_tries,
-        ..Persistence::default()
+        ..RetryOptions::default()
     };
     let retry = RetryPolicy {
         attempts_max: 30,
         ..RetryPolicy::default()
     };
-    Rig::new(shards, persistence, retry)
+    Rig::new(shards, retry_options, retry)
 }
 
 fn response(outcome: Outcome, took_ms: u64, rng: &mut SimRng) -> Response {
@@ -27,7 +27,7 @@ fn response(outcome: Outcome, took_ms: u64, rng: &mut SimRng) -> Response {
         outcome,
         took_ms,
         has_followers: false,
-        single: None,
+        no_retry: None,
         random: rng.below(u64::MAX),
     }
 }

@@ -205,7 +205,7 @@ const ADDED: &[Mutation] = &[
     of(
         "order_ignores_removals",
         Test("simulation::order::a_removed_sink_gets_no_hook_of_a_blocked_group"),
-        "withdraws its claims while other shards deliver to a removed sink",
+        "withdraws its group heads while other shards deliver to a removed sink",
     ),
     of(
         "order_before_sync",

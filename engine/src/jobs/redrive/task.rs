@@ -255,8 +255,8 @@ impl<D: Disk> Task<D> {
                 .and_then(|core| core.home().ok())
                 .filter(|_| stores_cursor);
             match home {
-                Some(home) => home.dispatch.until_claimed(self.id).await,
-                None => self.shard.dispatch.until_claimed(self.id).await,
+                Some(home) => home.dispatch.until_published(self.id).await,
+                None => self.shard.dispatch.until_published(self.id).await,
             }
             self.reached = self.reached.max(stamp_of(id));
             self.report();

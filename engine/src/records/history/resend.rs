@@ -434,7 +434,7 @@ async fn make_due(
         shard.dispatch.replayed(*seq, *sink, replay);
     }
     if !letters.is_empty() {
-        shard.dispatch.until_claimed(replay).await;
+        shard.dispatch.until_published(replay).await;
     }
     // The job's cursor is in another shard, and must not become durable first.
     shard.settled(host, CORE_TIMEOUT).await;

@@ -1,4 +1,4 @@
-//! The claims of all shards on the groups of one sink. The lock is held for one lookup of a group.
+//! The group heads that all shards have for one sink. The lock is held for one lookup of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;
@@ -22,7 +22,7 @@ pub(crate) struct Rank {
 
 /// A shard's oldest hook of a group that is unfinished, or whose result is not synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct GroupHead {
     pub(crate) rank: Rank,
     pub(crate) is_dead_letter: bool,
     pub(crate) has_turn: bool,
@@ -46,23 +46,23 @@ pub(crate) struct Others {
     has_turn: bool,
 }
 
-type Claims = SmallVec<[(u64, Claim); 1]>;
+type GroupHeads = SmallVec<[(u64, GroupHead); 1]>;
 
 struct Occupant {
     /// Its shard has removed the sink.
     is_abandoned: bool,
     grouping: Grouping,
     unread: Arc<AtomicU64>,
-    /// The groups in which it has the lowest claim, and which another shard has changed.
+    /// The groups in which it has the lowest head, and which another shard has changed.
     changed: BTreeSet<HashedGroup>,
 }
 
 #[derive(Default)]
 struct State {
-    groups: BTreeMap<HashedGroup, Claims>,
+    groups: BTreeMap<HashedGroup, GroupHeads>,
     seats: BTreeMap<u64, Occupant>,
     last_seat: u64,
-    /// A reload has reached only some shards, so claims may be missing or have other keys.
+    /// A reload has reached only some shards, so heads may be missing or have other keys.
     is_mixed: bool,
 }
 
@@ -96,7 +96,7 @@ impl Board {
     }
 }
 
-/// One shard's access to a board. Dropping it keeps its claims, because the hooks of a stopped shard are unfinished.
+/// One shard's access to a board. Dropping it keeps its heads, because the hooks of a stopped shard are unfinished.
 pub(crate) struct Seat {
     board: Arc<Board>,
     no: u64,
@@ -140,7 +140,7 @@ impl Seat {
             .any(|own| own.is_abandoned)
     }
 
-    /// Call it after all claims have been withdrawn.
+    /// Call it after all heads have been withdrawn.
     pub(crate) fn leave(&self) {
         let mut state = lock(&self.board.state);
         let occupant = state.seats.remove(&self.no);
@@ -175,18 +175,18 @@ impl Seat {
             .unwrap_or(u64::MAX)
     }
 
-    /// Sets or withdraws the shard's claim. Returns whether another shard has one.
-    pub(crate) fn set_claim(&self, key: &HashedGroup, claim: Option<Claim>) -> bool {
+    /// Sets or withdraws the shard's head. Returns whether another shard has one.
+    pub(crate) fn set_head(&self, key: &HashedGroup, head: Option<GroupHead>) -> bool {
         let State { groups, seats, .. } = &mut *lock(&self.board.state);
-        let claims = groups.entry(key.clone()).or_default();
-        claims.retain(|(no, _)| *no != self.no);
-        let has_others = !claims.is_empty();
-        claims.extend(claim.map(|claim| (self.no, claim)));
-        match claims.iter().min_by_key(|(no, claim)| (claim.rank, *no)) {
+        let heads = groups.entry(key.clone()).or_default();
+        heads.retain(|(no, _)| *no != self.no);
+        let has_others = !heads.is_empty();
+        heads.extend(head.map(|head| (self.no, head)));
+        match heads.iter().min_by_key(|(no, head)| (head.rank, *no)) {
             None => drop(groups.remove(key)),
             Some((no, _)) if *no == self.no => {}
             Some((no, _)) => {
-                let lowest = seats.get_mut(no).expect("a claim has a seat");
+                let lowest = seats.get_mut(no).expect("a head has a seat");
                 lowest.changed.insert(key.clone());
             }
         }
@@ -202,36 +202,36 @@ impl Seat {
             .pop_first()
     }
 
-    /// Compares a hook of this shard with the claims of the others.
+    /// Compares a hook of this shard with the heads of the others.
     pub(crate) fn others(&self, key: &HashedGroup, rank: Rank) -> Others {
         let state = lock(&self.board.state);
         state
             .groups
             .get(key)
-            .map(|claims| self.compare(claims, rank))
+            .map(|heads| self.compare(heads, rank))
             .unwrap_or_default()
     }
 
-    fn compare(&self, claims: &Claims, rank: Rank) -> Others {
+    fn compare(&self, heads: &GroupHeads, rank: Rank) -> Others {
         let mut others = Others::default();
-        for (no, claim) in claims.iter().filter(|(no, _)| *no != self.no) {
-            let is_earlier = (claim.rank, *no) < (rank, self.no);
+        for (no, head) in heads.iter().filter(|(no, _)| *no != self.no) {
+            let is_earlier = (head.rank, *no) < (rank, self.no);
             others.has_earlier |= is_earlier && !mutations::is("order_within_shards");
-            others.has_earlier_dead_letter |= is_earlier && claim.is_dead_letter;
+            others.has_earlier_dead_letter |= is_earlier && head.is_dead_letter;
             others.has_later |= !is_earlier;
-            others.has_turn |= claim.has_turn;
+            others.has_turn |= head.has_turn;
         }
         others
     }
 
-    /// The shard must have a claim on the group.
+    /// The shard must have a head in the group.
     pub(crate) fn take_turn(&self, key: &HashedGroup, rank: Rank) -> Turn {
         let mut state = lock(&self.board.state);
         if state.is_mixed {
             return Turn::Paused;
         }
-        let claims = state.groups.get_mut(key).expect("the group is claimed");
-        let others = self.compare(claims, rank);
+        let heads = state.groups.get_mut(key).expect("the group has a head");
+        let others = self.compare(heads, rank);
         if others.has_earlier || others.has_turn {
             return Turn::Behind;
         }
@@ -239,8 +239,8 @@ impl Seat {
         if self.board.pauses.load(SeqCst) > 0 {
             return Turn::Paused;
         }
-        let own = claims.iter_mut().find(|(no, _)| *no == self.no);
-        own.expect("the shard has a claim").1.has_turn = true;
+        let own = heads.iter_mut().find(|(no, _)| *no == self.no);
+        own.expect("the shard has a head").1.has_turn = true;
         Turn::Taken
     }
 }

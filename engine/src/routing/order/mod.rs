@@ -1,7 +1,7 @@
 //! What the shards of a node share to keep the order of a group. Decision 0013 explains it.
 //!
 //! A *stamp* is the upper half of a hook ID. A hook is first covered by its shard's progress, then by its sink's
-//! bound on unread hooks, and then by its group's claim. Writers set the later one before they clear the earlier, and
+//! bound on unread hooks, and then by its group's head. Writers set the later one before they clear the earlier, and
 //! readers read them in this order.
 
 mod board;
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use ankusa_wal::{HookId, ShardId};
 
 use self::board::Board;
-pub(crate) use self::board::{Claim, Rank, Seat, Turn};
+pub(crate) use self::board::{GroupHead, Rank, Seat, Turn};
 use self::replays::Replays;
 use crate::config::grouping::SequenceRules;
 use crate::config::routing::RoutingConfig;

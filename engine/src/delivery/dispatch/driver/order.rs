@@ -178,7 +178,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 
     /// Waits until the other shards can see the rows of ordered sinks that `replay` has reported so far.
-    pub(crate) async fn until_claimed(&self, replay: ReplayId) {
+    pub(crate) async fn until_published(&self, replay: ReplayId) {
         let inner = &self.inner;
         let Some(order) = inner.order.get().filter(|order| order.node.is_in_use()) else {
             return;
@@ -217,7 +217,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
             .values()
             .filter(|sequenced| sequenced.sequence.borrow().has_chains())
         {
-            inner.publish_claims(sequenced);
+            inner.publish_heads(sequenced);
         }
     }
 }
@@ -302,7 +302,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         Some(SharedOrder::join(node, *shard, seat, sequence))
     }
 
-    /// Withdraws the claims of a replaced sequence. Those of a removed sink stay while other shards may still deliver to it.
+    /// Withdraws the heads of a replaced sequence. Those of a removed sink stay while other shards may still deliver to it.
     pub(super) async fn leave_order(&self, sequenced: &Sequenced) {
         let Some(shared) = &sequenced.shared else {
             return;
@@ -377,7 +377,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 
     /// Returns true if a row that its own shard would deliver need not wait for the others.
     pub(super) fn offer(&self, sequenced: &Sequenced, seq: Seq) -> bool {
-        self.publish_claims(sequenced);
+        self.publish_heads(sequenced);
         let offer = |shared: &mut SharedOrder, local: Local<'_>| {
             shared.offer(
                 seq,
@@ -388,7 +388,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.with_shared(sequenced, offer).unwrap_or(true)
     }
 
-    fn publish_claims(&self, sequenced: &Sequenced) {
+    fn publish_heads(&self, sequenced: &Sequenced) {
         if sequenced.shared.is_some() && sequenced.has_adopted.get() {
             let changes = SharedOrder::changes(&mut sequenced.sequence.borrow_mut());
             self.with_shared(sequenced, |shared, local| shared.publish(changes, local));
@@ -410,7 +410,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             self.end_grace(sequenced.sink);
             return true;
         }
-        self.publish_claims(sequenced);
+        self.publish_heads(sequenced);
         let advance = |shared: &mut SharedOrder, local: Local<'_>| {
             shared.advance(local, now_ms, SLICE_ROWS as usize, &mut watch.due)
         };

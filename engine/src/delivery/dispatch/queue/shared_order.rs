@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ankusa_wal::{Seq, ShardId, mutations};
 
 use super::sequence::{Change, Key, Sequence};
-use crate::routing::order::{CAUGHT_UP, Claim, NodeOrder, Rank, Seat, Token, Turn};
+use crate::routing::order::{CAUGHT_UP, GroupHead, NodeOrder, Rank, Seat, Token, Turn};
 
 /// The limit on the resent rows that are recognized by their mark. It is below the limit on chains, or two shards
 /// at that limit could wait for each other.
@@ -41,7 +41,7 @@ struct Ended {
 
 #[derive(Default)]
 struct Group {
-    claim: Option<Claim>,
+    head: Option<GroupHead>,
     ended: Option<Ended>,
     /// The offered row, once it waits only for the turn.
     candidate: Option<Seq>,
@@ -110,13 +110,13 @@ impl SharedOrder {
         &self.seat
     }
 
-    /// Withdraws one claim of a sequence that has been replaced. Returns false after the last.
+    /// Withdraws one head of a sequence that has been replaced. Returns false after the last.
     pub(crate) fn withdraw(&mut self) -> bool {
         let Some((key, _)) = self.groups.pop_first() else {
             self.seat.leave();
             return false;
         };
-        self.seat.set_claim(&key, None);
+        self.seat.set_head(&key, None);
         true
     }
 
@@ -181,8 +181,12 @@ impl SharedOrder {
     /// The rank of the first row of a group's chain. A hook that is gone holds its group until its end is reported.
     fn chain_rank(&self, key: &Key, local: Local<'_>) -> Option<Rank> {
         let first = local.sequence.first(key).of_chain?;
-        let claimed = || Some(self.groups.get(key)?.claim?.rank);
-        Some(self.rank(first, local).or_else(claimed).unwrap_or_default())
+        let published = || Some(self.groups.get(key)?.head?.rank);
+        Some(
+            self.rank(first, local)
+                .or_else(published)
+                .unwrap_or_default(),
+        )
     }
 
     /// Takes the changes of the sequence. Pass them to [`SharedOrder::publish`].
@@ -196,7 +200,7 @@ impl SharedOrder {
         )
     }
 
-    /// Brings the claims up to date, and then lets the other shards pass the hooks that have been read.
+    /// Brings the heads up to date, and then lets the other shards pass the hooks that have been read.
     pub(crate) fn publish(&mut self, changes: Changes, local: Local<'_>) {
         for Change { key, ended } in changes.0 {
             if let Some(seq) = ended {
@@ -234,16 +238,16 @@ impl SharedOrder {
         };
         group.active.take_if(|active| *active == seq);
         let sync = self.syncs_begun + 1;
-        if let Some(claim) = group.claim.filter(|_| !mutations::is("order_before_sync")) {
+        if let Some(head) = group.head.filter(|_| !mutations::is("order_before_sync")) {
             let before = group.ended.replace(Ended {
-                rank: claim.rank,
+                rank: head.rank,
                 sync,
             });
             if before.is_none_or(|before| before.sync != sync) {
                 self.unsynced.push(Key::clone(key));
             }
             // Makes `refresh` ask whether another shard waits.
-            group.claim = None;
+            group.head = None;
         }
     }
 
@@ -254,19 +258,19 @@ impl SharedOrder {
         let group = self.groups.entry(Key::clone(key)).or_default();
         group.ended.take_if(|ended| ended.sync <= self.syncs_ended);
         let ranks = [group.ended.map(|ended| ended.rank), of_chain, of_burst];
-        let claim = ranks.into_iter().flatten().min().map(|rank| Claim {
+        let head = ranks.into_iter().flatten().min().map(|rank| GroupHead {
             rank,
             is_dead_letter: first.is_blocked,
             has_turn: group.active.is_some(),
         });
-        if claim != std::mem::replace(&mut group.claim, claim) {
-            let has_others = self.seat.set_claim(key, claim);
+        if head != std::mem::replace(&mut group.head, head) {
+            let has_others = self.seat.set_head(key, head);
             self.is_sync_awaited |= has_others && group.ended.is_some();
             if group.candidate.is_some() {
                 self.touched.push_back(Key::clone(key));
             }
         }
-        if claim.is_none() {
+        if head.is_none() {
             self.groups.remove(key);
         }
     }
@@ -306,7 +310,7 @@ impl SharedOrder {
     /// Call it before an attempt. Returns true if the row must leave the scheduler instead, because another shard has
     /// got an earlier one.
     pub(crate) fn gives_way(&mut self, seq: Seq, local: Local<'_>) -> bool {
-        let Some((key, rank)) = self.head(seq, local) else {
+        let Some((key, rank)) = self.key_and_rank(seq, local) else {
             return false;
         };
         let Some(group) = self
@@ -320,7 +324,7 @@ impl SharedOrder {
         !self.offer(seq, None, local)
     }
 
-    fn head<'a>(&self, seq: Seq, local: Local<'a>) -> Option<(&'a Key, Rank)> {
+    fn key_and_rank<'a>(&self, seq: Seq, local: Local<'a>) -> Option<(&'a Key, Rank)> {
         let key = local.sequence.key_of_head(seq)?;
         Some((key, self.chain_rank(key, local)?))
     }
@@ -403,16 +407,13 @@ impl SharedOrder {
     fn take_turn(&mut self, key: &Key, local: Local<'_>, due: &mut Vec<Seq>) -> Option<Turn> {
         let seq = self.groups.get(key)?.candidate?;
         let (_, rank) = self
-            .head(seq, local)
+            .key_and_rank(seq, local)
             .filter(|_| self.offered.contains(&seq))?;
         let turn = self.seat.take_turn(key, rank);
         if turn == Turn::Taken {
             let group = self.groups.get_mut(key)?;
             group.active = group.candidate.take();
-            group
-                .claim
-                .iter_mut()
-                .for_each(|claim| claim.has_turn = true);
+            group.head.iter_mut().for_each(|head| head.has_turn = true);
             self.offered.remove(&seq);
             due.push(seq);
         }
@@ -459,8 +460,8 @@ impl SharedOrder {
             .get(key)
             .filter(|group| group.active.is_none())?;
         let others = self.seat.others(key, self.chain_rank(key, local)?);
-        let is_blocked = others.has_earlier_dead_letter
-            && group.claim.is_some_and(|claim| !claim.is_dead_letter);
+        let is_blocked =
+            others.has_earlier_dead_letter && group.head.is_some_and(|head| !head.is_dead_letter);
         match is_blocked {
             true => Some("dead_letter"),
             false => self.offered.contains(&seq).then_some("earlier_hook"),
@@ -476,7 +477,7 @@ impl SharedOrder {
 
     /// Whether rows of other shards wait for this one.
     pub(crate) fn has_followers(&self, seq: Seq, local: Local<'_>) -> bool {
-        self.head(seq, local)
+        self.key_and_rank(seq, local)
             .is_some_and(|(key, rank)| self.seat.others(key, rank).has_later)
     }
 }

@@ -81,6 +81,13 @@ impl Round {
     }
 }
 
+/// The round before a probe.
+#[derive(Debug)]
+struct BeforeProbe {
+    limit: f64,
+    mean_ms: f64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct AutoLimit {
     /// 0 before the first result.
@@ -90,8 +97,8 @@ pub(super) struct AutoLimit {
     ceiling: Ceiling,
     /// The first estimate of the unloaded time may include a queue, so the first probe comes early.
     rounds_to_probe: u32,
-    /// During a probe, the limit and the mean response time of the round before it.
-    before_probe: Option<(f64, f64)>,
+    /// Set during a probe.
+    before_probe: Option<BeforeProbe>,
     is_probe_repeated: bool,
     hold_ms: u64,
     held_until_ms: u64,
@@ -191,9 +198,9 @@ impl AutoLimit {
 
     fn next_limit(&mut self, mean_ms: f64, initial: f64, is_mostly_queue: bool) -> f64 {
         let limit = f64::from(self.limit);
-        if let Some((limit_before, mean_before_ms)) = self.before_probe.take() {
+        if let Some(before) = self.before_probe.take() {
             // If the response time fell with the limit, there is still a queue.
-            let has_fallen = mean_ms < if is_mostly_queue { 0.8 } else { 0.58 } * mean_before_ms;
+            let has_fallen = mean_ms < if is_mostly_queue { 0.8 } else { 0.58 } * before.mean_ms;
             // The queue may have grown during the round before, so a large rise needs two probes.
             let is_doubtful = is_mostly_queue
                 && !self.is_probe_repeated
@@ -203,7 +210,7 @@ impl AutoLimit {
                 return self.probe(mean_ms);
             }
             self.unloaded_ms = Some(mean_ms);
-            return GAIN * limit_before * (mean_ms / mean_before_ms).min(1.0);
+            return GAIN * before.limit * (mean_ms / before.mean_ms).min(1.0);
         }
         let unloaded_ms = self.unloaded_ms.get_or_insert(mean_ms);
         *unloaded_ms = unloaded_ms.min(unloaded_ms.midpoint(mean_ms));
@@ -233,7 +240,8 @@ impl AutoLimit {
 
     fn probe(&mut self, mean_ms: f64) -> f64 {
         let limit = f64::from(self.limit);
-        (self.before_probe, self.rounds_to_probe) = (Some((limit, mean_ms)), PROBE_INTERVAL);
+        self.before_probe = Some(BeforeProbe { limit, mean_ms });
+        self.rounds_to_probe = PROBE_INTERVAL;
         limit / 2.0
     }
 }

@@ -14,13 +14,20 @@ const PLACE_KEPT_MS: u64 = 500;
 /// Identifies a shard in the queue.
 pub(crate) type ShardId = u64;
 
+/// A shard's place in the queue.
+#[derive(Debug)]
+struct Waiting {
+    shard: ShardId,
+    kept_until_ms: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Bucket {
     /// Tokens at `at_ms`, minus one: a new bucket has one token.
     extra: f64,
     at_ms: u64,
-    /// The waiting shards, each with the time at which it loses its place.
-    queue: Vec<(ShardId, u64)>,
+    /// The waiting shards, in the order of their turns.
+    queue: Vec<Waiting>,
     /// The next shard to ask goes first, because the others do not know of a refund.
     has_refund: bool,
 }
@@ -36,7 +43,7 @@ impl Bucket {
         now_ms: u64,
     ) -> Result<(), u64> {
         let per_ms = rate / 1000.0;
-        self.queue.retain(|(_, until_ms)| *until_ms >= now_ms);
+        self.queue.retain(|waiting| waiting.kept_until_ms >= now_ms);
         let elapsed_ms = now_ms.saturating_sub(self.at_ms);
         self.at_ms += elapsed_ms;
         let idle_max = f64::from(burst) - 1.0;
@@ -48,19 +55,28 @@ impl Bucket {
         };
         self.extra = (self.extra + per_ms * elapsed_ms as f64).min(max);
         if std::mem::take(&mut self.has_refund) {
-            self.queue.retain(|(id, _)| *id != shard);
-            self.queue.insert(0, (shard, now_ms));
+            self.queue.retain(|waiting| waiting.shard != shard);
+            self.queue.insert(
+                0,
+                Waiting {
+                    shard,
+                    kept_until_ms: now_ms,
+                },
+            );
         }
-        let place = self.queue.iter().position(|(id, _)| *id == shard);
+        let place = self.queue.iter().position(|waiting| waiting.shard == shard);
         let missing = place.unwrap_or(self.queue.len()) as f64 - self.extra;
         if missing <= 1e-9 {
             // The tokens of stalled shards are dropped, or they would be used in a burst.
             self.extra = self.extra.min(idle_max + late) - 1.0;
-            self.queue.retain(|(id, _)| *id != shard);
+            self.queue.retain(|waiting| waiting.shard != shard);
             return Ok(());
         }
         let again_ms = now_ms + (missing / per_ms).ceil() as u64;
-        let entry = (shard, again_ms + PLACE_KEPT_MS);
+        let entry = Waiting {
+            shard,
+            kept_until_ms: again_ms + PLACE_KEPT_MS,
+        };
         match place {
             Some(place) => self.queue[place] = entry,
             None => self.queue.push(entry),

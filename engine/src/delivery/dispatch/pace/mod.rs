@@ -33,7 +33,7 @@ pub(crate) use meter::Meter;
 pub(crate) use origin::{AutoShare, OriginLimit};
 pub(crate) use refusal::{Record, Refusal};
 use state::State;
-pub(crate) use state::{Adaptive, Ended, Request, Response, Wait};
+pub(crate) use state::{Adaptive, Ended, Rate, Request, Response, Wait};
 pub(crate) use streak::Diagnosis;
 
 /// The time of the last success is written at most this often, so that the cores of a busy sink do

@@ -15,6 +15,14 @@ const FORGET_MS: u64 = 2 * OVERLOAD_MS_MAX;
 /// Shortest interval between ramps. Every shard reports the same resume or closed breaker.
 const RAMP_INTERVAL_MS: u64 = 1_000;
 
+/// A sink's configured limit on the attempts of all shards.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rate {
+    pub(crate) per_second: f64,
+    /// How many attempts may start at once after an idle time.
+    pub(crate) burst: u32,
+}
+
 /// An attempt that is ready to start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
@@ -24,8 +32,7 @@ pub(crate) struct Request {
     pub(crate) is_probe: bool,
     /// The node's attempts in flight to the sink, including this one.
     pub(crate) level: u32,
-    /// The configured attempts per second, and the burst.
-    pub(crate) rate: Option<(f64, u32)>,
+    pub(crate) rate: Option<Rate>,
 }
 
 /// The attempt must wait.
@@ -146,8 +153,9 @@ impl State {
         if now_ms < next_ms && !request.is_probe {
             return Err(poll(next_ms, request.is_retry));
         }
-        let adaptive = (self.controller.rate())
-            .filter(|rate| !request.is_probe && request.rate.is_none_or(|(max, _)| *rate < max));
+        let adaptive = (self.controller.rate()).filter(|rate| {
+            !request.is_probe && request.rate.is_none_or(|max| *rate < max.per_second)
+        });
         if let Some(rate) = adaptive {
             let late_ms = match self.controller.are_refusals_costly() {
                 true => LATE_MS_STRICT,
@@ -157,10 +165,10 @@ impl State {
                 self.delayed(now_ms);
                 return Err(poll(until_ms, false));
             }
-        } else if let Some((rate, burst)) = request.rate {
+        } else if let Some(Rate { per_second, burst }) = request.rate {
             let taken = self
                 .bucket
-                .take(request.shard, rate, burst, LATE_MS, now_ms);
+                .take(request.shard, per_second, burst, LATE_MS, now_ms);
             taken.map_err(|until_ms| Wait {
                 until_ms,
                 is_for_retries: false,

@@ -9,11 +9,17 @@ use super::links::{Links, Place, Position, RowList};
 /// The bucket of all rows of a source without `group_by`.
 pub(crate) const NO_GROUP: u16 = u16::MAX;
 
+#[derive(Default)]
+struct Bucket {
+    number: u16,
+    rows: RowList,
+}
+
 /// A queue with one bucket needs no memory of its own.
 #[derive(Default)]
 pub(crate) struct Turns {
     /// The bucket whose turn it is. Its list is empty only if the queue is.
-    current: (u16, RowList),
+    current: Bucket,
     others: Option<Box<Others>>,
     count: u32,
 }
@@ -35,20 +41,20 @@ impl Turns {
     }
 
     pub(crate) fn head(&self) -> Option<u32> {
-        self.current.1.head()
+        self.current.rows.head()
     }
 
     /// The first row of each bucket, in no particular order.
     pub(crate) fn heads(&self) -> impl Iterator<Item = u32> {
         let others = self.others.iter().flat_map(|others| others.lists.values());
-        others.chain([&self.current.1]).filter_map(RowList::head)
+        others.chain([&self.current.rows]).filter_map(RowList::head)
     }
 
     pub(crate) fn push(&mut self, links: &mut Links, row: u32, bucket: u16, place: Place) {
         self.count += 1;
-        if self.count == 1 || bucket == self.current.0 {
-            self.current.0 = bucket;
-            return self.current.1.push_back(links, row, place);
+        if self.count == 1 || bucket == self.current.number {
+            self.current.number = bucket;
+            return self.current.rows.push_back(links, row, place);
         }
         let others = self.others.get_or_insert_default();
         let list = others.lists.entry(bucket).or_default();
@@ -57,7 +63,7 @@ impl Turns {
     }
 
     pub(crate) fn pop(&mut self, links: &mut Links) -> Option<u32> {
-        let row = self.current.1.pop(links)?;
+        let row = self.current.rows.pop(links)?;
         self.count -= 1;
         self.pass_turn();
         Some(row)
@@ -67,7 +73,7 @@ impl Turns {
         let Some(others) = &mut self.others else {
             return;
         };
-        let Some(next) = others
+        let Some((number, rows)) = others
             .order
             .pop_front()
             .and_then(|next| others.lists.remove_entry(&next))
@@ -76,19 +82,19 @@ impl Turns {
             self.others.take_if(|others| others.order.capacity() > 256);
             return;
         };
-        let (bucket, list) = std::mem::replace(&mut self.current, next);
-        if !list.is_empty() {
-            others.order.push_back(bucket);
-            others.lists.insert(bucket, list);
+        let served = std::mem::replace(&mut self.current, Bucket { number, rows });
+        if !served.rows.is_empty() {
+            others.order.push_back(served.number);
+            others.lists.insert(served.number, served.rows);
         }
     }
 
     /// Removes a row of `bucket`.
     pub(crate) fn remove(&mut self, links: &mut Links, at: Position, bucket: u16) {
         self.count -= 1;
-        if bucket == self.current.0 {
-            self.current.1.remove(links, at);
-            if self.current.1.is_empty() {
+        if bucket == self.current.number {
+            self.current.rows.remove(links, at);
+            if self.current.rows.is_empty() {
                 self.pass_turn();
             }
         } else if let Some(others) = &mut self.others

@@ -18,7 +18,8 @@ use crate::delivery::dispatch::outcome::{ForPace, ForSink};
 use crate::delivery::dispatch::pace::growth::{Bottleneck, Growth, Observation};
 use crate::delivery::dispatch::pace::sink_pace::SinkPace;
 use crate::delivery::dispatch::pace::{
-    AutoShare, Diagnosis, Ended, Meter, Permit, Record, Refusal, Request, Response, Sample, ShardId,
+    AutoShare, Diagnosis, Ended, Meter, Permit, Rate, Record, Refusal, Request, Response, Sample,
+    ShardId,
 };
 use crate::delivery::dispatch::queue::demand::Demand;
 use crate::delivery::dispatch::queue::ready;
@@ -49,7 +50,7 @@ pub(crate) struct LanePace {
     is_adaptive: bool,
     /// Set with `concurrency: auto`.
     pub(crate) auto: Option<Arc<AutoShare>>,
-    rate: Option<(f64, u32)>,
+    rate: Option<Rate>,
     pub(crate) waiting: Waiting,
     /// The lane's earliest entry in the scheduler's timers.
     timer_ms: Option<u64>,
@@ -107,7 +108,8 @@ impl Scheduler {
             lane.gate.health.pacer.reset(self.now_ms);
             lane.pace.records.clear();
         }
-        (lane.pace.is_adaptive, lane.pace.rate) = (is_adaptive, rate);
+        lane.pace.is_adaptive = is_adaptive;
+        lane.pace.rate = rate.map(|(per_second, burst)| Rate { per_second, burst });
         lane.pace.waiting = Waiting::None;
     }
 
@@ -331,7 +333,7 @@ impl Scheduler {
         Some(SinkPace {
             has_old_backlog: is_blocked && now_ms >= lane.waiting_since_ms + STALL_MS,
             is_moving: now_ms < lane.started_ms + STALL_MS,
-            rate: lane.pace.rate.map(|(rate, _)| rate),
+            rate: lane.pace.rate.map(|rate| rate.per_second),
             concurrency: lane.concurrency(config),
             is_auto: lane.pace.auto.is_some(),
             adaptive: gate.health.pacer.adaptive(now_ms),

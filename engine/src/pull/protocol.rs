@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::handle;
 use crate::config::sink_types::pull::LEASE_MAX;
 use crate::config::{Secret, is_name};
-use crate::delivery::dispatch::Cause;
 use crate::delivery::dispatch::lease::{LeaseError, Receipt};
+use crate::delivery::dispatch::{Cause, lease};
 use crate::delivery::sinks::pull::Offer;
 use crate::platform::names::SinkId;
 
@@ -150,7 +150,7 @@ impl Input {
 }
 
 impl Entry {
-    pub(super) fn response(&self) -> Option<(Cause, String)> {
+    pub(super) fn response(&self) -> Option<lease::HandlerResponse> {
         let response = self.handler_response.as_ref()?;
         let cause = match response.status {
             status @ 300..400 => Cause::Redirect(status),
@@ -158,10 +158,8 @@ impl Entry {
             _ if response.timed_out => Cause::Timeout,
             _ => Cause::Protocol,
         };
-        Some((
-            cause,
-            response.text.chars().take(RESPONSE_CHARS_MAX).collect(),
-        ))
+        let text = response.text.chars().take(RESPONSE_CHARS_MAX).collect();
+        Some(lease::HandlerResponse { cause, text })
     }
 
     /// The length of the lease.

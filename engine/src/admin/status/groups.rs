@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::config::Config;
 use crate::config::routing::RoutingConfig;
 use crate::cores::Core;
-use crate::delivery::dispatch::driver::GroupStatus;
+use crate::delivery::dispatch::driver::{BlockedGroups, GroupStatus};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::advice::Advice;
 use crate::platform::names::{SinkId, SourceId};
@@ -70,8 +70,10 @@ pub(super) fn of_sinks(of_shards: Vec<GroupStatus>) -> Vec<Problem> {
         let names = SinkId::of(&status.sink);
         if let Some(before) = sinks.remove(&names) {
             let blocked = before.blocked.into_iter().chain(status.blocked);
-            status.blocked =
-                blocked.reduce(|(sum, oldest), (count, id)| (sum + count, oldest.min(id)));
+            status.blocked = blocked.reduce(|sum, blocked| BlockedGroups {
+                count: sum.count + blocked.count,
+                oldest: sum.oldest.min(blocked.oldest),
+            });
             status.is_full |= before.is_full;
         }
         sinks.insert(names, status);
@@ -82,27 +84,29 @@ pub(super) fn of_sinks(of_shards: Vec<GroupStatus>) -> Vec<Problem> {
 fn problem(status: GroupStatus) -> Option<Problem> {
     let names = SinkId::of(&status.sink);
     let (sink, options) = (names.full_name(), names.name_options());
-    Some(if let Some((count, id)) = status.blocked {
-        Problem::error(
+    Some(
+        if let Some(BlockedGroups { count, oldest }) = status.blocked {
+            Problem::error(
             Code::SinkGroupsBlocked,
             Subject::Sink(names),
-            format!("Groups of sink {sink} that wait behind a dead letter: {count}. The oldest such hook is {id}."),
+            format!("Groups of sink {sink} that wait behind a dead letter: {count}. The oldest such hook is {oldest}."),
             Advice::new()
                 .run("See the cause", format!("ankusa dlq list {options}"))
                 .step("A replay of a dead letter lets its group continue; so does a purge, which deletes the event."),
         )
-    } else if status.is_full {
-        Problem::warning(
-            Code::SinkGroupsFull,
-            Subject::Sink(names),
-            format!(
-                "Sink {sink} is at its limit of groups with waiting hooks. Later hooks wait until a group is finished."
-            ),
-            "Let the consumer catch up, or shorten debounce.",
-        )
-    } else {
-        return None;
-    })
+        } else if status.is_full {
+            Problem::warning(
+                Code::SinkGroupsFull,
+                Subject::Sink(names),
+                format!(
+                    "Sink {sink} is at its limit of groups with waiting hooks. Later hooks wait until a group is finished."
+                ),
+                "Let the consumer catch up, or shorten debounce.",
+            )
+        } else {
+            return None;
+        },
+    )
 }
 
 #[cfg(test)]
@@ -120,7 +124,10 @@ mod tests {
                 source: b"pay"[..].into(),
                 name: b"app"[..].into(),
             },
-            blocked: blocked.map(|(count, id)| (count, HookId([id; 16]))),
+            blocked: blocked.map(|(count, id)| BlockedGroups {
+                count,
+                oldest: HookId([id; 16]),
+            }),
             is_full: false,
         };
         let shards = [Some((4, 2)), None, Some((8, 1))].map(of_shard);

@@ -1,9 +1,18 @@
-//! Turns waiting deliveries into dead letters at an operator's request. Runs on the shard's core.
+//! Turns waiting deliveries into dead letters at an operator's request.
+//!
+//! Invariant: a row becomes a dead letter here only after it has been taken from its owner. A row that
+//! is in flight or leased cannot be taken, so it is cancelled when its attempt fails. If that attempt
+//! succeeds, the hook counts as delivered.
+//!
+//! Runs on the shard's core.
 
-use ankusa_wal::state::RowState;
+use ankusa_wal::state::{RowId, RowState};
+use ankusa_wal::{Seq, SinkNo, State};
 
-use super::*;
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::queue::row_key::RowKey;
 use crate::delivery::dispatch::retry::dead_code::CANCELLED;
+use crate::delivery::dispatch::store::backlog::Backlog;
 
 /// What has become of a delivery that was to be cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,19 +21,11 @@ pub(crate) enum Cancelled {
     Now,
     /// It is in flight or leased, and becomes a dead letter unless that attempt succeeds.
     AfterAttempt,
-    /// Nothing was changed: it is not scheduled yet, its outcome is not applied yet, or the store's queue is full.
+    /// Nothing was changed, and the caller may try again. The row is not scheduled yet, the result of its last
+    /// attempt is not applied yet, or the store's queue is full.
     NotYet,
-    /// It no longer waits.
+    /// It is finished or a dead letter already.
     AlreadyEnded,
-}
-
-#[derive(Default)]
-pub(super) struct Cancellations {
-    /// The rows that must not be retried. The limits on attempts and leases bound their number.
-    pub(super) running: BTreeSet<(Seq, SinkNo)>,
-    /// The rows that the store may still show as due. Their groups must neither schedule them nor let them
-    /// supersede others. The store's queue bounds their number.
-    pub(super) unapplied: BTreeSet<(Seq, SinkNo)>,
 }
 
 impl<B: Backlog + 'static> Dispatch<B> {
@@ -35,7 +36,10 @@ impl<B: Backlog + 'static> Dispatch<B> {
         };
         let is_leased = inner.leases.borrow().get(sink, row, seq).is_some();
         if is_leased || inner.scheduler.borrow().is_in_flight(row) {
-            inner.cancellations.borrow_mut().running.insert((seq, sink));
+            inner
+                .cancellations
+                .borrow_mut()
+                .request_after_attempt(RowKey { seq, sink });
             return Cancelled::AfterAttempt;
         }
         match inner.backlog.has_room() && inner.cancel_row(row, seq, sink) {
@@ -45,24 +49,42 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 
     /// Forgets the cancellations that the store has applied, and returns whether that was all of them.
-    pub(crate) fn are_cancellations_applied(&self, state: &ankusa_wal::State) -> bool {
-        let unapplied = &mut self.inner.cancellations.borrow_mut().unapplied;
-        unapplied.retain(|(seq, sink)| {
-            let row = state.row_of(*seq, *sink);
+    pub(crate) fn are_cancellations_applied(&self, state: &State) -> bool {
+        self.inner.cancellations.borrow_mut().forget_applied(|key| {
+            let row = state.row_of(key.seq, key.sink);
             row.is_some_and(|row| matches!(state.row(row).state, RowState::Due { .. }))
-        });
-        unapplied.is_empty()
+        })
     }
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Whether an operator has cancelled a row during the attempt that now ends.
-    pub(super) fn take_cancellation(&self, seq: Seq, sink: SinkNo) -> bool {
-        let running = &mut self.cancellations.borrow_mut().running;
-        !running.is_empty() && running.remove(&(seq, sink))
+    /// A row and its state in the store. A cancelled row is dead even before the store has applied that.
+    pub(super) fn row_state(&self, seq: Seq, sink: SinkNo) -> Option<(RowId, RowState)> {
+        let is_cancelled = self
+            .cancellations
+            .borrow()
+            .is_unapplied(RowKey { seq, sink });
+        self.backlog.with_state(|state| {
+            let row = state.row_of(seq, sink)?;
+            let row_state = match state.row(row).state {
+                RowState::Due { .. } if is_cancelled => RowState::Dead {
+                    at_s: 0,
+                    reason: CANCELLED,
+                },
+                stored => stored,
+            };
+            Some((row, row_state))
+        })
     }
 
-    /// Call it when a row has been scheduled again after an attempt.
+    /// Returns whether an operator has cancelled the row during the attempt that now ends, and forgets that.
+    pub(super) fn take_cancellation(&self, seq: Seq, sink: SinkNo) -> bool {
+        self.cancellations
+            .borrow_mut()
+            .take_request(RowKey { seq, sink })
+    }
+
+    /// Cancels a row that was cancelled during its attempt. Call it once the row has been scheduled again.
     pub(super) fn cancel_if_requested(&self, row: RowId, sink: SinkNo) {
         if let Some(seq) = self.backlog.seq_of(row)
             && self.take_cancellation(seq, sink)
@@ -87,18 +109,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         drop(self.take_waiter(Some(seq), sink));
         self.cancellations
             .borrow_mut()
-            .unapplied
-            .insert((seq, sink));
-        self.metrics.dead_lettered(self.label(sink));
-        let attempts = self.attempts_of(row);
-        self.write(
-            row,
-            sink,
-            attempts,
-            DeliveryState::Dead,
-            self.host.wall_ms(),
-            CANCELLED,
-        );
+            .note_unapplied(RowKey { seq, sink });
+        self.store_dead_letter(row, sink, self.attempts_of(row), CANCELLED);
         self.wake();
         true
     }

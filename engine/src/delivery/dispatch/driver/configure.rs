@@ -1,8 +1,25 @@
-//! Applies the configuration of sinks to their lanes.
+//! Applies the configuration of a sink to its lane, its groups and its leases.
+//!
+//! A sink is configured when it is first used, and again after each reload. A reload marks all sinks
+//! as outdated, and they are then configured a slice at a time.
+//!
+//! Invariant: an outdated sink starts no attempt. [`Dispatcher::unless_outdated`] checks every decision
+//! of the scheduler for that.
+//!
+//! Runs on the shard's core.
 
-use super::*;
+use std::rc::Rc;
 
-/// The sinks that are configured before the task yields. Each may have to be built.
+use ankusa_wal::{SinkName, SinkNo};
+
+use super::plan::{Plan, SinkTable};
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::queue::row_key::RowKey;
+use crate::delivery::dispatch::scheduler::lanes::{LaneConfig, LaneState};
+use crate::delivery::dispatch::scheduler::{Decision, Start};
+use crate::delivery::dispatch::store::backlog::Backlog;
+
+/// The number of sinks that are configured before the task yields. Each may have to be built.
 const SLICE_SINKS: usize = 32;
 
 impl<B: Backlog + 'static> Dispatch<B> {
@@ -12,108 +29,119 @@ impl<B: Backlog + 'static> Dispatch<B> {
         self.refresh(sink);
         let is_forgotten = self.inner.scheduler.borrow_mut().forget_sink(sink);
         if is_forgotten {
-            self.inner.failures.borrow_mut().remove(&sink);
-            *self.inner.activity(sink) = Minute::default();
+            self.inner.results.borrow_mut().forget(sink);
         }
         is_forgotten
     }
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Applies the current configuration to a batch of sinks. Each of the others gets it in a later batch, or
-    /// before its next use.
+    /// The configuration of the last reload.
+    pub(super) fn table(&self) -> Rc<dyn SinkTable> {
+        self.plans.borrow().table()
+    }
+
+    /// Marks all sinks as outdated, and configures the first slice of them.
     pub(super) fn configure_all_sinks(&self) {
-        self.outdated
-            .replace(BTreeSet::from_iter(self.backlog.sinks()));
+        let sinks = self.backlog.sinks();
+        self.plans.borrow_mut().outdate(sinks);
         self.configure_outdated_sinks();
     }
 
-    /// Updates a batch of outdated sinks. Returns true if more may remain.
+    /// Configures a slice of the outdated sinks. Returns true if more may remain.
     pub(super) fn configure_outdated_sinks(&self) -> bool {
-        let next = || self.outdated.borrow().first().copied();
+        let next = || self.plans.borrow().first_outdated();
         (0..SLICE_SINKS).all(|_| next().is_some_and(|sink| self.configure_if_outdated(sink)))
     }
 
-    /// Configures an outdated sink, except an unused one that is removed or built on demand. Returns whether
-    /// it was outdated.
+    /// Returns whether the sink was outdated.
     pub(super) fn configure_if_outdated(&self, sink: SinkNo) -> bool {
-        if !self.outdated.borrow_mut().remove(&sink) {
+        if !self.plans.borrow_mut().take_outdated(sink) {
             return false;
         }
-        let is_unused = self.scheduler.borrow().sink(sink) == LaneState::Unknown;
-        let name = self.backlog.sink_name(sink).filter(|_| is_unused);
-        let can_wait = name.is_some_and(|name| {
-            let table = self.table.borrow();
-            (table.is_on_demand(&name) && !self.may_block_others(sink))
-                || table.plan(&name).is_none()
-        });
-        if !can_wait {
+        if !self.can_wait_for_first_use(sink) {
             self.configure_sink(sink);
         }
         true
     }
 
-    /// Returns the decision, unless it rests on an outdated state of its sink. The row is then scheduled again.
+    /// Whether a sink that has not been used yet needs no lane for now. That is so if it was removed, or is
+    /// built on demand, as the sinks of managed sources are.
+    fn can_wait_for_first_use(&self, sink: SinkNo) -> bool {
+        let is_unused = self.lane_state(sink) == LaneState::Unknown;
+        let name = self.backlog.sink_name(sink).filter(|_| is_unused);
+        name.is_some_and(|name| {
+            let table = self.table();
+            (table.is_on_demand(&name) && !self.may_block_others(sink))
+                || table.plan(&name).is_none()
+        })
+    }
+
+    /// Returns the decision, unless its sink is outdated. In that case it configures the sink and requeues
+    /// the row, so that the scheduler decides again with the new settings.
     pub(super) fn unless_outdated(&self, decision: Decision) -> Option<Decision> {
         let (Decision::Start(Start { row, sink, .. }) | Decision::SinkGone(row, sink)) = decision;
-        if !self.outdated.borrow().contains(&sink) {
+        if !self.plans.borrow().is_outdated(sink) {
             return Some(decision);
         }
         if let Decision::Start(start) = decision {
             self.withdraw_start(start);
         }
         self.configure_if_outdated(sink);
-        self.requeued
-            .borrow_mut()
-            .extend(self.backlog.seq_of(row).map(|seq| (seq, sink)));
+        if let Some(seq) = self.backlog.seq_of(row) {
+            self.unscheduled.borrow_mut().requeue(RowKey { seq, sink });
+        }
         self.wake();
         None
     }
 
-    /// Applies the current configuration of a sink to its lane.
+    /// Applies the current configuration of a sink.
     pub(super) fn configure_sink(&self, sink: SinkNo) {
         let Some(name) = self.backlog.sink_name(sink) else {
             return;
         };
-        let plan = self.table.borrow().plan(&name);
+        let table = self.table();
+        let plan = table.plan(&name);
         if plan.is_none() && self.defers_removal(sink) {
             return;
         }
-        self.leaving.borrow_mut().remove(&sink);
-        let before = self.plans.borrow().get(usize::from(sink.0)).cloned();
-        let before = before.flatten();
-        let grouping = plan
-            .as_ref()
-            .and_then(|_| self.table.borrow().grouping(&name));
-        self.set_grouping(sink, grouping);
+        let before = self.plans.borrow().plan(sink).cloned();
+        self.set_grouping(sink, plan.as_ref().and_then(|_| table.grouping(&name)));
         self.follow_target(sink, before.as_ref(), plan.as_ref());
         let state = match &plan {
             None => LaneState::Gone,
-            Some(plan) => LaneState::Live(LaneConfig {
-                tenant: self.tenant_no(&name.tenant),
-                concurrency: plan.concurrency,
-                retry: plan.retry,
-                paused: match (before, self.scheduler.borrow().sink(sink)) {
-                    // A pause set through the API stays until `paused` changes in the file.
-                    (Some(before), LaneState::Live(lane)) if before.paused == plan.paused => {
-                        lane.paused
-                    }
-                    _ => plan.paused,
-                },
-            }),
+            Some(plan) => {
+                let config = self.lane_config(sink, &name, before.as_ref(), plan);
+                self.scheduler.borrow_mut().share_sink(&name, config.tenant);
+                LaneState::Live(config)
+            }
         };
-        if let LaneState::Live(config) = state {
-            self.scheduler.borrow_mut().share_sink(&name, config.tenant);
-        }
-        let mut plans = self.plans.borrow_mut();
-        if plans.len() <= usize::from(sink.0) {
-            plans.resize(usize::from(sink.0) + 1, None);
-        }
-        plans[usize::from(sink.0)] = plan;
+        self.plans.borrow_mut().install(sink, plan);
         self.set_sink(sink, state);
     }
 
-    /// Sets the state of a lane. A sink that is resumed ramps up.
+    fn lane_config(
+        &self,
+        sink: SinkNo,
+        name: &SinkName,
+        before: Option<&Plan>,
+        plan: &Plan,
+    ) -> LaneConfig {
+        let paused = match (before, self.lane_state(sink)) {
+            // An operator may have paused or resumed the sink through the API. That stays in force until
+            // `paused` changes in the file.
+            (Some(before), LaneState::Live(lane)) if before.paused == plan.paused => lane.paused,
+            _ => plan.paused,
+        };
+        LaneConfig {
+            tenant: self.plans.borrow_mut().tenant_no(&name.tenant),
+            concurrency: plan.concurrency,
+            retry: plan.retry,
+            paused,
+        }
+    }
+
+    /// Sets the state of a lane. A sink that is resumed with a backlog starts at a low rate.
     pub(super) fn set_sink(&self, sink: SinkNo, state: LaneState) {
         let mut scheduler = self.scheduler.borrow_mut();
         if let (LaneState::Live(before), LaneState::Live(after)) = (scheduler.sink(sink), state)
@@ -125,7 +153,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         scheduler.set_sink(sink, state);
     }
 
-    /// Connects the lane to the sink's node-wide state, and resets that state if the sink changed.
+    /// Gives the lane the options of the sink's new target, and the state that it shares with other shards.
     fn follow_target(&self, sink: SinkNo, before: Option<&Plan>, after: Option<&Plan>) {
         let mut scheduler = self.scheduler.borrow_mut();
         if let Some(health) = after.and_then(|plan| plan.target.health()) {
@@ -145,28 +173,22 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         );
         scheduler.set_pacing(sink, is_adaptive, rate);
         scheduler.set_demand(sink, named.and_then(|named| named.demand()));
+        // Only a pull sink has leases.
         if scheduler.demand(sink).is_none() {
             self.leases.borrow_mut().cancel(sink);
         }
         match (before, after) {
+            // A new address or new credentials may have repaired the sink.
             (Some(old), Some(new)) if old.target.fingerprint() != new.target.fingerprint() => {
                 scheduler.retry_now(sink, self.now_ms());
             }
             (Some(_), None) => {
                 scheduler.share_health(sink, Default::default());
-                // The whole backlog becomes dead letters now, so that one replay finds all of it.
+                // The sink was removed. Its whole backlog becomes dead letters now, including the rows that
+                // wait for a retry, so that one replay finds all of it.
                 scheduler.make_due(sink, self.now_ms());
             }
             _ => {}
-        }
-    }
-
-    fn tenant_no(&self, tenant: &[u8]) -> TenantNo {
-        let mut tenants = self.tenants.borrow_mut();
-        let next = TenantNo(tenants.len() as u32);
-        match tenants.get(tenant) {
-            Some(no) => *no,
-            None => *tenants.entry(tenant.into()).or_insert(next),
         }
     }
 }

@@ -1,28 +1,47 @@
-//! Ends waiting deliveries without an attempt. Runs on the shard's core.
+//! Ends the waiting deliveries of a pull queue that no consumer has polled for its idle time.
+//!
+//! A discarded row is finished without an attempt, and leaves no dead letter. A row is discarded only
+//! if it waits in the scheduler, or behind an earlier hook of its group. Runs on the shard's core.
 
-use super::*;
+use std::collections::BTreeSet;
+
+use ankusa_wal::state::RowId;
+use ankusa_wal::{Seq, SinkNo};
+
+use super::Dispatch;
+use crate::delivery::dispatch::queue::row_key::RowKey;
+use crate::delivery::dispatch::store::backlog::Backlog;
+use crate::delivery::end::End;
+
+struct Candidate {
+    seq: Seq,
+    row: RowId,
+    attempts: u32,
+}
 
 impl<B: Backlog + 'static> Dispatch<B> {
     /// Discards the sink's deliveries of these hooks, and returns their number. It leaves those that are in
     /// flight or not yet scheduled, and those for which the store's queue has no room.
     pub(crate) fn discard(&self, sink: SinkNo, seqs: &[Seq]) -> usize {
-        let (inner, mut count) = (&self.inner, 0);
-        let due = |seq: &Seq| {
-            let row = inner.backlog.with_state(|state| state.row_of(*seq, sink))?;
-            Some((*seq, row, inner.backlog.facts(row)?.attempts))
+        let inner = &self.inner;
+        let candidate = |&seq: &Seq| {
+            let row = inner.backlog.with_state(|state| state.row_of(seq, sink))?;
+            let attempts = inner.backlog.facts(row)?.attempts;
+            Some(Candidate { seq, row, attempts })
         };
-        let due = Vec::from_iter(seqs.iter().filter_map(due));
-        let rows = Vec::from_iter(due.iter().map(|(_, row, _)| (*row, sink)));
-        let removed = inner.scheduler.borrow_mut().remove(&rows);
-        let removed = BTreeSet::from_iter(removed.iter().map(|row| row.0));
-        // Newest first, so that no row becomes the first of its ordered group before its own turn here.
-        for (seq, row, attempts) in due.into_iter().rev() {
+        let candidates = Vec::from_iter(seqs.iter().filter_map(candidate));
+        let rows = Vec::from_iter(candidates.iter().map(|candidate| (candidate.row, sink)));
+        let removed = BTreeSet::from_iter(inner.scheduler.borrow_mut().remove(&rows));
+        let mut count = 0;
+        // The newest goes first. Ending the first row of an ordered group would let the next one be
+        // scheduled, and this loop would then find it neither in `removed` nor waiting in the group.
+        for Candidate { seq, row, attempts } in candidates.into_iter().rev() {
             let waits_in_group = matches!(self.group_wait(seq, sink), Some("earlier_hook"));
-            if !removed.contains(&row.0) && !waits_in_group {
+            if !removed.contains(&row) && !waits_in_group {
                 continue;
             }
             if !inner.backlog.has_room() {
-                inner.requeued.borrow_mut().push_back((seq, sink));
+                inner.unscheduled.borrow_mut().requeue(RowKey { seq, sink });
                 continue;
             }
             inner.end_row(

@@ -1,10 +1,15 @@
 //! Ends deliveries and hooks in the store, the history and the counters. Runs on the shard's core.
 
-use ankusa_wal::HookId;
 use ankusa_wal::internal::tally::{self, Owner};
+use ankusa_wal::state::RowId;
+use ankusa_wal::{Delivery, HookId, SinkNo};
 
-use super::*;
+use super::finish::stored_attempts;
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::store::backlog::Backlog;
+use crate::delivery::end::{End, Ending};
 use crate::delivery::history::{Event, EventKind};
+use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
 
 impl<B: Backlog + 'static> Dispatch<B> {
@@ -63,11 +68,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                     body_bytes,
                     ..Event::new(id, at_ms, kind)
                 };
-                (self.history.borrow_mut()).record(
-                    event,
-                    dedupe_key,
-                    &[tenant, source].join(&b'/'),
-                );
+                self.record_event(event, dedupe_key, &[tenant, source].join(&b'/'));
             }
         }
         true
@@ -91,11 +92,10 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
         if end == End::Delivered {
             let received_ms = self.backlog.received_ms(row).unwrap_or(at_ms);
-            let mut activity = self.activity(sink);
-            activity.delivered += 1;
-            activity.delay_ms = activity.delay_ms.max(at_ms.saturating_sub(received_ms));
+            let delay_ms = at_ms.saturating_sub(received_ms);
+            self.results.borrow_mut().note_delivery(sink, delay_ms);
         }
-        let attempts = attempts.min(u16::MAX.into()) as u16;
+        let attempts = stored_attempts(attempts);
         self.end(
             Ending::Delivery {
                 seq,
@@ -133,6 +133,6 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let mut buffer = [0; 36];
         by.inspect(|by| by.write_text(&mut buffer));
         let text = by.map_or(&[][..], |_| &buffer);
-        self.history.borrow_mut().record(event, &[], text);
+        self.record_event(event, &[], text);
     }
 }

@@ -1,50 +1,103 @@
-//! Gives new and replayed rows to the scheduler.
+//! Gives each row that was reported or scanned to its next owner.
+//!
+//! That is normally the scheduler. The row of a sink with `debounce` or `ordered` first waits in its
+//! group, and the row of a pull sink may still be leased to a consumer.
+//!
+//! A row may be reported more than once. That is harmless while it has an owner, because each owner
+//! ignores a row that it has already. Runs on the shard's core.
 
-use super::*;
+use ankusa_wal::SinkNo;
+use ankusa_wal::state::RowId;
+use smallvec::SmallVec;
 
-/// How the dispatcher has learned of a row.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Arrival {
-    /// This process has accepted or released its hook.
-    New,
-    /// A replay, a rescue or the recovery has just stored its hook.
-    Copied,
-    /// It was in the store already.
-    Stored,
+use super::state::unscheduled::Arrival;
+use super::{Clocks, Dispatcher, SLICE_ROWS};
+use crate::delivery::dispatch::scheduler::lanes::LaneState;
+use crate::delivery::dispatch::store::backlog::Backlog;
+
+/// A row that the store shows as due.
+#[derive(Clone, Copy)]
+pub(super) struct DueRow {
+    pub(super) row: RowId,
+    pub(super) sink: SinkNo,
+    /// The wall-clock time of its next attempt. 0 means now.
+    pub(super) due_ms: u64,
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Schedules a row that is due at the wall-clock time `due_ms`.
-    pub(super) fn add(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks, arrival: Arrival) {
+    /// Schedules a slice of the reported hooks, and one of the requeued rows. Returns true if more remain.
+    pub(super) fn schedule_reported(&self) -> bool {
+        // The rows are collected first, because the store's index is borrowed while it lists them.
+        let mut found = SmallVec::<[_; 8]>::new();
+        let now = self.clocks();
+        let is_batch_due = self.unscheduled.borrow_mut().take_batch_if_due(now.mono_ms);
+        for _ in 0..SLICE_ROWS {
+            let Some(hook) = self.unscheduled.borrow_mut().pop_hook(is_batch_due) else {
+                break;
+            };
+            let is_new = hook.arrival == Arrival::New;
+            if !is_new {
+                self.add_dead_letters(hook.seq);
+            }
+            self.backlog.due_rows(hook.seq, &mut |row, sink, due_ms| {
+                found.push(DueRow { row, sink, due_ms });
+            });
+            for due in found.drain(..) {
+                if is_new {
+                    self.scheduler
+                        .borrow_mut()
+                        .count_arrival(due.sink, now.mono_ms);
+                }
+                self.add(due, now, hook.arrival);
+            }
+        }
+        for _ in 0..SLICE_ROWS {
+            let Some(wanted) = self.unscheduled.borrow_mut().pop_row() else {
+                break;
+            };
+            self.backlog.due_rows(wanted.seq, &mut |row, sink, due_ms| {
+                if sink == wanted.sink {
+                    found.push(DueRow { row, sink, due_ms });
+                }
+            });
+            for due in found.drain(..) {
+                self.add(due, now, Arrival::Stored);
+            }
+        }
+        self.unscheduled.borrow().has_due(is_batch_due)
+    }
+
+    /// Configures the row's sink if necessary, and gives the row to its group or to the scheduler.
+    pub(super) fn add(&self, due: DueRow, now: Clocks, arrival: Arrival) {
+        let DueRow { row, sink, .. } = due;
         let is_new = arrival == Arrival::New;
         self.configure_if_outdated(sink);
-        if self.scheduler.borrow().sink(sink) == LaneState::Unknown {
+        if self.lane_state(sink) == LaneState::Unknown {
             self.configure_sink(sink);
             if self.backlog.sink_name(sink).is_none() {
-                // A repair discarded this sink's name, and a number with rows is not reused, so the hook's
-                // destination is unknown. Make it a dead letter, where the operator can see it.
-                let mut scheduler = self.scheduler.borrow_mut();
-                scheduler.set_sink(sink, LaneState::Gone);
+                // A repair of the store has discarded this sink's name, so the hook's destination is unknown.
+                // Treating the sink as removed makes the row a dead letter, which the operator can see.
+                self.scheduler.borrow_mut().set_sink(sink, LaneState::Gone);
             }
         }
         if let Some(demand) = self.scheduler.borrow().demand(sink) {
-            // A replayed or rescued hook always counts as old.
+            // A pull queue tracks the age at which its hooks arrive. Any hook but a new one counts as old.
             let received_ms = self.backlog.received_ms(row).filter(|_| is_new);
             demand.note_arrival(now.wall_ms.saturating_sub(received_ms.unwrap_or(0)));
         }
-        match self
-            .sequence(sink)
-            .and_then(|sequenced| Some((sequenced, self.backlog.seq_of(row)?)))
+        if let Some(sequenced) = self.sequence(sink)
+            && let Some(seq) = self.backlog.seq_of(row)
         {
-            Some((sequenced, seq)) => {
-                self.announce(&sequenced, seq, arrival);
-                sequenced.change(|sequence| sequence.add(seq, is_new));
-            }
-            None => self.schedule(row, sink, due_ms, now),
+            self.announce(&sequenced, seq, arrival);
+            sequenced.change(|sequence| sequence.add(seq, is_new));
+        } else {
+            self.schedule(due, now);
         }
     }
 
-    pub(super) fn schedule(&self, row: RowId, sink: SinkNo, due_ms: u64, now: Clocks) {
+    /// Gives the row to the scheduler, unless it is leased.
+    pub(super) fn schedule(&self, due: DueRow, now: Clocks) {
+        let DueRow { row, sink, due_ms } = due;
         let left_ms = due_ms.saturating_sub(now.wall_ms);
         let is_pull = self.scheduler.borrow().demand(sink).is_some();
         if is_pull && self.keeps_leased(row, sink, left_ms) {
@@ -54,56 +107,5 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .borrow_mut()
             .add(row, left_ms, now.mono_ms, &self.backlog);
         self.prioritize(row, sink);
-    }
-
-    /// Schedules a batch of newly durable hooks and replayed rows. Returns true if more remain.
-    pub(super) fn schedule_reported(&self) -> bool {
-        let (mut found, now) = (smallvec::SmallVec::<[_; 8]>::new(), self.clocks());
-        let is_batch_due = self.batching.take_if_due(now.mono_ms);
-        let is_due = |range: &(Seq, Seq, bool)| is_batch_due || !range.2;
-        for _ in 0..SLICE_ROWS {
-            let mut ranges = self.durable.borrow_mut();
-            let Some((first, last, is_new)) = ranges.front_mut().filter(|range| is_due(range))
-            else {
-                break;
-            };
-            let (seq, is_new) = (*first, *is_new);
-            *first = first.next();
-            if *first > *last {
-                ranges.pop_front();
-            }
-            drop(ranges);
-            if !is_new {
-                self.add_dead_letters(seq);
-            }
-            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
-                found.push((row, sink, due_ms))
-            });
-            for (row, sink, due_ms) in found.drain(..) {
-                if is_new {
-                    self.scheduler.borrow_mut().count_arrival(sink, now.mono_ms);
-                }
-                let arrival = if is_new {
-                    Arrival::New
-                } else {
-                    Arrival::Copied
-                };
-                self.add(row, sink, due_ms, now, arrival);
-            }
-        }
-        for _ in 0..SLICE_ROWS {
-            let Some((seq, wanted)) = self.requeued.borrow_mut().pop_front() else {
-                break;
-            };
-            self.backlog.due_rows(seq, &mut |row, sink, due_ms| {
-                if sink == wanted {
-                    found.push((row, sink, due_ms));
-                }
-            });
-            for (row, sink, due_ms) in found.drain(..) {
-                self.add(row, sink, due_ms, now, Arrival::Stored);
-            }
-        }
-        self.durable.borrow().front().is_some_and(is_due) || !self.requeued.borrow().is_empty()
     }
 }

@@ -3,16 +3,27 @@
 //! The store has the end of a lease as the row's due time, so a restart does not end the lease. A delete
 //! needs no lease, because its receipt names the row.
 
-use ankusa_wal::state::RowState;
-use ankusa_wal::{Envelope, ShardId, mutations};
+use std::time::Duration;
 
-use super::record::Subject;
-use super::*;
+use ankusa_wal::state::{RowId, RowState};
+use ankusa_wal::{Envelope, Seq, ShardId, SinkNo, mutations};
+
+use super::plan::Report;
+use super::record::{MadeAttempt, Subject};
+use super::{Dispatch, Dispatcher, SLICE_ROWS, SWEEP_MS};
 use crate::config::sink_types::pull::{LEASE_MAX, LEASES_MAX};
+use crate::delivery::dispatch::outcome::{Attempted, Cause, Outcome};
 use crate::delivery::dispatch::queue::lease::{
-    Grant, Lease, LeaseError, Receipt, Settlement, Summary,
+    Grant, HandlerResponse, Lease, LeaseError, LeasedAttempt, Receipt, Settlement, Summary,
 };
+use crate::delivery::dispatch::queue::row_key::RowKey;
 use crate::delivery::dispatch::retry::decide::{Circumstances, decide};
+use crate::delivery::dispatch::retry::verdict::Verdict;
+use crate::delivery::dispatch::scheduler::Start;
+use crate::delivery::dispatch::scheduler::lanes::LaneState;
+use crate::delivery::dispatch::store::backlog::Backlog;
+use crate::delivery::end::End;
+use crate::platform::metrics::DeliveryResult;
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
 /// How long a request waits for room in the store's queue, or for the end of an offer of its message.
@@ -41,9 +52,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
     ) -> Result<(), LeaseError> {
         // After a restart, the sink of a managed source may not be built yet.
         self.sink_state(sink);
-        let (inner, mut summary) = (&self.inner, None);
-        let (began_ms, mut pause_ms) = (inner.now_ms(), 1);
-        while !inner.is_stopping.get() {
+        let inner = &self.inner;
+        let began_ms = inner.now_ms();
+        let mut summary = None;
+        let mut pause_ms = 1;
+        while !inner.is_stopping() {
             let Some(message) = inner.find(sink, &request.receipt) else {
                 return request.without_message();
             };
@@ -78,14 +91,12 @@ impl<B: Backlog + 'static> Dispatch<B> {
 impl<B: Backlog + 'static> Dispatcher<B> {
     /// Frees the slot of a delivery whose message a consumer has received.
     pub(super) fn begin_lease(&self, start: Start, seq: Seq, outcome: Outcome, grant: Grant) {
-        let (message, now) = (
-            Message {
-                sink: start.sink,
-                row: start.row,
-                seq,
-            },
-            self.clocks(),
-        );
+        let message = Message {
+            sink: start.sink,
+            row: start.row,
+            seq,
+        };
+        let now = self.clocks();
         if !self.is_due(message) || self.scheduler.borrow().demand(start.sink).is_none() {
             return self.finish(start, Some(seq), outcome, now);
         }
@@ -93,13 +104,16 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             seq,
             since_ms: now.mono_ms,
             until_ms: now.mono_ms + grant.length_ms,
-            attempt: Some((start.attempt, grant.summary)),
+            attempt: Some(LeasedAttempt {
+                number: start.attempt,
+                summary: grant.summary,
+            }),
             _token: grant.token,
         };
         self.scheduler
             .borrow_mut()
             .let_go(start, outcome, now.mono_ms);
-        self.store_due(message, self.attempts_of(message.row), grant.length_ms);
+        self.store_due_in(message, self.attempts_of(message.row), grant.length_ms);
         self.leases
             .borrow_mut()
             .insert(message.sink, message.row, lease);
@@ -112,7 +126,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             return false;
         };
         let mut leases = self.leases.borrow_mut();
-        if leases.get(sink, row, seq).is_some() || leases.deleted.contains(&(seq, sink)) {
+        if leases.get(sink, row, seq).is_some() || leases.is_deleted(RowKey { seq, sink }) {
             return true;
         }
         if !(1..=LEASE_MS_MAX).contains(&left_ms) || self.scheduler.borrow().has(row) {
@@ -143,15 +157,10 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 
     /// Ends a batch of expired or cancelled leases. Returns true if more may remain.
     pub(super) fn expire_leases(&self, now_ms: u64) -> bool {
-        let mut leases = self.leases.borrow_mut();
-        while let Some(&(seq, sink)) = leases.deleted.first()
-            && self
-                .row_state(seq, sink)
-                .is_none_or(|(_, state)| state == RowState::Finished)
-        {
-            leases.deleted.pop_first();
-        }
-        drop(leases);
+        self.leases.borrow_mut().forget_applied_deletes(|key| {
+            let row = self.row_state(key.seq, key.sink);
+            row.is_none_or(|(_, state)| state == RowState::Finished)
+        });
         for _ in 0..SLICE_ROWS {
             let ended = self
                 .backlog
@@ -166,7 +175,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 seq: lease.seq,
             };
             if self.is_due(message) && !mutations::is("expired_lease_forgotten") {
-                self.fail_lease(message, lease, (Cause::Timeout, EXPIRED));
+                self.fail_lease(message, lease, &without_response(EXPIRED));
             }
         }
         true
@@ -184,7 +193,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .backlog
             .with_state(|state| state.hook(state.row(row).slot))?;
         let is_open =
-            state != RowState::Finished && !self.leases.borrow().deleted.contains(&(seq, sink));
+            state != RowState::Finished && !self.leases.borrow().is_deleted(RowKey { seq, sink });
         (is_open && hook.is_durable && receipt.is_of_hook(hook.id)).then_some(Message {
             sink,
             row,
@@ -199,7 +208,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 .get(sink, row, seq)?
                 .attempt
                 .as_ref()?
-                .0,
+                .number,
         )
     }
 
@@ -211,7 +220,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     fn resumed_lease(&self, sink: SinkNo, seq: Seq, length_ms: u64) -> Option<Lease> {
-        let (scheduler, now_ms) = (self.scheduler.borrow(), self.now_ms());
+        let scheduler = self.scheduler.borrow();
+        let now_ms = self.now_ms();
         let resumed = &scheduler.demand(sink)?.resumed;
         (resumed.count() < LEASES_MAX).then(|| Lease {
             seq,
@@ -232,7 +242,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         {
             return;
         }
-        let (lease, now) = (self.take_lease(message), self.clocks());
+        let lease = self.take_lease(message);
+        let now = self.clocks();
         if lease.is_none() {
             self.scheduler.borrow_mut().remove(&[(row, sink)]);
         }
@@ -241,17 +252,17 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .map_or(0, |lease| now.mono_ms - lease.since_ms);
         let attempt = lease
             .and_then(|lease| lease.attempt)
-            .unwrap_or((request.receipt.attempt, summary));
-        let response = request
-            .response
-            .as_ref()
-            .map(|(cause, text)| (*cause, text.as_str()));
+            .unwrap_or(LeasedAttempt {
+                number: request.receipt.attempt,
+                summary,
+            });
+        let response = request.response.as_ref();
         self.record_lease(message, &attempt, Outcome::Delivered, response, took_ms);
         self.scheduler
             .borrow_mut()
             .count_delivery(sink, now.mono_ms);
-        self.leases.borrow_mut().deleted.insert((seq, sink));
-        self.end_row(row, sink, attempt.0, End::Delivered, None, now.wall_ms);
+        self.leases.borrow_mut().note_deleted(RowKey { seq, sink });
+        self.end_row(row, sink, attempt.number, End::Delivered, None, now.wall_ms);
     }
 
     /// Only the newest receipt changes a lease. It does so after the expiry too.
@@ -261,7 +272,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         length_ms: u64,
         request: &Settlement,
     ) -> Result<(), LeaseError> {
-        let (Message { sink, row, seq }, now_ms) = (message, self.now_ms());
+        let Message { sink, row, seq } = message;
+        let now_ms = self.now_ms();
         let failed = self.backlog.facts(row).ok_or(LeaseError::Unknown)?.attempts;
         let newest = self
             .leased_attempt(message)
@@ -293,34 +305,33 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             }
         };
         if length_ms == 0 {
-            let response = request
-                .response
-                .as_ref()
-                .map(|(cause, text)| (*cause, text.as_str()));
+            let returned = without_response(RETURNED);
             self.fail_lease(
                 message,
                 lease,
-                response.unwrap_or((Cause::Timeout, RETURNED)),
+                request.response.as_ref().unwrap_or(&returned),
             );
         } else {
             lease.until_ms = now_ms + length_ms;
-            self.store_due(message, failed, length_ms);
+            self.store_due_in(message, failed, length_ms);
             self.leases.borrow_mut().insert(sink, row, lease);
         }
         Ok(())
     }
 
     /// Counts the lease's attempt as failed, and schedules the row or makes it a dead letter.
-    fn fail_lease(&self, message: Message, lease: Lease, failure: (Cause, &str)) {
-        let (Message { sink, row, seq }, now_ms) = (message, self.now_ms());
-        let (took_ms, state) = (now_ms - lease.since_ms, self.scheduler.borrow().sink(sink));
+    fn fail_lease(&self, message: Message, lease: Lease, failure: &HandlerResponse) {
+        let Message { sink, row, seq } = message;
+        let now_ms = self.now_ms();
+        let took_ms = now_ms - lease.since_ms;
+        let state = self.lane_state(sink);
         let mut verdict = Verdict::Unchanged;
         if let (Some(attempt), LaneState::Live(lane)) = (&lease.attempt, state) {
-            let outcome = Outcome::retry(failure.0);
+            let outcome = Outcome::retry(failure.cause);
             self.record_lease(message, attempt, outcome, Some(failure), took_ms);
             let circumstances = Circumstances {
                 retry: lane.retry,
-                attempt: attempt.0,
+                attempt: attempt.number,
                 random: self.host.random(),
                 ..Circumstances::default()
             };
@@ -330,13 +341,13 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
         let (attempts, left_ms) = match verdict {
             Verdict::Dead { attempts, reason } => {
-                return self.make_dead_letter(row, sink, attempts, reason, Some(failure.0));
+                return self.make_dead_letter(row, sink, attempts, reason, Some(failure.cause));
             }
             // The delay runs from the receive, so it does not add to the consumer's own backoff.
             Verdict::RetryIn { attempts, delay_ms } => (attempts, delay_ms.saturating_sub(took_ms)),
             _ => (self.attempts_of(row), 0),
         };
-        self.store_due(message, attempts, left_ms);
+        self.store_due_in(message, attempts, left_ms);
         if !self.waits_in_group(seq, sink) {
             self.scheduler
                 .borrow_mut()
@@ -345,65 +356,63 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.cancel_if_requested(row, sink);
     }
 
-    fn store_due(&self, message: Message, attempts: u32, left_ms: u64) {
+    fn store_due_in(&self, message: Message, attempts: u32, left_ms: u64) {
         let due_ms = self.host.wall_ms() + left_ms;
-        self.write(
-            message.row,
-            message.sink,
-            attempts,
-            DeliveryState::Due,
-            due_ms,
-            0,
-        );
+        self.store_due(message.row, message.sink, attempts, due_ms);
     }
 
     /// Adds the attempt of a lease to the metrics, the history and the sink's status.
     fn record_lease(
         &self,
         Message { sink, row, seq }: Message,
-        (attempt, summary): &(u32, Summary),
+        attempt: &LeasedAttempt,
         outcome: Outcome,
-        response: Option<(Cause, &str)>,
+        response: Option<&HandlerResponse>,
         took_ms: u64,
     ) {
         let mut report = Report::default();
-        match response.map(|(cause, text)| (cause.status(), text)) {
-            Some((Some(status), body)) => {
-                (report.response.status, report.response.body) = (status, body.into())
+        if let Some(HandlerResponse { cause, text }) = response {
+            match cause.status() {
+                Some(status) => {
+                    report.response.status = status;
+                    report.response.body = text.as_str().into();
+                }
+                None => report.error = Some(text.clone()),
             }
-            other => report.error = other.map(|(_, text)| text.into()),
         }
         let result = outcome
             .failure()
             .map_or(DeliveryResult::Delivered, |_| DeliveryResult::Retry);
-        if let Some(Some(plan)) = self.plans.borrow().get(usize::from(sink.0)) {
+        if let Some(plan) = self.plans.borrow().plan(sink) {
             self.metrics.delivery(plan.label, result);
         }
         self.metrics.sink_delivery(self.label(sink), result);
-        self.metrics
-            .observe(Metric::DispatchAttemptDuration, took_ms * 1000);
+
         let hook = self
             .backlog
             .with_state(|state| state.hook(state.row(row).slot));
-        let subject = self
-            .history
-            .borrow()
-            .since_ms()
-            .and(hook)
-            .map(|hook| Subject {
-                id: hook.id,
-                seq,
-                key: &summary.key,
-                body_bytes: summary.body_bytes,
-                sinks: hook.rows,
-            });
-        self.record(
-            (sink, *attempt),
-            subject,
+        let subject = hook.filter(|_| self.has_history()).map(|hook| Subject {
+            id: hook.id,
+            seq,
+            key: &attempt.summary.key,
+            body_bytes: attempt.summary.body_bytes,
+            sinks: hook.rows,
+        });
+        let made = MadeAttempt {
+            sink,
+            number: attempt.number,
             outcome,
-            &mut report,
-            self.host.wall_ms(),
-            took_ms * 1000,
-        );
+            ended_ms: self.host.wall_ms(),
+            took_us: took_ms * 1000,
+        };
+        self.record(&made, subject, &mut report);
+    }
+}
+
+/// The failure of a lease that has ended without a response of the consumer's handler.
+fn without_response(text: &str) -> HandlerResponse {
+    HandlerResponse {
+        cause: Cause::Timeout,
+        text: text.into(),
     }
 }

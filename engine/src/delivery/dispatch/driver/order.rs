@@ -1,13 +1,22 @@
 //! Connects the ordered sinks of a shard to those of the other shards. Runs on the shard's core.
 
-use ankusa_wal::state::RowState;
-use ankusa_wal::{HookId, ShardId, State};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::enqueue::Arrival;
+use ankusa_wal::state::RowState;
+use ankusa_wal::{HookId, Seq, ShardId, SinkNo, State, TaskClass};
+
 use super::sequences::Sequenced;
-use super::*;
+use super::state::unscheduled::Arrival;
+use super::{Dispatch, Dispatcher, SLICE_ROWS, removal};
+use crate::config::grouping::SequenceRules;
+use crate::delivery::ReplayId;
 use crate::delivery::dispatch::queue::sequence::Sequence;
 use crate::delivery::dispatch::queue::shared_order::{Late, Local, SharedOrder};
+use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::platform::names::SinkId;
 use crate::routing::order::{CAUGHT_UP, Grouping, NOT_STARTED, NodeOrder, stamp_of};
 use crate::routing::yield_if_due;
@@ -22,15 +31,28 @@ const FROM_QUARANTINE_MAX: usize = 1_024;
 /// How long a replay waits until its rows have been read.
 const READ_WAIT_MS: u64 = 5_000;
 
+/// The shard may publish the progress `stamp` once it has scheduled the hook `after`.
+#[derive(Clone, Copy)]
+struct NextProgress {
+    after: Seq,
+    stamp: u64,
+}
+
+/// A hook that `replay` is releasing from quarantine.
+struct FromQuarantine {
+    stamp: u64,
+    replay: ReplayId,
+}
+
 pub(super) struct ShardOrder {
     node: Arc<NodeOrder>,
     shard: ShardId,
     progress: Cell<u64>,
     have_all_started: Cell<bool>,
     /// While the reported hooks never run out: the progress once this hook has been scheduled.
-    checkpoint: Cell<Option<(Seq, u64)>>,
+    next_progress: Cell<Option<NextProgress>>,
     /// The stamps of the hooks that are being released, with their replays.
-    from_quarantine: RefCell<VecDeque<(u64, ReplayId)>>,
+    from_quarantine: RefCell<VecDeque<FromQuarantine>>,
 }
 
 impl ShardOrder {
@@ -40,7 +62,7 @@ impl ShardOrder {
     }
 
     /// IMPORTANT: call it before the hook is acknowledged.
-    pub(super) fn note_report(&self) {
+    fn note_report(&self) {
         if self.progress.get() == CAUGHT_UP {
             self.set_progress(self.node.counter());
         }
@@ -80,14 +102,13 @@ impl<B: Backlog + 'static> Dispatch<B> {
             shard: self.inner.shard.get(),
             progress: Cell::new(NOT_STARTED),
             have_all_started: Cell::new(false),
-            checkpoint: Cell::new(None),
+            next_progress: Cell::new(None),
             from_quarantine: RefCell::default(),
         });
         // A command can have used a sink during the recovery.
-        let in_use = Vec::from_iter(self.inner.sequences.borrow().keys().copied());
-        for sink in in_use {
-            self.inner.set_grouping(sink, None);
-            self.inner.configure_sink(sink);
+        for sequenced in self.inner.all_sequences() {
+            self.inner.set_grouping(sequenced.sink, None);
+            self.inner.configure_sink(sequenced.sink);
         }
     }
 
@@ -135,7 +156,10 @@ impl<B: Backlog + 'static> Dispatch<B> {
         if let Some(order) = self.inner.order.get() {
             let mut from_quarantine = order.from_quarantine.borrow_mut();
             from_quarantine.truncate(FROM_QUARANTINE_MAX - 1);
-            from_quarantine.push_front((stamp_of(id), replay));
+            from_quarantine.push_front(FromQuarantine {
+                stamp: stamp_of(id),
+                replay,
+            });
         }
     }
 
@@ -185,7 +209,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         };
         let end = inner.backlog.next_seq();
         let until_ms = inner.now_ms() + READ_WAIT_MS;
-        let is_reading = |sequenced: &Rc<Sequenced>| {
+        let is_reading = |sequenced: &Sequenced| {
             sequenced.shared.is_some()
                 && sequenced
                     .sequence
@@ -194,40 +218,31 @@ impl<B: Backlog + 'static> Dispatch<B> {
                     .is_some_and(|seq| seq < end)
         };
         let is_pending = || {
-            !inner.requeued.borrow().is_empty()
-                || inner
-                    .durable
-                    .borrow()
-                    .iter()
-                    .any(|(first, ..)| *first < end)
-                || inner.sequences.borrow().values().any(is_reading)
+            inner.unscheduled.borrow().has_row_or_hook_below(end) || inner.any_sequence(is_reading)
         };
-        inner.batching.fill();
+        inner.unscheduled.borrow_mut().fill_batch();
         inner.wake();
-        while is_pending() && inner.now_ms() < until_ms && !inner.is_stopping.get() {
+        while is_pending() && inner.now_ms() < until_ms && !inner.is_stopping() {
             inner.host.sleep(Duration::from_millis(LOOK_MS_MIN)).await;
         }
         order
             .from_quarantine
             .borrow_mut()
-            .retain(|(_, of)| *of != replay);
-        for sequenced in inner
-            .sequences
-            .borrow()
-            .values()
-            .filter(|sequenced| sequenced.sequence.borrow().has_chains())
-        {
-            inner.publish_heads(sequenced);
+            .retain(|hook| hook.replay != replay);
+        for sequenced in inner.all_sequences() {
+            if sequenced.sequence.borrow().has_chains() {
+                inner.publish_heads(&sequenced);
+            }
         }
     }
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    fn rules(&self, sink: SinkNo) -> crate::config::grouping::SequenceRules {
+    fn rules(&self, sink: SinkNo) -> SequenceRules {
         let grouping = self
             .backlog
             .sink_name(sink)
-            .and_then(|name| self.table.borrow().grouping(&name));
+            .and_then(|name| self.table().grouping(&name));
         grouping.map(|grouping| grouping.rules).unwrap_or_default()
     }
 
@@ -241,6 +256,14 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             && self.rules(sink).blocks
     }
 
+    /// IMPORTANT: call it for each reported hook, before that hook is acknowledged.
+    #[inline]
+    pub(super) fn note_report_for_order(&self) {
+        if let Some(order) = self.order.get() {
+            order.note_report();
+        }
+    }
+
     /// Call it after each batch of reported hooks has been scheduled.
     #[inline]
     pub(super) fn publish_progress(&self, has_more: bool) {
@@ -251,25 +274,24 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         else {
             return;
         };
+        let unscheduled = self.unscheduled.borrow();
         let is_starting =
-            || self.scan_skips.borrow().is_some() || !self.outdated.borrow().is_empty();
+            || unscheduled.is_scanning() || self.plans.borrow().first_outdated().is_some();
         if order.progress.get() == NOT_STARTED && is_starting() {
             return;
         }
-        let ranges = self.durable.borrow();
-        let Some((_, newest, _)) = ranges.back() else {
-            order.checkpoint.set(None);
+        let Some(after) = unscheduled.last_hook() else {
+            order.next_progress.set(None);
             return order.set_progress(CAUGHT_UP);
         };
-        match order.checkpoint.get() {
-            None if has_more => order.checkpoint.set(Some((*newest, order.node.counter()))),
-            Some((seq, stamp))
-                if !ranges
-                    .iter()
-                    .any(|(first, last, _)| (*first..=*last).contains(&seq)) =>
-            {
-                order.checkpoint.set(None);
-                order.set_progress(stamp);
+        match order.next_progress.get() {
+            None if has_more => {
+                let stamp = order.node.counter();
+                order.next_progress.set(Some(NextProgress { after, stamp }));
+            }
+            Some(next) if !unscheduled.has_hook(next.after) => {
+                order.next_progress.set(None);
+                order.set_progress(next.stamp);
             }
             _ => {}
         }
@@ -310,7 +332,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let until_ms = self.now_ms() + 2 * removal::GRACE_MS;
         while self.sequence(sequenced.sink).is_none()
             && self.now_ms() < until_ms
-            && !self.is_stopping.get()
+            && !self.is_stopping()
             && !ankusa_wal::mutations::is("order_ignores_removals")
         {
             shared.borrow().seat().abandon();
@@ -351,11 +373,11 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 let from_quarantine = order.from_quarantine.borrow();
                 from_quarantine
                     .iter()
-                    .find(|(of, _)| *of == stamp)
-                    .map(|(_, replay)| *replay)
+                    .find(|hook| hook.stamp == stamp)
+                    .map(|hook| hook.replay)
             }
             // During the scan, a dead letter that is replayed arrives in this way too.
-            Arrival::Copied if self.scan_skips.borrow().is_none() => {
+            Arrival::Copied if !self.unscheduled.borrow().is_scanning() => {
                 self.replayed.of(seq, sequenced.sink)
             }
             Arrival::Copied | Arrival::Stored => None,
@@ -389,7 +411,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     fn publish_heads(&self, sequenced: &Sequenced) {
-        if sequenced.shared.is_some() && sequenced.has_adopted.get() {
+        if sequenced.shared.is_some() && sequenced.has_adopted() {
             let changes = SharedOrder::changes(&mut sequenced.sequence.borrow_mut());
             self.with_shared(sequenced, |shared, local| shared.publish(changes, local));
         }
@@ -406,7 +428,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             return false;
         };
         // The whole backlog becomes dead letters together, so that one replay keeps its order.
-        if self.is_leaving(sequenced.sink) && shared.borrow().seat().is_any_abandoned() {
+        if self.is_in_grace(sequenced.sink) && shared.borrow().seat().is_any_abandoned() {
             self.end_grace(sequenced.sink);
             return true;
         }
@@ -416,8 +438,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         };
         let has_more = self.with_shared(sequenced, advance) == Some(true) || !watch.due.is_empty();
         for seq in watch.due.drain(..) {
-            if let Some((row, due_ms)) = self.due_or_end(sequenced, seq) {
-                self.schedule(row, sequenced.sink, due_ms, self.clocks());
+            if let Some(due) = self.due_or_end(sequenced, seq) {
+                self.schedule(due, self.clocks());
                 self.wake();
             }
         }
@@ -427,11 +449,12 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
         if let Some(unsynced) = shared.begin_sync(now_ms >= watch.sync_ms) {
             watch.sync_ms = now_ms + SYNC_INTERVAL_MS;
-            let (sequenced, sync) = (Rc::clone(sequenced), self.backlog.sync());
+            let sequenced = Rc::clone(sequenced);
+            let sync = self.backlog.sync();
             let task = async move {
                 if let (true, Some(shared)) = (sync.await, &sequenced.shared) {
                     shared.borrow_mut().end_sync(unsynced);
-                    sequenced.change(|_| {});
+                    sequenced.wake();
                 }
             };
             self.host.spawn(TaskClass::Dispatch, Box::pin(task));

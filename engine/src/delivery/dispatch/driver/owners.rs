@@ -1,29 +1,56 @@
-//! Lets the fleet simulation check that each due row has one owner.
+//! Lets the fleet simulation check that each due row has exactly one owner.
+//!
+//! A row without an owner is not delivered until a restart. A row with two can be sent twice at once,
+//! or out of order. The owner is derived from the components, because a stored copy could disagree
+//! with them.
 
-use super::*;
+use ankusa_wal::state::RowId;
+use ankusa_wal::{Seq, SinkNo};
+
+use super::Dispatch;
+use crate::delivery::dispatch::queue::row_key::RowKey;
+use crate::delivery::dispatch::store::backlog::Backlog;
+
+/// What is responsible for the next step of a due row.
+enum RowOwner {
+    /// A consumer of a pull sink has received the hook.
+    Lease,
+    /// The row is ready, waits for its due time, or is in flight.
+    Scheduler,
+    /// The row waits for `debounce` or `ordered`.
+    Group,
+    /// The dispatcher has not started, or has yet to scan or schedule the row.
+    Unscheduled,
+}
 
 impl<B: Backlog + 'static> Dispatch<B> {
-    /// Whether a due row is on its way to the scheduler, or else in the scheduler, a lease or its group's queue.
-    /// A row has no owner from the end of its attempt until the store has applied the outcome.
+    /// A row has no owner from the end of its attempt until the store has applied the result. The caller
+    /// must allow for that.
     pub(crate) fn has_one_owner(&self, row: RowId, seq: Seq, sink: SinkNo) -> bool {
+        let scheduler = self.inner.scheduler.borrow();
+        match self.first_owner(row, seq, sink) {
+            None => false,
+            Some(RowOwner::Lease) => !scheduler.has(row),
+            // The attempt of an erased hook keeps its row ID in flight, and a new row may have that ID by now.
+            Some(RowOwner::Scheduler) => {
+                self.group_wait(seq, sink).is_none() || scheduler.is_in_flight(row)
+            }
+            Some(RowOwner::Group | RowOwner::Unscheduled) => true,
+        }
+    }
+
+    fn first_owner(&self, row: RowId, seq: Seq, sink: SinkNo) -> Option<RowOwner> {
         let inner = &self.inner;
         if inner.leases.borrow().get(sink, row, seq).is_some() {
-            return !inner.scheduler.borrow().has(row);
+            Some(RowOwner::Lease)
+        } else if inner.scheduler.borrow().has(row) {
+            Some(RowOwner::Scheduler)
+        } else if !inner.run_state.is_started()
+            || inner.unscheduled.borrow().may_contain(RowKey { seq, sink })
+        {
+            Some(RowOwner::Unscheduled)
+        } else {
+            self.group_wait(seq, sink).map(|_| RowOwner::Group)
         }
-        if inner.scheduler.borrow().has(row) {
-            // The attempt of an erased hook keeps the row id, which a new row may have by now.
-            return self.group_wait(seq, sink).is_none()
-                || inner.scheduler.borrow().is_in_flight(row);
-        }
-        !inner.is_started.get()
-            || inner.scan_skips.borrow().is_some()
-            || inner
-                .durable
-                .borrow()
-                .iter()
-                .any(|(first, last, _)| (*first..=*last).contains(&seq))
-            || inner.ungrouped.borrow().iter().any(|(of, _)| *of == sink)
-            || inner.requeued.borrow().contains(&(seq, sink))
-            || self.group_wait(seq, sink).is_some()
     }
 }

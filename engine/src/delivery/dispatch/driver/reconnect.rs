@@ -1,6 +1,12 @@
 //! Watches for the end of a sink's outage. A probe is a connection without a request. Runs on the shard's core.
 
-use super::*;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use ankusa_wal::{SinkNo, TaskClass};
+
+use super::Dispatcher;
+use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::sinks::PROBE_INTERVAL_MS;
 
 /// How soon a shard notices the success of another.
@@ -14,7 +20,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let task = async move {
             let mut next_probe_ms = 0;
             while let Some(inner) = this.upgrade() {
-                if inner.is_stopping.get()
+                if inner.is_stopping()
                     || !inner
                         .scheduler
                         .borrow_mut()
@@ -48,12 +54,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     async fn probe(&self, sink: SinkNo) {
-        let plan = self
-            .plans
-            .borrow()
-            .get(usize::from(sink.0))
-            .cloned()
-            .flatten();
+        let plan = self.plans.borrow().plan(sink).cloned();
         if let Some(target) = plan.as_ref().and_then(|plan| plan.target.as_named_sink())
             && let Some(has_connected) = target.can_connect().await
         {

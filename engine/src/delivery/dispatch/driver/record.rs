@@ -1,17 +1,39 @@
-//! Records the result of an attempt for operators. Runs on the shard's core.
+//! Records the result of an attempt for operators: in the history, the sink's status and the metrics.
+//!
+//! None of this affects the delivery. Runs on the shard's core.
 
-use ankusa_wal::HookId;
+use std::cell::RefCell;
 
-use super::*;
-use crate::delivery::history::{Event, EventKind};
+use ankusa_wal::{HookId, Seq, SinkNo};
 
-/// What the history keeps of a hook.
+use super::plan::{Parsed, Report};
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::outcome::Outcome;
+use crate::delivery::dispatch::scheduler::Start;
+use crate::delivery::dispatch::store::backlog::Backlog;
+use crate::delivery::history::{Event, EventKind, History};
+use crate::platform::metrics::Metric;
+
+/// What the history keeps of the hook that an attempt was for.
 pub(super) struct Subject<'a> {
     pub(super) id: HookId,
     pub(super) seq: Seq,
+    /// The dedupe key, or empty if the hook has none.
     pub(super) key: &'a [u8],
     pub(super) body_bytes: u32,
+    /// How many sinks the hook has.
     pub(super) sinks: u16,
+}
+
+/// An attempt that has succeeded or failed.
+pub(super) struct MadeAttempt {
+    pub(super) sink: SinkNo,
+    /// Which attempt of its row it was, from 1.
+    pub(super) number: u32,
+    pub(super) outcome: Outcome,
+    /// On the wall clock.
+    pub(super) ended_ms: u64,
+    pub(super) took_us: u64,
 }
 
 impl<B: Backlog> Dispatch<B> {
@@ -22,10 +44,21 @@ impl<B: Backlog> Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Reads what the history needs, or `None` if it is disabled. Call it before the attempt, while
-    /// the hook is in the CPU cache.
+    pub(super) fn has_history(&self) -> bool {
+        self.history.borrow().since_ms().is_some()
+    }
+
+    /// Adds an event other than an attempt to the history.
+    pub(super) fn record_event(&self, event: Event, key: &[u8], text: &[u8]) {
+        self.history.borrow_mut().record(event, key, text);
+    }
+
+    /// Reads what the history needs, or returns `None` if the history is disabled. Call it before the hook is
+    /// sent, while it is in the CPU cache.
     pub(super) fn subject<'a>(&self, start: &Start, stored: &Parsed<'a>) -> Option<Subject<'a>> {
-        self.history.borrow().since_ms()?;
+        if !self.has_history() {
+            return None;
+        }
         let hook = stored.hook.as_ref().ok()?;
         Some(Subject {
             id: hook.id,
@@ -36,42 +69,38 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         })
     }
 
-    /// Adds an attempt that ended at `at_ms` to the history and to the sink's status.
+    /// Records an attempt, with the response or the error text in `report`.
     pub(super) fn record(
         &self,
-        (sink, attempt): (SinkNo, u32),
+        made: &MadeAttempt,
         subject: Option<Subject<'_>>,
-        outcome: Outcome,
         report: &mut Report,
-        at_ms: u64,
-        took_us: u64,
     ) {
-        let (error, response) = (report.error.take(), &report.response);
+        let error = report.error.take();
+        let response = &report.response;
+        let failure = made.outcome.failure();
         if let Some(hook) = subject {
-            let (status, text) = match response.status {
-                0 => (0, error.as_deref().unwrap_or_default().as_bytes()),
-                status => (
-                    status,
-                    response.location.as_deref().unwrap_or(&response.body),
-                ),
+            let text = match response.status {
+                0 => error.as_deref().unwrap_or_default().as_bytes(),
+                _ => response.location.as_deref().unwrap_or(&response.body),
             };
             let event = Event {
                 id: hook.id,
-                at_ms,
-                kind: outcome
-                    .failure()
-                    .map_or(EventKind::Delivered, EventKind::Failed),
-                sink,
+                at_ms: made.ended_ms,
+                kind: failure.map_or(EventKind::Delivered, EventKind::Failed),
+                sink: made.sink,
                 sinks: hook.sinks,
-                attempt: attempt as u16,
-                status,
-                duration_ms: (took_us / 1000) as u32,
+                attempt: made.number as u16,
+                status: response.status,
+                duration_ms: (made.took_us / 1000) as u32,
                 body_bytes: hook.body_bytes,
             };
             (self.history.borrow_mut()).record_for(Some(hook.seq), event, hook.key, text);
         }
-        if let Some(cause) = outcome.failure().filter(|_| !report.is_unsigned_test) {
-            self.note_failure(sink, cause, error, report.excerpt());
+        if let Some(cause) = failure.filter(|_| !report.is_unsigned_test) {
+            self.note_failure(made.sink, cause, error, report.excerpt());
         }
+        self.metrics
+            .observe(Metric::DispatchAttemptDuration, made.took_us);
     }
 }

@@ -2,31 +2,28 @@
 //! their number. Runs on the shard's core.
 
 use ankusa_net::internal::Relay;
-use ankusa_wal::HookId;
+use ankusa_wal::state::RowId;
+use ankusa_wal::{HookId, Seq, SinkNo};
 use futures_channel::oneshot;
 
-use super::*;
+use super::plan::Report;
+use super::state::waiters::Waiter;
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::outcome::{Blame, Cause, Outcome};
 use crate::delivery::dispatch::queue::ready::{AWAITED, DECISIONS, UNTRIED};
+use crate::delivery::dispatch::retry::verdict::DeadReason;
+use crate::delivery::dispatch::scheduler::lanes::LaneState;
+use crate::delivery::dispatch::scheduler::{NoRetry, Start};
+use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::ingest::reply::{Replier, Reply, ReplyTerms};
 use crate::platform::metrics::added::ReplyResult;
-
-pub(super) type Waiters = BTreeMap<HookId, Waiter>;
-
-/// Dropping it tells the request that its delivery is held.
-pub(super) struct Waiter {
-    sink: SinkNo,
-    /// Set once the scheduler has the row.
-    row: Option<RowId>,
-    terms: ReplyTerms,
-    reply: oneshot::Sender<Reply>,
-}
 
 impl<B: Backlog + 'static> Replier for Dispatch<B> {
     fn expect(&self, id: HookId, sink: SinkNo, terms: ReplyTerms) -> oneshot::Receiver<Reply> {
         let (reply, receiver) = oneshot::channel();
         // `prioritize` makes the decision of a paused sink a dead letter.
         let may_wait = matches!(self.sink_state(sink), LaneState::Live(lane) if !lane.paused || terms.is_decision);
-        if may_wait && !self.inner.is_stopping.get() {
+        if may_wait && !self.inner.is_stopping() {
             let waiter = Waiter {
                 sink,
                 row: None,
@@ -40,7 +37,7 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
 
     fn forget(&self, id: HookId, sink: SinkNo, result: Option<ReplyResult>) {
         let inner = &self.inner;
-        let waiter = inner.waiters.borrow_mut().remove(&id);
+        let waiter = inner.waiters.borrow_mut().remove(id);
         let is_checkout = waiter.as_ref().is_some_and(|Waiter { terms, .. }| {
             !terms.is_decision && !terms.rule.replies_to_events
         });
@@ -71,7 +68,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let hook = self
             .backlog
             .with_state(|state| state.hook(state.slot_of_seq(seq)?))?;
-        waiters.contains_key(&hook.id).then_some(hook.id)
+        waiters.contains(hook.id).then_some(hook.id)
     }
 
     /// Moves a row that was just scheduled ahead of the backlog, if a request waits for it.
@@ -80,19 +77,17 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             return;
         };
         let mut waiters = self.waiters.borrow_mut();
-        let Some(waiter) = waiters.get_mut(&id).filter(|waiter| waiter.sink == sink) else {
+        let Some(terms) = waiters.note_row(id, sink, row) else {
             return;
         };
-        waiter.row = Some(row);
-        let queue = if waiter.terms.is_decision {
+        let queue = if terms.is_decision {
             DECISIONS
         } else {
             AWAITED
         };
         self.scheduler.borrow_mut().requeue(row, queue);
-        let state = self.scheduler.borrow().sink(sink);
-        if matches!(state, LaneState::Live(lane) if lane.paused)
-            && let Some(waiter) = waiters.remove(&id)
+        if matches!(self.lane_state(sink), LaneState::Live(lane) if lane.paused)
+            && let Some(waiter) = waiters.remove(id)
         {
             drop(waiters);
             self.abandon(&waiter);
@@ -128,7 +123,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let now_ms = self.now_ms();
         let left_ms = (waiter.terms.deadline_us / 1000).saturating_sub(now_ms);
         let used = 1.0 - left_ms as f64 / waiter.terms.rule.timeout_ms as f64;
-        let awaited = self.waiters.borrow().len() + 1;
+        let awaited = self.waiters.borrow().count() + 1;
         (self.scheduler.borrow_mut()).note_decision_time(waiter.sink, used, awaited, now_ms);
     }
 
@@ -136,7 +131,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     pub(super) fn prepare_reply(&self, seq: Seq, sink: SinkNo, report: &mut Report) -> Option<u64> {
         let id = self.awaited_id(|| Some(seq))?;
         let waiters = self.waiters.borrow();
-        let terms = &waiters.get(&id).filter(|waiter| waiter.sink == sink)?.terms;
+        let terms = waiters.terms(id, sink)?;
         report.response.relay = Some(Box::new(Relay {
             body_wait_ms: terms.rule.timeout_ms,
             headers: Vec::new(),
@@ -195,9 +190,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 
     pub(super) fn take_waiter(&self, seq: Option<Seq>, sink: SinkNo) -> Option<Waiter> {
         let id = self.awaited_id(|| seq)?;
-        let mut waiters = self.waiters.borrow_mut();
-        waiters.get(&id).filter(|waiter| waiter.sink == sink)?;
-        waiters.remove(&id)
+        self.waiters.borrow_mut().take(id, sink)
     }
 
     /// At a shutdown, answers the requests whose attempts will not start.
@@ -205,6 +198,6 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let scheduler = self.scheduler.borrow();
         self.waiters
             .borrow_mut()
-            .retain(|_, waiter| waiter.row.is_some_and(|row| scheduler.is_in_flight(row)));
+            .retain_in_flight(|row| scheduler.is_in_flight(row));
     }
 }

@@ -1,49 +1,47 @@
-//! The startup scan, which schedules the hooks already in the store, in batches between other work.
+//! The startup scan, which schedules the rows that are already due in the store.
 //!
-//! In `dual` mode, startup recovery writes hooks while the scan runs. They are reported to the dispatcher
-//! directly, and the scan skips them.
+//! The scan handles one slice in each pass of the dispatcher's task, so new hooks are delivered while
+//! it runs. In `dual` mode, recovery also stores hooks during the scan, and reports them. The scan
+//! skips those, so that no row is scheduled twice; `state::unscheduled` has an example.
+//!
+//! Runs on the shard's core.
 
-use super::*;
+use ankusa_wal::Seq;
+use ankusa_wal::state::RowId;
+
+use super::Dispatcher;
+use super::enqueue::DueRow;
+use super::state::unscheduled::Arrival;
 use crate::delivery::dispatch::scheduler::pacing::RAMP_BACKLOG_MIN;
+use crate::delivery::dispatch::store::backlog::Backlog;
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Makes the scan skip this hook, because the caller schedules it.
-    pub(super) fn skip_in_scan(&self, seq: Seq) {
-        if let Some((end, skips)) = self.scan_skips.borrow_mut().as_mut()
-            && seq < *end
-        {
-            skips.insert(seq);
-        }
-    }
-
-    /// Scans one batch. Returns the slot at which to continue, or `None` when the scan is complete.
+    /// Scans one slice of the hooks below `end`, from the position `from` in the store's table of hooks.
+    /// Returns the position at which to continue, or `None` when the scan is complete.
     pub(super) fn scan(&self, from: u32, end: Seq) -> Option<u32> {
         let mut found = Vec::new();
         let next = self.backlog.scan(from, end, &mut |row, sink, due_ms| {
-            found.push((row, sink, due_ms));
+            found.push(DueRow { row, sink, due_ms });
         });
         let now = self.clocks();
-        for (row, sink, due_ms) in found {
-            if !self.is_skipped_by_scan(row) {
-                self.add(row, sink, due_ms, now, enqueue::Arrival::Stored);
+        for due in found {
+            if !self.is_skipped_by_scan(due.row) {
+                self.add(due, now, Arrival::Stored);
+                // A backlog from before the restart must not hit the consumer at full speed.
                 let mut scheduler = self.scheduler.borrow_mut();
-                if scheduler.sink_load(sink).0 == RAMP_BACKLOG_MIN {
-                    scheduler.ramp(sink, now.mono_ms);
+                if scheduler.sink_load(due.sink).0 == RAMP_BACKLOG_MIN {
+                    scheduler.ramp(due.sink, now.mono_ms);
                 }
             }
         }
         if next.is_none() {
-            *self.scan_skips.borrow_mut() = None;
+            self.unscheduled.borrow_mut().end_scan();
         }
         next
     }
 
-    /// Whether the row's hook was reported directly since the scan began, and so is scheduled that way.
     fn is_skipped_by_scan(&self, row: RowId) -> bool {
-        let skips = self.scan_skips.borrow();
-        skips.as_ref().is_some_and(|(_, skips)| {
-            let seq = self.backlog.seq_of(row);
-            seq.is_some_and(|seq| skips.contains(seq))
-        })
+        let seq = self.backlog.seq_of(row);
+        seq.is_some_and(|seq| self.unscheduled.borrow().is_skipped_by_scan(seq))
     }
 }

@@ -1,7 +1,13 @@
 //! The `ankusa_sink_*` gauges, combined over the shards of a core.
 
-use super::*;
+use ankusa_wal::SinkNo;
+
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::health::breaker::BreakerState;
+use crate::delivery::dispatch::scheduler::lanes::LaneState;
+use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::platform::metrics::added::{AddedMetric, PaceLimit};
+use crate::platform::metrics::{CoreMetrics, Metric, SourceSinkLabel};
 use crate::platform::names::SinkId;
 
 /// The gauges of one label. `other` combines many sinks.
@@ -34,7 +40,8 @@ impl SinkGauges {
     ) {
         let inner = &dispatch.inner;
         let mut scheduler = inner.scheduler.borrow_mut();
-        let (now_ms, mono_ms) = (inner.host.wall_ms(), inner.now_ms());
+        let now_ms = inner.host.wall_ms();
+        let mono_ms = inner.now_ms();
         let age_ms = |since: Option<u64>| since.map_or(0, |since| now_ms.saturating_sub(since));
         for sink in state.names().iter().map(|name| name.sink) {
             let counts = state.sink_counts(sink);
@@ -79,7 +86,7 @@ impl SinkGauges {
                 }
             }
             if counts.waiting > 0 {
-                let age_ms = age_ms(inner.oldest.of_sink(sink));
+                let age_ms = age_ms(inner.oldest.borrow().of_sink(sink));
                 values.oldest_undelivered_ms = values.oldest_undelivered_ms.max(age_ms);
             }
         }
@@ -123,16 +130,15 @@ impl SinkGauges {
 impl<B: Backlog + 'static> Dispatcher<B> {
     /// The metric label of a sink. It is cached until the next reload.
     pub(super) fn label(&self, sink: SinkNo) -> SourceSinkLabel {
-        let (mut labels, at) = (self.labels.borrow_mut(), usize::from(sink.0));
-        if labels.len() <= at {
-            labels.resize(at + 1, None);
-        }
-        if labels[at].is_none() {
-            labels[at] = self.backlog.sink_name(sink).map(|name| {
-                let names = SinkId::of(&name);
-                self.metrics.registry().source_sink(&names)
-            });
-        }
-        labels[at].unwrap_or_default()
+        let cached = self.plans.borrow().cached_label(sink);
+        cached.unwrap_or_else(|| self.look_up_label(sink))
+    }
+
+    #[cold]
+    fn look_up_label(&self, sink: SinkNo) -> SourceSinkLabel {
+        let name = self.backlog.sink_name(sink);
+        let label = name.map(|name| self.metrics.registry().source_sink(&SinkId::of(&name)));
+        self.plans.borrow_mut().cache_label(sink, label);
+        label.unwrap_or_default()
     }
 }

@@ -2,24 +2,20 @@
 //!
 //! Runs on the shard's core.
 
+use ankusa_wal::SinkNo;
 use ankusa_wal::internal::tally::{self, Owner};
 use ankusa_wal::state::RowState;
 
-use super::*;
+use super::state::sink_results::LastFailure;
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::health::breaker::BreakerState;
 use crate::delivery::dispatch::health::shared::LogEvent;
+use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::scheduler::lanes::LaneState;
+use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::dispatch::{FAILED_ATTEMPTS, SinkPace, Symptoms};
-
-/// A failed attempt.
-#[derive(Clone, Debug)]
-pub(crate) struct LastFailure {
-    /// When the attempt ended, wall clock milliseconds.
-    pub(crate) at_ms: u64,
-    pub(crate) cause: Cause,
-    /// The error text, where the cause has one.
-    pub(crate) error: Option<String>,
-    /// See [`Report::excerpt`].
-    pub(crate) response: Option<String>,
-}
+use crate::platform::metrics::minutes::Minute;
+use crate::routing::yield_if_due;
 
 /// One shard's view of a sink. Times are wall clock milliseconds.
 pub(crate) struct SinkStatus {
@@ -44,7 +40,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// build the sink.
     pub(crate) fn has_failure_or_pause(&self, sink: SinkNo) -> bool {
         let inner = &self.inner;
-        inner.failures.borrow().contains_key(&sink)
+        inner.results.borrow().last_failure(sink).is_some()
             || inner
                 .scheduler
                 .borrow()
@@ -52,13 +48,17 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 .is_some_and(|symptoms| {
                     symptoms.missed_replies.is_some() || symptoms.is_refusing_decisions
                 })
-            || matches!(inner.scheduler.borrow().sink(sink), LaneState::Live(lane) if lane.paused)
-            || matches!(inner.plans.borrow().get(usize::from(sink.0)), Some(Some(plan)) if plan.paused)
+            || matches!(inner.lane_state(sink), LaneState::Live(lane) if lane.paused)
+            || inner
+                .plans
+                .borrow()
+                .plan(sink)
+                .is_some_and(|plan| plan.paused)
     }
 
     /// Whether the delivery of the sink's last failed retry still waits.
     pub(crate) fn has_failed_retry(&self, sink: SinkNo) -> bool {
-        let seq = self.inner.failed_retries.borrow().get(&sink).copied();
+        let seq = self.inner.results.borrow().last_failed_retry(sink);
         let row = seq.and_then(|seq| self.inner.row_state(seq, sink));
         matches!(row, Some((_, RowState::Due { .. })))
     }
@@ -70,6 +70,30 @@ impl<B: Backlog + 'static> Dispatch<B> {
         scheduler.sink_load(sink).0 > 0
             || (is_pending
                 && (scheduler.is_ordered(sink) || scheduler.breaker(sink) != BreakerState::Closed))
+    }
+
+    /// For the timeline: the counts since the last call and the current backlog, by `TENANT/SOURCE/SINK`. Omits
+    /// idle sinks.
+    pub(crate) async fn take_activity(&self) -> Vec<(String, Minute)> {
+        let inner = &self.inner;
+        let mut samples = Vec::new();
+        for sink in inner.backlog.sinks() {
+            let mut sample = inner.results.borrow_mut().take_activity(sink);
+            sample.waiting = inner.undelivered_count(sink).unwrap_or(0);
+            let oldest_ms = inner.oldest.borrow().of_sink(sink);
+            if let Some(oldest_ms) = oldest_ms.filter(|_| sample.waiting > 0) {
+                let age_ms = inner.host.wall_ms().saturating_sub(oldest_ms);
+                sample.delay_ms = sample.delay_ms.max(age_ms);
+            }
+            if sample != Minute::default()
+                && let Some(name) = inner.backlog.sink_name(sink)
+            {
+                let name = [&*name.tenant, &*name.source, &*name.name].join(&b'/');
+                samples.push((String::from_utf8_lossy(&name).into_owned(), sample));
+            }
+            yield_if_due(&*inner.host).await;
+        }
+        samples
     }
 
     /// The sink's current status, including what other shards recorded.
@@ -89,7 +113,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 _ => None,
             },
             retry_after_until_ms: scheduler.paused_until_ms(sink).map(wall),
-            last_failure: inner.failures.borrow().get(&sink).cloned(),
+            last_failure: inner.results.borrow().last_failure(sink).cloned(),
             pace: scheduler.pace(sink, now_ms),
             symptoms: scheduler.symptoms(sink),
         }
@@ -115,8 +139,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             error,
             response,
         };
-        self.failures.borrow_mut().insert(sink, failure);
-        self.activity(sink).failed += 1;
+        self.results.borrow_mut().note_failure(sink, failure);
         self.backlog.change_state(|state| {
             tally::add(
                 state,
@@ -144,7 +167,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         if let BreakerState::Open { until_ms } = state
             && let Some([tenant, source, sink]) = self.names_to_log(no, LogEvent::BreakerOpened)
         {
-            let failure = self.failures.borrow().get(&no).cloned();
+            let failure = self.results.borrow().last_failure(no).cloned();
             let cause = failure.as_ref().map(|failure| failure.cause.to_string());
             let error = failure.and_then(|failure| failure.error);
             let for_ms = until_ms.saturating_sub(now_ms);

@@ -1,7 +1,15 @@
 //! The deliveries that a stopping node waits for while its dispatcher still runs. Runs on the shard's core.
 
-use super::deadlines::Running;
-use super::*;
+use std::rc::Rc;
+
+use ankusa_wal::state::RowId;
+use ankusa_wal::{Seq, SinkNo};
+
+use super::state::deadlines::Running;
+use super::{Dispatch, Dispatcher};
+use crate::delivery::dispatch::health::breaker::BreakerState;
+use crate::delivery::dispatch::scheduler::lanes::LaneState;
+use crate::delivery::dispatch::store::backlog::Backlog;
 
 /// The work of one dispatcher from the start of a shutdown.
 pub(crate) struct LastWork<B: Backlog> {
@@ -14,12 +22,11 @@ pub(crate) struct LastWork<B: Backlog> {
 impl<B: Backlog + 'static> Dispatch<B> {
     pub(crate) fn last_work(&self) -> LastWork<B> {
         let inner = &self.inner;
-        let ranges = inner.durable.borrow();
-        let unscheduled = ranges.iter().find(|(.., is_new)| *is_new);
+        let unscheduled = inner.unscheduled.borrow().first_new_hook();
         LastWork {
             inner: Rc::clone(inner),
             running: inner.deadlines.running(),
-            untried_from: unscheduled.map_or(inner.backlog.next_seq(), |(first, ..)| *first),
+            untried_from: unscheduled.unwrap_or(inner.backlog.next_seq()),
         }
     }
 }
@@ -34,13 +41,7 @@ impl<B: Backlog + 'static> LastWork<B> {
 
     /// Whether each hook that was accepted since the start has had an attempt, or cannot have one now.
     pub(crate) fn are_hooks_tried(&mut self) -> bool {
-        if self
-            .inner
-            .durable
-            .borrow()
-            .iter()
-            .any(|(.., is_new)| *is_new)
-        {
+        if self.inner.unscheduled.borrow().first_new_hook().is_some() {
             return false;
         }
         while self.untried_from < self.inner.backlog.next_seq() {

@@ -1,11 +1,28 @@
-//! The worker tasks that make deliveries.
+//! Starts attempts, and runs each on a worker task.
 //!
-//! A worker continues with the next row when it is done. Without one it waits to be given another,
-//! so a steady flow of hooks spawns no tasks. Runs on the shard's core.
+//! A worker that has finished an attempt asks the scheduler for the next row. If there is none, it
+//! waits to be given one, so a steady flow of hooks spawns no tasks.
+//!
+//! Invariant: every [`Start`] that the scheduler hands out is given back to it exactly once, either by
+//! the worker after its attempt or by `withdraw_start`. Otherwise the row would stay in flight forever.
+//!
+//! Runs on the shard's core.
 
-use super::*;
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
 
-/// Limit on the workers that wait for a row. Others end.
+use ankusa_wal::TaskClass;
+
+use super::plan::Report;
+use super::{Dispatcher, SLICE_ROWS};
+use crate::delivery::dispatch::outcome::ForSink;
+use crate::delivery::dispatch::retry::verdict::DeadReason;
+use crate::delivery::dispatch::scheduler::{Decision, Start};
+use crate::delivery::dispatch::store::backlog::Backlog;
+
+/// The limit on the workers that wait for a row. Further ones end.
 const IDLE_MAX: usize = 64;
 
 /// Where a waiting worker finds its next delivery.
@@ -23,7 +40,7 @@ impl Mailbox {
     }
 }
 
-/// The workers that wait for a row. The last one was active most recently.
+/// The workers that wait for a row. The one that was active most recently is last, and is used first.
 #[derive(Default)]
 pub(super) struct IdleWorkers(RefCell<Vec<Rc<Mailbox>>>);
 
@@ -35,7 +52,7 @@ impl IdleWorkers {
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Gives each delivery that may start to a worker. Returns true if it stopped at the batch limit.
+    /// Gives each delivery that may start to a worker. Returns true if it stopped at the end of a slice.
     pub(super) fn start_workers(self: &Rc<Self>) -> bool {
         for _ in 0..SLICE_ROWS {
             let Some(start) = self.next_start() else {
@@ -53,14 +70,53 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         true
     }
 
+    /// Returns the next delivery to start. Rows of removed sinks that come first become dead letters.
+    fn next_start(&self) -> Option<Start> {
+        for _ in 0..SLICE_ROWS {
+            // IMPORTANT: start nothing while the store's queue is short of room. The result would be lost after
+            // the scheduler has let go of the row, and nothing would deliver the hook until a restart.
+            if self.is_stopping() || !self.backlog.has_room() {
+                self.scheduler.borrow_mut().cancel_reservations();
+                return None;
+            }
+            let mut scheduler = self.scheduler.borrow_mut();
+            let decision = scheduler.next(&self.backlog);
+            if scheduler.take_new_timer() {
+                self.wake();
+            }
+            drop(scheduler);
+            match self.unless_outdated(decision?)? {
+                Decision::Start(start) => {
+                    if let Some(start) = self.keep_order(start) {
+                        return Some(start);
+                    }
+                }
+                Decision::SinkGone(row, sink) => {
+                    let attempts = self.attempts_of(row);
+                    self.make_dead_letter(row, sink, attempts, DeadReason::SinkGone, None);
+                }
+            }
+        }
+        // No row of the whole slice could start. The dispatcher's task continues after others have run.
+        self.wake();
+        None
+    }
+
+    /// Takes a row out of the scheduler instead of making its attempt. The caller must give it another owner.
+    pub(super) fn withdraw_start(&self, start: Start) {
+        self.scheduler
+            .borrow_mut()
+            .end_attempt(start, ForSink::NOTHING, self.now_ms());
+    }
+
     /// Waits for a delivery. Returns `None` if the worker should end.
     async fn wait_for_start(&self, mailbox: &Rc<Mailbox>) -> Option<Start> {
-        if self.is_stopping.get() || self.idle_workers.0.borrow().len() >= IDLE_MAX {
+        if self.is_stopping() || self.idle_workers.0.borrow().len() >= IDLE_MAX {
             return None;
         }
         self.idle_workers.0.borrow_mut().push(Rc::clone(mailbox));
         poll_fn(|cx| match mailbox.start.take() {
-            None if !self.is_stopping.get() => {
+            None if !self.is_stopping() => {
                 mailbox.waker.set(Some(cx.waker().clone()));
                 Poll::Pending
             }
@@ -70,19 +126,23 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 }
 
+/// The task of one worker.
 async fn work<B: Backlog + 'static>(inner: Rc<Dispatcher<B>>, first: Start) {
-    let (mailbox, mut report) = (Rc::default(), Report::default());
-    report.shard = inner.shard.get();
+    let mailbox = Rc::default();
+    let mut report = Report {
+        shard: inner.shard.get(),
+        ..Report::default()
+    };
     let mut next = Some(first);
     while let Some(mut start) = next {
         let seq = inner.backlog.seq_of(start.row);
-        let (outcome, ended) = inner.attempt(&mut start, seq, &mut report).await;
-        // The request still waits if the hook could not be read.
-        let _ = inner.reply(seq, start.sink, outcome, &report);
+        let ended = inner.attempt(&mut start, seq, &mut report).await;
+        // `attempt` answers a waiting request itself, unless it could not read the hook.
+        let _ = inner.reply(seq, start.sink, ended.outcome, &report);
         report.clear();
         match report.lease.take().zip(seq) {
-            Some((grant, seq)) => inner.begin_lease(start, seq, outcome, grant),
-            None => inner.finish(start, seq, outcome, ended),
+            Some((grant, seq)) => inner.begin_lease(start, seq, ended.outcome, grant),
+            None => inner.finish(start, seq, ended.outcome, ended.at),
         }
         if inner.host.must_yield() {
             inner.host.yield_now().await;
@@ -91,7 +151,8 @@ async fn work<B: Backlog + 'static>(inner: Rc<Dispatcher<B>>, first: Start) {
         if next.is_none() {
             next = inner.wait_for_start(&mailbox).await;
         } else if inner.start_workers() {
-            // One finished delivery may have freed capacity for several others.
+            // One finished delivery can make room for several others. The dispatcher's task starts those
+            // that did not fit into this slice.
             inner.wake();
         }
     }

@@ -9,6 +9,7 @@ use ankusa_wal::state::RowId;
 use ankusa_wal::{Envelope, HookId, Seq, ShardId, SinkNo};
 use siphasher::sip::SipHasher13;
 
+use super::row_key::RowKey;
 use crate::delivery::dispatch::outcome::Cause;
 
 /// Names one receive of one stored hook. It stays valid across restarts.
@@ -54,7 +55,15 @@ pub(crate) struct Settlement {
     /// The time from now at which the lease ends. `None` deletes the message.
     pub(crate) length_ms: Option<u64>,
     /// The status or failure of the consumer's handler, with its body or error text.
-    pub(crate) response: Option<(Cause, String)>,
+    pub(crate) response: Option<HandlerResponse>,
+}
+
+/// What the consumer reports about the handler to which it has passed a message.
+pub(crate) struct HandlerResponse {
+    /// The handler's status, which can also be a success, or the reason why there was none.
+    pub(crate) cause: Cause,
+    /// The start of the response's body, or the error text.
+    pub(crate) text: String,
 }
 
 impl Settlement {
@@ -100,12 +109,19 @@ pub(crate) struct Grant {
     pub(crate) summary: Summary,
 }
 
+/// The attempt that began with a receive, and lasts until its lease ends.
+pub(crate) struct LeasedAttempt {
+    /// Which attempt of its row it is, from 1.
+    pub(crate) number: u32,
+    pub(crate) summary: Summary,
+}
+
 pub(crate) struct Lease {
     pub(crate) seq: Seq,
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
     /// The attempt that fails if the lease expires. A lease that was resumed after a restart or an expiry has none.
-    pub(crate) attempt: Option<(u32, Summary)>,
+    pub(crate) attempt: Option<LeasedAttempt>,
     pub(crate) _token: Arc<()>,
 }
 
@@ -116,7 +132,7 @@ pub(crate) struct Leases {
     /// The sinks whose leases are being cancelled, each with the next row.
     cancelled: BTreeMap<SinkNo, RowId>,
     /// Deleted messages that the store may still show as due.
-    pub(crate) deleted: BTreeSet<(Seq, SinkNo)>,
+    deleted: BTreeSet<RowKey>,
 }
 
 impl Leases {
@@ -146,6 +162,21 @@ impl Leases {
         let lease = self.by_sink.get_mut(&sink)?.remove(&row)?;
         self.ends.remove(&(lease.until_ms, sink, row));
         Some(lease)
+    }
+
+    pub(crate) fn note_deleted(&mut self, row: RowKey) {
+        self.deleted.insert(row);
+    }
+
+    pub(crate) fn is_deleted(&self, row: RowKey) -> bool {
+        self.deleted.contains(&row)
+    }
+
+    /// Forgets the deletes that the store has applied, from the lowest key up to the first that it has not.
+    pub(crate) fn forget_applied_deletes(&mut self, is_applied: impl Fn(RowKey) -> bool) {
+        while self.deleted.first().is_some_and(|row| is_applied(*row)) {
+            self.deleted.pop_first();
+        }
     }
 
     /// Makes [`Leases::pop_ended`] return the sink's leases, without their attempts.

@@ -4,6 +4,7 @@ pub(crate) mod demand;
 pub(crate) mod lease;
 pub(crate) mod links;
 pub(crate) mod ready;
+pub(crate) mod row_key;
 pub(crate) mod sequence;
 pub(crate) mod shared_order;
 pub(crate) mod turns;

@@ -3,7 +3,6 @@
 //! An index by age would cost memory for every delivery, so the store is scanned repeatedly, one
 //! slice at a time. Runs on the shard's core.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use ankusa_wal::SinkNo;
@@ -13,32 +12,31 @@ use super::backlog::Backlog;
 /// The state of the scan. Times are those of receipt, in wall clock milliseconds.
 #[derive(Default)]
 pub(crate) struct Oldest {
-    from: Cell<u32>,
+    from: u32,
     /// The result of the current pass, by sink number.
-    so_far_ms: RefCell<BTreeMap<u16, u64>>,
+    so_far_ms: BTreeMap<u16, u64>,
     /// The result of the last complete pass.
-    found_ms: RefCell<BTreeMap<u16, u64>>,
+    found_ms: BTreeMap<u16, u64>,
 }
 
 impl Oldest {
     /// Scans one more slice. Returns the oldest time of the last complete pass, over all sinks.
-    pub(crate) fn find(&self, backlog: &impl Backlog) -> Option<u64> {
-        let next = backlog.scan(self.from.get(), backlog.next_seq(), &mut |row, sink, _| {
+    pub(crate) fn find(&mut self, backlog: &impl Backlog) -> Option<u64> {
+        let next = backlog.scan(self.from, backlog.next_seq(), &mut |row, sink, _| {
             if let Some(received_ms) = backlog.received_ms(row) {
-                let mut so_far = self.so_far_ms.borrow_mut();
-                let least = so_far.entry(sink.0).or_insert(received_ms);
+                let least = self.so_far_ms.entry(sink.0).or_insert(received_ms);
                 *least = received_ms.min(*least);
             }
         });
-        self.from.set(next.unwrap_or(0));
+        self.from = next.unwrap_or(0);
         if next.is_none() {
-            self.found_ms.replace(self.so_far_ms.take());
+            self.found_ms = std::mem::take(&mut self.so_far_ms);
         }
-        self.found_ms.borrow().values().copied().min()
+        self.found_ms.values().copied().min()
     }
 
     /// The oldest time of the last complete pass for one sink.
     pub(crate) fn of_sink(&self, sink: SinkNo) -> Option<u64> {
-        self.found_ms.borrow().get(&sink.0).copied()
+        self.found_ms.get(&sink.0).copied()
     }
 }

@@ -9,20 +9,21 @@ use std::collections::HashMap;
 use ankusa_wal::{Seq, SinkNo};
 
 use crate::delivery::ReplayId;
+use crate::delivery::dispatch::queue::row_key::RowKey;
 
 /// Limit on the number of tracked rows.
 const ROWS_MAX: usize = 1 << 16;
 
 /// The replay id of each replayed row.
 #[derive(Debug, Default)]
-pub(crate) struct Replayed(RefCell<HashMap<(Seq, SinkNo), ReplayId>>);
+pub(crate) struct Replayed(RefCell<HashMap<RowKey, ReplayId>>);
 
 impl Replayed {
     /// Records that `replay` made the row due again.
     pub(crate) fn note(&self, seq: Seq, sink: SinkNo, replay: ReplayId) {
         let mut rows = self.0.borrow_mut();
-        if rows.len() < ROWS_MAX || rows.contains_key(&(seq, sink)) {
-            rows.insert((seq, sink), replay);
+        if rows.len() < ROWS_MAX || rows.contains_key(&RowKey { seq, sink }) {
+            rows.insert(RowKey { seq, sink }, replay);
         }
     }
 
@@ -30,14 +31,14 @@ impl Replayed {
     pub(crate) fn of(&self, seq: Seq, sink: SinkNo) -> Option<ReplayId> {
         let rows = self.0.borrow();
         // Every delivery calls this and the map is nearly always empty, so avoid hashing.
-        (!rows.is_empty()).then(|| rows.get(&(seq, sink)).copied())?
+        (!rows.is_empty()).then(|| rows.get(&RowKey { seq, sink }).copied())?
     }
 
     /// Removes a row that is no longer due.
     pub(crate) fn forget(&self, seq: Seq, sink: SinkNo) {
         let mut rows = self.0.borrow_mut();
         if !rows.is_empty() {
-            rows.remove(&(seq, sink));
+            rows.remove(&RowKey { seq, sink });
         }
     }
 }

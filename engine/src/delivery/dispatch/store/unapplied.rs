@@ -5,16 +5,18 @@ use std::collections::VecDeque;
 
 use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo};
 
+use crate::delivery::dispatch::queue::row_key::RowKey;
+
 /// It has about as many entries as the store's queue, at most.
 #[derive(Default)]
 pub(crate) struct Unapplied {
-    attempts: foldhash::HashMap<(Seq, SinkNo), u16>,
-    order: VecDeque<(Seq, SinkNo)>,
+    attempts: foldhash::HashMap<RowKey, u16>,
+    order: VecDeque<RowKey>,
 }
 
 impl Unapplied {
     pub(crate) fn attempts(&self, seq: Seq, sink: SinkNo) -> Option<u16> {
-        self.attempts.get(&(seq, sink)).copied()
+        self.attempts.get(&RowKey { seq, sink }).copied()
     }
 
     /// Notes a queued outcome, and forgets those that are applied. `stored` returns the count of a due row.
@@ -23,13 +25,16 @@ impl Unapplied {
         delivery: &Delivery,
         stored: impl Fn(Seq, SinkNo) -> Option<u16>,
     ) {
-        while let Some(&(seq, sink)) = self.order.front()
+        while let Some(&RowKey { seq, sink }) = self.order.front()
             && stored(seq, sink).is_none_or(|count| Some(count) >= self.attempts(seq, sink))
         {
             self.order.pop_front();
-            self.attempts.remove(&(seq, sink));
+            self.attempts.remove(&RowKey { seq, sink });
         }
-        let row = (delivery.seq, delivery.sink);
+        let row = RowKey {
+            seq: delivery.seq,
+            sink: delivery.sink,
+        };
         if delivery.state == DeliveryState::Due {
             self.order.extend(
                 self.attempts

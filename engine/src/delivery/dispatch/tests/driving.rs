@@ -631,6 +631,26 @@ fn a_sink_that_was_paused_by_an_order_stays_so_until_the_file_says_something_new
     assert!(!is_paused_after_reload(false), "new");
 }
 
+/// A reload configures the sinks a slice at a time, so the last sink is outdated when its row may start.
+#[test]
+fn a_sink_that_a_reload_pauses_starts_no_attempt_while_it_is_outdated() {
+    const LAST: u16 = 97;
+    let rig = rig(8, usize::from(LAST) + 1, |backlog, _| {
+        backlog.put(0, LAST, 0, 0);
+        backlog.0.is_full.set(true);
+    });
+    rig.run_ms(100);
+    rig.sinks[usize::from(LAST)].is_paused.set(true);
+    let sinks = rig.sinks.iter().cloned().map(Some).collect();
+    rig.dispatch.set_table(Rc::new(Sinks(sinks)));
+    rig.backlog.0.is_full.set(false);
+    rig.run_ms(1_000);
+    assert!(rig.saw(LAST.into()).is_empty());
+    rig.dispatch.set_paused(SinkNo(LAST), false);
+    rig.run_ms(1_000);
+    assert_eq!(rig.saw(LAST.into()), [0]);
+}
+
 #[test]
 fn reload_takes_a_sink_away_and_brings_one_back() {
     let rig = rig(9, 2, |_, _| {});

@@ -20,6 +20,7 @@ struct Slot {
 #[derive(Default)]
 pub(crate) struct Deadlines {
     slots: RefCell<Vec<Slot>>,
+    /// The slots that no attempt uses.
     free: RefCell<Vec<usize>>,
 }
 

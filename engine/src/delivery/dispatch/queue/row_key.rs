@@ -1,0 +1,11 @@
+//! The identity of a delivery, for tables that can outlive its row.
+
+use ankusa_wal::{Seq, SinkNo};
+
+/// Names the delivery of one hook to one sink. The store gives a `RowId` to another hook as soon as
+/// its own hook has left, but a running shard never gives this key to another hook.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct RowKey {
+    pub(crate) seq: Seq,
+    pub(crate) sink: SinkNo,
+}

@@ -1,18 +1,22 @@
-//! Dispatch: at-least-once delivery of durable hooks.
+//! Dispatch: delivers each durable hook to each of its sinks, at least once.
 //!
-//! | Directory | Its part in a hook's way |
+//! A *row* is the delivery of one hook to one sink, and a *lane* is the queue of one sink on one
+//! shard. `docs/internals/delivery.md` follows a row from the store to its consumer.
+//!
+//! | Directory | Its part |
 //! |---|---|
-//! | `store` | Finds the rows that are due, reads their hooks and records results |
+//! | `store` | Finds the rows that are due, reads their hooks and queues their results |
 //! | `queue` | Holds a row until its group, its due time and its turn allow an attempt |
 //! | [`scheduler`] | Decides which row starts next, without I/O or a clock |
 //! | [`driver`] | Makes the attempt |
-//! | [`outcome`] | Says what its result means |
-//! | `retry` | Decides what becomes of the hook |
+//! | [`outcome`] | Says what the result of an attempt means |
+//! | `retry` | Decides whether and when a failed row is tried again |
 //! | `health` | Decides whether the sink is failing |
 //! | `pace` | Decides how fast the sink gets hooks |
 //!
-//! A directory imports only from those before it in this order: `outcome`, `pace`, `health`, `retry`, `queue`,
-//! `scheduler`, `store`, `driver`. Everything runs on the shard's core.
+//! A directory imports only from those before it in this order: `outcome`, `pace`, `health`,
+//! `retry`, `queue`, `scheduler`, `store`, `driver`. Everything runs on the shard's core. A sink's
+//! health, its pace and its limits are shared with the other cores.
 
 pub mod driver;
 mod health;
@@ -68,6 +72,6 @@ pub mod plan {
 
 /// The log and `status` report a `Retry-After` of at least this length.
 pub(crate) const LONG_PAUSE_MS: u64 = 30_000;
-/// The stored counter of a sink's failed attempts. Its hour is that of the attempt, not that of the hook. The
-/// number has another meaning in the counts of a source.
+/// The number of the store's hourly counter for a sink's failed attempts. It counts in the hour of
+/// the attempt, not in that of the hook. The same number names another counter for a source.
 pub(crate) const FAILED_ATTEMPTS: u8 = ankusa_wal::internal::tally::CALLER + 1;

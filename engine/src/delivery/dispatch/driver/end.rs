@@ -1,4 +1,11 @@
-//! Ends deliveries and hooks in the store, the history and the counters. Runs on the shard's core.
+//! Records that a delivery or a hook has ended: in the store, the history and the hourly counts.
+//!
+//! Invariant: every end passes through [`Dispatcher::end`] with its reason, whether it is a
+//! success, an erasure or a filter. The report compares these counts with the accepted hooks, so an
+//! end that bypassed them would look like a lost hook. A dead letter is not an end, because it can
+//! be replayed.
+//!
+//! Runs on the shard's core.
 
 use ankusa_wal::internal::tally::{self, Owner};
 use ankusa_wal::state::RowId;
@@ -35,7 +42,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 attempts,
                 by,
             } => {
-                // The store counts the record when it applies it, and so only the first end of a delivery.
+                // The store counts this end when it applies the record. If two records end the same
+                // delivery, it counts only the first.
                 let record = end.delivery(seq, sink, attempts, at_ms);
                 if !self.backlog.try_write(record) {
                     return false;
@@ -43,7 +51,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 self.replayed.forget(seq, sink);
                 self.take_cancellation(seq, sink);
                 drop(self.take_waiter(Some(seq), sink));
-                // The history has the successful attempt, hides an erased hook, and follows a moved one.
+                // Three ends need no event of their own. The history has the successful attempt
+                // already, it must not show an erased hook, and a moved hook continues elsewhere.
                 if !matches!(end, End::Delivered | End::Erased | End::Moved) {
                     self.record_undelivered(&record, end, by);
                 }
@@ -74,7 +83,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         true
     }
 
-    /// Ends a row that the dispatcher has taken, and lets its group continue.
+    /// Ends a row that the caller has taken from its owner, and lets the next hook of its group go.
+    /// For a superseded row, `by` is the newer hook.
     pub(super) fn end_row(
         &self,
         row: RowId,
@@ -108,6 +118,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         );
     }
 
+    /// Counts a delivery that has ended without reaching its sink, and adds it to the history.
     fn record_undelivered(&self, record: &Delivery, end: End, by: Option<HookId>) {
         match end {
             End::Superseded => self.metrics.add_at(AddedMetric::Superseded, 0, 1),
@@ -119,7 +130,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         else {
             return;
         };
-        // The history has one kind of purge, which earlier releases can read.
+        // Earlier releases must be able to read the history, and they know only one kind of purge.
         let end = match end {
             End::PurgedCancelled => End::Purged,
             other => other,

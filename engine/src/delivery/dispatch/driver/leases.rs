@@ -1,7 +1,18 @@
-//! Begins, changes and ends the leases of pull sinks. Runs on the shard's core.
+//! Begins, changes and ends the leases of pull sinks.
 //!
-//! The store has the end of a lease as the row's due time, so a restart does not end the lease. A delete
-//! needs no lease, because its receipt names the row.
+//! The consumer of a pull sink fetches its messages. A message that it has received is *leased*: no
+//! other consumer gets it until the lease ends. If the consumer deletes the message, the row is
+//! delivered. If the lease expires or is given back, the attempt has failed, and the row is
+//! retried.
+//!
+//! Invariants:
+//!
+//! - A leased row is not in the scheduler, so it uses none of the limits on concurrent attempts.
+//! - The store has the end of the lease as the row's due time. A restart therefore does not end the
+//!   lease: the dispatcher finds a row that is due later, and *resumes* its lease.
+//!
+//! A consumer may delete a message after its lease has ended, because the receipt identifies the
+//! row. Runs on the shard's core.
 
 use std::time::Duration;
 
@@ -26,11 +37,13 @@ use crate::delivery::end::End;
 use crate::platform::metrics::DeliveryResult;
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
-/// How long a request waits for room in the store's queue, or for the end of an offer of its message.
+/// How long a consumer's request waits until it can be carried out. It cannot while the store's
+/// queue is short of room, or while the message is being offered to a receiver.
 const SETTLE_TIMEOUT_MS: u64 = 3_000;
 const EXPIRED: &str = "the lease expired before the consumer deleted the message";
 const RETURNED: &str = "the consumer ended the lease without deleting the message";
 
+/// A row of a pull sink. Row IDs are reused, so the seq says which hook is meant.
 #[derive(Clone, Copy)]
 struct Message {
     sink: SinkNo,
@@ -64,6 +77,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
             let result = match request.length_ms {
                 _ if is_offered || !inner.backlog.has_room() => Err(LeaseError::Busy),
                 Some(length_ms) => inner.change_lease(message, length_ms, request),
+                // The history needs facts about the hook that a lease would have had. The row can
+                // change while the hook is read, so the loop starts again.
                 None if inner.leased_attempt(message).is_none() && summary.is_none() => {
                     let bytes = inner.backlog.read(message.seq).await.ok();
                     let hook = bytes
@@ -89,7 +104,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Frees the slot of a delivery whose message a consumer has received.
+    /// Moves a row from the scheduler to a lease, because a consumer has received its message.
     pub(super) fn begin_lease(&self, start: Start, seq: Seq, outcome: Outcome, grant: Grant) {
         let message = Message {
             sink: start.sink,
@@ -97,6 +112,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             seq,
         };
         let now = self.clocks();
+        // During the offer, the hook may have been erased, or a reload may have changed the sink's
+        // type.
         if !self.is_due(message) || self.scheduler.borrow().demand(start.sink).is_none() {
             return self.finish(start, Some(seq), outcome, now);
         }
@@ -120,7 +137,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.wake();
     }
 
-    /// Whether a row of a pull sink must stay out of the scheduler. One that is due later resumes its lease.
+    /// Whether a row of a pull sink must stay out of the scheduler, because it is leased or
+    /// deleted. A row that the store has as due in `left_ms` may have been leased before a restart,
+    /// so it gets a lease until then.
     pub(super) fn keeps_leased(&self, row: RowId, sink: SinkNo, left_ms: u64) -> bool {
         let Some(seq) = self.backlog.seq_of(row) else {
             return false;
@@ -139,7 +158,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         true
     }
 
-    /// Forgets the leases of rows that were finished without a delivery.
+    /// Forgets the leases of rows that were finished without a delivery. If another hook has one of
+    /// these row IDs by now, it keeps its lease.
     pub(super) fn forget_leases(&self, rows: &[(RowId, SinkNo)]) {
         let mut leases = self.leases.borrow_mut();
         for &(row, sink) in rows {
@@ -155,7 +175,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// Ends a batch of expired or cancelled leases. Returns true if more may remain.
+    /// Ends a slice of the expired or cancelled leases. Returns true if more may remain.
     pub(super) fn expire_leases(&self, now_ms: u64) -> bool {
         self.leases.borrow_mut().forget_applied_deletes(|key| {
             let row = self.row_state(key.seq, key.sink);
@@ -201,6 +221,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         })
     }
 
+    /// The number of the attempt that has the lease. `None` if there is no lease, or a resumed one.
     fn leased_attempt(&self, Message { sink, row, seq }: Message) -> Option<u32> {
         Some(
             self.leases
@@ -219,6 +240,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .filter(|lease| lease.seq == seq)
     }
 
+    /// Makes a lease that belongs to no receive of this process. `None` if the sink has too many of
+    /// those.
     fn resumed_lease(&self, sink: SinkNo, seq: Seq, length_ms: u64) -> Option<Lease> {
         let scheduler = self.scheduler.borrow();
         let now_ms = self.now_ms();
@@ -234,7 +257,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 
     fn delete(&self, message: Message, request: &Settlement, summary: Summary) {
         let Message { sink, row, seq } = message;
-        // The next hook of a group must not start while a later receiver still handles this one.
+        // An earlier receiver deletes the message, while a later one still works on it. Finishing
+        // the row would let the next hook of its ordered group overtake that work, so the delete is
+        // ignored.
         if self
             .leased_attempt(message)
             .is_some_and(|n| !request.receipt.is_of_attempt(n))
@@ -265,7 +290,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.end_row(row, sink, attempt.number, End::Delivered, None, now.wall_ms);
     }
 
-    /// Only the newest receipt changes a lease. It does so after the expiry too.
+    /// Makes a lease end in `length_ms`. A length of 0 gives the message back. Only the receipt of
+    /// the latest receive may do this. It may also after the lease has expired, as long as nobody
+    /// has received the message again.
     fn change_lease(
         &self,
         message: Message,
@@ -275,6 +302,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Message { sink, row, seq } = message;
         let now_ms = self.now_ms();
         let failed = self.backlog.facts(row).ok_or(LeaseError::Unknown)?.attempts;
+        // Without a lease, the latest receive was either counted as failed when it expired, or was
+        // interrupted by a restart and has not been counted.
         let newest = self
             .leased_attempt(message)
             .map_or([failed, failed + 1], |n| [n; 2]);
@@ -297,7 +326,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                     .resumed_lease(sink, seq, length_ms)
                     .ok_or(LeaseError::Unknown)?;
                 let removed = self.scheduler.borrow_mut().remove(&[(row, sink)]);
-                // The startup scan has not found the row yet, or it is about to become a dead letter.
+                // Neither the scheduler nor its group has the row. The startup scan has not found
+                // it yet, or it is about to become a dead letter.
                 if removed.is_empty() && !self.waits_in_group(seq, sink) {
                     return Err(LeaseError::Busy);
                 }
@@ -319,7 +349,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         Ok(())
     }
 
-    /// Counts the lease's attempt as failed, and schedules the row or makes it a dead letter.
+    /// Ends a lease whose message was not deleted. Its attempt, if it has one, counts as failed.
+    /// The row is scheduled again, or becomes a dead letter.
     fn fail_lease(&self, message: Message, lease: Lease, failure: &HandlerResponse) {
         let Message { sink, row, seq } = message;
         let now_ms = self.now_ms();
@@ -343,7 +374,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             Verdict::Dead { attempts, reason } => {
                 return self.make_dead_letter(row, sink, attempts, reason, Some(failure.cause));
             }
-            // The delay runs from the receive, so it does not add to the consumer's own backoff.
+            // The delay counts from the receive. A consumer that backs off by keeping its lease has
+            // then served that part of the delay.
             Verdict::RetryIn { attempts, delay_ms } => (attempts, delay_ms.saturating_sub(took_ms)),
             _ => (self.attempts_of(row), 0),
         };

@@ -1,4 +1,20 @@
-//! Connects the ordered sinks of a shard to those of the other shards. Runs on the shard's core.
+//! Keeps the order of a group whose hooks are on several shards.
+//!
+//! A hook stays on the shard that has accepted it, so each shard may have a part of a group. The
+//! *stamp* in a hook's ID gives its place among all hooks of the node. Decision 0013 describes the
+//! protocol, and `queue::shared_order` makes its decisions. This file connects those to the store,
+//! the replay jobs and the other shards.
+//!
+//! Invariant: from its acknowledgement until its result is synced, a hook is visible to the other
+//! shards. It is first covered by its shard's *progress*, a stamp below which the shard has given
+//! all hooks to their sinks. Without that, this could happen:
+//!
+//! 1. Shard 1 acknowledges hook A, but has not yet read A's group.
+//! 2. The provider sends hook B of the same group, which reaches shard 2.
+//! 3. Shard 2 sees no earlier hook of that group, and delivers B before A.
+//!
+//! Shard 1 therefore publishes its progress before step 1, and shard 2 starts no hook with a higher
+//! stamp. A node with one shard needs none of this. Runs on the shard's core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -21,14 +37,17 @@ use crate::platform::names::SinkId;
 use crate::routing::order::{CAUGHT_UP, Grouping, NOT_STARTED, NodeOrder, stamp_of};
 use crate::routing::yield_if_due;
 
-/// The range of the time between two looks at the other shards. It is a sixteenth of the time without a change.
+/// Shards do not wake each other, so one that waits for the others polls. The interval is a
+/// sixteenth of the time since their last change, within this range.
 const LOOK_MS_MIN: u64 = 1;
 const LOOK_MS_MAX: u64 = 50;
-/// How often the results are synced for which no other shard waits.
+/// How often the results of ordered hooks are synced. If another shard waits for one, it is synced
+/// at once.
 const SYNC_INTERVAL_MS: u64 = 1_000;
-/// The hooks that are remembered between their release and their scheduling.
+/// The limit on the hooks that are remembered between their release from quarantine and their
+/// scheduling.
 const FROM_QUARANTINE_MAX: usize = 1_024;
-/// How long a replay waits until its rows have been read.
+/// The longest time for which a replay waits until the groups of its rows have been read.
 const READ_WAIT_MS: u64 = 5_000;
 
 /// The shard may publish the progress `stamp` once it has scheduled the hook `after`.
@@ -44,14 +63,18 @@ struct FromQuarantine {
     replay: ReplayId,
 }
 
+/// This shard's part in the order of the node.
 pub(super) struct ShardOrder {
     node: Arc<NodeOrder>,
     shard: ShardId,
+    /// A copy of the progress that the shard has published. It is `CAUGHT_UP` while no reported
+    /// hook waits to be scheduled.
     progress: Cell<u64>,
     have_all_started: Cell<bool>,
-    /// While the reported hooks never run out: the progress once this hook has been scheduled.
+    /// Under steady traffic, the shard may never catch up. It then advances its progress in steps,
+    /// and this is the next one.
     next_progress: Cell<Option<NextProgress>>,
-    /// The stamps of the hooks that are being released, with their replays.
+    /// The newest comes first.
     from_quarantine: RefCell<VecDeque<FromQuarantine>>,
 }
 
@@ -61,7 +84,8 @@ impl ShardOrder {
         self.node.set_progress(self.shard, stamp);
     }
 
-    /// IMPORTANT: call it before the hook is acknowledged.
+    /// A shard that was caught up has a hook to schedule again, so hooks with later stamps must
+    /// wait for it.
     fn note_report(&self) {
         if self.progress.get() == CAUGHT_UP {
             self.set_progress(self.node.counter());
@@ -69,16 +93,20 @@ impl ShardOrder {
     }
 }
 
-/// The timers of one sink's task.
+/// What the task of one sink remembers between two calls of [`Dispatcher::advance_order`].
 #[derive(Default)]
 pub(super) struct Watch {
+    /// The version of the state that the shards share, and when it last changed.
     version: u64,
     changed_ms: u64,
+    /// When the next periodic sync is due.
     sync_ms: u64,
+    /// A buffer for the rows whose turn has come.
     due: Vec<Seq>,
 }
 
 impl Watch {
+    /// When the task must look at the other shards again. `None` if nothing waits for them.
     pub(super) fn next_look_ms(&self, sequenced: &Sequenced, now_ms: u64) -> Option<u64> {
         let interval_ms =
             (now_ms.saturating_sub(self.changed_ms) / 16).clamp(LOOK_MS_MIN, LOOK_MS_MAX);
@@ -105,7 +133,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
             next_progress: Cell::new(None),
             from_quarantine: RefCell::default(),
         });
-        // A command can have used a sink during the recovery.
+        // An operator's command can have used a sink during the recovery. Its sequence does not
+        // know the other shards, so it is replaced.
         for sequenced in self.inner.all_sequences() {
             self.inner.set_grouping(sequenced.sink, None);
             self.inner.configure_sink(sequenced.sink);
@@ -151,7 +180,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
-    /// Makes a hook that `replay` is about to release from quarantine go last.
+    /// Announces that `replay` is about to release a hook from quarantine. The hook has an old ID,
+    /// but must go last in its group.
     pub(crate) fn expect_release(&self, id: HookId, replay: ReplayId) {
         if let Some(order) = self.inner.order.get() {
             let mut from_quarantine = order.from_quarantine.borrow_mut();
@@ -163,7 +193,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
-    /// Tells the other shards that this one's part of a replay has handled the hooks up to the stamp `reached`.
+    /// Each shard runs its own part of a replay. This tells the others that this shard's part has
+    /// handled the hooks up to the stamp `reached`.
     pub(crate) fn report_replay(&self, replay: ReplayId, reached: u64) {
         if let Some(ShardOrder { node, shard, .. }) = self.inner.order.get() {
             let stamp = || node.stamp_after(node.counter());
@@ -172,15 +203,22 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
-    /// The same for a part that has ended without a report.
+    /// Tells the other shards not to wait for this shard's part of a replay, which has ended
+    /// without a report.
     pub(crate) fn skip_replay(&self, replay: ReplayId) {
         if let Some(ShardOrder { node, shard, .. }) = self.inner.order.get() {
             node.replays.skip(replay.0, *shard);
         }
     }
 
-    /// Whether a part of `replay` must go on although its row is not delivered. The row waits for other shards, whose
-    /// rows can in turn wait for this part to pass `reached`.
+    /// Whether this shard's part of a replay must go on, although its row `seq` is not delivered
+    /// yet. A part normally waits for that delivery, which could deadlock:
+    ///
+    /// 1. This part has reached the stamp `reached`, and waits for the delivery of its row.
+    /// 2. That row waits for an earlier hook of its group, on another shard.
+    /// 3. That hook waits until every part of the replay has passed its stamp.
+    ///
+    /// The part that is furthest behind therefore does not wait for a row that other shards hold.
     pub(crate) fn holds_up_replay(
         &self,
         replay: ReplayId,
@@ -246,7 +284,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         grouping.map(|grouping| grouping.rules).unwrap_or_default()
     }
 
-    /// Whether a dead letter of the sink can hold hooks of other shards, so that the sink is in use.
+    /// Whether the sink has a dead letter that can block its group on other shards. They must see
+    /// it, so this shard must configure the sink even if it has no due row for it.
     pub(super) fn may_block_others(&self, sink: SinkNo) -> bool {
         self.order.get().is_some()
             && self
@@ -264,7 +303,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// Call it after each batch of reported hooks has been scheduled.
+    /// Tells the other shards how far this one has scheduled its hooks. Call it after each slice of
+    /// reported hooks, with whether the pass `has_more` work.
     #[inline]
     pub(super) fn publish_progress(&self, has_more: bool) {
         let Some(order) = self
@@ -297,7 +337,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// The ranks of resent hooks depend on the stamps that the other shards have stored.
+    /// Whether this sink may read its hooks. A resent hook is ranked after all stored hooks, so the
+    /// other shards must have scanned their stores first.
     pub(super) fn have_other_shards_started(&self, sequenced: &Sequenced) -> bool {
         let order = self
             .order
@@ -312,6 +353,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         order.have_all_started.get()
     }
 
+    /// Adds this shard to those that order the sink's groups. `None` if the node has one shard.
     pub(super) fn join_order(
         &self,
         sink: SinkNo,
@@ -324,7 +366,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         Some(SharedOrder::join(node, *shard, seat, sequence))
     }
 
-    /// Withdraws the heads of a replaced sequence. Those of a removed sink stay while other shards may still deliver to it.
+    /// Withdraws the group heads of a replaced sequence. If the sink was removed, other shards may
+    /// still deliver to it during their grace period, and must not overtake this shard's hooks. The
+    /// heads then stay for twice that period.
     pub(super) async fn leave_order(&self, sequenced: &Sequenced) {
         let Some(shared) = &sequenced.shared else {
             return;
@@ -348,7 +392,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .with_state(|state| Some(stamp_of(state.hook(state.slot_of_seq(seq)?)?.id)))
     }
 
-    /// `None` unless the sink shares its order.
+    /// Calls `change` with the sink's shared order and this shard's rows. `None` if the sink shares
+    /// no order.
     pub(super) fn with_shared<T>(
         &self,
         sequenced: &Sequenced,
@@ -362,7 +407,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         Some(change(&mut shared, local))
     }
 
-    /// Call it before the sequence gets the row.
+    /// Makes the other shards wait until the group of this row has been read. Call it before the
+    /// sequence gets the row. A hook that a replay has stored has an old ID, so it gets a later
+    /// stamp here, and goes last.
     pub(super) fn announce(&self, sequenced: &Sequenced, seq: Seq, arrival: Arrival) {
         let (Some(order), Some(shared)) = (self.order.get(), &sequenced.shared) else {
             return;
@@ -376,7 +423,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                     .find(|hook| hook.stamp == stamp)
                     .map(|hook| hook.replay)
             }
-            // During the scan, a dead letter that is replayed arrives in this way too.
+            // During the scan, a replayed dead letter is also reported as copied. It must keep its
+            // own stamp, so no row gets a later one then.
             Arrival::Copied if !self.unscheduled.borrow().is_scanning() => {
                 self.replayed.of(seq, sequenced.sink)
             }
@@ -397,7 +445,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         shared.borrow_mut().add(seq, stamp, late);
     }
 
-    /// Returns true if a row that its own shard would deliver need not wait for the others.
+    /// Asks for the group's turn for a row that is first on this shard. Returns true if the row may
+    /// be scheduled now. Otherwise [`Dispatcher::advance_order`] schedules it later.
     pub(super) fn offer(&self, sequenced: &Sequenced, seq: Seq) -> bool {
         self.publish_heads(sequenced);
         let offer = |shared: &mut SharedOrder, local: Local<'_>| {
@@ -410,6 +459,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.with_shared(sequenced, offer).unwrap_or(true)
     }
 
+    /// Shows the other shards the first hook that this shard has of each changed group.
     fn publish_heads(&self, sequenced: &Sequenced) {
         if sequenced.shared.is_some() && sequenced.has_adopted() {
             let changes = SharedOrder::changes(&mut sequenced.sequence.borrow_mut());
@@ -427,7 +477,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(shared) = &sequenced.shared else {
             return false;
         };
-        // The whole backlog becomes dead letters together, so that one replay keeps its order.
+        // The sink was removed, and another shard has already made dead letters of its hooks.
+        // Delivering later hooks here would break the order, so the grace period ends. One replay
+        // then delivers the whole backlog in order.
         if self.is_in_grace(sequenced.sink) && shared.borrow().seat().is_any_abandoned() {
             self.end_grace(sequenced.sink);
             return true;
@@ -447,6 +499,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         if std::mem::replace(&mut watch.version, shared.version()) != watch.version {
             watch.changed_ms = now_ms;
         }
+        // Another shard may go on with a group only when this shard's results are durable.
+        // Otherwise a crash could repeat the earlier hook, but not the later one.
         if let Some(unsynced) = shared.begin_sync(now_ms >= watch.sync_ms) {
             watch.sync_ms = now_ms + SYNC_INTERVAL_MS;
             let sequenced = Rc::clone(sequenced);

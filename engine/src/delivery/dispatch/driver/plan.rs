@@ -1,6 +1,10 @@
-//! The dispatcher's view of a sink: its delivery target and current settings.
+//! The interface between the dispatcher and the configuration.
 //!
-//! This is the interface between the driver and the configuration. Runs on a shard core.
+//! A [`SinkTable`] has the configured sinks, and gives the dispatcher a [`Plan`] for each. A plan
+//! has the sink's settings and its [`Target`], which sends a hook. A reload replaces the table. An
+//! attempt keeps its own copy of the plan, so a reload does not change an attempt in flight.
+//!
+//! These types stay on the core that has built them.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -83,8 +87,9 @@ pub(crate) struct Parsed<'a> {
     pub(crate) hook: Result<Envelope<'a>, FormatError>,
     /// The number of the attempt that is about to be made.
     pub(crate) attempt: u32,
-    /// Says which hashes of the body are known already.
+    /// The hashes of bodies that ingest has computed already.
     pub(crate) hashed: Option<&'a crate::dedupe::HashedKeys>,
+    /// The core's hasher, which hashes several bodies at once.
     pub(crate) hasher: Option<&'a Rc<crate::platform::hasher::Hasher>>,
 }
 
@@ -101,21 +106,26 @@ impl<'a> Parsed<'a> {
     }
 }
 
-/// The details of an attempt, for operators. Its buffer can be reused for the next attempt.
+/// What a sink reports about an attempt, in addition to its outcome. A worker reuses it for the
+/// next attempt.
 #[derive(Default)]
 pub(crate) struct Report {
     /// The status is 0 if there was no HTTP response.
     pub(crate) response: Response,
+    /// The error text for operators, if the attempt has one.
     pub(crate) error: Option<String>,
-    /// The table already had a row with the hook's idempotency key.
+    /// A database sink has inserted nothing, because its table already had a row with the hook's
+    /// idempotency key.
     pub(crate) is_skipped: bool,
-    /// The result says nothing about the sink.
+    /// The hook is a test without the provider's signature. The handler is expected to reject it,
+    /// so the result says nothing about the sink.
     pub(crate) is_unsigned_test: bool,
-    /// Set for a handler that expects its provider.
+    /// The hook's event type, if the handler was written for its provider. `status` names the types
+    /// that it rejects.
     pub(crate) event_type: Option<crate::routing::EventType>,
     /// The shard that makes the attempt, for the receipt of a pull sink. The caller sets it.
     pub(crate) shard: ankusa_wal::ShardId,
-    /// Set if a consumer has pulled the message. The attempt then ends with the lease.
+    /// Set if a consumer has pulled the message. The attempt then lasts until the lease ends.
     pub(crate) lease: Option<Grant>,
 }
 
@@ -132,7 +142,8 @@ impl Report {
         (self.response.status != 0 && !text.is_empty()).then_some(text)
     }
 
-    /// Empties the report, and frees the buffer of a large response.
+    /// Forgets the response and the error, and frees the buffer of a large response. `shard` and
+    /// `lease` are kept.
     pub(crate) fn clear(&mut self) {
         const KEPT_BYTES_MAX: usize = 1024;
         (self.response.status, self.error) = (0, None);

@@ -1,4 +1,11 @@
-//! Watches for the end of a sink's outage. A probe is a connection without a request. Runs on the shard's core.
+//! Watches a failing sink, so that its rows can be retried as soon as it is back.
+//!
+//! After a long outage, the failed rows have delays of several minutes. While such rows wait, one
+//! task per sink looks for a sign that the outage is over: a *probe*, which is a connection without
+//! a request, succeeds, or another shard delivers a hook. `retry::outage` decides which rows are
+//! then retried. The task ends when nothing waits for such a sign any more.
+//!
+//! Runs on the shard's core.
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -9,11 +16,12 @@ use super::Dispatcher;
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::sinks::PROBE_INTERVAL_MS;
 
-/// How soon a shard notices the success of another.
+/// How often the task looks whether another shard has delivered a hook.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// The first probe is sent at once, so that it also sees a short outage.
+    /// Spawns the task. It sends its first probe at once, because only a probe that has failed can
+    /// later show the end of an outage, and the outage may be short.
     pub(super) fn watch_outage(&self, sink: SinkNo) {
         let this = Weak::clone(&self.this);
         let host = Rc::clone(&self.host);
@@ -41,7 +49,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.host.spawn(TaskClass::Dispatch, Box::pin(task));
     }
 
-    /// Makes the rows due whose outage is over, oldest first.
+    /// Makes the rows due whose outage is over, in the order in which their hooks arrived.
     pub(super) fn release_recovered(&self, sink: SinkNo) {
         let mut scheduler = self.scheduler.borrow_mut();
         let mut rows = scheduler.take_recovered(sink, self.now_ms(), &self.backlog);

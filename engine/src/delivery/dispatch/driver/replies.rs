@@ -1,5 +1,15 @@
-//! The deliveries whose requests wait for a reply. The server's limits on connections and streams bound
-//! their number. Runs on the shard's core.
+//! Serves the deliveries whose provider waits for the consumer's answer.
+//!
+//! Normally a request is answered as soon as its hook is durable. With a *reply*, it waits for the
+//! first attempt, and can get the consumer's response. A *decision*, such as a card authorization,
+//! is a request that is useless without that response. The row of either goes ahead of the sink's
+//! backlog.
+//!
+//! Invariant: a request that stops waiting does not lose its hook. An event goes back into the
+//! normal queue, and is retried as usual. A decision cannot be made later, so it becomes a dead
+//! letter.
+//!
+//! Runs on the shard's core.
 
 use ankusa_net::internal::Relay;
 use ankusa_wal::state::RowId;
@@ -21,7 +31,8 @@ use crate::platform::metrics::added::ReplyResult;
 impl<B: Backlog + 'static> Replier for Dispatch<B> {
     fn expect(&self, id: HookId, sink: SinkNo, terms: ReplyTerms) -> oneshot::Receiver<Reply> {
         let (reply, receiver) = oneshot::channel();
-        // `prioritize` makes the decision of a paused sink a dead letter.
+        // A paused sink makes no attempt, so a request does not wait for it. A decision is
+        // registered anyway, so that `prioritize` makes its row a dead letter at once.
         let may_wait = matches!(self.sink_state(sink), LaneState::Live(lane) if !lane.paused || terms.is_decision);
         if may_wait && !self.inner.is_stopping() {
             let waiter = Waiter {
@@ -38,6 +49,8 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
     fn forget(&self, id: HookId, sink: SinkNo, result: Option<ReplyResult>) {
         let inner = &self.inner;
         let waiter = inner.waiters.borrow_mut().remove(id);
+        // Such a request, like Stripe's checkout event, waits only until the attempt has ended, and
+        // does not need the response.
         let is_checkout = waiter.as_ref().is_some_and(|Waiter { terms, .. }| {
             !terms.is_decision && !terms.rule.replies_to_events
         });
@@ -58,7 +71,8 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// The ID of a hook, if its request waits. `seq` is not called while no request waits.
+    /// The ID of a hook, if its request waits. Usually no request waits, and `seq` is then not
+    /// called, which saves a lookup.
     pub(super) fn awaited_id(&self, seq: impl FnOnce() -> Option<Seq>) -> Option<HookId> {
         let waiters = self.waiters.borrow();
         if waiters.is_empty() {
@@ -94,8 +108,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// Handles the row of a request that no longer waits. A decision that this misses becomes a dead letter
-    /// at its turn.
+    /// Handles the row of a request that no longer waits. An event loses its priority. A decision
+    /// that has not started becomes a dead letter: now if the store's queue has room, and otherwise
+    /// when `attempt` gets it.
     fn abandon(&self, waiter: &Waiter) {
         let Some(row) = waiter.row else { return };
         self.scheduler.borrow_mut().requeue(row, UNTRIED);
@@ -118,7 +133,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// Tells the automatic limit how long a decision that is in flight has taken.
+    /// Tells `concurrency: auto` what part of its time a decision has used. A slow decision may be
+    /// waiting behind other attempts in the consumer's own queue.
     fn note_wait(&self, waiter: &Waiter) {
         let now_ms = self.now_ms();
         let left_ms = (waiter.terms.deadline_us / 1000).saturating_sub(now_ms);
@@ -139,8 +155,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         Some(terms.deadline_us / 1000)
     }
 
-    /// Gives the result of an attempt to the request that waits for it. Returns the status that the provider gets
-    /// from the sink.
+    /// Gives the result of an attempt to the request that waits for it. Returns the sink's status
+    /// if the provider gets that response, and otherwise the reason why it does not.
     pub(super) fn reply(
         &self,
         seq: Option<Seq>,
@@ -165,8 +181,12 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         status
     }
 
-    /// Like [`Dispatcher::reply`], and returns the outcome of the delivery. A decision is complete when its answer
-    /// reaches the provider. A reply changes nothing for an event: the provider may not follow a redirect.
+    /// Like [`Dispatcher::reply`], and returns the outcome to store.
+    ///
+    /// An event keeps the outcome of its attempt. If the provider gets a redirect, for example, it
+    /// may not follow it, so the event must still be retried. A decision, however, counts as
+    /// delivered exactly if the provider has got an answer. That includes a refusal, such as 403,
+    /// but not an error of the handler, such as 500.
     pub(super) fn relay(
         &self,
         start: &mut Start,
@@ -188,6 +208,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
+    /// Takes the request that waits for this delivery. Dropping it lets that request go on without
+    /// a reply.
     pub(super) fn take_waiter(&self, seq: Option<Seq>, sink: SinkNo) -> Option<Waiter> {
         let id = self.awaited_id(|| seq)?;
         self.waiters.borrow_mut().take(id, sink)

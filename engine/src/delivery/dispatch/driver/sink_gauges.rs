@@ -1,4 +1,8 @@
-//! The `ankusa_sink_*` gauges, combined over the shards of a core.
+//! Collects the `ankusa_sink_*` gauges of one core.
+//!
+//! A core can run several shards, and each has its own lane for a sink. For each sample, the core
+//! adds its shards to a new [`SinkGauges`], and writes the result. Counts are summed. Ages and
+//! limits take the highest value. Runs on that core.
 
 use ankusa_wal::SinkNo;
 
@@ -10,7 +14,8 @@ use crate::platform::metrics::added::{AddedMetric, PaceLimit};
 use crate::platform::metrics::{CoreMetrics, Metric, SourceSinkLabel};
 use crate::platform::names::SinkId;
 
-/// The gauges of one label. `other` combines many sinks.
+/// The gauges of one metric label. The number of labels is limited, so many sinks can share the
+/// label `other`.
 #[derive(Clone, Copy, Default)]
 struct Values {
     backlog: u64,
@@ -20,10 +25,12 @@ struct Values {
     is_breaker_open: bool,
     oldest_due_ms: u64,
     oldest_undelivered_ms: u64,
-    /// Attempts per 1,000 seconds.
+    /// Attempts per 1,000 seconds, because a gauge is an integer.
     rate_limit: u64,
     concurrency_limit: u64,
+    /// By [`PaceLimit`]: whether deliveries wait for that limit.
     limited_by: [bool; PaceLimit::WORDS.len()],
+    /// The estimated time until the due rows are delivered.
     drain_ms: u64,
 }
 
@@ -32,7 +39,8 @@ struct Values {
 pub(crate) struct SinkGauges(foldhash::HashMap<SourceSinkLabel, Values>);
 
 impl SinkGauges {
-    /// Adds the sinks of a shard, and lets their lanes follow the growth of their backlogs.
+    /// Adds the sinks of a shard. This is also the periodic sample from which a lane notices that
+    /// its backlog grows.
     pub(crate) fn add<B: Backlog + 'static>(
         &mut self,
         dispatch: &Dispatch<B>,
@@ -64,7 +72,7 @@ impl SinkGauges {
                 values.is_breaker_open |=
                     !lane.paused && scheduler.breaker(sink) != BreakerState::Closed;
             }
-            // Thousands of idle sinks can share the label `other`.
+            // Thousands of idle sinks can share the label `other`, so their pace is not computed.
             if counts.waiting == 0 && label == SourceSinkLabel::default() {
                 continue;
             }

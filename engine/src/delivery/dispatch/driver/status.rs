@@ -1,6 +1,7 @@
-//! Reports a sink's failures to the operator: log lines and the admin API's view.
+//! Tells operators how a sink is doing: answers the admin API, and logs failures.
 //!
-//! Runs on the shard's core.
+//! A failing sink can fail thousands of times per second on each core. Each kind of log line is
+//! therefore limited per sink, for all cores together. Runs on the shard's core.
 
 use ankusa_wal::SinkNo;
 use ankusa_wal::internal::tally::{self, Owner};
@@ -17,10 +18,12 @@ use crate::delivery::dispatch::{FAILED_ATTEMPTS, SinkPace, Symptoms};
 use crate::platform::metrics::minutes::Minute;
 use crate::routing::yield_if_due;
 
-/// One shard's view of a sink. Times are wall clock milliseconds.
+/// One shard's view of a sink. Times are wall-clock milliseconds.
 pub(crate) struct SinkStatus {
     pub(crate) breaker: BreakerState,
+    /// When an open breaker next tries a hook.
     pub(crate) next_probe_at_ms: Option<u64>,
+    /// The end of the pause that the sink has asked for with `Retry-After`.
     pub(crate) retry_after_until_ms: Option<u64>,
     pub(crate) last_failure: Option<LastFailure>,
     pub(crate) pace: Option<SinkPace>,
@@ -63,8 +66,10 @@ impl<B: Backlog + 'static> Dispatch<B> {
         matches!(row, Some((_, RowState::Due { .. })))
     }
 
-    /// Whether a further row would have to wait for the sink. An `ordered` sink keeps its rows outside
-    /// its lane, so the caller says whether its previous row `is_pending`.
+    /// Whether a replay should wait before it makes a further row of this sink due. That is so
+    /// while other rows are ready in the lane. The lane can also be empty while a row waits in its
+    /// ordered group, or for the retry to a failing sink. For these cases, the replay says whether
+    /// its previous row `is_pending`.
     pub(crate) fn is_saturated(&self, sink: SinkNo, is_pending: bool) -> bool {
         let scheduler = self.inner.scheduler.borrow();
         scheduler.sink_load(sink).0 > 0
@@ -121,7 +126,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Records a failed attempt and logs it, rate-limited per sink.
+    /// Makes this the sink's last failure, counts it and logs it.
     pub(super) fn note_failure(
         &self,
         sink: SinkNo,
@@ -187,7 +192,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// The tenant, source and sink names; `None` if the event was logged recently on any core.
+    /// The names of the tenant, the source and the sink for a log line. `None` if any core has
+    /// logged this event for the sink recently.
     fn names_to_log(&self, sink: SinkNo, event: LogEvent) -> Option<[String; 3]> {
         let mut scheduler = self.scheduler.borrow_mut();
         if !scheduler.health(sink).may_log(event, self.now_ms()) {

@@ -1,4 +1,11 @@
-//! The deliveries that a stopping node waits for while its dispatcher still runs. Runs on the shard's core.
+//! Tells a stopping node when its last deliveries have had their chance.
+//!
+//! A node that has begun to shut down still accepts requests for a while, and its dispatcher still
+//! runs. It polls [`LastWork`] for two things: that the attempts which were running at the
+//! beginning have ended, and that the hooks accepted since have been tried once. This only reads
+//! the dispatcher's state. A row that is not delivered stays due in the store.
+//!
+//! Runs on the shard's core.
 
 use std::rc::Rc;
 
@@ -11,9 +18,10 @@ use crate::delivery::dispatch::health::breaker::BreakerState;
 use crate::delivery::dispatch::scheduler::lanes::LaneState;
 use crate::delivery::dispatch::store::backlog::Backlog;
 
-/// The work of one dispatcher from the start of a shutdown.
+/// The work of one dispatcher, from the moment at which the shutdown began.
 pub(crate) struct LastWork<B: Backlog> {
     inner: Rc<Dispatcher<B>>,
+    /// The attempts that were running at that moment, and have not been seen to end.
     running: Vec<Running>,
     /// The hooks below this seq were scheduled before the shutdown, or have been tried since.
     untried_from: Seq,
@@ -32,14 +40,15 @@ impl<B: Backlog + 'static> Dispatch<B> {
 }
 
 impl<B: Backlog + 'static> LastWork<B> {
-    /// Whether the attempts that were running at the start have ended.
+    /// Whether the attempts that were running when the shutdown began have ended.
     pub(crate) fn have_attempts_ended(&mut self) -> bool {
         self.running
             .retain(|attempt| self.inner.deadlines.is_running(attempt));
         self.running.is_empty()
     }
 
-    /// Whether each hook that was accepted since the start has had an attempt, or cannot have one now.
+    /// Whether each hook that was accepted since the shutdown began has had an attempt, or cannot
+    /// have one now.
     pub(crate) fn are_hooks_tried(&mut self) -> bool {
         if self.inner.unscheduled.borrow().first_new_hook().is_some() {
             return false;
@@ -60,6 +69,8 @@ impl<B: Backlog + 'static> LastWork<B> {
         true
     }
 
+    /// Whether the row has not failed yet, and its sink is sending hooks. A sink that is paused,
+    /// has an open breaker or waits to be pulled is not worth waiting for.
     fn will_start(&self, row: RowId, sink: SinkNo) -> bool {
         let scheduler = self.inner.scheduler.borrow();
         let (ready, in_flight) = scheduler.sink_load(sink);

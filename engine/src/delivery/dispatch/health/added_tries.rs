@@ -1,15 +1,22 @@
-//! Times the hooks that a breaker tries during its first open period. Pure.
+//! Times the *added tries*: the hooks that a breaker tries during its first open period.
 //!
-//! A failed try changes neither the breaker's own periods nor the hook's attempts. No outage therefore
-//! stops a sink for longer, or makes a dead letter sooner, than it would without these tries.
+//! Most outages are deploys of a few seconds, but a breaker first opens for 30. It therefore also
+//! tries a hook after 1, 3, 7 and 15 seconds, and a success closes it.
+//!
+//! Invariant: a failed try changes neither the breaker's own periods nor the hook's attempts. No
+//! outage therefore stops a sink for longer, or makes a dead letter sooner, than it would without
+//! these tries.
+//!
+//! It does no I/O and reads no clock.
 
-/// The wait before the first try. Most outages are deploys of a few seconds.
+/// The wait before the first try.
 pub(crate) const FIRST_TRY_MS: u64 = 1_000;
 
 /// How many tries fit into the first open period.
 const TRIES_MAX: u32 = 4;
 
-/// One hook can get all tries. An operator who allows no more attempts than that wants to limit a hook's runs.
+/// Whether a sink with this `max_attempts` gets added tries. One hook can get all of them, and an
+/// operator who allows so few attempts wants to limit how often a hook runs.
 pub(crate) fn suit(attempts_max: u32) -> bool {
     attempts_max > TRIES_MAX
 }
@@ -18,6 +25,7 @@ pub(crate) fn suit(attempts_max: u32) -> bool {
 pub(super) struct AddedTries {
     /// The end of the first open period.
     pub(super) until_ms: u64,
+    /// The wait after the next failure.
     wait_ms: u64,
 }
 

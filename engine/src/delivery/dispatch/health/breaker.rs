@@ -1,5 +1,9 @@
-//! The circuit breaker state machine. Each shard runs one per sink to time its probes; `gate` opens and
-//! closes it according to the node-wide failure count.
+//! The state machine of a circuit breaker, which keeps a backlog from being sent to a sink that is
+//! down.
+//!
+//! Each shard has one breaker per sink. `gate` opens and closes it according to the failures of all
+//! shards, and uses it to time this shard's *probes*. Here, a probe is the one hook that is sent to
+//! test the sink.
 //!
 //! | State | Event | Next state |
 //! |---|---|---|
@@ -15,8 +19,8 @@
 //! | probing | the probe is not sent | half open |
 //! | probing | an older attempt succeeds or fails | probing, unchanged |
 //!
-//! An older attempt is one that started before the breaker opened. Rows that wait for an open breaker use up
-//! no attempts. The functions are pure.
+//! An older attempt is one that started before the breaker opened. Rows that wait for an open
+//! breaker use up no attempts. It does no I/O and reads no clock.
 
 /// Settings of the breakers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

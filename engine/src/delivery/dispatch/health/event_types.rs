@@ -1,33 +1,47 @@
-//! The event types that a handler accepts, and those that fail. Pure.
+//! Tracks which event types the handler of a sink accepts, and which fail.
+//!
+//! A handler that was written for its provider often answers 4xx for the types that it does not
+//! use. That is harmless, and must not look like a broken sink. A type that used to work and now
+//! fails is a problem, however. These records let `status` tell the two apart. A type is blamed
+//! only if another hook has succeeded since it began to fail, because otherwise the whole handler
+//! may be down.
+//!
+//! The records begin when the node starts. All shards share them, behind a lock. There is no I/O
+//! and no clock.
 
 use std::collections::BTreeMap;
 
 use crate::delivery::dispatch::outcome::{Attempted, Cause};
 
-/// Further types of a sink are not tracked.
+/// The limit on the types that are tracked for a sink. Further ones are ignored.
 const TYPES_MAX: usize = 256;
 /// The most types that `status` names.
 const NAMED_MAX: usize = 20;
-/// The failed hooks in a row after which a type is named although it has been accepted before.
+/// A type that has been accepted before counts as failing after this many of its hooks have failed
+/// in a row.
 const FAILURES_MIN: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct EventTypes {
     by_name: BTreeMap<String, TypeResults>,
+    /// The number of delivered hooks, of all types.
     successes: u64,
-    /// The hooks that were rejected since the last success, except those of unused types.
+    /// The number of hooks that were rejected since the last success, except those of types that
+    /// the handler does not use.
     pub(crate) unexplained_rejections: u32,
 }
 
 #[derive(Debug, Default)]
 struct TypeResults {
     was_accepted: bool,
+    /// The hooks whose first attempt has failed since this type was last accepted.
     failures_in_a_row: u32,
-    /// The sink's `successes` at the first of these failures.
+    /// The value of the sink's `successes` at the first failure since this type was last accepted.
     failing_since: Option<u64>,
-    /// The last failure has a status with which handlers decline an event.
+    /// The last failure was a 4xx with which handlers decline an event.
     is_declined: bool,
-    /// A new hook was accepted after a declined one, and no retry has succeeded since.
+    /// The handler takes only some events of this type: it has accepted a new hook after declining
+    /// one. A successful retry clears this, because it shows that the handler had only been broken.
     is_selective: bool,
 }
 
@@ -97,7 +111,7 @@ impl EventTypes {
         })
     }
 
-    /// Those of them that the handler has only ever declined.
+    /// The failing types that the handler declines and has never accepted.
     pub(crate) fn unused(&self) -> Vec<String> {
         self.names(|of| of.is_unused(self.successes))
     }

@@ -1,4 +1,10 @@
-//! The failures of a sink since its last success, on all shards. Deliveries to a working sink only read a flag.
+//! Counts the failures of a sink since its last success, for all shards together.
+//!
+//! Two things are decided from this record: for how long the sink has been failing, and whether the
+//! failures were an outage, whose end lets hooks be retried early.
+//!
+//! Invariant: `has_any` is set whenever the record has a failure. A delivery to a working sink
+//! therefore reads only that flag, and takes no lock.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -11,19 +17,24 @@ const OUTAGE_HOOKS_MIN: u64 = 2;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Failures {
-    /// The time of the first.
+    /// The monotonic time of the first failure.
     pub(crate) since_ms: Option<u64>,
+    /// The events that the handler has rejected.
     pub(crate) rejected_events: u32,
+    /// The decisions that the handler has answered with a 4xx.
     pub(crate) refused_decisions: u32,
     pub(crate) run: Run,
 }
 
-/// The hooks that have failed in a row, in a way that an outage explains.
+/// A *run* is a series of hooks that have failed in a way that an outage would explain, with no
+/// success between them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Run {
+    /// Rises when a run ends, so that a shard notices an end that it has not seen.
     pub(crate) number: u64,
+    /// The failed hooks of this run.
     hooks: u64,
-    /// The earlier runs that were outages.
+    /// How many of the earlier runs were outages.
     pub(crate) outages_before: u64,
 }
 
@@ -64,7 +75,8 @@ impl SharedFailures {
         self.change(|failures| failures.run.hooks += 1).run
     }
 
-    /// Records that the handler has accepted an event or a decision.
+    /// Forgets the failures, except the run, because the handler has accepted an event or a
+    /// decision.
     #[inline]
     pub(crate) fn end(&self) {
         if self.has_any.load(Relaxed) {
@@ -77,7 +89,8 @@ impl SharedFailures {
         }
     }
 
-    /// Records any completed delivery. A refused decision and a test hook also show that the handler is up.
+    /// Ends the run, because a delivery has completed. A refused decision and a test hook do that
+    /// too, because they show that the handler is up.
     #[inline]
     pub(crate) fn end_run(&self) {
         if self.has_any.load(Relaxed) {

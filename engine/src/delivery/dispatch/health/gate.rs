@@ -1,15 +1,19 @@
 //! Decides, from the results of earlier attempts, which deliveries one shard may send to a sink.
 //!
-//! Failures are counted in the node-wide [`SinkHealth`], which opens and closes the breaker for all
-//! shards. The gate mirrors that state into a local [`Breaker`], which times this shard's probes.
-//! Each shard probes with its own hooks: a single probe for the node could always come from a shard
-//! that has only bad ones.
+//! The failures of all shards are counted in the shared [`SinkHealth`], which opens and closes the
+//! breaker for the node. A [`Gate`] is one shard's copy of that state, with a local [`Breaker`]
+//! that times the shard's *probes*: the hooks that it sends to test the sink. Each shard probes
+//! with its own hooks, because a single probe for the node could always come from a shard that has
+//! only bad ones.
 //!
 //! An error status or a timeout may be caused by the hook, and the only way to find out is to send
 //! other hooks. Such failures therefore count once per hook, and after one of them fails a probe,
 //! the breaker no longer holds back first attempts.
 //!
-//! No I/O and no clock. Runs on the shard's core.
+//! Invariant: an attempt that started before the breaker last closed does not count, so a late
+//! timeout from an outage that is over cannot open it again.
+//!
+//! It does no I/O and reads no clock. Runs on the shard's core.
 
 use std::sync::Arc;
 
@@ -20,15 +24,18 @@ use super::breaker::{Breaker, BreakerPolicy, BreakerState};
 use super::shared::{Phase, SinkHealth, Streak};
 use crate::delivery::dispatch::outcome::{BreakerScope, ForBreaker, ForSink};
 
-/// The circumstances in which an attempt started.
+/// The state of the gate when an attempt started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
+    /// The gate's `closings` at that time.
     closings: u64,
     pub(crate) is_retry: bool,
     is_probe: bool,
-    /// The breaker was not closed, so a success closes it.
+    /// The breaker was not closed, so a success closes it. Besides the probe, that is so for any
+    /// row that an open breaker lets pass.
     is_trial: bool,
-    /// For one of the [`AddedTries`], the time until which its hook would have been held.
+    /// Set if the attempt is one of the [`AddedTries`]: the end of the open period, until which its
+    /// hook would otherwise have been held.
     pub(crate) held_until_ms: Option<u64>,
 }
 
@@ -36,20 +43,23 @@ pub(crate) struct Ticket {
 #[derive(Default)]
 pub(crate) struct Gate {
     pub(crate) health: Arc<SinkHealth>,
+    /// These three are the shared state as of the last [`Gate::sync`].
     seen: Streak,
     seen_pause_ms: u64,
     seen_reconnects: u64,
+    /// Whether a `Retry-After` pause is in force.
     is_paused: bool,
     breaker: Breaker,
     /// Set during the first open period.
     added: Option<AddedTries>,
-    /// `None` while the breaker is closed.
+    /// Which rows the open breaker holds back. `None` while it is closed.
     scope: Option<BreakerScope>,
-    /// This shard's rows that are counted in the streak: at most `BreakerPolicy::failures`.
+    /// This shard's rows whose failures the shared streak has counted, so that none counts twice.
     counted: Vec<RowId>,
-    /// How often the breaker closed or was reset. Failures of earlier attempts are not counted.
+    /// How often the breaker has closed or was reset.
     closings: u64,
-    /// The value of `closings` after the last reset.
+    /// The value of `closings` after the last reset by an operator or a reload. The `Retry-After`
+    /// of an earlier attempt is ignored.
     reset_at: u64,
 }
 
@@ -101,7 +111,8 @@ impl Gate {
                 ..*policy
             };
             let until_ms = self.breaker.failure(&at_once, false, since_ms);
-            // First attempts then show the end of an outage, and the tries would only repeat known bad hooks.
+            // If first attempts pass the breaker, they show the end of an outage. Added tries would
+            // then only repeat known bad hooks.
             let holds_first_attempts = scope != BreakerScope::Retries;
             self.added = until_ms
                 .filter(|_| adds_tries && holds_first_attempts)
@@ -158,7 +169,7 @@ impl Gate {
         }
     }
 
-    /// Whether the attempt overlapped a time in which the sink as a whole was failing.
+    /// Whether the breaker was open at some time during the attempt.
     pub(crate) fn was_failing(&self, ticket: Ticket) -> bool {
         self.scope.is_some() || ticket.closings != self.closings
     }
@@ -173,8 +184,10 @@ impl Gate {
         self.counted.contains(&row)
     }
 
-    /// Records the result of an attempt. Call [`Gate::sync`] before and after. Without `may_open`,
-    /// a failure is counted, and the breaker opens at a later one.
+    /// Records the result of an attempt. Call [`Gate::sync`] before and after.
+    ///
+    /// `may_open` is false while the pacer suspects overload. The failure is then counted, but the
+    /// breaker opens only at a later one.
     pub(crate) fn finish(
         &mut self,
         ticket: Ticket,

@@ -1,4 +1,12 @@
-//! What the recent attempts of all shards say about a sink. Deliveries to a working sink only read it.
+//! Collects the symptoms of a sink that `status` reports, from the recent attempts of all shards.
+//!
+//! A sink can be in trouble while its breaker is closed. For example, it may reject most hooks,
+//! redirect them, or fail for one event type. [`Results`] records such signs, and [`Symptoms`] is
+//! their summary. The scheduler also asks it for how long every attempt has failed, and whether
+//! every hook is being rejected.
+//!
+//! All cores share one [`Results`] per sink. Apart from the event types, first attempts to a working
+//! sink only read it, so that the cores do not contend for its cache lines.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,41 +18,47 @@ use crate::delivery::dispatch::outcome::{Attempted, Blame, Cause, FailedAttempt,
 use crate::platform::metrics::added::ReplyResult;
 use crate::platform::system::lock;
 
-/// The number of hooks that are remembered.
+/// The number of recent hooks of which it is remembered whether they were rejected.
 const WINDOW: u32 = 30;
-/// The fewest rejections that matter. This many equal results in a row outweigh the rest of the window.
+/// A sink is not reported for fewer rejections than this. This many rejections or successes in a
+/// row also outweigh the rest of the window.
 const RUN: u32 = 5;
-/// The same for rejections that a working handler can intend: of decisions, and of types that it does not use.
+/// The number of rejections in a row that is reported if a working handler could intend them: those
+/// of decisions, and of event types that it does not use.
 const LONG_RUN: u32 = 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Results {
-    /// One bit per hook, set if it was rejected. The newest is the lowest, and a 1 precedes the oldest.
+    /// One bit per recent hook, set if it was rejected. The newest hook has the lowest bit. One
+    /// more set bit, above the oldest hook, marks the length.
     rejections: AtomicU32,
+    /// Whether any hook has been delivered since the node started.
     has_succeeded: AtomicBool,
     pub(crate) failures: SharedFailures,
     has_retry_timed_out: AtomicBool,
+    /// When an attempt last timed out while others succeeded slowly, or 0.
     slow_timeout_ms: AtomicU64,
     /// A retry has failed directly after a success, and no retry has succeeded since.
     fails_among_successes: AtomicBool,
     /// A hook was redirected, and no retry has succeeded since.
     has_redirected: AtomicBool,
+    /// The handler has failed on an event that `ankusa send` has made up.
     has_rejected_test: AtomicBool,
     missed_replies: Mutex<Option<MissedReplies>>,
     was_last_failure_rejection: AtomicBool,
     pub(crate) event_types: Mutex<EventTypes>,
 }
 
-/// The replies that were missed since the node started.
+/// The requests that waited for the sink's answer in vain, since the node started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MissedReplies {
     pub(crate) count: u64,
     pub(crate) last_reason: ReplyResult,
     /// On the wall clock.
     pub(crate) last_at_ms: u64,
-    /// Those of `count` whose response only waited for the attempt, and needed no reply.
+    /// How many of them waited only for the attempt to end, and needed no reply.
     pub(crate) checkouts: u64,
-    /// The time of the last of the others.
+    /// The time of the last one that did need a reply.
     pub(crate) last_reply_at_ms: Option<u64>,
 }
 
@@ -90,7 +104,8 @@ impl Results {
             Attempted::Unsent { .. } => return,
             Attempted::Failed(failure) => failure,
         };
-        // A bad hook counts once, and overload not at all.
+        // Only first attempts and permanent failures count, so that the retries of one bad hook
+        // cannot fill the window. Overload is no rejection.
         let has_error_status = failure.cause.status().is_some() && !failure.may_be_overload();
         if failure.is_permanent || (has_error_status && !is_retry) {
             self.push(true);
@@ -104,11 +119,13 @@ impl Results {
         }
     }
 
-    /// Records whether the `attempt`th attempt of an event was rejected.
+    /// Counts a rejection by a handler that was written for its provider. `attempt` is the number
+    /// of the attempt.
     pub(crate) fn note_rejection(&self, failure: FailedAttempt, attempt: u32) {
         self.was_last_failure_rejection
             .store(failure.is_rejection(), Relaxed);
-        // A hook counts once, but after a restart there may be nothing except old retries.
+        // A hook normally counts at its first attempt. After a restart, there may be nothing but
+        // old retries, so those count until something succeeds.
         let counts = attempt == 1
             || (attempt > QUICK_RETRIES && !self.has_succeeded.load(Relaxed))
             || (failure.is_permanent && !self.rejects_every_hook());
@@ -118,6 +135,8 @@ impl Results {
         }
     }
 
+    /// Notes the failure of an attempt, or `None` for a success. Only a successful retry shows that
+    /// a redirect is gone, because it may concern only some hooks.
     #[inline]
     pub(crate) fn note_redirect(&self, cause: Option<Cause>, attempt: u32) {
         match cause {
@@ -135,7 +154,8 @@ impl Results {
         self.has_rejected_test.store(true, Relaxed);
     }
 
-    /// Whether the status of a further rejection says nothing about its hook.
+    /// Whether the handler has rejected so many hooks in a row that a further rejection says
+    /// nothing about its hook.
     pub(crate) fn rejects_every_hook(&self) -> bool {
         self.failures.current().rejected_events >= RUN
     }
@@ -144,6 +164,7 @@ impl Results {
         self.was_last_failure_rejection.load(Relaxed)
     }
 
+    /// Adds a hook to the window. It writes nothing if the window stays the same.
     fn push(&self, is_rejected: bool) {
         let _ = self.rejections.try_update(Relaxed, Relaxed, |old| {
             let mut new = (old.max(1) << 1) | u32::from(is_rejected);

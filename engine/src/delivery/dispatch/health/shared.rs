@@ -18,7 +18,7 @@ const LOG_INTERVAL_MS: u64 = 10_000;
 /// Node-wide state of one sink. Every shard must be given the same instance.
 #[derive(Debug, Default)]
 pub struct SinkHealth {
-    /// A packed [`Streak`].
+    /// A [`Streak`], packed into one word so that it changes atomically.
     streak: AtomicU64,
     paused_until_ms: AtomicU64,
     /// By [`LogEvent`]: when it may be logged again.
@@ -31,8 +31,8 @@ pub struct SinkHealth {
     pub(crate) results: Results,
 }
 
-/// The failures since the sink last worked. Unlike those in `failures`, a rejection ends them too, and only an
-/// attempt that began after the opening closes the breaker.
+/// The failures that count toward opening the breaker. Unlike the record in `failures`, a streak
+/// also ends when the sink rejects a hook for its content, which shows that the sink works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Streak {
     /// Changes when a streak ends, so that a shard notices an end that it did not witness.
@@ -61,8 +61,9 @@ impl SinkHealth {
         Streak::unpack(self.streak.load(Relaxed))
     }
 
-    /// Counts a failure, and opens the breaker with `scope` at the `limit`th. A streak that includes
-    /// retries may consist of known bad hooks, so it does not hold back first attempts.
+    /// Counts a failure. If it is number `limit`, opens the breaker, which then holds back the rows
+    /// in `scope`. A streak that includes retries may consist of known bad hooks, so it lets first
+    /// attempts pass.
     pub(crate) fn count_failure(
         &self,
         limit: u32,
@@ -97,7 +98,8 @@ impl SinkHealth {
         });
     }
 
-    /// Ends the streak, if there is one. An open breaker closes only with `may_close`.
+    /// Ends the streak, if there is one. An open breaker closes only with `may_close`, which the
+    /// caller sets if the successful attempt began after the opening.
     pub(crate) fn end_streak(&self, may_close: bool) {
         self.update(|streak| {
             let ends = match streak.phase {
@@ -140,7 +142,7 @@ impl SinkHealth {
         self.reconnects.load(Relaxed)
     }
 
-    /// True for one caller per interval and event.
+    /// Whether the caller may log the event now. That is so for one caller in each interval.
     pub(crate) fn may_log(&self, event: LogEvent, now_ms: u64) -> bool {
         let renew = |next_ms| (now_ms >= next_ms).then_some(now_ms + LOG_INTERVAL_MS);
         let next_ms = &self.next_log_ms[event as usize];
@@ -154,7 +156,8 @@ impl SinkHealth {
     }
 }
 
-/// From the highest bit: epoch (22 bits, wraps), hold or 0 for closed (2), payload (40).
+/// The packed form has, from the highest bit: the epoch (22 bits, wrapping), the scope or 0 for
+/// closed (2 bits), and the data of the phase (40 bits).
 impl Streak {
     const PAYLOAD: u64 = (1 << 40) - 1;
 

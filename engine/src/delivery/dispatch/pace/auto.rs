@@ -1,11 +1,17 @@
-//! The limit of `concurrency: auto`, which follows the consumer's response time. Pure.
+//! Chooses the limit of `concurrency: auto` from the consumer's response time.
 //!
-//! If responses take twice their unloaded time, half of the attempts in flight wait in a queue. After
-//! each round of results, the limit becomes [`GAIN`] times the number that do not wait. It therefore
-//! grows by that factor while the response time is flat, and settles with a short queue.
+//! Suppose that a consumer answers in 50 ms when it is not loaded. If it takes 100 ms with 40
+//! attempts in flight, it processes about 20 of them, and the other 20 wait in its queue. After
+//! each *round* of results, the limit becomes [`GAIN`] times the number that do not wait, here 30.
+//! It therefore grows by that factor while the response time is flat, and settles with a short
+//! queue.
 //!
-//! The unloaded time cannot be seen behind a queue, and it changes. A probe halves the limit for one
-//! round to measure it again. That does not remove the queue of other senders, so a [`Ceiling`] bounds the limit.
+//! The unloaded time cannot be seen behind a queue, and it changes. A *probe* halves the limit for
+//! one round to measure it again. That does not remove the queue of other senders, so a [`Ceiling`]
+//! also bounds the limit.
+//!
+//! The limit stays between [`LIMIT_MIN`] and the maximum that the caller gives. It does no I/O and
+//! reads no clock. All shards share it, behind the lock in `origin`.
 
 mod ceiling;
 #[cfg(test)]
@@ -15,17 +21,19 @@ use ceiling::{Ceiling, Measured};
 
 const GAIN: f64 = 1.5;
 const LIMIT_MIN: u32 = 4;
-/// Shorter response times are mostly the node's own, and the clock counts milliseconds.
+/// A shorter response time counts as this one, because it is mostly the node's own, and the clock
+/// counts only milliseconds.
 const RESPONSE_MS_MIN: f64 = 2.0;
-/// The number of successes in a round. It ends before the maximum if its mean has this relative error.
+/// The range of the number of successes in a round. A round ends before the maximum once the
+/// relative error of its mean response time is at most [`ERROR_MAX`].
 const SAMPLES_MIN: u32 = 24;
 const SAMPLES_MAX: u32 = 512;
 const ERROR_MAX: f64 = 0.07;
 const ROUND_MS_MIN: u64 = 20;
-/// The rounds with a queue between two probes.
+/// The number of rounds that show a queue before the next probe.
 const PROBE_INTERVAL: u32 = 10;
-/// How long the limit stays down after failures, which may be how the consumer shows overload.
-/// The time grows if they return when the limit rises again.
+/// The range of the time for which the limit does not rise after failures, which may be how the
+/// consumer shows overload. The time grows if they return when the limit rises again.
 const HOLD_MS_MIN: u64 = 5_000;
 const HOLD_MS_MAX: u64 = 600_000;
 /// After this time without a result, the search starts again.
@@ -34,31 +42,37 @@ const FORGET_MS: u64 = 600_000;
 /// An attempt that has ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    /// `None` if it failed.
+    /// The response time, or `None` if the attempt failed.
     pub(crate) took_ms: Option<u64>,
     /// The node's attempts in flight to the consumer, including this one.
     pub(crate) level: u32,
+    /// Whether further rows are ready.
     pub(crate) has_backlog: bool,
-    /// The first and the highest value of the limit.
+    /// The limit with which the search starts.
     pub(crate) initial: u32,
+    /// The highest limit.
     pub(crate) max: u32,
 }
 
+/// The results with one value of the limit.
 #[derive(Debug, Default)]
 struct Round {
     began_ms: u64,
-    /// The results to ignore, because the previous limit affected them.
+    /// How many further results are ignored, because their attempts started under the previous
+    /// limit.
     skip: u32,
     successes: u32,
     failures: u32,
     fastest_ms: Option<u64>,
     sum_ms: f64,
     sum_of_squares: f64,
+    /// The highest number of attempts in flight.
     peak: u32,
-    /// Hooks waited, and they waited for the limit.
+    /// Rows were waiting at some time.
     had_backlog: bool,
+    /// They were waiting for this limit, and not for something else.
     was_full: bool,
-    /// The round began with a rise above the first limit.
+    /// The round began by raising the limit above its first value.
     is_trial: bool,
 }
 
@@ -67,7 +81,7 @@ impl Round {
         self.failures >= 4 && self.failures > self.successes / 20
     }
 
-    /// `None` until the round is complete.
+    /// The mean response time. `None` until the round is complete.
     fn mean_ms(&self, now_ms: u64) -> Option<f64> {
         if self.successes < self.peak.max(SAMPLES_MIN) || now_ms < self.began_ms + ROUND_MS_MIN {
             return None;
@@ -93,12 +107,15 @@ pub(super) struct AutoLimit {
     /// 0 before the first result.
     limit: u32,
     round: Round,
+    /// The estimate of the response time without a queue.
     unloaded_ms: Option<f64>,
     ceiling: Ceiling,
-    /// The first estimate of the unloaded time may include a queue, so the first probe comes early.
+    /// Counts down to the next probe. It starts at 0, because the first estimate of the unloaded
+    /// time may include a queue.
     rounds_to_probe: u32,
     /// Set during a probe.
     before_probe: Option<BeforeProbe>,
+    /// The current probe directly follows another.
     is_probe_repeated: bool,
     hold_ms: u64,
     held_until_ms: u64,
@@ -128,7 +145,7 @@ impl AutoLimit {
         }
         round.peak = round.peak.max(sample.level);
         round.had_backlog |= sample.has_backlog;
-        // Retries fill only three quarters of the limit.
+        // A backlog of retries can use only three quarters of the limit, so that counts as full.
         round.was_full |= sample.has_backlog && sample.level >= self.limit * 3 / 4;
         match sample.took_ms {
             Some(took_ms) => {
@@ -150,8 +167,9 @@ impl AutoLimit {
             };
             (self.held_until_ms, self.before_probe) = (now_ms + self.hold_ms, None);
             let limit = self.ceiling.cancel_check().unwrap_or(limit);
-            // Lower limits after failures are left to the handling of refusals. A few slow
-            // events can cause a proxy's timeouts while the consumer has free workers.
+            // Failures do not lower this limit below its first value; the pacer does that if they
+            // mean overload. A few slow events can cause a proxy's timeouts while the consumer has
+            // free workers.
             (limit / GAIN).max(initial).min(limit)
         } else if let Some(mean_ms) = round.mean_ms(now_ms) {
             match self.bounded_limit(mean_ms, initial, now_ms) {
@@ -173,6 +191,7 @@ impl AutoLimit {
         self.limit
     }
 
+    /// The limit after a complete round, within the ceiling.
     fn bounded_limit(&mut self, mean_ms: f64, initial: f64, now_ms: u64) -> f64 {
         let level = f64::from(self.round.peak.min(self.limit));
         let round = Measured {
@@ -187,7 +206,9 @@ impl AutoLimit {
         }
         let wanted = self.next_limit(mean_ms, initial, self.ceiling.is_mostly_queue(round));
         let max = self.ceiling.limit(round, initial);
-        // A check costs throughput, so a high ceiling is checked only while the response time is flat.
+        // The search wants more than the ceiling allows, so the ceiling may be out of date. A check
+        // of that costs throughput. A ceiling above the first limit is therefore checked only if
+        // the search wants nearly its full gain, that is, while the response time is flat.
         let margin = if max > initial { 1.4 } else { 1.2 };
         if wanted > margin * max && level >= 0.9 * max && self.ceiling.begin_check(round, now_ms) {
             self.before_probe = None;
@@ -196,12 +217,15 @@ impl AutoLimit {
         wanted.min(max)
     }
 
+    /// The limit that the response time suggests after a complete round.
     fn next_limit(&mut self, mean_ms: f64, initial: f64, is_mostly_queue: bool) -> f64 {
         let limit = f64::from(self.limit);
         if let Some(before) = self.before_probe.take() {
-            // If the response time fell with the limit, there is still a queue.
+            // If halving the limit has shortened the response time that much, there is still a
+            // queue, and the probe must go lower.
             let has_fallen = mean_ms < if is_mostly_queue { 0.8 } else { 0.58 } * before.mean_ms;
-            // The queue may have grown during the round before, so a large rise needs two probes.
+            // The queue of other senders may have grown during the round before. A large rise of
+            // the unloaded time is therefore believed only after two probes.
             let is_doubtful = is_mostly_queue
                 && !self.is_probe_repeated
                 && self.unloaded_ms.is_some_and(|ms| mean_ms > GAIN * ms);
@@ -216,16 +240,20 @@ impl AutoLimit {
         *unloaded_ms = unloaded_ms.min(unloaded_ms.midpoint(mean_ms));
         let slowdown = (mean_ms / *unloaded_ms).max(1.0);
         if slowdown > 2.0 && self.round.had_backlog {
-            // The window that follows refusals can be lower than this limit.
+            // The pacer's window may have kept the attempts below this limit, so the probe halves
+            // the number that was really in flight.
             self.limit = self.limit.min(self.round.peak);
             return self.probe(mean_ms);
         }
         if !self.round.was_full {
             if slowdown > 1.2 && self.round.had_backlog {
-                // A queue has formed below the limit, so the window that follows refusals must not grow into it.
+                // The pacer's window keeps the attempts below this limit, and a queue has formed
+                // even so. The limit is lowered, so that the window cannot grow further into that
+                // queue.
                 return (GAIN * f64::from(self.round.peak) / slowdown).min(limit);
             }
-            // An unused limit says nothing about what the consumer can take.
+            // A limit that was not reached says nothing about what the consumer can take, so it
+            // shrinks toward twice the number in use.
             let used = f64::from(2 * self.round.peak).max(initial);
             return used.clamp(limit / GAIN, limit);
         }
@@ -238,6 +266,7 @@ impl AutoLimit {
         GAIN * limit / slowdown
     }
 
+    /// Begins a probe, and returns its limit.
     fn probe(&mut self, mean_ms: f64) -> f64 {
         let limit = f64::from(self.limit);
         self.before_probe = Some(BeforeProbe { limit, mean_ms });

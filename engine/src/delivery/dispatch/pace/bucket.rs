@@ -1,12 +1,19 @@
-//! A token bucket that the shards of a node use in turn. Pure.
+//! A token bucket that the shards of a node use in turn, to keep a sink within its rate.
 //!
-//! A shard that finds no token joins a queue. It may take a token when there is also one for every
-//! shard ahead of it, so a busy shard starves no other and a stalled shard blocks none.
+//! Each attempt takes a token. A shard that finds none joins a queue, and is told when to ask
+//! again.
+//!
+//! Invariant: a shard takes a token only if there is also one for every shard ahead of it in the
+//! queue. A busy shard therefore starves no other. A stalled shard blocks none either, because
+//! those behind it need not wait until it has taken its token.
+//!
+//! It does no I/O and reads no clock. The caller holds the pacer's lock.
 
 /// Timers fire late. While a shard waits, the bucket keeps the tokens of this many milliseconds in
 /// addition to its burst, so that the delay does not lower the rate.
 pub(super) const LATE_MS: u64 = 20;
-/// That time if refusals are costly. A consumer that allows no burst refuses an attempt that is early.
+/// The value of [`LATE_MS`] if a refusal costs a pause or a timeout. Saved tokens are used in a
+/// burst, and a consumer that allows none would refuse it.
 pub(super) const LATE_MS_STRICT: u64 = 2;
 /// A shard loses its place if it has not returned this long after the time that it was given.
 const PLACE_KEPT_MS: u64 = 500;
@@ -23,12 +30,14 @@ struct Waiting {
 
 #[derive(Debug, Default)]
 pub(super) struct Bucket {
-    /// Tokens at `at_ms`, minus one: a new bucket has one token.
+    /// The number of tokens at `at_ms`, minus one. The default is therefore a bucket with one
+    /// token.
     extra: f64,
     at_ms: u64,
     /// The waiting shards, in the order of their turns.
     queue: Vec<Waiting>,
-    /// The next shard to ask goes first, because the others do not know of a refund.
+    /// After a refund, the next shard to ask goes first. The waiting shards do not know of the
+    /// refund, and would come too late to use it.
     has_refund: bool,
 }
 
@@ -84,7 +93,7 @@ impl Bucket {
         Err(again_ms)
     }
 
-    /// Returns a part of a token.
+    /// Gives back a part of a token, but fills the bucket to one token at most.
     pub(super) fn refund(&mut self, tokens: f64) {
         self.extra = self.extra.max((self.extra + tokens).min(0.0));
         self.has_refund = true;

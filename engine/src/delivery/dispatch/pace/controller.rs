@@ -1,13 +1,20 @@
-//! Finds the rate and the concurrency that a consumer accepts. Pure: the caller supplies the time.
+//! Finds the rate and the concurrency that a consumer accepts, from its refusals.
 //!
-//! The controller works in cycles. A cycle ends when the consumer accepts an attempt after refusing
-//! some. The consumer's allowance is then used up, as it was when the cycle began, so the hooks
-//! accepted during the cycle give its rate, whether it counts them in a token bucket or in fixed
-//! windows. The controller continues slightly below that rate and raises it in [`Steps`] until the
-//! next refusal. If the refusals depend on the number of attempts in flight, it limits that number
-//! instead.
+//! Suppose that a consumer accepts 100 hooks in a second, and answers the rest with 429. The
+//! controller works in *cycles*. A cycle ends when the consumer accepts an attempt after refusing
+//! some. Its allowance is then used up, as it was when the cycle began, so the hooks accepted
+//! during the cycle give its rate. That holds whether it counts them in a token bucket or in fixed
+//! periods. The controller continues slightly below 100 per second, and raises the rate in
+//! [`Steps`] until the next refusal.
 //!
-//! Without an estimate it ramps up: it starts at a low rate, which every success raises.
+//! If the refusals depend on the *level*, the number of attempts in flight, the controller limits
+//! that number with a [`Window`] instead. If it has no estimate yet, it *ramps* up: it starts at a
+//! low rate, which every success raises.
+//!
+//! Invariant: one overload lowers the limits once. The refusals of attempts that started before
+//! they were lowered are ignored.
+//!
+//! It does no I/O and reads no clock. The caller holds the pacer's lock.
 
 use super::cycle::{CYCLE_RESULTS_MIN, Cycle, Tally};
 use super::early_steps::EarlySteps;
@@ -29,11 +36,13 @@ const RATE_MAX: f64 = 100_000.0;
 const GAP_MS: u64 = 2_000;
 /// A timeout is part of an outage if nothing has succeeded during its attempt, or for this long.
 const OUTAGE_MS: u64 = 10_000;
-/// How long an accepted retry shows that refusals are caused by load, not by bad hooks.
+/// If a refused hook is accepted later, the refusal was caused by load, not by the hook. For this
+/// long after that, further refusals are taken for load too.
 const PROOF_MS: u64 = 120_000;
 /// The share of 503 responses that does not lower the pace.
 const TOLERATED_SHARE: f64 = 0.1;
-/// A consumer that refuses a larger share at any rate needs more evidence of overload.
+/// A consumer is *noisy* if it refuses more than this share of the attempts at any rate. Its
+/// refusals are weaker evidence of overload.
 const NOISY_SHARE: f64 = 0.15;
 
 /// What the controller knew when an attempt started. The default stands for an attempt that
@@ -44,12 +53,12 @@ pub(crate) struct Permit {
     pub(super) serial: u64,
     /// The attempts in flight, including this one.
     level: u32,
-    /// The rate of the last completed step, in attempts per hour.
+    /// The last rate that had worked for a whole step, in attempts per hour.
     sustained: u32,
 }
 
 impl Permit {
-    /// Supplies the level of an attempt that started before pacing did.
+    /// An attempt that started before pacing did has no level. This gives it `level`.
     pub(super) fn or_level(self, level: u32) -> Permit {
         let level = if self.serial == 0 { level } else { self.level };
         Permit { level, ..self }
@@ -67,28 +76,35 @@ pub(super) struct Controller {
     /// Attempts up to this number started before the limits were last lowered.
     lowered_at: Option<u64>,
     cycle: Cycle,
-    /// The cycles since the limits were last lowered.
+    /// The successes since the limits were last lowered.
     since_lowered: Tally,
     levels: Levels,
     /// The previous cycle had a gap of at least [`GAP_MS`].
     had_gap: bool,
-    /// When the current ramp began, and whether it has met a refusal.
+    /// When the current ramp began.
     ramp_ms: Option<u64>,
+    /// Whether the consumer has refused an attempt since then.
     is_ramp_refused: bool,
-    /// The last estimate of the consumer's rate, and the last attempt that started below it.
+    /// The last estimate of the consumer's rate, per second, or 0.
     estimate: f64,
+    /// The number of the last attempt that started at a rate below the estimate.
     below_until: u64,
-    /// The cycle of the estimate began with the consumer's allowance used up.
+    /// The cycle of the estimate began with the consumer's allowance used up. The first cycle does
+    /// not, so its estimate includes a burst.
     is_estimate_exact: bool,
-    /// Accepted and refused attempts below the estimate. Those refusals do not depend on the load.
+    /// The recent accepted and refused attempts at rates below the estimate. Those refusals do not
+    /// depend on the load.
     background: [f64; 2],
     steps: Steps,
     latency: Latency,
+    /// See [`PROOF_MS`].
     proven_until_ms: u64,
-    /// A paced attempt has timed out while others succeeded. This outlasts the window that allowed it.
+    /// An attempt has timed out although it was paced and others succeeded. This is remembered even
+    /// when the window is replaced.
     hangs_under_load: bool,
     early_steps: Option<EarlySteps>,
-    /// The consumer has stopped answering during early steps, so there are no further ones.
+    /// The consumer has stopped answering during [`EarlySteps`], so the window takes no more of
+    /// them.
     stalls_under_load: bool,
 }
 
@@ -105,7 +121,7 @@ impl Controller {
         self.window.as_ref().map(Window::size)
     }
 
-    /// The consumer's rate, while the controller follows it.
+    /// The consumer's estimated rate, while that determines the pace.
     pub(super) fn estimate(&self) -> Option<f64> {
         let is_followed = self.estimate > 0.0 && self.rate.is_some() && self.window.is_none();
         let below_target = self.steps.target.min(self.rate.unwrap_or(0.0));
@@ -122,7 +138,9 @@ impl Controller {
         self.steps.is_costly()
     }
 
-    /// The interval between attempts that keeps a flood of refusals small until the cycle ends.
+    /// The interval between attempts while the consumer refuses a large share of them, and
+    /// otherwise 0. It keeps the number of refusals small until the cycle ends and the rate is
+    /// lowered.
     pub(super) fn spacing_ms(&self) -> u64 {
         let spacing_ms = (2 * u64::from(self.cycle.refused))
             .min(self.latency.mean_ms as u64 / 4)
@@ -185,7 +203,8 @@ impl Controller {
             !is_outage(took_ms, quiet_ms) && (is_paced || self.hangs_under_load);
     }
 
-    /// Takes the window's early steps back if they may have caused an outage, in which this attempt has timed out.
+    /// Call it after a timeout. If the consumer has stopped answering, and the window's early steps
+    /// may have caused that, takes them back.
     pub(super) fn check_early_steps(
         &mut self,
         permit: Permit,
@@ -215,7 +234,8 @@ impl Controller {
         now_ms: u64,
     ) {
         self.is_ramp_refused = true;
-        // Further refusals of a hook count only while it is likely that the load causes them.
+        // A hook that is refused again and again may be bad itself. Its further refusals count only
+        // while the load is their likely cause.
         let is_load_likely = refusal.pause_ms > 0 || self.is_proven(now_ms);
         let may_be_bad = record.is_suspect() || (record.is_repeat() && !is_load_likely);
         if may_be_bad || self.lowered_at.is_some_and(|at| permit.serial <= at) {
@@ -246,7 +266,7 @@ impl Controller {
         cycle.has_timeout |= refusal.is_timeout;
         cycle.has_rate_limit |= refusal.is_rate_limit || refusal.pause_ms > 0;
         if refusal.pause_ms > 0 && self.rate.is_none() && self.window.is_none() {
-            // Full speed at the end of the pause would cause the next one.
+            // Sending at full speed when the `Retry-After` pause ends would cause the next pause.
             (self.rate, self.ramp_ms) = (Some(RAMP_RATE), Some(now_ms));
             cycle.has_set_rate = true;
         }
@@ -313,6 +333,8 @@ impl Controller {
         now_ms < self.proven_until_ms
     }
 
+    /// Lowers the window, because requests wait so long at the consumer that they will soon time
+    /// out.
     fn shorten_queue(&mut self, now_ms: u64) {
         let size = (self.latency.safe_window()).min(self.window().unwrap_or(u32::MAX));
         self.limit_window(size, self.latency.timeout_ms.unwrap_or(0), now_ms);
@@ -342,7 +364,8 @@ impl Controller {
         if !has_pause && !self.is_proven(now_ms) {
             return refused > accepted.max(4.0);
         }
-        // An occasional failure must not tie a sink to the rate at which hooks happen to arrive.
+        // If no attempt has waited, the measured rate is only that at which hooks happen to arrive.
+        // An occasional failure must not limit the sink to it.
         if !has_pause && !cycle.has_waited && cycle.refused < 3 {
             return false;
         }
@@ -367,10 +390,12 @@ impl Controller {
         if !cycle.has_timeout || self.window.is_some() || self.estimate > 0.0 {
             return (self.levels.limit()).filter(|limit| *limit < cycle.refused_level);
         }
-        // Attempts that hang distort the levels. Use the mean number of accepted ones in flight.
+        // Attempts that hang inflate the levels, so the limit is the mean number of successful
+        // attempts in flight.
         Some(cycle.mean_level(now_ms)).filter(|level| *level > 0)
     }
 
+    /// Sets the window or the rate after a cycle that has shown overload.
     fn lower(&mut self, cycle: &Cycle, now_ms: u64) {
         let is_first = self.rate.is_none();
         let limit = self.concurrency_limit(cycle, now_ms);
@@ -388,18 +413,22 @@ impl Controller {
         }
         let has_gap = cycle.gap_ms >= GAP_MS + 2 * cycle.cost_ms;
         let had_gap = std::mem::replace(&mut self.had_gap, has_gap);
-        // A ramp is a costly way to measure a consumer that lets attempts hang.
+        // With too few results, the controller measures again with a ramp. Each refusal of a ramp
+        // can cost a whole timeout, so fewer results are enough for a consumer that lets attempts
+        // hang.
         let results_min = if cycle.has_timeout { 1 } else { 4 } * CYCLE_RESULTS_MIN;
         let measured = cycle.tally.rate(now_ms);
         let is_rough = match cycle.has_set_rate {
-            // The cycle may hold only the attempts that were in flight at the refusal.
+            // A pause has interrupted the cycle, which may then have only the attempts that were in
+            // flight at that moment.
             true => cycle.tally.accepted <= 2 * cycle.refused_level,
             false => is_first && self.since_lowered.accepted < results_min,
         };
         if is_rough || (has_gap && !had_gap) {
             self.ramp(now_ms);
             if has_gap && cycle.has_timeout {
-                // The consumer may have worked through a queue, which a ramp would fill again.
+                // The consumer may have spent the gap working through a queue. A ramp alone would
+                // fill that queue again.
                 self.limit_window(1, 0, now_ms);
             } else if !has_gap && cycle.cost_ms == 0 {
                 self.rate = Some((1.5 * measured).clamp(1.0, RAMP_RATE));
@@ -415,7 +444,8 @@ impl Controller {
             (self.steps).after_costly_refusal(cycle, self.estimate, self.rate, is_steady, now_ms)
         } else {
             if cycle.refused <= 2 {
-                // A consumer that allows no burst cannot save up what a slow start left unused.
+                // If the cycle began slowly, a consumer that allows no burst has accepted less than
+                // it could. The last rate that worked is then the better estimate.
                 self.estimate = self
                     .estimate
                     .max(cycle.sustained_rate().min(1.5 * measured));
@@ -423,7 +453,8 @@ impl Controller {
             let previous = previous.map(|previous| if was_exact { previous } else { 0.0 });
             Steps::after_free_refusal(cycle, self.estimate, previous, now_ms)
         };
-        // The ramp that a pause starts says nothing about the rate before it.
+        // The rate normally does not rise here. The low rate of a ramp that a pause has started is
+        // no such bound, because the consumer has not refused it.
         let rate_max = self.rate.filter(|_| is_steady || cycle.cost_ms == 0);
         self.rate = Some(rate.min(rate_max.unwrap_or(RATE_MAX)).max(RATE_MIN));
         self.steps = steps;

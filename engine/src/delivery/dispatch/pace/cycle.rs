@@ -1,4 +1,11 @@
-//! The measurements of one cycle of the controller. Pure.
+//! The measurements of one cycle of the `controller`.
+//!
+//! A *cycle* lasts until the consumer has refused attempts for overload, and has then accepted one
+//! that started after the first refusal. The hooks that it has accepted in that time give its rate.
+//! The *level* of an attempt is the number in flight when it starts.
+//!
+//! The controller fills in the fields, and starts a new cycle after each. There is no I/O and no
+//! clock.
 
 /// The shortest cycle.
 const CYCLE_MS_MIN: u64 = 100;
@@ -34,19 +41,22 @@ pub(super) struct Cycle {
     pub(super) refused: u32,
     /// The highest level of a refused attempt.
     pub(super) refused_level: u32,
-    /// The first attempt that started after the first refusal.
+    /// The number of the first attempt that started after the first refusal. Only a success of this
+    /// or a later attempt ends the cycle.
     pub(super) ends_with: u64,
     /// The last rate that had worked when the first refused attempt started, per hour.
     pub(super) sustained: u32,
-    /// The last success, and the longest time between two.
+    /// The time of the last success.
     pub(super) accepted_ms: u64,
+    /// The longest time without a success.
     pub(super) gap_ms: u64,
     /// The longest time that a refusal has cost: a timeout or a pause.
     pub(super) cost_ms: u64,
     /// The adaptive limits delayed an attempt.
     pub(super) has_waited: bool,
+    /// The controller has set a window without waiting for the end of the cycle.
     pub(super) has_set_window: bool,
-    /// A pause came while the sink had no limits.
+    /// A `Retry-After` came while the sink had no limits, so the controller has started a ramp.
     pub(super) has_set_rate: bool,
     pub(super) has_timeout: bool,
     /// A response named a rate limit or requested a pause.

@@ -1,19 +1,27 @@
-//! The steps by which a window has grown without waiting for a timeout. Pure.
+//! Remembers the *early steps* by which a sink's window has grown without waiting for a timeout.
 //!
-//! After a hang, the window grows quickly, because the hang may have been an outage. If the load had caused it,
-//! the consumer hangs again during that growth, and none of its steps has been tested.
+//! The window is the pacer's limit on attempts in flight. Whether a larger window makes the
+//! consumer hang is known only after a whole timeout. Waiting that long for each step would make
+//! the recovery from an outage very slow, so after the first hang, the window grows without
+//! waiting.
+//!
+//! If the load had caused that hang, the consumer hangs again during the growth. None of the steps
+//! has then been tested, so the controller returns to the size before the first. There is no I/O
+//! and no clock.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EarlySteps {
     /// The size of the window before the first step.
     pub(super) from_size: u32,
-    /// The first attempt after that step.
+    /// The number of the first attempt after that step.
     pub(super) first_serial: u64,
+    /// The time of the latest step.
     pub(super) last_ms: u64,
 }
 
 impl EarlySteps {
-    /// Whether they may have caused the timeout of an attempt that started after the first of them.
+    /// Whether the steps may have caused a timeout after `took_ms`. They may if that attempt
+    /// started within one such timeout of the latest step.
     pub(super) fn are_recent(&self, took_ms: u64, now_ms: u64) -> bool {
         let started_ms = now_ms.saturating_sub(took_ms);
         started_ms < self.last_ms + took_ms

@@ -1,4 +1,9 @@
-//! Notices that a limit of the node has held back a growing backlog for a minute. It only informs `status`. Pure.
+//! Notices that a lane's backlog has been growing for a minute, and names the limit that holds it
+//! back.
+//!
+//! This only informs `status`, and changes no limit. A pause or a configured `rate` is not
+//! reported, because the operator has chosen it. A replay is not reported either, because its
+//! backlog does not come from new hooks. There is no I/O and no clock.
 
 use super::sink_pace::SinkPace;
 use crate::platform::metrics::added::PaceLimit;
@@ -55,7 +60,8 @@ impl Observation {
             Some(PaceLimit::Auto) => self.exhausted.or(Some(Bottleneck::Auto)),
             Some(PaceLimit::Rate | PaceLimit::Token) => None,
             None if self.pace.due > 0 => self.exhausted,
-            // The first hook of the group may be waiting for the rate on another shard.
+            // The backlog waits in ordered groups. With a rate, the first hook of a group may be
+            // waiting for that on another shard, so the order is not blamed.
             None if self.pace.rate.is_some() => None,
             None => Some(Bottleneck::Order),
         }
@@ -64,11 +70,14 @@ impl Observation {
 
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    /// When the backlog was last at its lowest, and its size then.
+    /// When the backlog was last at its lowest.
     since_ms: Option<u64>,
+    /// Its size at that time.
     lowest: u64,
+    /// Its size at the last observation.
     previous: u64,
     observed_ms: u64,
+    /// The last observation at which it had grown.
     rise: Option<Rise>,
 }
 
@@ -83,11 +92,13 @@ impl Growth {
     pub(crate) fn observe(&mut self, seen: Observation, now_ms: u64) {
         let pace = seen.pace;
         let backlog = pace.due + seen.followers;
-        // A consumer that fails often opens its breaker for moments. A long stop counts as idle time below.
+        // A consumer that fails often opens its breaker for moments, which must not restart the
+        // minute. A long stop does restart it, through `was_idle`.
         if pace.is_stopped {
             return;
         }
-        // A busy sink that keeps up always has a few hooks waiting.
+        // A busy sink that keeps up always has some hooks waiting, so the arrivals of one second
+        // are no backlog.
         if backlog as f64 <= pace.arrivals_per_second {
             *self = Growth::default();
             return;
@@ -97,7 +108,8 @@ impl Growth {
             self.since_ms = Some(now_ms);
             self.lowest = backlog;
         }
-        // The hooks of a replay are not arrivals.
+        // A replay also enlarges the backlog. Its hooks do not count as arrivals, so the comparison
+        // of the rates leaves it out.
         if backlog > self.previous
             && pace.arrivals_per_second > pace.delivered_per_second
             && let Some(bottleneck) = seen.bottleneck()
@@ -111,6 +123,7 @@ impl Growth {
         self.observed_ms = now_ms;
     }
 
+    /// The limit to report, if the backlog has grown for long enough and still does.
     pub(crate) fn bottleneck(&self, now_ms: u64) -> Option<Bottleneck> {
         let rise = self.rise?;
         let is_long = rise.at_ms >= self.since_ms? + REPORT_AFTER_MS;

@@ -1,7 +1,11 @@
-//! Detects a queue in the consumer from the duration of successful attempts. Pure.
+//! Detects a queue at the consumer from the duration of successful attempts.
 //!
-//! A consumer that queues requests refuses none until all of them time out, so the window must
-//! shrink before that.
+//! A consumer that queues requests refuses none until they all time out. The pacer must therefore
+//! lower its *window*, the limit on attempts in flight, while they still succeed. The *level* of an
+//! attempt is the number in flight when it starts.
+//!
+//! The timeout is known only after an attempt has run into it, so nothing is detected before that.
+//! There is no I/O and no clock.
 
 /// The weight of the newest success in a mean.
 const WEIGHT: f64 = 0.3;
@@ -10,11 +14,13 @@ const WEIGHT: f64 = 0.3;
 pub(super) struct Latency {
     /// The duration of the last attempt that timed out.
     pub(super) timeout_ms: Option<u64>,
-    /// The mean duration and level of recent successes.
+    /// The moving average of the duration of successes.
     pub(super) mean_ms: f64,
+    /// The same for their level.
     mean_level: f64,
     fastest_ms: Option<u64>,
-    /// The mean duration with a window of 1. That much is not caused by a queue.
+    /// The mean duration with a window of 1. That much is not caused by the node's own requests
+    /// queueing.
     alone_ms: f64,
 }
 
@@ -41,8 +47,9 @@ impl Latency {
         })
     }
 
-    /// Whether more attempts are in flight than `rate` explains, to a consumer that has timed out
-    /// before. This shows attempts that hang long before their timeout does.
+    /// Whether more attempts are in flight than the `rate` and the usual duration explain, to a
+    /// consumer that has timed out before. Some are then probably hanging, which their timeouts
+    /// would show only much later.
     pub(super) fn may_hang(&self, level: u32, rate: f64) -> bool {
         let expected = rate * self.mean_ms / 1000.0;
         self.timeout_ms.is_some() && f64::from(level) >= 1.5 * expected + 2.0

@@ -1,13 +1,15 @@
-//! Detects a consumer's concurrency limit. Pure.
+//! Detects a consumer's limit on concurrent requests.
 //!
-//! The level of an attempt is the number of attempts in flight when it starts, including itself. A
-//! consumer with a concurrency limit accepts the levels up to that limit and refuses higher ones. A
-//! consumer with a rate limit refuses at any level.
+//! The *level* of an attempt is the number of attempts in flight when it starts, including itself.
+//! A consumer with 8 workers and no queue accepts the levels up to 8, and refuses higher ones. A
+//! consumer with a rate limit refuses at any level. Counting the results by level tells the two
+//! apart. There is no I/O and no clock.
 
-/// Higher levels count as this one. A rate follows a larger concurrency limit closely enough.
+/// Higher levels count as this one. For a consumer with a larger limit, the pacer sets a rate
+/// instead, which is close enough.
 const LEVEL_MAX: usize = 64;
 
-/// Recent accepted and refused attempts, by level.
+/// For each level from 1, the weight of the recent accepted attempts and that of the refused ones.
 #[derive(Debug)]
 pub(super) struct Levels([[f32; 2]; LEVEL_MAX]);
 
@@ -30,7 +32,8 @@ impl Levels {
         self.0.iter_mut().flatten().for_each(|count| *count /= 2.0);
     }
 
-    /// The level that separates the accepted from the refused attempts, if there is one.
+    /// The highest level that the consumer accepts. `None` unless nearly all attempts up to some
+    /// level were accepted, and most above it refused.
     pub(super) fn limit(&self) -> Option<u32> {
         let sum = |kind: usize| self.0.iter().map(|counts| counts[kind]).sum::<f32>();
         let (accepted, refused) = (sum(0), sum(1));

@@ -1,12 +1,18 @@
-//! Measures the recent deliveries of one lane: their rate and their duration. Pure.
+//! Measures the recent deliveries of one lane: their rate and their mean duration.
+//!
+//! The lane uses a second meter for the rate of its new hooks. The values are estimates for
+//! `status`, for the gauges, and for the decision whether a replay starts with a ramp. There is no
+//! I/O and no clock.
 
-/// The rate covers the current period and the one before it.
+/// Deliveries are counted in periods of this length. The rate covers the current period and the one
+/// before it.
 const PERIOD_MS: u64 = 5_000;
 /// The number of deliveries that the mean duration covers.
 const SAMPLES_MAX: u8 = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
+    /// The beginning of the current period.
     since_ms: u64,
     count: u32,
     /// The deliveries of the previous period, unless the lane was idle.
@@ -30,7 +36,8 @@ impl Meter {
         self.count = self.count.saturating_add(1);
     }
 
-    /// Whether deliveries have been made shortly before or during an attempt that took `took_ms`, and take at least a quarter of that.
+    /// For an attempt that has timed out after `took_ms`: whether other deliveries have succeeded
+    /// during it or shortly before, and take at least a quarter of that time.
     pub(crate) fn is_slow_beside(&self, took_ms: u64, now_ms: u64) -> bool {
         self.since_ms + 2 * PERIOD_MS + took_ms > now_ms && 4.0 * self.mean_ms >= took_ms as f32
     }

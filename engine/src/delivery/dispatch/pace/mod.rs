@@ -1,9 +1,15 @@
 //! Pacing: the configured rate of a sink, and the limits that follow its consumer's responses.
 //!
-//! The decisions are in the submodules, which have no I/O and no clock. [`Pacer`] shares their state
-//! between the shards of a node. Its lock is held for a few arithmetic operations, and is taken only
-//! while the sink has a rate, is ramping up or has recently refused a hook.
-//! Deliveries to any other sink read one flag.
+//! Two controllers keep the node from overloading a consumer. `auto` chooses the limit of
+//! `concurrency: auto` from the response time. The *pacer* reacts to *refusals*, which are failures
+//! that may mean overload, such as 429, 503 and timeouts. It sets a rate, or a *window*, which is a
+//! limit on attempts in flight. The *level* of an attempt is the number in flight when it starts,
+//! including itself.
+//!
+//! The decisions are in the submodules, which have no I/O and no clock. [`Pacer`] shares their
+//! state between the shards of a node. Its lock is held for a few arithmetic operations, and is
+//! taken only while the sink has a rate, is ramping up or has recently refused a hook. Deliveries
+//! to any other sink read one flag.
 
 mod auto;
 mod bucket;
@@ -43,7 +49,8 @@ const ACCEPTED_STEP_MS: u64 = 1_000;
 /// The pacing state of one sink, for all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
-    /// Copies of the state, for readers without the lock. A window of 0 means none.
+    /// This and `window` are copies from `state`, for readers that do not take the lock. A window
+    /// of 0 means none.
     is_active: AtomicBool,
     window: AtomicU32,
     /// An upper bound of the time of the last success, or 0 if there has been none.
@@ -51,6 +58,7 @@ pub(crate) struct Pacer {
     /// The last attempt was not made, because the sink had no bearer token.
     lacks_token: AtomicBool,
     state: Mutex<State>,
+    /// The automatic limit of a sink that shares it with no other.
     own_limit: OnceLock<Arc<AutoShare>>,
 }
 
@@ -88,7 +96,8 @@ impl Pacer {
         }
     }
 
-    /// The time since the last success.
+    /// The time since the last success, which can be up to a second too short. `u64::MAX` if there
+    /// has been none.
     pub(crate) fn quiet_ms(&self, now_ms: u64) -> u64 {
         match self.accepted_ms.load(Relaxed) {
             0 => u64::MAX,
@@ -96,6 +105,8 @@ impl Pacer {
         }
     }
 
+    /// Decides whether an attempt may start now. Pass the permit to [`Pacer::finish`] when it has
+    /// ended.
     pub(crate) fn admit(&self, request: Request, now_ms: u64) -> Result<Permit, Wait> {
         self.update(now_ms, |state| state.admit(request, now_ms))
     }
@@ -120,6 +131,7 @@ impl Pacer {
         }
     }
 
+    /// Changes the state under its lock, and refreshes the copies.
     fn update<T>(&self, now_ms: u64, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut state);

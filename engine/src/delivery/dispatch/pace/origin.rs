@@ -1,7 +1,15 @@
-//! Divides one automatic limit among the sinks that deliver to the same scheme, host and port.
+//! Divides one limit of `concurrency: auto` among the sinks with the same *origin*: scheme, host
+//! and port.
 //!
-//! Each sink enforces its own allowance, so shards that start attempts at the same moment can briefly exceed
-//! the limit.
+//! Such sinks usually reach the same workers, so separate limits would add up to an overload. An
+//! [`OriginLimit`] has the common limit, and each sink counts its attempts through an
+//! [`AutoShare`].
+//!
+//! Invariant: every sink may have at least one attempt in flight, so a path that hangs cannot stop
+//! the other paths.
+//!
+//! All cores share these counters. A shard checks the limit and counts its attempt in two steps, so
+//! shards that start attempts at the same moment can briefly exceed it.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -10,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use super::auto::{AutoLimit, Sample};
 use crate::platform::system::lock;
 
-/// One attempt that hangs must not stop the backlog.
+/// The lowest cap. With a cap of 1, one attempt that hangs would stop the backlog.
 const CAP_MIN: u32 = 2;
 /// How long a cap lasts after the last slow decision.
 const CAP_MS: u64 = 60_000;
@@ -20,7 +28,9 @@ pub(crate) struct OriginLimit {
     search: Mutex<AutoLimit>,
     /// The result of `search`, or 0 before the first sample.
     limit: AtomicU32,
-    /// A lower limit while decisions wait behind other attempts in the consumer's own queue, or 0.
+    /// The *cap* is a lower limit that applies while decisions, such as card authorizations, are
+    /// slow. They may be waiting behind the backlog's attempts in the consumer's own queue. 0 means
+    /// no cap.
     cap: AtomicU32,
     cap_until_ms: AtomicU64,
     inflight: AtomicU32,
@@ -43,7 +53,7 @@ impl AutoShare {
         }
     }
 
-    /// `None` before the first result.
+    /// The limit for all sinks of the origin together. `None` before the first result.
     pub(crate) fn origin_limit(&self) -> Option<u32> {
         let limits = [&self.origin.limit, &self.origin.cap].map(|limit| limit.load(Relaxed));
         limits.into_iter().filter(|limit| *limit > 0).min()
@@ -54,6 +64,7 @@ impl AutoShare {
         self.origin.cap.store(limit.max(CAP_MIN), Relaxed);
     }
 
+    /// Raises the cap by one, if there is a cap.
     pub(crate) fn raise_cap(&self) {
         let raise = |cap: u32| (cap > 0).then(|| cap.saturating_add(1));
         let _ = self.origin.cap.try_update(Relaxed, Relaxed, raise);
@@ -64,8 +75,9 @@ impl AutoShare {
         self.origin.inflight.load(Relaxed)
     }
 
-    /// How many attempts this sink may have in flight. A sink with less than an equal share may exceed
-    /// `limit` by an eighth, which makes the others give way. So a path that hangs cannot stop the other paths.
+    /// How many attempts this sink may have in flight: what the other sinks leave of `limit`. If
+    /// that is less than an equal share, the total may exceed `limit` by an eighth. The other sinks
+    /// then find no room when their attempts end, and so give way.
     pub(crate) fn allowance(&self, limit: u32) -> u32 {
         let others = self.level().saturating_sub(self.inflight.load(Relaxed));
         let equal_share = limit / self.origin.busy_sinks.load(Relaxed).max(1);

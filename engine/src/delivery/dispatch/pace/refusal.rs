@@ -1,11 +1,19 @@
-//! The responses that may mean overload, and the record that tells bad hooks from unlucky ones. Pure.
+//! Describes *refusals*, the failures that may mean overload, and tells bad hooks from unlucky
+//! ones.
+//!
+//! An overloaded consumer refuses hooks at random. A bad hook can cause the same response, such as
+//! 503, every time. A *streak* is a series of refusals with no success between them. A hook that is
+//! refused in many different streaks, while others succeed between them, is probably bad itself. It
+//! must then neither slow down the sink nor be retried forever.
+//!
+//! There is no I/O and no clock.
 
 use crate::delivery::dispatch::outcome::Load;
 
-/// After this many streaks, a hook's refusals no longer lower the pace.
+/// A hook that was refused in more streaks than this no longer lowers the pace.
 const STREAKS_SUSPECT: u8 = 3;
-/// After this many, they count as attempts. A paced consumer refuses well under a third of the
-/// attempts, so a good hook is unlikely to get this far.
+/// After more streaks than this, its refusals use up its attempts. A paced consumer refuses well
+/// under a third of the attempts, so a good hook is unlikely to get this far.
 const STREAKS_EXCUSED: u8 = 10;
 
 /// A response that may mean overload.
@@ -14,11 +22,12 @@ pub(crate) struct Refusal {
     /// The response names a rate limit: a 429, or a broker's quota error.
     pub(super) is_rate_limit: bool,
     pub(super) is_timeout: bool,
-    /// The `Retry-After`, or 0.
+    /// The `Retry-After` in milliseconds, or 0.
     pub(super) pause_ms: u64,
 }
 
 impl Refusal {
+    /// `None` if the failure says nothing about the load.
     pub(crate) fn of(load: Load, pause_ms: Option<u64>) -> Option<Refusal> {
         (load != Load::Unknown).then_some(Refusal {
             is_rate_limit: load == Load::Limited,

@@ -1,4 +1,8 @@
-//! A sink's current pace as operators see it: what limits it, and the time to drain. Pure.
+//! A snapshot of a sink's pace for operators: what limits it, and how long its backlog will take.
+//!
+//! Each shard makes one for `status` and the gauges. It affects no delivery. The limits in it are
+//! those of the whole node, while the backlog and the measured rates are the shard's own. There is
+//! no I/O and no clock.
 
 use super::Adaptive;
 use super::growth::Bottleneck;
@@ -7,23 +11,29 @@ use crate::platform::metrics::added::PaceLimit;
 /// The pace of a sink on one shard, or on several together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SinkPace {
+    /// The configured limit on attempts per second.
     pub(crate) rate: Option<f64>,
+    /// The configured limit on concurrent attempts or, with `is_auto`, the current automatic one.
     pub(crate) concurrency: u32,
     pub(crate) is_auto: bool,
+    /// The limits that the pacer has set after refusals.
     pub(crate) adaptive: Adaptive,
     /// The sink is paused, or its breaker is not closed.
     pub(crate) is_stopped: bool,
+    /// Rows have been waiting for a long time, and not for the pacer.
     pub(crate) has_old_backlog: bool,
     /// A delivery of the backlog has started recently.
     pub(crate) is_moving: bool,
-    /// The remaining time of a `Retry-After`, or of the wait for a token.
+    /// The remaining time of a `Retry-After`, or of the wait for a bearer token.
     pub(crate) pause_ms: u64,
     pub(crate) lacks_token: bool,
     pub(crate) delivered_per_second: f64,
     pub(crate) arrivals_per_second: f64,
+    /// The number of rows that are ready.
     pub(crate) due: u64,
-    /// The attempts in flight on all shards, and the deliveries per second that each one stands for.
+    /// The attempts in flight on all shards.
     pub(crate) in_flight: u32,
+    /// The deliveries per second that one connection makes if it is always busy.
     pub(crate) per_slot: Option<f64>,
     /// Set if the backlog has grown for a minute.
     pub(crate) bottleneck: Option<Bottleneck>,
@@ -69,7 +79,7 @@ impl SinkPace {
             .min(self.adaptive.window.unwrap_or(u32::MAX))
     }
 
-    /// `None` if no delivery waits for the pace.
+    /// The limit for which the due rows wait. `None` if none waits, or the sink is stopped.
     pub(crate) fn limited_by(&self) -> Option<PaceLimit> {
         let is_full = self.in_flight >= self.concurrency_limit();
         let is_lowered = self.rate_limit() != self.rate;
@@ -105,7 +115,8 @@ impl SinkPace {
         if self.due == 0 && self.pause_ms == 0 {
             return Some(0);
         }
-        // The measured rate is the last resort: it covers one shard, and a quota makes it uneven.
+        // The limits predict the time best. The measured rate is the last resort, because it covers
+        // only one shard, and is uneven if the consumer has a quota per period.
         let of_slots = (self.per_slot).map(|rate| rate * f64::from(self.concurrency_limit()));
         let limits = [self.rate, self.adaptive.estimate, of_slots];
         let limit = limits.into_iter().flatten().reduce(f64::min);

@@ -1,5 +1,13 @@
-//! The pacing state of one sink: its configured rate, the controller and the current streak of
-//! refusals. Pure: the caller supplies the time and serializes the calls.
+//! The pacer of one sink: decides when an attempt may start, and passes each result on.
+//!
+//! It combines three parts. The `controller` finds the rate and the window that the consumer
+//! accepts. The `bucket` enforces that rate or the configured one, whichever is lower. The `streak`
+//! spaces the attempts while the consumer refuses all of them.
+//!
+//! Invariant: the configured rate applies to every attempt. The limits that the pacer has found are
+//! only estimates, so a breaker's probe and an awaited row may pass them.
+//!
+//! It does no I/O and reads no clock. The caller holds the pacer's lock.
 
 use super::bucket::{Bucket, LATE_MS, LATE_MS_STRICT, ShardId};
 use super::controller::{Controller, Permit};
@@ -8,7 +16,8 @@ use super::streak::{Diagnosis, OVERLOAD_MS_MAX, Streak};
 
 /// A waiting shard asks again after this time, because another shard may have raised the pace.
 const POLL_MS: u64 = 100;
-/// Without limits, the state is no longer consulted this long after the last refusal.
+/// If a refusal has led to no limit, attempts are still reported for this long, in case more
+/// follow.
 const WATCH_MS: u64 = 5_000;
 /// Limits and estimates are discarded after this time without a refusal or a delayed attempt.
 const FORGET_MS: u64 = 2 * OVERLOAD_MS_MAX;
@@ -28,7 +37,8 @@ pub(crate) struct Rate {
 pub(crate) struct Request {
     pub(crate) shard: ShardId,
     pub(crate) is_retry: bool,
-    /// A breaker probe obeys only the configured rate, and so does an attempt for which a request waits.
+    /// The attempt obeys only the configured rate, because it is a breaker's probe or a request
+    /// waits for it.
     pub(crate) is_probe: bool,
     /// The node's attempts in flight to the sink, including this one.
     pub(crate) level: u32,
@@ -39,7 +49,7 @@ pub(crate) struct Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wait {
     pub(crate) until_ms: u64,
-    /// A first attempt could start now.
+    /// Only retries must wait. A first attempt could start now.
     pub(crate) is_for_retries: bool,
 }
 
@@ -58,7 +68,8 @@ pub(crate) struct Ended {
     pub(crate) response: Response,
     /// The sink has a configured rate.
     pub(crate) has_rate: bool,
-    /// A broker queues what it gets, so the number of attempts does not stall it.
+    /// The sink is a broker. It queues what it gets, so its timeouts are not blamed on the number
+    /// of attempts.
     pub(crate) is_broker: bool,
     pub(crate) took_ms: u64,
     /// The node's other attempts in flight to the sink.
@@ -84,7 +95,9 @@ pub(super) struct State {
     bucket: Bucket,
     pub(super) controller: Controller,
     streak: Streak,
+    /// The time of the last refusal.
     refused_ms: Option<u64>,
+    /// The time at which the last ramp began.
     ramped_ms: Option<u64>,
     /// The last time at which the sink had work: an attempt ended or waited, or a pause was in force.
     busy_ms: u64,
@@ -130,6 +143,7 @@ impl State {
         }
     }
 
+    /// Ends a ramp whose time is over, and forgets limits that have had no effect for a long time.
     fn expire(&mut self, now_ms: u64) {
         self.controller.tick(now_ms);
         if now_ms > self.limited_ms + FORGET_MS {
@@ -141,6 +155,8 @@ impl State {
     /// Decides whether an attempt may start now.
     pub(super) fn admit(&mut self, request: Request, now_ms: u64) -> Result<Permit, Wait> {
         self.expire(now_ms);
+        // The sink was idle. That time must not count as time in which the consumer accepted
+        // nothing.
         if request.level == 1 && now_ms > self.busy_ms + 2 * POLL_MS && !self.streak.is_running() {
             self.controller.restart(now_ms);
         }
@@ -204,7 +220,9 @@ impl State {
         if !self.is_active(now_ms) {
             self.controller.restart(now_ms);
         }
-        // After an isolated, immediate refusal, the consumer's next token is less than an interval away.
+        // After a single refusal without a pause, the consumer will have room again in less than
+        // one interval. Most of the token is given back, so that the next attempt does not miss
+        // that room.
         let is_immediate = !refusal.is_timeout && refusal.pause_ms == 0;
         if is_immediate && !self.streak.is_running() && !ended.has_rate {
             self.bucket.refund(0.75);
@@ -223,6 +241,7 @@ impl State {
         if diagnosis.is_overload || diagnosis.is_undecided {
             (self.controller).refused(permit, refusal, *record, took_ms, now_ms);
         } else {
+            // The consumer is down, not overloaded. The breaker and the retry delays handle that.
             self.controller.lift();
         }
         diagnosis

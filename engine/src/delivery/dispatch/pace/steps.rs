@@ -1,29 +1,32 @@
-//! Chooses the rate after a cycle with too many refusals, and raises it again in steps. Pure.
+//! Chooses the rate after a cycle with too many refusals, and then raises it again in steps.
 //!
-//! If a refusal is free, the hooks accepted during the cycle give the consumer's rate, and the steps
-//! soon test it again.
+//! A refusal is *free* if the consumer answers at once and asks for no pause. The hooks that it has
+//! accepted during the cycle then give its rate, and the steps soon test that rate again.
 //!
-//! A refusal is costly if it comes with a `Retry-After` or is a timeout. The consumer may then have
-//! been idle for a part of the cycle, so the accepted hooks give only a lower bound of its rate. The
-//! upper bound is the rate at which the refusal came. The steps search between the two, stay just
-//! below the upper bound for a multiple of the cost, and only then test a higher rate.
+//! A refusal is *costly* if it comes with a `Retry-After` or is a timeout. The consumer may then
+//! have been idle for a part of the cycle, so the accepted hooks give only a lower bound of its
+//! rate. The upper bound is the rate at which the refusal came. The steps search between the two,
+//! stay just below the upper bound for a multiple of the cost, and only then test a higher rate.
+//!
+//! There is no I/O and no clock.
 
 use super::cycle::{Cycle, Tally};
 
 /// The rate after a cycle, as a share of the measured rate.
 const MARGIN: f64 = 0.95;
-/// The first step, and the factor from one step to the next.
+/// The first step raises the rate by this share. Each further step is [`STEP_GROWTH`] times as
+/// large.
 const STEP_FIRST: f64 = 0.01;
 const STEP_GROWTH: f64 = 1.4;
-/// Later steps follow each other more quickly.
+/// After this many steps, the next ones follow each other more quickly.
 const STEPS_CAREFUL: i32 = 9;
 /// The range of the interval between steps, apart from waiting for successes.
 const STEP_MS_MIN: u64 = 100;
 const STEP_MS_MAX: u64 = 2_000;
 /// The target after a costly refusal, as a share of the refused rate.
 const TARGET_SHARE: f64 = 0.93;
-/// The factor for a rate that was refused before its first step. It is raised to the power of the
-/// number of such refusals in a row.
+/// A *miss* is a refusal before the first step, which shows that the chosen rate was too high
+/// already. The rate is then multiplied by this factor, once for each miss in a row.
 const MISS_FACTOR: f64 = 0.7;
 /// The search ends when its next step would be smaller than this factor.
 const SEARCH_GAIN_MIN: f64 = 1.03;
@@ -34,6 +37,7 @@ const HOLD_MS_MAX: u64 = 60_000;
 /// The increases of the rate since it was last lowered.
 #[derive(Debug, Default)]
 pub(super) struct Steps {
+    /// The number of steps so far, which determines the size of the next.
     count: i32,
     interval_ms: u64,
     /// The successes since the last step.
@@ -44,6 +48,7 @@ pub(super) struct Steps {
     pub(super) target: f64,
     /// After a costly refusal: the time until which the rate stays below the target.
     hold_until_ms: Option<u64>,
+    /// See [`MISS_FACTOR`].
     misses: i32,
 }
 
@@ -79,13 +84,15 @@ impl Steps {
     ) -> (f64, Steps) {
         let without_gap = cycle.tally.rate(now_ms.saturating_sub(cycle.gap_ms));
         let mut steps = Steps {
-            // A step lasts long enough to meet its own refusal.
+            // A step lasts longer than a refusal takes, so that its result is known before the next
+            // step.
             interval_ms: (cycle.cost_ms * 5 / 4).min(STEP_MS_MAX),
             current: Tally::new(now_ms),
             ..Steps::default()
         };
         let Some(refused) = refused.filter(|_| is_steady) else {
-            // The upper bound is rough, so the rate passes it in large steps and without a wait.
+            // The refusal came at full speed or during a ramp, so the upper bound is rough. The
+            // rate passes it in large steps, without a wait.
             let refused = refused.unwrap_or(0.0).max(without_gap);
             steps.target = TARGET_SHARE * refused;
             (steps.count, steps.hold_until_ms) = (STEPS_CAREFUL, Some(now_ms));
@@ -104,7 +111,8 @@ impl Steps {
             refused * MISS_FACTOR.powi(steps.misses)
         };
         let rate = rate.max(MARGIN * estimate);
-        // A rate well below the target may be well below the consumer's limit too.
+        // A rate well below the target may waste much of the consumer's capacity, so it is kept for
+        // only half as long.
         let factor = HOLD_FACTOR / if rate < 0.99 * steps.target { 2 } else { 1 };
         steps.hold_until_ms = Some(now_ms + (factor * cycle.cost_ms).min(HOLD_MS_MAX));
         (rate, steps)

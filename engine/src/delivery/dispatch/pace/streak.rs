@@ -1,11 +1,22 @@
-//! Decides whether a consumer that refuses every attempt is overloaded or down, and spaces the
-//! attempts until it accepts one again. Pure.
+//! Decides whether a consumer that refuses every attempt is overloaded or down.
+//!
+//! A *streak* is the series of refusals since the consumer last accepted a hook. If that was
+//! recently, the consumer is taken to be overloaded. The refused hooks then use no attempts, the
+//! breaker stays closed, and the attempts are *spaced*: each waits for an interval that grows with
+//! the streak.
+//!
+//! Invariant: a streak counts as overload only for a limited time after the last success. After
+//! that, the breaker and the retry delays take over, so the hooks of a consumer that is down do use
+//! up their attempts.
+//!
+//! It does no I/O and reads no clock. The caller holds the pacer's lock.
 
 use super::refusal::{Record, Refusal};
 
 /// The longest time without a success that can still be overload. It covers a quota per minute.
 pub(super) const OVERLOAD_MS_MAX: u64 = 70_000;
-/// That time for a consumer that has not answered 429 and has never recovered from a longer gap.
+/// A consumer that does not answer 429 is expected to recover from overload within this time,
+/// unless it has taken longer before. Until then, the breaker does not open.
 const OVERLOAD_MS_MIN: u64 = 3_000;
 /// The range of the interval between attempts.
 const SPACING_MS_MIN: u64 = 5;
@@ -18,7 +29,7 @@ const HOOKS_MIN: u32 = 3;
 pub(crate) struct Diagnosis {
     /// The consumer has accepted a hook recently, so the attempt need not count.
     pub(crate) is_overload: bool,
-    /// Older attempts are still in flight and may succeed.
+    /// Attempts from before the streak are still in flight. If one succeeds, this was overload.
     pub(crate) is_undecided: bool,
     /// The breaker must not open yet.
     pub(crate) defers_breaker: bool,
@@ -27,16 +38,22 @@ pub(crate) struct Diagnosis {
 /// The refusals since the consumer last accepted a hook.
 #[derive(Debug, Default)]
 pub(super) struct Streak {
+    /// Identifies the streak.
     number: u32,
+    /// The time of its first refusal. `None` while there has been none.
     since_ms: Option<u64>,
-    /// The different hooks that were refused, except those that appear to be bad.
+    /// The number of different hooks that were refused, except those that appear to be bad.
     hooks: u32,
-    /// Attempts in flight that started before the streak, and the number of the first later one.
+    /// The number of attempts in flight that started before the streak.
     older: u32,
+    /// The number of the first attempt that started during the streak.
     first_serial: u64,
-    /// For first attempts and for retries: the interval, and when the next may start.
+    /// The interval between attempts. The first value is for first attempts, and the second for
+    /// retries.
     spacing_ms: [u64; 2],
+    /// When the next attempt of each of those kinds may start.
     next_ms: [u64; 2],
+    /// The lower bound of the intervals, which the controller sets while refusals are frequent.
     spacing_min_ms: u64,
     /// The longest streak that ended with a success.
     longest_ms: u64,
@@ -59,7 +76,8 @@ impl Streak {
         self.since_ms.is_some()
     }
 
-    /// Delays the next attempt. The retries of a few hooks, which may be bad, do not delay others.
+    /// Delays the next attempt after this one. While only a few hooks are refused, they may be bad,
+    /// so their retries delay only other retries.
     pub(super) fn space(&mut self, is_retry: bool, now_ms: u64) {
         let are_few = self.hooks < 4 * HOOKS_MIN && self.spacing_min_ms == 0;
         for kind in usize::from(is_retry && are_few)..2 {
@@ -73,8 +91,8 @@ impl Streak {
         self.older = older.min(others);
     }
 
-    /// Ends the streak. One attempt can take the place of the accepted one, and further ones are at
-    /// least `spacing_ms` apart.
+    /// Ends the streak, because the consumer has accepted a hook. One attempt may start at once in
+    /// its place, and further ones are at least `spacing_ms` apart.
     pub(super) fn accepted(&mut self, spacing_ms: u64, now_ms: u64) {
         let took_ms = now_ms.saturating_sub(self.since_ms.unwrap_or(now_ms));
         let is_overload = took_ms <= OVERLOAD_MS_MAX && self.hooks >= HOOKS_MIN;
@@ -135,7 +153,8 @@ impl Streak {
             spacing_ms.min(first_max_ms.max(self.spacing_min_ms)),
             spacing_ms,
         ];
-        // A timeout has been a wait already. One attempt follows it, so a queue gets no longer.
+        // An attempt that has timed out has waited already. One attempt may follow it at once,
+        // which makes the consumer's queue no longer.
         if !refusal.is_timeout {
             self.space(record.is_repeat(), now_ms);
         }

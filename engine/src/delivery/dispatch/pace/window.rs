@@ -1,15 +1,18 @@
-//! The adaptive limit on the attempts in flight to a sink. Pure.
+//! The *window*: the pacer's limit on the attempts in flight to a sink.
 //!
-//! The window is set when refusals point to a concurrency limit. While it is full, it grows on
-//! trial, and a refusal of the additional attempts takes the growth back. Failed trials become
-//! rarer, and successful ones more frequent and larger.
+//! The window is set when refusals point to a limit on concurrent requests. While it is full, it
+//! grows on *trial*, and a refusal of the additional attempts takes that growth back. Trials become
+//! rarer after one has failed, and more frequent and larger after one has succeeded. The size is
+//! never below 1.
 //!
 //! After timeouts, the window grows with every few successes. It waits for the length of a timeout
 //! before each step only if a larger window has failed, or a paced attempt has timed out while
 //! others succeeded. If the consumer has an outage within one timeout of a step that did not wait,
 //! all such steps are taken back, and the window waits from then on.
+//!
+//! There is no I/O and no clock.
 
-/// The range of successes between trials after one has failed.
+/// The range of the `price` after a trial has failed.
 const PRICE_MIN: u32 = 4;
 const PRICE_MAX: u32 = 32;
 /// A failed trial that cost time is repeated after this many times that cost, up to a maximum.
@@ -21,11 +24,12 @@ pub(super) struct Window {
     size: u32,
     /// The size before the current trial.
     tested: u32,
-    /// Successes at a full window, and how many are needed for the next trial.
+    /// The successes at a full window since the last trial.
     credit: u32,
+    /// The next trial begins when `credit` exceeds this.
     price: u32,
     next_trial_ms: u64,
-    /// Successes above the tested size.
+    /// The successes in the current trial with more than `tested` attempts in flight.
     accepted_above: u32,
     /// The time that a refusal costs: a timeout or a pause.
     cost_ms: u64,
@@ -49,8 +53,10 @@ impl Window {
         self.size
     }
 
-    /// Ends the trial if it explains the refusal, and returns whether it does. It does not if the
-    /// consumer has been accepting the larger size, unless an attempt that hung was part of that.
+    /// Handles the refusal of an attempt that was one of `level` in flight. If the current trial
+    /// explains it, takes the trial back and returns true. It does not if the consumer has accepted
+    /// the larger size several times, unless the attempt `hung`: a timeout shows itself only after
+    /// those successes.
     pub(super) fn refused(&mut self, level: u32, hung: bool, cost_ms: u64, now_ms: u64) -> bool {
         let is_trial = level > self.tested && (hung || self.accepted_above < PRICE_MIN);
         if is_trial {

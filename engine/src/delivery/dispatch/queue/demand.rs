@@ -1,5 +1,12 @@
-//! The number of deliveries for which the consumers of a pull sink are ready. The schedulers start no
-//! more, so a queue without consumers holds no delivery slots. All shards share it.
+//! The *demand* of a pull sink: the number of messages for which its consumers are waiting.
+//!
+//! An attempt for a pull sink offers the hook to a waiting consumer. Without a consumer, the
+//! attempt would hold its body in memory and a place in the node's limits for nothing.
+//!
+//! Invariant: the shards start a further attempt only while fewer than the demand are in flight. A
+//! shard that was held back is signalled when that may have changed.
+//!
+//! The shard cores and the thread of the pull port share one [`Demand`] per sink.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,13 +16,14 @@ use crate::platform::system::lock;
 #[derive(Debug, Default)]
 pub(crate) struct Demand {
     state: Mutex<State>,
-    /// The leases that receives have begun in this process. The sink's limit applies to them.
+    /// Counts the leases that a receive has begun in this process. The sink's limit on leases
+    /// applies to these.
     pub(crate) received: Tokens,
-    /// The leases that were resumed after a restart or an expiry.
+    /// Counts the leases that were resumed after a restart or an expiry.
     pub(crate) resumed: Tokens,
 }
 
-/// Counts the tokens that have not been dropped.
+/// A counter of leases. Each lease holds a token, and stops counting when it is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens(Arc<()>);
 
@@ -31,11 +39,14 @@ impl Tokens {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The demand.
     limit: u32,
     /// The shards that have a due row which the limit holds back.
     blocked: Vec<Arc<Signal>>,
+    /// Whether the limit has held back a row, so that a receive can expect one soon.
     may_have_rows: bool,
-    /// The highest age of a hook when it entered the queue.
+    /// The highest age that a hook had when it entered the queue. An old hook must not be discarded
+    /// before consumers have had time to poll for it.
     arrival_age_ms: u64,
 }
 
@@ -55,7 +66,7 @@ impl Demand {
         has_room
     }
 
-    /// Call it after a delivery has left the sink's window.
+    /// Call it after an attempt has ended, with the number that are still in flight on all shards.
     pub(crate) fn finished(&self, in_flight: u32) {
         lock(&self.state).wake_if_above(in_flight);
     }
@@ -81,6 +92,7 @@ impl Demand {
         std::mem::take(&mut lock(&self.state).arrival_age_ms)
     }
 
+    /// Call it after a receive has found nothing.
     pub(crate) fn found_no_rows(&self) {
         let mut state = lock(&self.state);
         state.may_have_rows = !state.blocked.is_empty();
@@ -88,6 +100,7 @@ impl Demand {
 }
 
 impl State {
+    /// Signals the blocked shards if the limit is above `count`.
     fn wake_if_above(&mut self, count: u32) {
         if self.limit > count {
             self.blocked.drain(..).for_each(|signal| signal.raise());

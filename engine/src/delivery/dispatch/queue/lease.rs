@@ -1,6 +1,13 @@
-//! The leases of one shard's pull sinks, and the requests that change them. No I/O and no clock.
+//! The leases of one shard's pull sinks, and the requests of consumers that change them.
 //!
-//! A leased row is outside the scheduler, so it holds no delivery slot and no body.
+//! A consumer that has received a message holds a *lease* on its row, and a [`Receipt`] with which
+//! it can delete the message or change the lease. A leased row is outside the scheduler, so it uses
+//! none of the limits on attempts, and its body is not in memory.
+//!
+//! Invariant: [`Leases`] has at most one lease per row, and each has exactly one entry in the index
+//! by end time. A lease without one would never expire.
+//!
+//! It does no I/O and reads no clock. Runs on the shard's core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +74,8 @@ pub(crate) struct HandlerResponse {
 }
 
 impl Settlement {
-    /// The result if the message no longer exists.
+    /// The result if the message no longer exists. A delete succeeds, because it may be a repeated
+    /// one.
     pub(crate) fn without_message(&self) -> Result<(), LeaseError> {
         self.length_ms.map_or(Ok(()), |_| Err(LeaseError::Unknown))
     }
@@ -88,6 +96,7 @@ pub(crate) enum LeaseError {
 /// What the history records of a hook, besides its ID.
 #[derive(Default)]
 pub(crate) struct Summary {
+    /// The dedupe key, or empty if the hook has none.
     pub(crate) key: Box<[u8]>,
     pub(crate) body_bytes: u32,
 }
@@ -118,20 +127,24 @@ pub(crate) struct LeasedAttempt {
 
 pub(crate) struct Lease {
     pub(crate) seq: Seq,
+    /// The beginning and the end of the lease, on the monotonic clock.
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
     /// The attempt that fails if the lease expires. A lease that was resumed after a restart or an expiry has none.
     pub(crate) attempt: Option<LeasedAttempt>,
+    /// Counts the lease in its sink's `Demand` until it is dropped.
     pub(crate) _token: Arc<()>,
 }
 
 #[derive(Default)]
 pub(crate) struct Leases {
     by_sink: BTreeMap<SinkNo, BTreeMap<RowId, Lease>>,
+    /// The leases by the time of their end.
     ends: BTreeSet<(u64, SinkNo, RowId)>,
-    /// The sinks whose leases are being cancelled, each with the next row.
+    /// The sinks whose leases are being cancelled, a slice at a time, each with the row at which to
+    /// continue.
     cancelled: BTreeMap<SinkNo, RowId>,
-    /// Deleted messages that the store may still show as due.
+    /// The deleted messages that the store may still show as due. They must not be offered again.
     deleted: BTreeSet<RowKey>,
 }
 
@@ -144,7 +157,7 @@ impl Leases {
         self.by_sink.get(&sink).map_or(0, |rows| rows.len() as u32)
     }
 
-    /// Row IDs are reused, so the seq must match too.
+    /// The lease of a row. Row IDs are reused, so the seq must match too.
     pub(crate) fn get(&self, sink: SinkNo, row: RowId, seq: Seq) -> Option<&Lease> {
         self.by_sink
             .get(&sink)?
@@ -179,7 +192,8 @@ impl Leases {
         }
     }
 
-    /// Makes [`Leases::pop_ended`] return the sink's leases, without their attempts.
+    /// Ends the sink's leases early. [`Leases::pop_ended`] returns them without their attempts, so
+    /// those do not count as failed.
     pub(crate) fn cancel(&mut self, sink: SinkNo) {
         if self.count_of(sink) > 0 {
             self.cancelled.insert(sink, RowId(0));
@@ -190,6 +204,7 @@ impl Leases {
         self.ends.first().map(|(until_ms, ..)| *until_ms)
     }
 
+    /// Removes and returns one lease that was cancelled or has expired.
     pub(crate) fn pop_ended(&mut self, now_ms: u64) -> Option<(SinkNo, RowId, Lease)> {
         while let Some((sink, from)) = self.cancelled.pop_first() {
             if let Some((&row, _)) = self.by_sink.get(&sink)?.range(from..).next() {

@@ -1,8 +1,11 @@
-//! Intrusive linked lists over one array of 4-byte links. A waiting row needs no other memory here.
+//! Linked lists that share one array of 4-byte links, so that a waiting row costs no other memory.
 //!
-//! An item is a row, lane or tenant, identified by a small dense number, and is on at most one list at a
-//! time. Its link holds the next item or a marker: last item, on no list, or held (for a row, in flight). The
-//! link therefore reveals an item that is started or queued twice, and assertions check both.
+//! An *item* is a row, a lane or a tenant. It is identified by a small number, which is its index
+//! in the array. Its link holds the next item of its list, or a marker: it is the last item, it is
+//! on no list, or it is *held*. A row is held while it is in flight.
+//!
+//! Invariant: an item is on at most one list, and a held item is on none. The link shows that, so
+//! assertions catch a row that is queued or started twice.
 //!
 //! The array grows in chunks, so growing never copies existing links. Runs on the shard's core.
 

@@ -1,4 +1,15 @@
-//! Where a row waits: behind its group, for its due time, for its turn, or for the end of its lease.
+//! The places in which a row waits.
+//!
+//! | Module | The row waits for |
+//! |---|---|
+//! | `sequence` | The end of a `debounce` period, or the earlier hooks of its ordered group |
+//! | `shared_order` | The earlier hooks of its group on other shards |
+//! | `wheel` | Its due time |
+//! | `ready`, `turns` | Its turn in its sink's lane |
+//! | `demand`, `lease` | A consumer of a pull sink, and then the end of its lease |
+//!
+//! `links` has the lists that the wheel and the lanes are built from. None of these modules does
+//! I/O or reads a clock.
 
 pub(crate) mod demand;
 pub(crate) mod lease;

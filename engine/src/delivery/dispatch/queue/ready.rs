@@ -1,5 +1,8 @@
-//! The due rows of one sink, queued by their number of failed attempts, so that a new hook never
-//! waits behind the retries of bad ones.
+//! The rows of one lane that are due, and wait only for their turn.
+//!
+//! There is a queue for each number of failed attempts, and these queues are served in rotation. A
+//! new hook therefore never waits behind the retries of bad ones. Two further queues have the
+//! *awaited* rows, whose provider's request waits for the answer. They go before all others.
 //!
 //! Runs on the shard's core.
 
@@ -9,14 +12,14 @@ use super::links::{Links, Place, Position};
 use super::turns::Turns;
 use crate::delivery::dispatch::outcome::BreakerScope;
 
-/// Queues for rows with 0, 1, 2 and more failed attempts.
+/// The number of queues in the rotation: for rows with no, one, two and more failed attempts.
 pub(crate) const QUEUES: usize = 4;
 /// The queue of rows that have not been tried.
 pub(crate) const UNTRIED: usize = 0;
 /// The queue of untried rows whose requests wait for a reply. It goes before the others.
 pub(crate) const AWAITED: usize = QUEUES;
 
-/// The same for decisions.
+/// The queue of awaited rows that are decisions, such as card authorizations. It goes first of all.
 pub(crate) const DECISIONS: usize = QUEUES + 1;
 
 pub(crate) fn is_awaited(queue: usize) -> bool {
@@ -31,7 +34,8 @@ pub(crate) fn is_retry(queue: usize) -> bool {
 #[derive(Default)]
 pub(crate) struct ReadyRows {
     queues: [Turns; QUEUES + 2],
-    /// Rows at the front of each queue that have already waited for an open breaker.
+    /// For each queue, how many rows at its front have already waited through an open breaker. If a
+    /// few bad hooks open the breaker again, it does not hold these rows a second time.
     overdue: [u32; QUEUES + 2],
     /// The queue whose turn is next.
     turn: usize,
@@ -114,7 +118,8 @@ impl ReadyRows {
         self.queues.iter().position(|queue| !queue.is_empty())
     }
 
-    /// The next queue, in rotation, whose first row may start under `scope`.
+    /// The next queue in the rotation whose first row may start. `scope` is what an open breaker
+    /// holds back, and `may_retry` says whether the limit on concurrent retries has room.
     pub(crate) fn next_in_turn(
         &self,
         scope: Option<BreakerScope>,

@@ -1,10 +1,17 @@
-//! Decides when the rows of a sink with `debounce` or `ordered` enter the scheduler. No I/O and no clock.
+//! Decides when the rows of a sink with `debounce` or `ordered` enter the scheduler.
 //!
-//! A row waits until its group has been read, then in the group's *burst* if the sink debounces, and then in
-//! the group's *chain* if the sink is ordered. Only the first row of a chain is in the scheduler. Groups are
-//! compared by their whole keys. Nothing here is stored: after a restart the chains are built again from the
-//! seqs, and the rows of open bursts are all delivered. With several shards, `shared_order` decides when a first row
-//! may go.
+//! A row passes through up to three stages:
+//!
+//! 1. It is *unread* until the caller has read its hook and found its group.
+//! 2. With `debounce`, it waits in the group's *burst*. When the group has been quiet for long
+//!    enough, the newest hook of the burst goes on, and supersedes the others.
+//! 3. With `ordered`, it waits in the group's *chain*.
+//!
+//! Invariant: only the *head* of a chain, its first row, is in the scheduler. The next row follows
+//! when the head has ended. With several shards, `shared_order` also decides when a head may go.
+//!
+//! Nothing here is stored. After a restart, the chains are built again from the seqs, and all rows
+//! of unfinished bursts are delivered. It does no I/O and reads no clock. Runs on the shard's core.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -15,17 +22,20 @@ use ankusa_wal::{HookId, Seq, mutations};
 use crate::config::grouping::SequenceRules;
 use crate::routing::{GroupKey, HashedGroup};
 
-/// Limit on the bursts of a sink on one shard, and on its chains. A further burst ends the one that would end
-/// next. At the limit of chains, later rows wait unread.
+/// The limit on the bursts of a sink on one shard, and on its chains. A further burst makes the one
+/// end that would end next. At the limit of chains, later rows stay unread.
 const GROUPS_MAX: usize = 100_000;
 /// A burst ends early at this many hooks.
 const BURST_HOOKS_MAX: usize = 10_000;
 
+/// The whole key of a group. Groups are never compared by their hashes alone.
 pub(super) type Key = Rc<HashedGroup>;
 
-/// An event that other shards must learn of.
+/// A change of which `shared_order` must tell the other shards.
 pub(super) struct Change {
+    /// The group that has changed, if it is known.
     pub(super) key: Option<Key>,
+    /// The row that has ended, if that is the change.
     pub(super) ended: Option<Seq>,
 }
 
@@ -34,13 +44,14 @@ pub(super) struct Change {
 pub(super) struct First {
     pub(super) of_chain: Option<Seq>,
     pub(super) of_burst: Option<Seq>,
+    /// The head of the chain is a dead letter.
     pub(super) is_blocked: bool,
 }
 
 /// What the caller must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Schedule the row, and report its end.
+    /// Schedule the row, and call [`Sequence::end`] when it has ended.
     Deliver(Seq),
     /// Discard the row, because this hook is delivered in its place.
     Supersede(Seq, HookId),
@@ -61,19 +72,23 @@ struct Chain {
 #[derive(Default)]
 pub(crate) struct Sequence {
     rules: SequenceRules,
-    /// With each row, whether this process has accepted its hook.
+    /// The unread rows, each with whether this process has accepted its hook.
     unread: BTreeMap<Seq, bool>,
-    /// The rows in bursts and chains.
+    /// The group of each row that is in a burst or a chain.
     members: BTreeMap<Seq, Key>,
     bursts: BTreeMap<Key, Burst>,
+    /// The bursts by the time of their end.
     ends: BTreeSet<(u64, Key)>,
     chains: BTreeMap<Key, Chain>,
-    /// The chains whose first row is a dead letter.
+    /// The heads that are dead letters. With `on_dead_letter: block`, their groups wait until they
+    /// are replayed or purged.
     blocked: BTreeSet<Seq>,
     /// The last chain that [`Sequence::heads_to_check`] has returned.
     checked: Option<Key>,
+    /// The decisions that the caller has not taken yet.
     steps: VecDeque<Step>,
-    /// Set if other shards have rows of the same groups.
+    /// The changes that `shared_order` has not taken yet. `None` unless other shards have rows of
+    /// the same groups.
     pub(super) changes: Option<VecDeque<Change>>,
 }
 
@@ -113,7 +128,7 @@ impl Sequence {
         self.members.get(&seq)
     }
 
-    /// The group of the first row of a chain, unless that is a dead letter.
+    /// The row's group, if the row is the head of its chain and no dead letter.
     pub(super) fn key_of_head(&self, seq: Seq) -> Option<&Key> {
         let is_head = |key: &&Key| self.chains.get(*key).is_some_and(|chain| chain.head == seq);
         self.key_of(seq)
@@ -125,11 +140,13 @@ impl Sequence {
         self.unread.keys().next().copied()
     }
 
-    /// Takes a row. Only hooks that are `is_new` are debounced: a replayed, recovered or rescued hook may be
-    /// older than its id or its seq suggests.
+    /// Adds a row. A hook `is_new` if this process has just accepted it, and only such hooks are
+    /// debounced. A replayed, recovered or rescued hook may be older than its ID or its seq
+    /// suggests, so it must not supersede another.
     pub(crate) fn add(&mut self, seq: Seq, is_new: bool) {
         match self.members.get(&seq) {
-            // A replay has made it due again, or its row id was still in use when it was scheduled.
+            // The row is a head already, but the scheduler may not have it. Either a replay has
+            // made it due again, or its row ID was still in flight when it was scheduled.
             Some(key) if self.chains.get(key).is_some_and(|chain| chain.head == seq) => {
                 self.blocked.remove(&seq);
                 self.steps.push_back(Step::Deliver(seq));
@@ -143,6 +160,7 @@ impl Sequence {
         }
     }
 
+    /// What a row waits for, as a code of the admin API. `None` if it is unread, a head or unknown.
     pub(crate) fn waits_for(&self, seq: Seq) -> Option<&'static str> {
         match self.chains.get(self.members.get(&seq)?) {
             Some(chain) if chain.head == seq => None,
@@ -195,7 +213,8 @@ impl Sequence {
             .filter(|_| !self.is_full() && !self.has_excess_burst())
     }
 
-    /// Places a row in its group, unless an earlier row has been added since [`Sequence::next_unread`].
+    /// Puts a row that has been read into its group. Does nothing if an earlier row has been added
+    /// since [`Sequence::next_unread`], because that one must be placed first.
     pub(crate) fn place(&mut self, seq: Seq, id: HookId, key: GroupKey, now_ms: u64) {
         let Some(entry) = self
             .unread
@@ -228,13 +247,15 @@ impl Sequence {
         self.members.insert(seq, key);
     }
 
-    /// Hands a row whose hook cannot be read to the scheduler, which reports and retries that.
+    /// Lets a row whose hook cannot be read go to the scheduler without a group. Its attempts then
+    /// report the error and retry the read.
     pub(crate) fn skip(&mut self, seq: Seq) {
         if self.unread.remove(&seq).is_some() {
             self.steps.push_back(Step::Deliver(seq));
         }
     }
 
+    /// Moves a row past the stage of the burst: into its chain, or to the scheduler.
     fn pass(&mut self, seq: Seq, key: Key) {
         if self.rules.is_ordered && !mutations::is("order_ignored") {
             self.members.insert(seq, Rc::clone(&key));
@@ -260,13 +281,15 @@ impl Sequence {
             let mut hooks = self.bursts.remove(&key)?.hooks;
             self.note_change(Some(&key), None);
             hooks.retain(|(_, seq)| self.members.remove(seq).is_some() && is_due(*seq));
-            // The ids of one core increase. A hook from quarantine has the id of its arrival.
+            // The newest hook has the highest ID, but not always the highest seq: a hook from
+            // quarantine is stored late, and keeps the ID of its arrival.
             hooks.sort_unstable();
             if mutations::is("debounce_keeps_oldest") {
                 hooks.reverse();
             }
             if let Some((newest, seq)) = hooks.pop() {
-                // First, so that after a crash no older hook is delivered without the newest following it.
+                // The older hooks are superseded before the newest is delivered. Otherwise a crash
+                // in between could deliver an older hook after the newest.
                 self.steps
                     .extend(hooks.iter().map(|(_, old)| Step::Supersede(*old, newest)));
                 self.pass(seq, key);
@@ -275,8 +298,9 @@ impl Sequence {
         self.steps.pop_front()
     }
 
-    /// Prepares a waiting row to become a dead letter: it takes no part in a burst, but keeps a place in the
-    /// order. Returns whether the row waits here.
+    /// Prepares a waiting row to be cancelled. It leaves its burst, so that it supersedes nothing,
+    /// but keeps its place in the order, so that its dead letter can block the group. Returns
+    /// whether the row waits here.
     pub(crate) fn withdraw(&mut self, seq: Seq) -> bool {
         if let Some(is_new) = self.unread.get_mut(&seq) {
             *is_new = false;
@@ -296,7 +320,8 @@ impl Sequence {
         !self.blocked.contains(&seq)
     }
 
-    /// Records that a row is finished, or is a dead letter.
+    /// Records that a row is finished or is a dead letter. If it was a head and does not block, the
+    /// next row of its chain may go.
     pub(crate) fn end(&mut self, seq: Seq, is_dead: bool) {
         let key = self.members.get(&seq).cloned();
         if !(is_dead && self.blocked.contains(&seq)) {
@@ -324,7 +349,8 @@ impl Sequence {
         }
     }
 
-    /// The first rows of the next `count` chains, in rotation. A purge or an erasure ends a row without notice.
+    /// The heads of the next `count` chains, in rotation. A purge or an erasure ends a row without
+    /// a call of [`Sequence::end`], so the caller must check them periodically.
     pub(crate) fn heads_to_check(&mut self, count: usize) -> Vec<Seq> {
         let from = self
             .checked
@@ -344,7 +370,8 @@ impl Sequence {
         self.unread.len() + self.members.len() - self.chains.len() + self.steps.len()
     }
 
-    /// The rows that wait only for their order. With `debounce`, they wait on purpose.
+    /// The number of rows that wait only for an earlier hook of their group. With `debounce`, rows
+    /// wait on purpose, so none is counted.
     pub(crate) fn followers(&self) -> usize {
         match self.rules.debounce {
             Some(_) => 0,
@@ -357,7 +384,8 @@ impl Sequence {
         &self.blocked
     }
 
-    /// Every row that it holds. The memory is freed in steps too, and a step that only does that is `None`.
+    /// Gives up every row. Freeing all the memory at once could block the core, so the iterator
+    /// frees it piece by piece, and yields `None` for a step that has done only that.
     pub(crate) fn into_rows(self) -> impl Iterator<Item = Option<Seq>> {
         let steps = self
             .steps

@@ -1,7 +1,26 @@
-//! Decides when the first row of a chain may go, given the other shards. No I/O and no clock. Decision 0013 explains it.
+//! Decides when the first row that this shard has of an ordered group may go, given the other
+//! shards.
 //!
-//! The caller *offers* each row that [`Sequence`] would deliver. It then waits for its replay's other parts, for the
-//! other shards to read their earlier hooks, and for its group's turn.
+//! Each hook has a *rank*, normally the stamp in its ID. For each group, a shard publishes its
+//! *group head*: the rank of its oldest hook that is unfinished, or whose result is not synced. The
+//! shard with the lowest head gets the group's *turn*. Decision 0013 describes the whole protocol.
+//!
+//! The caller *offers* each row that its [`Sequence`] would deliver. The row then waits for three
+//! things, in this order:
+//!
+//! 1. If it is replayed, the other shards' parts of the replay must have passed its ID.
+//! 2. The other shards must have read all their earlier hooks, which could be of the same group.
+//! 3. It must get the group's turn.
+//!
+//! Invariant: a group head stays published until the result of its hook is synced. Otherwise this
+//! could happen:
+//!
+//! 1. This shard delivers hook A, and withdraws its head.
+//! 2. Another shard delivers the next hook, B, and syncs that result.
+//! 3. The power fails. A's result is lost, so A is delivered again, after B.
+//!
+//! It does no I/O and reads no clock. Each ordered sink has one [`SharedOrder`] per shard, on the
+//! shard's core.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,8 +30,9 @@ use ankusa_wal::{Seq, ShardId, mutations};
 use super::sequence::{Change, Key, Sequence};
 use crate::routing::order::{CAUGHT_UP, GroupHead, NodeOrder, Rank, Seat, Token, Turn};
 
-/// The limit on the resent rows that are recognized by their mark. It is below the limit on chains, or two shards
-/// at that limit could wait for each other.
+/// A resent hook has a mark by which it is recognized after a restart. At most this many rows get a
+/// late stamp for that reason. The number is below the limit on chains, or two shards at that limit
+/// could wait for each other.
 const MARKED_MAX: usize = 10_000;
 
 /// The shard's rows of the sink.
@@ -23,17 +43,20 @@ pub(crate) struct Local<'a> {
     pub(crate) stamp_of: &'a dyn Fn(Seq) -> Option<u64>,
 }
 
-/// A row that has been stored long after it got its ID.
+/// The place of a row that was stored long after it got its ID, such as a resent hook. It goes last
+/// in its group.
 #[derive(Clone, Copy)]
 pub(crate) struct Late {
+    /// The stamp that ranks the row in place of that in its ID.
     pub(crate) stamp: u64,
-    /// Set if other shards store such rows too.
+    /// The replay that has stored the row, if other shards store rows for it too.
     pub(crate) replay: Option<u64>,
 }
 
-/// The rows of a group whose results may not be synced.
+/// Stands for the rows of a group that have ended, but whose results may not be synced.
 #[derive(Clone, Copy)]
 struct Ended {
+    /// The rank that the group head keeps until then.
     rank: Rank,
     /// The number of the sync that covers them.
     sync: u64,
@@ -41,6 +64,7 @@ struct Ended {
 
 #[derive(Default)]
 struct Group {
+    /// What this shard has published for the group.
     head: Option<GroupHead>,
     ended: Option<Ended>,
     /// The offered row, once it waits only for the turn.
@@ -52,27 +76,34 @@ struct Group {
 pub(crate) struct SharedOrder {
     node: Arc<NodeOrder>,
     shard: ShardId,
+    /// This shard's access to the heads that all shards have published for the sink.
     seat: Seat,
     groups: BTreeMap<Key, Group>,
+    /// The offered rows that do not have the turn yet.
     offered: BTreeSet<Seq>,
-    /// The offered rows that wait for other parts of a replay, by its ID and the stamps of their IDs.
+    /// Those in the first wait: by replay ID, and then by the stamps of their IDs.
     before_replay: BTreeMap<u64, BTreeSet<(u64, Seq)>>,
-    /// Those that wait for other shards to read, by the stamps of their ranks.
+    /// Those in the second wait, by the stamps of their ranks.
     before_reading: BTreeSet<(u64, Seq)>,
-    /// The groups to look at again.
+    /// The groups that must be looked at again, because their head or their turn may have changed.
     touched: VecDeque<Key>,
     late: BTreeMap<Seq, Late>,
-    /// The stamp of each ordinary row that directly follows a late one.
+    /// The stamp of each ordinary row that directly follows a late one. It limits the rank of the
+    /// late rows before it.
     after_late: BTreeMap<Seq, u64>,
-    /// The highest seq and the highest stamp that have been placed.
+    /// The highest seq whose hook has been read, and below, the highest stamp among those hooks.
     last_placed: Seq,
     highest_stamp: u64,
-    /// The groups whose results the next sync covers, and whether another shard waits for one of them.
+    /// The groups whose results the next sync covers.
     unsynced: Vec<Key>,
+    /// Whether another shard waits for one of them.
     is_sync_awaited: bool,
     syncs_begun: u64,
     syncs_ended: u64,
+    /// The version of the shared heads up to which the changes have been taken.
     seen_version: u64,
+    /// Keeps the node's counter of stamps from following a clock that goes back. It is held while
+    /// the sink has unfinished hooks.
     counter: Option<Token>,
 }
 
@@ -120,7 +151,8 @@ impl SharedOrder {
         true
     }
 
-    /// Holds the later hooks of other shards until this row has been read. `stamp` is that of its ID.
+    /// Notes a row whose group has not been read yet. The later hooks of other shards wait until it
+    /// has. `stamp` is that of its ID.
     pub(crate) fn add(&mut self, seq: Seq, stamp: u64, late: Option<Late>) {
         self.counter.get_or_insert_with(|| self.node.hold_counter());
         self.node.observe(stamp);
@@ -131,7 +163,8 @@ impl SharedOrder {
         }
     }
 
-    /// Call it for each row that has been read. A resent hook `is_marked`.
+    /// Call it for each row that has been read. A hook `is_marked` if it was resent, and then gets
+    /// a late stamp unless it has one.
     pub(crate) fn note_read(&mut self, seq: Seq, stamp: u64, is_marked: bool) {
         if seq <= self.last_placed {
             return;
@@ -166,7 +199,8 @@ impl SharedOrder {
                 original: 0,
             });
         };
-        // The rows behind it must not wait for hooks that came after them.
+        // On its own shard, a late row goes before the rows that were stored after it. It must
+        // therefore not rank later than they do, or they would wait for hooks that came after them.
         let next = self
             .after_late
             .range(seq..)
@@ -178,7 +212,8 @@ impl SharedOrder {
         })
     }
 
-    /// The rank of the first row of a group's chain. A hook that is gone holds its group until its end is reported.
+    /// The rank of the first row of a group's chain. If that hook has left the store, the group
+    /// keeps its published rank until the end is reported.
     fn chain_rank(&self, key: &Key, local: Local<'_>) -> Option<Rank> {
         let first = local.sequence.first(key).of_chain?;
         let published = || Some(self.groups.get(key)?.head?.rank);
@@ -200,7 +235,8 @@ impl SharedOrder {
         )
     }
 
-    /// Brings the heads up to date, and then lets the other shards pass the hooks that have been read.
+    /// Brings the group heads up to date, and only then tells the other shards that these hooks
+    /// have been read. In the opposite order, a hook would be invisible to them for a moment.
     pub(crate) fn publish(&mut self, changes: Changes, local: Local<'_>) {
         for Change { key, ended } in changes.0 {
             if let Some(seq) = ended {
@@ -212,7 +248,9 @@ impl SharedOrder {
         }
         let unread = local.sequence.first_unread().map(|seq| {
             let stamp = self.rank(seq, local).unwrap_or_default().stamp;
-            // Whatever was stored before an acknowledged hook is older than the hooks that must wait for that one.
+            // The first unread row may have an old stamp, but it was stored after the rows that
+            // have been read. Any hook that must wait for it is newer than those rows, so the bound
+            // need not be lower than their highest stamp.
             match seq > self.last_placed {
                 true => stamp.max(self.highest_stamp),
                 false => stamp,
@@ -227,6 +265,7 @@ impl SharedOrder {
         }
     }
 
+    /// Notes that a row has ended. Its group keeps its rank until the next sync has ended.
     fn note_end(&mut self, seq: Seq, key: Option<&Key>, local: Local<'_>) {
         self.offered.remove(&seq);
         if local.sequence.key_of(seq).is_none() && self.late.remove(&seq).is_some() {
@@ -246,11 +285,14 @@ impl SharedOrder {
             if before.is_none_or(|before| before.sync != sync) {
                 self.unsynced.push(Key::clone(key));
             }
-            // Makes `refresh` ask whether another shard waits.
+            // This makes `refresh` publish the head again, and so learn whether another shard waits
+            // for the sync.
             group.head = None;
         }
     }
 
+    /// Computes the group's head from its unsynced results, its chain and its burst, and publishes
+    /// it if it has changed.
     fn refresh(&mut self, key: &Key, local: Local<'_>) {
         let first = local.sequence.first(key);
         let of_burst = first.of_burst.and_then(|seq| self.rank(seq, local));
@@ -275,7 +317,9 @@ impl SharedOrder {
         }
     }
 
-    /// Returns true if the row may go at once: it has the turn already, or no known group.
+    /// Asks for the turn for the head of a chain. Returns true if the row may go at once, because
+    /// it has the turn already or no known group. Otherwise [`SharedOrder::advance`] returns it
+    /// later.
     pub(crate) fn offer(&mut self, seq: Seq, replay: Option<u64>, local: Local<'_>) -> bool {
         let Some(key) = local.sequence.key_of_head(seq) else {
             return true;
@@ -307,8 +351,9 @@ impl SharedOrder {
         self.before_reading.insert((rank.stamp, seq));
     }
 
-    /// Call it before an attempt. Returns true if the row must leave the scheduler instead, because another shard has
-    /// got an earlier one.
+    /// Call it before an attempt. Returns true if the row must leave the scheduler instead, because
+    /// another shard has got an earlier hook of its group since, for example from a replay. The row
+    /// is then offered again.
     pub(crate) fn gives_way(&mut self, seq: Seq, local: Local<'_>) -> bool {
         let Some((key, rank)) = self.key_and_rank(seq, local) else {
             return false;
@@ -356,6 +401,7 @@ impl SharedOrder {
         true
     }
 
+    /// Moves rows from the first wait to the second.
     fn pass_replays(&mut self, local: Local<'_>, now_ms: u64, budget: usize) {
         for (replay, mut rows) in std::mem::take(&mut self.before_replay) {
             let reached = self.node.replays.reached_beside(replay, self.shard, now_ms);
@@ -367,6 +413,7 @@ impl SharedOrder {
         }
     }
 
+    /// Moves rows from the second wait to the third.
     fn pass_reading(&mut self, local: Local<'_>, budget: usize) {
         if self.before_reading.is_empty() {
             return;
@@ -387,6 +434,7 @@ impl SharedOrder {
         }
     }
 
+    /// Queues the groups that other shards have changed.
     fn take_changed(&mut self, budget: usize) {
         let version = self.seat.version();
         if version == self.seen_version {
@@ -420,8 +468,9 @@ impl SharedOrder {
         Some(turn)
     }
 
-    /// Returns the groups whose results the caller must sync now. Unless another shard waits for one of them, that
-    /// happens only if it `is_due`.
+    /// Returns the groups whose results the caller must sync now, and then pass to
+    /// [`SharedOrder::end_sync`]. A sync begins at once if another shard waits for one of them, and
+    /// otherwise only if the periodic one `is_due`.
     pub(crate) fn begin_sync(&mut self, is_due: bool) -> Option<Unsynced> {
         let is_running = self.syncs_begun > self.syncs_ended;
         if is_running || self.unsynced.is_empty() || !(is_due || self.is_sync_awaited) {

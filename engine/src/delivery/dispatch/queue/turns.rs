@@ -1,6 +1,13 @@
-//! A queue of rows in which the groups take turns. Within a group, it is first in, first out.
+//! A queue of rows in which the groups take turns, so that one busy group does not delay the
+//! others.
 //!
-//! Groups are hashed into buckets, and two groups in one bucket share a turn. `sequence` compares their full values.
+//! A group is the hooks with the same value of `group_by`. Each group is hashed into a *bucket*,
+//! which is first in, first out. After each row, the next bucket has its turn. Two groups in one
+//! bucket share their turns. That affects only fairness: `debounce` and `ordered` compare the full
+//! values, in `sequence`.
+//!
+//! Invariant: no bucket is kept without rows, except the current one of an empty queue. Runs on the
+//! shard's core.
 
 use std::collections::VecDeque;
 
@@ -15,7 +22,7 @@ struct Bucket {
     rows: RowList,
 }
 
-/// A queue with one bucket needs no memory of its own.
+/// The current bucket is stored inline, so a queue with one bucket allocates nothing.
 #[derive(Default)]
 pub(crate) struct Turns {
     /// The bucket whose turn it is. Its list is empty only if the queue is.
@@ -24,6 +31,7 @@ pub(crate) struct Turns {
     count: u32,
 }
 
+/// The buckets that wait for their turn.
 #[derive(Default)]
 struct Others {
     order: VecDeque<u16>,
@@ -69,6 +77,7 @@ impl Turns {
         Some(row)
     }
 
+    /// Makes the next bucket the current one, if there is another.
     fn pass_turn(&mut self) {
         let Some(others) = &mut self.others else {
             return;

@@ -24,6 +24,7 @@ pub(crate) const DELAY_MS_MAX: u64 = ((SLOTS - 2) << (LEVEL_SHIFT * (LEVELS as u
 
 struct Level {
     slots: [RowList; SLOTS as usize],
+    /// One bit per slot, set if the slot has rows.
     occupied: [u64; WORDS],
 }
 

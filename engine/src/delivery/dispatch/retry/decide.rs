@@ -1,4 +1,11 @@
-//! Decides what becomes of a hook whose attempt has failed. Pure.
+//! Decides what becomes of a hook whose attempt has failed. It does no I/O and reads no clock.
+//!
+//! Normally a failure uses one of the hook's attempts and doubles its delay, and the last failure
+//! makes it a dead letter. The exceptions, which [`Reason`] lists, protect a good hook from a
+//! failure that is not its own, such as an outage or an overloaded consumer.
+//!
+//! The verdict depends only on the failure and the [`Circumstances`]. `tests/failures.txt` shows
+//! the result for each kind of failure.
 
 use ankusa_wal::state::ATTEMPTS_MAX;
 
@@ -8,7 +15,8 @@ use crate::delivery::dispatch::health::breaker::BreakerPolicy;
 use crate::delivery::dispatch::outcome::{Blame, Cause, FailedAttempt, IfPermanent, QUICK_RETRIES};
 use crate::delivery::dispatch::pace::Diagnosis;
 
-/// The later retries of a rejected hook are this many times `retry.max_ms` apart, and at most an hour.
+/// After its first quick retries, a hook that an adopted handler rejects waits this many times
+/// `retry.max_ms`, but at most an hour.
 const SLOW_RETRY_FACTOR: u64 = 12;
 /// The longest delay after an overload response without `Retry-After`. The pacer adds its own.
 const OVERLOAD_DELAY_MS_MAX: u64 = 1_000;
@@ -25,20 +33,23 @@ pub(crate) struct Circumstances {
     pub(crate) age_ms: u64,
     /// The breaker was open during the attempt.
     pub(crate) was_sink_failing: bool,
+    /// The handler has rejected several hooks in a row, so the cause is probably not in this one.
     pub(crate) rejects_every_hook: bool,
-    /// The pacer's view, unless the hook has been refused so often that the load does not excuse it.
+    /// Whether the pacer takes the failure for overload. It is empty if the hook has been refused
+    /// so often that it is probably bad itself.
     pub(crate) load: Diagnosis,
     /// How often the consumer has refused the hook for its load.
     pub(crate) refusals: u32,
     /// Hooks of its ordered group wait behind it.
     pub(crate) has_followers: bool,
-    /// They do, and no delivery to the sink succeeds.
+    /// Hooks wait behind it, and no delivery to the sink succeeds.
     pub(crate) stalls_group: bool,
     /// For how long every attempt has failed, if that counts as an outage.
     pub(crate) outage_ms: Option<u64>,
-    /// The attempt came before its usual time.
+    /// The attempt came before the end of the hook's delay, because the sink seemed to be back.
     pub(crate) is_early: bool,
-    /// For a try in the breaker's first open period, the rest of that period.
+    /// Set if the attempt was one of the tries that a breaker adds to its first open period: the
+    /// rest of that period.
     pub(crate) ahead_ms: Option<u64>,
     /// 64 random bits.
     pub(crate) random: u64,
@@ -60,13 +71,18 @@ struct Retry {
 /// Why a hook is retried. The first that applies is taken.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {
+    /// The consumer is overloaded, so the attempt does not count.
     Overload,
     AttemptsLeft,
-    /// The breaker needs several failed hooks, so an outage would make a dead letter of one hook after another.
+    /// The hook is not at fault, and holds up its ordered group while nothing succeeds. The breaker
+    /// opens only after several hooks have failed, so an outage would otherwise make a dead letter
+    /// of one hook after another.
     GroupInOutage,
+    /// Every attempt has failed for `failing_ms`, and the sink's `outage_ms` has not passed.
     Outage {
         failing_ms: u64,
     },
+    /// The last attempt came early, so the hook gets another after its full delay.
     Early,
 }
 
@@ -91,16 +107,19 @@ pub(crate) fn decide(failure: FailedAttempt, of: &Circumstances) -> Decided {
     let retry = match reason {
         Reason::Overload => overload_retry(failure, of),
         Reason::AttemptsLeft => usual,
-        // The hook keeps one attempt.
+        // The hook has no attempts left, so it gets its last one back.
         Reason::GroupInOutage | Reason::Outage { .. } | Reason::Early => Retry {
             attempts: used - 1,
             delay_ms: of.retry.delay_ms(used, of.random),
         },
     };
-    // A hook that its handler cannot process moves on to longer delays, unless it has few attempts left.
+    // An early attempt is normally free. After a 500, the hook is probably at fault, so the attempt
+    // counts and the hook moves on to longer delays. It is still free if the hook has few attempts
+    // left.
     let is_free = of.is_early
         && (failure.meaning.blame != Blame::Error || is_scarce(of.attempt, of.retry.attempts_max));
-    // The hook of an added try is due again when the breaker would have released it.
+    // After an added try, the hook is due again no later than the breaker would have released it
+    // without that try.
     let longest_ms = of.ahead_ms.map_or(u64::MAX, |ms| {
         ms.max(failure.retry_after_ms.unwrap_or(0)).max(1)
     });
@@ -120,11 +139,14 @@ pub(crate) fn decide(failure: FailedAttempt, of: &Circumstances) -> Decided {
     }
 }
 
-/// Whether bringing this attempt forward would shorten the hook's retries noticeably.
+/// Whether the attempt is in the second half of the hook's attempts. The delays are long by then,
+/// so using one early would noticeably shorten the time for which the hook is retried.
 pub(crate) fn is_scarce(attempt: u32, attempts_max: u32) -> bool {
     2 * attempt >= attempts_max
 }
 
+/// Whether a permanent failure should be retried after all, because every hook would get it. That
+/// is so after a token has expired or a route was removed, for example.
 fn may_concern_every_hook(failure: FailedAttempt, is_rejected: bool, of: &Circumstances) -> bool {
     (is_rejected && of.rejects_every_hook)
         || (of.was_sink_failing && failure.meaning.if_permanent == IfPermanent::Counts)
@@ -139,8 +161,9 @@ fn usual_retry(failure: FailedAttempt, of: &Circumstances) -> Retry {
         .pause_ms()
         .filter(|ms| *ms > 0)
         .unwrap_or(backoff_ms);
-    // A short Retry-After must not use up the attempts sooner than the backoff would. The attempt counts with
-    // probability delay / backoff, which needs no state per row.
+    // A short `Retry-After` must not use up the attempts sooner than the backoff would. If it asks
+    // for one second when the backoff is ten, the attempt counts with a probability of one in ten.
+    // That needs no state per row.
     let counts = of.attempt == 1 || of.random % backoff_ms < delay_ms;
     Retry {
         attempts: of.attempt - u32::from(!counts),
@@ -164,14 +187,16 @@ fn overload_retry(failure: FailedAttempt, of: &Circumstances) -> Retry {
 
 /// The attempts that the hook has used, if it has none left.
 fn exhausted_at(usual: Retry, is_rejected: bool, of: &Circumstances) -> Option<u32> {
-    // An open breaker lets first attempts through. With a limit of one attempt, they would turn the whole backlog
-    // into dead letters.
+    // An open breaker can let first attempts through. With a limit of one attempt, they would turn
+    // the whole backlog into dead letters, so such an attempt is never the last.
     let is_exempt = of.was_sink_failing && of.attempt == 1;
     if of.attempt >= of.retry.attempts_max.min(ATTEMPTS_MAX.into()) && !is_exempt {
         return Some(of.attempt);
     }
-    // The retries of a rejected hook end once they have lasted as long as the usual ones would. Both conditions
-    // are needed: a replayed hook is old, and other failures use attempts more quickly.
+    // A rejected hook is retried slowly, so it would take far longer to use all attempts. Its
+    // retries end once they have lasted as long as the usual ones would. That needs both its age
+    // and its attempts: a replayed hook is old from the start, and other failures use attempts more
+    // quickly.
     let period_ms = u64::from(of.retry.attempts_max) * of.retry.delay_ms(ATTEMPTS_MAX.into(), 0);
     let rejections_max = u64::from(QUICK_RETRIES) + period_ms / slow_retry_ms(&of.retry);
     (is_rejected && u64::from(usual.attempts) > rejections_max && of.age_ms >= period_ms)
@@ -180,7 +205,8 @@ fn exhausted_at(usual: Retry, is_rejected: bool, of: &Circumstances) -> Option<u
 
 /// `None` if the hook becomes a dead letter.
 fn reason(failure: FailedAttempt, is_exhausted: bool, of: &Circumstances) -> Option<Reason> {
-    // One bad hook also stops all successes of an ordered sink, so that needs an open breaker.
+    // A single bad hook at the head of an ordered group also prevents all successes. For such a
+    // hook, that counts as an outage only if the breaker is open too.
     let outage_ms = (of.outage_ms)
         .filter(|ms| *ms < of.sink.outage_ms && (of.was_sink_failing || !of.has_followers));
     if of.load.is_overload || (of.load.is_undecided && is_exhausted) {
@@ -196,6 +222,7 @@ fn reason(failure: FailedAttempt, is_exhausted: bool, of: &Circumstances) -> Opt
     }
 }
 
+/// The lower bound of the delay, which the reason for the retry or the kind of failure can impose.
 fn shortest_delay_ms(
     failure: FailedAttempt,
     reason: Reason,
@@ -208,7 +235,8 @@ fn shortest_delay_ms(
     let for_reason = match reason {
         // Waiting for as long as the outage has lasted doubles the delay.
         Reason::Outage { failing_ms } => failing_ms.min(of.retry.max_ms),
-        // The hook may be at fault, so its last attempt only waits as for an open breaker.
+        // The hook holds up its group, and either it or an outage may be at fault. Before its last
+        // attempt, it waits as long as an open breaker would, so that a short outage can end.
         Reason::Overload | Reason::AttemptsLeft
             if of.stalls_group && blame != Blame::Innocent && is_before_last =>
         {
@@ -228,6 +256,8 @@ fn slow_retry_ms(retry: &RetryPolicy) -> u64 {
     (SLOW_RETRY_FACTOR * retry.max_ms).clamp(1, RETRY_AFTER_MS_MAX)
 }
 
+/// The delay after an adopted handler has rejected the hook. It grows fourfold at first, and is
+/// then the slow one.
 fn rejection_delay_ms(of: &Circumstances) -> u64 {
     let slow_ms = slow_retry_ms(&of.retry);
     let delay_ms = match of.attempt {

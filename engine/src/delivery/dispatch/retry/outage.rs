@@ -1,9 +1,22 @@
-//! Decides which rows need not wait for their next retry, because their sink is back. Pure.
+//! Decides which failed rows need not wait for their next retry, because their sink is back.
 //!
-//! A handler gets no request that is not a hook, so only two things show the end of an outage:
+//! The node sends a handler no health checks, because many handlers would run their code for them.
+//! Only two signs therefore show the end of an outage:
 //!
-//! - A connection succeeds after one has failed.
-//! - An adopted handler accepts a hook after several have failed in a row. A single one may be at fault itself.
+//! - A *probe*, which is a connection without a request, succeeds after one has failed.
+//! - An adopted handler accepts a hook after a *run* of at least two failed hooks. A single failed
+//!   hook may be at fault itself.
+//!
+//! A row that is retried because of such a sign has an *early retry*.
+//!
+//! Invariant: a hook that crashes its handler gets only a few early retries. Otherwise this would
+//! never end:
+//!
+//! 1. The hook crashes the handler, and other hooks fail too.
+//! 2. The handler restarts, and accepts a hook. That looks like the end of an outage.
+//! 3. The hook is retried at once, and crashes the handler again.
+//!
+//! Each lane has one [`Outage`]. It does no I/O and reads no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,31 +28,39 @@ use crate::delivery::dispatch::outcome::{Blame, Early, FailedAttempt, Probe};
 
 /// The limit of each table of rows. Further rows keep their delay.
 const ROWS_MAX: usize = 4096;
-/// A hook that crashes its handler causes an outage and a recovery with each attempt.
+/// A row gets no further early retry after this many have failed.
 const EARLY_FAILURES_MAX: u8 = 3;
 
 /// The signs for which a failed row waits.
 #[derive(Default, PartialEq, Eq)]
 struct Waiting {
+    /// A successful probe releases the row.
     for_connection: bool,
-    /// Set if the row has failed in the current run: whether the end of the run releases it.
+    /// Set if the row has failed in the current run. The value says whether the end of the run
+    /// releases it.
     in_run: Option<bool>,
     /// Only `outage_ms` keeps the row from becoming a dead letter, so any success releases it.
     is_suspended: bool,
 }
 
-/// The early retries of a row. Unlike [`Waiting`], they outlast an outage.
+/// The early retries of a row. Unlike [`Waiting`], this record outlasts an outage, and ends with
+/// the row.
 #[derive(Default)]
 struct EarlyRetries {
+    /// How many of them have failed.
     failures: u8,
+    /// The row has been released, so its next attempt is early.
     is_pending: bool,
-    /// An early attempt has failed, although another hook had succeeded since the attempt before it.
+    /// An early attempt has failed, although another hook had succeeded since the attempt before
+    /// it. The hook is then probably at fault, and has run once more than `max_attempts` allows.
     has_extra_run: bool,
-    /// The row has failed in a long outage. Its delay is then long too, and a handler can be slow to come back.
+    /// The row has failed in a long outage. It may then have more than one extra run, because its
+    /// delay is long, and a handler can fail again while it is starting.
     has_seen_outage: bool,
 }
 
 impl EarlyRetries {
+    /// Whether the row has had the one extra run that a suspect hook gets.
     fn is_spent(&self) -> bool {
         self.has_extra_run && !self.has_seen_outage
     }
@@ -47,17 +68,21 @@ impl EarlyRetries {
 
 /// The state of the sink when an attempt has failed.
 pub(crate) struct Timing {
-    /// The breaker has tried the hook sooner than `breaker_open_ms` would.
+    /// The attempt was the breaker's test of the sink, and came sooner than `breaker_open_ms` after
+    /// the opening.
     pub(crate) is_early_probe: bool,
-    /// Nothing has succeeded for that long.
+    /// Nothing has succeeded for `breaker_open_ms`.
     pub(crate) is_long_outage: bool,
 }
 
 /// The state of one sink on one shard.
 #[derive(Default)]
 pub(crate) struct Outage {
+    /// Whether the driver runs a task that watches this outage.
     pub(crate) has_task: bool,
+    /// How the sink is being probed.
     pub(crate) probe: Probe,
+    /// The run to which `waiting` refers. Another shard may have ended it since.
     run: Run,
     waiting: BTreeMap<RowId, Waiting>,
     early: BTreeMap<RowId, EarlyRetries>,
@@ -70,7 +95,7 @@ impl Outage {
         self.probe != Probe::No || !self.waiting.is_empty()
     }
 
-    /// `None` at the limit.
+    /// The row's entry in `waiting`, which is added if necessary. `None` if that table is full.
     fn record(&mut self, row: RowId) -> Option<&mut Waiting> {
         (self.waiting.len() < ROWS_MAX || self.waiting.contains_key(&row))
             .then(|| self.waiting.entry(row).or_default())
@@ -87,6 +112,7 @@ impl Outage {
         });
     }
 
+    /// Notes that the row has used all its attempts, and is kept only because of the outage.
     pub(crate) fn suspend(&mut self, row: RowId) {
         if let Some(wait) = self.record(row) {
             wait.is_suspended = true;
@@ -108,7 +134,7 @@ impl Outage {
         }
     }
 
-    /// `None` at the limit.
+    /// The row's entry in `early`, which is added if necessary. `None` if that table is full.
     fn early_retries(&mut self, row: RowId) -> Option<&mut EarlyRetries> {
         (self.early.len() < ROWS_MAX || self.early.contains_key(&row))
             .then(|| self.early.entry(row).or_default())
@@ -187,6 +213,7 @@ impl Outage {
         self.early.remove(&row);
     }
 
+    /// Notes the signs for which a row waits after this failure.
     pub(crate) fn note_failure(
         &mut self,
         row: RowId,
@@ -228,13 +255,15 @@ impl Outage {
         }
     }
 
-    /// Catches up with the successes of all shards.
+    /// Takes over the node's current run, which a success on any shard can have ended.
     pub(crate) fn follow(&mut self, shared: &SharedFailures) {
         if !self.waiting.is_empty() {
             self.enter(shared.current().run);
         }
     }
 
+    /// Makes `run` the current one. If the previous run has ended and was an outage, its rows are
+    /// released.
     fn enter(&mut self, run: Run) {
         let before = std::mem::replace(&mut self.run, run);
         if run.number != before.number {

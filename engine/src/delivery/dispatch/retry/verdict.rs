@@ -1,4 +1,7 @@
-//! The next state of a row after an attempt. `decide` chooses it.
+//! The result of the decision after an attempt, and the options of a sink that affect it.
+//!
+//! A [`Verdict`] is the next state of a row, which the driver must store. `decide` chooses it. The
+//! codes of [`DeadReason`] are part of the storage format, and must not change.
 
 use crate::config::handler::HandlerRules;
 use crate::delivery::dispatch::health::added_tries::FIRST_TRY_MS;
@@ -8,15 +11,18 @@ use crate::delivery::dispatch::outcome::Probe;
 /// The retry settings of a sink that [`RetryPolicy`] does not have.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RetryOptions {
-    /// For how long an outage suspends the limit on attempts.
+    /// While every attempt to the sink fails, its hooks do not run out of attempts, for up to this
+    /// long.
     pub(crate) outage_ms: u64,
     /// The shortest delay after a timeout, because the consumer may still be processing the hook.
     pub(crate) timeout_delay_ms: u64,
+    /// What is known about a handler that was written for its provider.
     pub(crate) handler: HandlerRules,
-    /// Whether the node looks for the end of an outage. If not, the operator's breaker times apply.
+    /// Whether the node looks for the end of an outage. It does not if the operator has set the
+    /// breaker's times, which then apply as they are.
     pub(crate) is_probed: bool,
     pub(crate) is_broker: bool,
-    /// Whether the breaker tries hooks during its first open period.
+    /// Whether the breaker also tries hooks during its first open period.
     pub(crate) adds_tries: bool,
 }
 
@@ -26,18 +32,20 @@ impl RetryOptions {
         self.is_probed && self.handler.is_adopted
     }
 
-    /// The probe that follows a failure, given that of the table.
+    /// How this sink is probed after a failure. `usual` is what the table of failures says.
     pub(crate) fn probe(&self, usual: Probe) -> Probe {
         match usual {
             _ if !self.is_probed => Probe::No,
-            // A broker's client can report one unreachable server while others answer the probe.
+            // A broker's client can report that one server is unreachable while others answer the
+            // probe. A probe that succeeds then proves nothing, unless one has failed before.
             Probe::Login | Probe::Yes if self.is_broker => Probe::Twice,
             Probe::Login => Probe::No,
             probe => probe,
         }
     }
 
-    /// The sink's breaker settings, given the node's.
+    /// The sink's breaker settings, given the node's. An adopted handler is usually down only for a
+    /// deploy, so its first open period is short.
     pub(crate) fn breaker(&self, mut node: BreakerPolicy) -> BreakerPolicy {
         if self.recovers_early() {
             node.open_ms = FIRST_TRY_MS;

@@ -1,7 +1,12 @@
-//! The rows whose requests wait for a reply. They obey what the operator and the consumer have asked for: a
-//! pause, `Retry-After`, `rate` and a fixed `concurrency`. They pass the limits that the node has estimated,
-//! because the provider would have sent these requests to the consumer directly. A decision cannot be made later, so it
-//! also passes `Retry-After`.
+//! Gives priority to *awaited* rows, whose provider's request waits for the consumer's answer.
+//!
+//! Such a row goes ahead of its sink's backlog. It obeys what the operator and the consumer have
+//! asked for: a pause, `Retry-After`, `rate` and a fixed `concurrency`. It passes the limits that
+//! the node has only estimated: the breaker, the adaptive rate and `concurrency: auto`. Without the
+//! node, the provider would have sent the request to the consumer directly. A decision cannot be
+//! made later, so it also passes `Retry-After`.
+//!
+//! Runs on the shard's core.
 
 use ankusa_wal::SinkNo;
 
@@ -10,7 +15,8 @@ use super::{LaneState, Place, RowId, Scheduler};
 use crate::delivery::dispatch::queue::ready::{is_awaited, is_retry};
 
 impl Scheduler {
-    /// Moves a ready, untried row to the queue `to`: ahead of its sink's backlog, or behind it again.
+    /// Moves a ready row that has not failed yet to the queue `to` of its lane. That puts it ahead
+    /// of the backlog when a request begins to wait, and behind it again when the request gives up.
     pub(crate) fn requeue(&mut self, row: RowId, to: usize) {
         if let Some(at) = self.links.find(row.0)
             && let Place::Ready {
@@ -26,7 +32,8 @@ impl Scheduler {
             lane.ready.remove(&mut self.links, at, from, bucket);
             lane.ready.push_to(to, &mut self.links, row.0, sink, bucket);
             if is_awaited(to) {
-                // What has stopped the backlog may not apply to this row.
+                // The lane may have stopped at a limit that does not apply to this row, so it must
+                // try again.
                 lane.full = false;
                 lane.pace.waiting = Waiting::None;
             }
@@ -34,8 +41,11 @@ impl Scheduler {
         }
     }
 
-    /// Adapts the automatic limit to a decision that has `used` this part of its time. At most `awaited` of
-    /// the attempts in flight have a waiting request.
+    /// Adapts `concurrency: auto` to a decision that has `used` this part of its time, from 0 to 1.
+    ///
+    /// A slow decision may be waiting behind the backlog's attempts, in the consumer's own queue.
+    /// The limit is then halved, and fast decisions raise it again. That helps only if the backlog
+    /// has attempts in flight, that is, if there are more attempts than the `awaited` requests.
     pub(crate) fn note_decision_time(
         &mut self,
         sink: SinkNo,
@@ -54,7 +64,8 @@ impl Scheduler {
         }
     }
 
-    /// Whether the first row of `queue` may exceed the automatic limit of its sink.
+    /// Whether the first row of `queue` may exceed its sink's `concurrency: auto`. Even awaited
+    /// rows stay below the highest value that this limit can have.
     pub(super) fn may_exceed_limit(&mut self, sink: SinkNo, queue: usize) -> bool {
         let max = self.auto_limit_max();
         is_awaited(queue)

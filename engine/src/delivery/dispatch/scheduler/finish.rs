@@ -1,4 +1,12 @@
-//! Ends an attempt: tells the pacer, the breaker and the sink's records, and schedules the retry.
+//! Ends an attempt: tells the pacer, the sink's records and the breaker, and schedules the retry.
+//!
+//! The order matters. The pacer comes first, because a failure that it diagnoses as overload
+//! neither uses an attempt nor opens the breaker. The verdict comes before the breaker, because it
+//! depends on whether the sink was failing during the attempt.
+//!
+//! Invariant: each [`Start`] is consumed by exactly one method of this file, which frees its place
+//! in every limit. The row is then either scheduled again or has left the scheduler. Runs on the
+//! shard's core.
 
 use super::lanes::LaneState;
 use super::pacing::Finding;
@@ -13,15 +21,15 @@ use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
 /// Why a delivery has no retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoRetry {
-    /// A decision whose request waits, or which an operator replays.
+    /// A decision, such as a card authorization, whose request waits or which an operator replays.
     Decision,
-    /// A decision whose provider has received the handler's 4xx.
+    /// A decision that the handler has refused with a 4xx, which the provider has received.
     Refused,
     /// A decision whose request has ended. It is not sent.
     Expired,
-    /// A test hook without the signature that the handler checks.
+    /// A test hook that lacks the provider's signature, which the handler checks.
     UnsignedTest,
-    /// An event that `send` has made up, and that the handler cannot process.
+    /// An event that `ankusa send` has made up, and that the handler cannot process.
     RejectedTest,
 }
 
@@ -100,7 +108,8 @@ impl Scheduler {
         let rejects_every_hook = results.rejects_every_hook();
         let stalls_group =
             start.has_followers && (was_sink_failing || lane.gate.has_counted(start.row));
-        // The hook that waits behind this one cannot show the outage itself.
+        // An outage is recognized by the failures of two hooks. The next hook of this group cannot
+        // be tried, so a repeated failure of this one counts in its place.
         if stalls_group && failure.early() != Early::Never {
             results.failures.add_to_run();
         }
@@ -111,6 +120,8 @@ impl Scheduler {
             results.note_slow_timeout(now_ms);
         }
         results.note_redirect(Some(failure.cause), start.attempt);
+        // A handler that rejects an event type which it does not use is not broken, so that does
+        // not count toward the sink's share of rejections.
         if start.is_unwanted_type {
             results.failures.begin(now_ms);
         } else {
@@ -165,7 +176,8 @@ impl Scheduler {
         let is_unseen = result
             .failure()
             .is_some_and(|failure| !failure.meaning.was_seen);
-        // An added try uses no attempt, unless the handler may have run.
+        // The open breaker has sent this decision as one of its added tries, which use no attempt.
+        // The handler has not seen the decision, so it can safely be sent again.
         if no_retry == NoRetry::Decision && is_unseen && start.ticket.held_until_ms.is_some() {
             return self.finish_undelivered(start, result, now_ms, 0);
         }
@@ -185,7 +197,8 @@ impl Scheduler {
             }
             NoRetry::Decision => {
                 results.note(result, false, now_ms);
-                // A decision has a short deadline and its own code, so events may still succeed.
+                // A decision has a short deadline and runs other code than events do. If the
+                // handler has seen it, its failure therefore does not count against the sink.
                 match result.failure() {
                     Some(failure) if failure.meaning.was_seen => ForSink::NOTHING,
                     _ => result.for_sink(lane.retry_options.handler),
@@ -209,7 +222,8 @@ impl Scheduler {
         self.end_attempt(start, Attempted::of(outcome).for_sink(handler), now_ms);
     }
 
-    /// Ends an attempt whose row leaves the scheduler.
+    /// Ends an attempt whose row leaves the scheduler, and tells the pacer and the breaker
+    /// `for_sink`.
     pub(crate) fn end_attempt(&mut self, start: Start, for_sink: ForSink, now_ms: u64) {
         let sink = start.sink;
         self.sync(sink, now_ms);
@@ -219,7 +233,7 @@ impl Scheduler {
         self.lanes.refresh(sink);
     }
 
-    /// Frees the attempt's place in the windows and reports its result to the sink's gate.
+    /// Frees the attempt's place in every limit, and reports its result to the sink's breaker.
     fn release(&mut self, start: Start, for_sink: ForSink, finding: Finding, now_ms: u64) {
         let Start {
             row,

@@ -1,5 +1,12 @@
-//! Keeps the scheduler's timers and turns consistent with the lanes' gates, and implements
-//! "retry now". Runs on the shard's core.
+//! Keeps the scheduler in step with the lanes' gates, and lets a sink's waiting rows be retried at
+//! once.
+//!
+//! A lane's [`Gate`] has its breaker and its `Retry-After` pause. Attempts, the passing of time and
+//! other shards all change it.
+//!
+//! Invariant: the result of an attempt, a timer and the news from other shards reach a gate only
+//! through [`Scheduler::change_gate`]. That sets the timer for the end of a wait, and puts the lane
+//! back into the rotation. A lane would otherwise stay stopped. Runs on the shard's core.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -13,13 +20,13 @@ use crate::delivery::dispatch::health::gate::Gate;
 use crate::delivery::dispatch::health::results::Symptoms;
 use crate::delivery::dispatch::health::shared::SinkHealth;
 
-/// A "retry now" in progress. A timer wheel cannot be searched by sink, so it is replaced, and the
-/// old one is emptied in slices.
+/// The rows that [`Scheduler::make_due`] has yet to move. A timer wheel cannot be searched by sink,
+/// so the scheduler starts a new wheel, and empties the old one a slice at a time.
 #[derive(Default)]
 pub(super) struct Expedited {
     /// Replaced wheels that still have rows.
     pub(super) wheels: Vec<Wheel>,
-    /// Sinks whose rows become ready. Other rows move to the current wheel.
+    /// The sinks whose rows become ready. The rows of other sinks move to the current wheel.
     sinks: Vec<SinkNo>,
 }
 
@@ -48,7 +55,8 @@ impl Scheduler {
         &self.lanes.get_mut(sink).gate.health
     }
 
-    /// `None` if this shard has not used the sink, and so does not share its state.
+    /// What `status` reports about the sink. `None` if this shard has not used the sink, and so
+    /// does not share its state.
     pub(crate) fn symptoms(&self, sink: SinkNo) -> Option<Symptoms> {
         let lane = self.lanes.get(sink)?;
         matches!(lane.state, LaneState::Live(_)).then(|| lane.gate.health.results.symptoms())
@@ -70,6 +78,8 @@ impl Scheduler {
             let old = std::mem::replace(&mut self.wheel, Wheel::new(now_ms));
             self.wheel.id = old.id;
             self.expedited.wheels.push(old);
+            // A row's place names its wheel by this ID, so the new wheel needs one that no other
+            // has.
             while self
                 .expedited
                 .wheels
@@ -138,7 +148,8 @@ impl Scheduler {
                 self.open_breakers.push(sink);
             } else if gate.state() == BreakerState::Closed {
                 self.open_breakers.retain(|open| *open != sink);
-                // A handler that has rejected hooks was not down.
+                // A consumer that was down gets its backlog slowly. One that has only rejected
+                // hooks was up all the time.
                 if !gate.health.results.was_last_failure_rejection() {
                     self.ramp(sink, now_ms);
                 }
@@ -169,6 +180,7 @@ impl Scheduler {
         true
     }
 
+    /// Resets the lane's gate, and connects it to `health`.
     fn attach(&mut self, sink: SinkNo, health: Arc<SinkHealth>) {
         self.change_gate(sink, self.now_ms, |gate, _| gate.attach(health));
         // No delivery has shown that the sink works, so the breaker may hold these rows again.

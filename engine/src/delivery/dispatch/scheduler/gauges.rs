@@ -1,4 +1,7 @@
-//! Dispatch gauges, summed over the shards of a core and written to its metrics.
+//! The gauges of dispatch that describe a whole core, such as its waiting rows and dead letters.
+//!
+//! For each sample, the core takes the [`Gauges`] of each of its shards, adds them, and writes the
+//! result to its metrics. Counts are summed, and ages take the highest value.
 
 use super::Counts;
 use crate::platform::metrics::{CoreMetrics, Metric};
@@ -25,6 +28,7 @@ impl Gauges {
         mine.inflight.rows += its.inflight.rows;
         mine.inflight.bytes += its.inflight.bytes;
         mine.held_count += its.held_count;
+        // Every shard has the same paused sinks, so a sum would count each several times.
         mine.paused_sinks_count = mine.paused_sinks_count.max(its.paused_sinks_count);
         mine.open_breakers_count += its.open_breakers_count;
         self.dead_count += other.dead_count;

@@ -1,14 +1,20 @@
-//! Fair scheduling between tenants and sinks, by deficit round robin.
+//! Shares a shard's attempts fairly between tenants, and between the sinks of a tenant.
 //!
-//! A lane is the queue of one sink on this core. It is identified by the sink number and belongs to one
-//! tenant. There are two levels of rings: one of tenants, and one of lanes per tenant. Each turn grants a
-//! quantum of bytes. A row costs its size plus a fixed amount, so that the number of rows counts too. A lane
-//! or tenant that cannot start anything (empty, paused, breaker open, window full) leaves its ring and does
-//! not slow down the others.
+//! A *lane* is the queue of one sink on this shard, and belongs to one tenant. The algorithm is
+//! deficit round robin on two levels. The tenants take turns in one *ring*, and the lanes of each
+//! tenant in another. A turn grants a fixed credit of bytes, and lasts until rows have used it up.
+//! A row costs its size plus a fixed amount, so that the number of rows counts too.
 //!
-//! Invariants: a lane that has ready rows and may start one is on its tenant's ring. A tenant that is within
-//! its share and has such a lane is on the tenant ring. Other entries are removed when their turn comes. Runs
-//! on the shard's core.
+//! A lane or tenant that cannot start anything leaves its ring, and does not slow down the others.
+//! For example, it may be empty, paused or at a limit.
+//!
+//! Invariants:
+//!
+//! - A lane that has ready rows and may start one is on its tenant's ring.
+//! - A tenant that is within its share and has such a lane is on the ring of tenants.
+//!
+//! [`Lanes::refresh`] restores both after a change. Entries that need not be on a ring are removed
+//! when their turn comes. Runs on the shard's core.
 
 use ankusa_wal::SinkNo;
 
@@ -97,13 +103,16 @@ pub(crate) struct Lane {
     pub(crate) state: LaneState,
     /// The owning tenant. It is kept after the sink is removed.
     tenant: TenantNo,
+    /// The breaker and the `Retry-After` pause.
     pub(crate) gate: Gate,
     pub(crate) pace: LanePace,
     pub(crate) ready: ReadyRows,
     pub(crate) retry_options: RetryOptions,
+    /// The failed rows that wait for a sign that the sink is back.
     pub(crate) outage: Outage,
-    /// When the backlog began, and when a row of it last started.
+    /// When the lane last went from having no ready rows to having some.
     pub(crate) waiting_since_ms: u64,
+    /// When a row of the backlog last started. Awaited rows do not count.
     pub(crate) started_ms: u64,
     /// Whether the sink's source has `group_by`.
     pub(crate) is_grouped: bool,
@@ -111,8 +120,10 @@ pub(crate) struct Lane {
     /// Rows in flight that have failed before.
     pub(crate) retries_inflight: u32,
     pub(crate) inflight: Load,
+    /// The credit that is left in the lane's turn. A large row can make it negative.
     pub(crate) deficit: i64,
-    /// The next row did not fit the sink's window.
+    /// The next row did not fit within the sink's limits. The lane waits until an attempt ends or a
+    /// shared limit has room.
     pub(crate) full: bool,
     /// All shards together have reached the sink's limit on concurrent retries.
     pub(crate) retries_full: bool,
@@ -160,14 +171,16 @@ impl Lane {
         }
     }
 
-    /// The adaptive limit on the node's attempts in flight. A breaker probe may exceed it.
+    /// The pacer's limit on the sink's attempts in flight, on all shards. The hook that a half-open
+    /// breaker tries may exceed it.
     pub(crate) fn window(&self) -> u32 {
         let window = self.gate.health.pacer.window();
         let window = window.filter(|_| self.gate.state() != BreakerState::HalfOpen);
         window.unwrap_or(u32::MAX)
     }
 
-    /// `config` with the current limit of `concurrency: auto`.
+    /// Returns `config`, with the current limit of `concurrency: auto` in place of the configured
+    /// one.
     pub(crate) fn in_force(&self, mut config: LaneConfig) -> LaneConfig {
         if let Some(auto) = &self.pace.auto
             && let Some(limit) = auto.origin_limit()
@@ -177,7 +190,8 @@ impl Lane {
         config
     }
 
-    /// The limit on the sink's attempts, after those of the sinks that share its automatic limit.
+    /// The limit on the sink's attempts. Sinks with the same origin share one automatic limit, so
+    /// this is what the others leave of it.
     pub(crate) fn concurrency(&self, config: LaneConfig) -> u32 {
         let limit = self.in_force(config).concurrency;
         self.pace
@@ -186,7 +200,7 @@ impl Lane {
             .map_or(limit, |auto| auto.allowance(limit))
     }
 
-    /// Call it before a row becomes ready.
+    /// Notes when the lane's backlog began. Call it before a row becomes ready.
     pub(crate) fn note_arrival(&mut self, now_ms: u64) {
         if self.ready.count() == 0 {
             self.waiting_since_ms = self.waiting_since_ms.max(now_ms);
@@ -197,7 +211,8 @@ impl Lane {
         self.ready.count() > 0 && self.next_queue().is_some()
     }
 
-    /// The queue whose first row may start now.
+    /// The queue whose first row may start now. Decisions go first, then other awaited rows, and
+    /// then the backlog.
     pub(crate) fn next_queue(&self) -> Option<usize> {
         let config = match self.state {
             LaneState::Unknown => return None,
@@ -218,7 +233,8 @@ impl Lane {
         if has_room && self.ready.head(AWAITED).is_some() {
             return Some(AWAITED);
         }
-        // The probe may start even if hanging attempts fill the window.
+        // A half-open breaker tries one hook, even if attempts that hang have used up the
+        // concurrency.
         if self.gate.state() == BreakerState::HalfOpen {
             return self.ready.least_tried();
         }
@@ -228,7 +244,8 @@ impl Lane {
         let may_retry = !self.retries_full
             && self.pace.waiting == Waiting::None
             && self.retries_inflight < config.retries_max();
-        // A group has one row here, so a first attempt is of a group that is not failing.
+        // An ordered group has only its first row in the lane. A first attempt therefore belongs to
+        // a group that has not failed, and the breaker lets it pass.
         let scope = match self.gate.scope() {
             Some(BreakerScope::Recent) if self.is_ordered => Some(BreakerScope::Retries),
             scope => scope,
@@ -244,7 +261,7 @@ pub(crate) struct Tenant {
     pub(crate) inflight: Load,
     deficit: i64,
     live_lanes_count: u32,
-    /// The tenant has used up its share of the window, and waits for one of its deliveries to finish.
+    /// The tenant has used up its share of the node's attempts, and waits for one of them to end.
     pub(crate) full: bool,
 }
 
@@ -302,8 +319,8 @@ impl Lanes {
         &mut self.tenants[at]
     }
 
-    /// Whether there are several live lanes, and whether there are several live tenants. If so, no single one
-    /// may use the whole window.
+    /// Whether the shard has several live lanes, and whether it has several live tenants. If so, no
+    /// single one may use the node's whole limit.
     pub(crate) fn is_shared(&self) -> (bool, bool) {
         (self.live_lanes_count > 1, self.live_tenants_count > 1)
     }

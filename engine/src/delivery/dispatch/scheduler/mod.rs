@@ -1,20 +1,24 @@
-//! Decides which delivery starts next, without I/O or a clock.
+//! Decides which delivery starts next. It does no I/O and reads no clock.
 //!
-//! The scheduler tracks every undelivered row of one shard: ready in its sink's lane, on the timer wheel, or
-//! in flight. It also owns the concurrency windows, the breakers and the fair queues. The caller supplies
-//! monotonic time in milliseconds, and randomness. A row's sink, attempt count and size are looked up through
-//! [`Rows`], so a row costs 4 bytes here and no copy can disagree with the store.
+//! The scheduler has the rows of one shard that wait only for their time or their turn. Such a row
+//! is in one of three places: on the timer wheel until it is due, *ready* in its sink's lane, or in
+//! flight. The scheduler also owns each lane's breaker and pace, and the limits on concurrent
+//! attempts.
+//!
+//! The caller supplies monotonic time in milliseconds, and randomness. A row's sink, attempt count
+//! and size are looked up through [`Rows`], so a row costs 4 bytes here, and no copy can disagree
+//! with the store.
 //!
 //! Invariants:
 //!
 //! - A row is in one place at a time, and never in flight twice.
-//! - No row is dropped while it is due in the store.
+//! - A row that is due in the store leaves the scheduler only when the caller takes it out.
 //! - A row starts only after the caller has reported it as durable.
 //! - A row never starts before its due time, except after `retry_now` or the end of an outage.
-//! - A row never starts while its sink is paused, or its breaker or its pace blocks it. `awaited` has the
-//!   exceptions.
+//! - A row never starts while its sink is paused, or its breaker or its pace blocks it. `awaited`
+//!   has the exceptions.
 //!
-//! The scheduler persists nothing: the caller writes each verdict. Runs on the shard's core.
+//! The scheduler stores nothing: the caller writes each verdict. Runs on the shard's core.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -59,7 +63,8 @@ pub trait Rows {
     /// The row's facts; `None` when it is not (or no longer) due for delivery.
     fn facts(&self, row: RowId) -> Option<RowFacts>;
 
-    /// The bucket of the row's group. Not offered to other programs.
+    /// The bucket into which the row's group is hashed. The buckets of a lane take turns. Not
+    /// offered to other programs.
     #[doc(hidden)]
     fn bucket(&self, _row: RowId) -> u16 {
         NO_GROUP
@@ -113,16 +118,20 @@ pub struct Start {
     pub attempt: u32,
     /// Bytes of the hook.
     pub bytes: u32,
+    /// The state of the breaker when the attempt started.
     ticket: Ticket,
+    /// The state of the pacer when the attempt started.
     permit: Permit,
     started_ms: u64,
     bucket: u16,
-    /// Whether rows of its group wait behind it. The caller sets it before [`Scheduler::finish`].
+    /// Whether later hooks of its ordered group wait for it. The caller sets this and the following
+    /// fields before it ends the attempt.
     pub(crate) has_followers: bool,
-    /// The time since the hook arrived. The caller sets it likewise.
+    /// The time since the hook arrived.
     pub(crate) age_ms: u64,
-    /// The handler has rejected the hook, and has accepted none of its event type.
+    /// The handler has rejected the hook, and has never accepted one of its event type.
     pub(crate) is_unwanted_type: bool,
+    /// Set if the delivery gets no retries.
     pub(crate) no_retry: Option<NoRetry>,
 }
 
@@ -161,15 +170,20 @@ pub struct Scheduler {
     lanes: Lanes,
     inflight: Load,
     ready_count: u32,
-    /// When open periods, `Retry-After` pauses and waits for the pace end. Outdated entries have no effect.
+    /// The times at which a lane may start rows again, each with its sink number: the end of a
+    /// breaker's open period, of a `Retry-After` pause or of a wait for the pace. An entry that is
+    /// no longer needed only causes a needless look.
     reopenings: BinaryHeap<Reverse<(u64, u16)>>,
+    /// [`Scheduler::next`] has added to `reopenings`, so the caller must set its timer again.
     has_new_timer: bool,
+    /// Identifies this shard in the queue of a sink's token bucket.
     shard_id: ShardId,
     breaker_transitions: u64,
     /// Sinks whose breaker is not closed.
     open_breakers: Vec<SinkNo>,
     expedited: gates::Expedited,
-    /// `None` if the limits apply to this shard alone.
+    /// The shard's part of the limits that all shards share. `None` if the limits apply to this
+    /// shard alone.
     windows: Option<windows::Windows>,
     /// The last time that the caller supplied.
     now_ms: u64,
@@ -297,6 +311,7 @@ impl Scheduler {
         self.links.is_held(row.0)
     }
 
+    /// Whether the row is on the timer wheel, ready or in flight.
     pub(crate) fn has(&self, row: RowId) -> bool {
         !self.links.is_free(row.0)
     }
@@ -354,7 +369,8 @@ impl Scheduler {
             let row = RowId(lane.ready.head(queue)?);
             let facts = rows.facts(row);
             let Some(facts) = facts.filter(|facts| facts.sink == no) else {
-                // The row was finished in the meantime, or its id was reused for another row.
+                // The row was finished while it waited. If its ID belongs to a row of another sink
+                // by now, that row moves to its own lane.
                 self.take_ready(no, queue);
                 if let Some(facts) = facts {
                     self.make_ready(row, facts, rows);
@@ -381,8 +397,8 @@ impl Scheduler {
                     let tenant = self.lanes.get_mut(no).tenant();
                     self.lanes.tenant_mut(tenant).full = true;
                 }
-                // IMPORTANT: no row may overtake the one whose turn it is. Otherwise small rows could starve
-                // a large one.
+                // IMPORTANT: no other row may start instead. Small rows could otherwise keep using
+                // the room that a large one waits for.
                 Room::NotForCore => return None,
             }
         }
@@ -418,8 +434,8 @@ impl Scheduler {
             .flat_map(|(no, lane)| lane.ready.heads().map(move |row| (no, RowId(row))))
     }
 
-    /// Like [`Scheduler::heads`], within a limit that the grouped lanes share. Above it, a lane's
-    /// longest-waiting row may be missing.
+    /// Like [`Scheduler::heads`], but with a limit on the work. A lane with `group_by` can have
+    /// thousands of queues, so the result may then lack its longest-waiting row.
     pub(crate) fn sampled_heads(&self) -> impl Iterator<Item = (SinkNo, RowId)> {
         const HEADS_MAX: usize = 16_384;
         let grouped = self
@@ -476,6 +492,8 @@ impl Scheduler {
     fn enqueue(&mut self, row: RowId, sink: SinkNo, attempts: u32, bucket: u16) {
         let lane = self.lanes.get_mut(sink);
         lane.note_arrival(self.now_ms);
+        // A row that was refused for overload has used no attempt, but still queues behind new
+        // hooks.
         let attempts = attempts.max(lane.pace.was_refused(row).into());
         lane.ready
             .push(&mut self.links, row.0, sink, attempts, bucket);
@@ -495,6 +513,7 @@ impl Scheduler {
         }
     }
 
+    /// Moves the first row of `queue` into flight, and counts it toward every limit.
     fn start(
         &mut self,
         row: RowId,
@@ -580,6 +599,8 @@ impl Scheduler {
     }
 }
 
+/// Whether a row fits within the limits on concurrent attempts, or else whose limit it would
+/// exceed.
 enum Room {
     Yes,
     NotForRetry,

@@ -1,8 +1,15 @@
-//! Applies the sinks' [`Pacer`](crate::delivery::dispatch::pace::Pacer)s to the lanes of one shard.
+//! Applies the pace of each sink to its lane on this shard.
 //!
-//! A delivery asks the pacer last, when it has reserved its place in every window. If it must wait,
-//! it gives those places back, and its lane leaves the fair queue until a timer fires or one of its
-//! attempts ends. Runs on the shard's core.
+//! The sink's [`Pacer`](crate::delivery::dispatch::pace::Pacer) decides for all shards when an
+//! attempt may start, and learns from each result. A delivery asks it last, after it has reserved
+//! its place in every limit on concurrent attempts.
+//!
+//! Invariant: a delivery that must wait for the pace keeps none of those places, because other
+//! sinks could use them. Its lane leaves the rotation until a timer fires or one of its attempts
+//! ends.
+//!
+//! A *ramp* starts a sink at a low rate that each success raises, so that a backlog does not hit
+//! the consumer at full speed. Runs on the shard's core.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -29,13 +36,14 @@ use crate::delivery::dispatch::queue::ready;
 const RECORDS_MAX: usize = 4096;
 /// A smaller backlog is released without a ramp.
 pub(crate) const RAMP_BACKLOG_MIN: u32 = 4;
-/// A replay does not slow a lane that already makes this many deliveries per second.
+/// A replay starts no ramp for a lane that already makes this many deliveries per second, because
+/// that would slow down its normal traffic.
 const RAMP_BUSY_RATE: f64 = 20.0;
 
 /// A backlog that has not moved for this long is stalled. It exceeds the default timeout of an attempt.
 const STALL_MS: u64 = 40_000;
 
-/// The rows of a lane that wait for the pacer.
+/// Which rows of a lane wait for the pacer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Waiting {
     #[default]
@@ -47,6 +55,7 @@ pub(crate) enum Waiting {
 /// The pacing settings and state of one lane.
 #[derive(Debug, Default)]
 pub(crate) struct LanePace {
+    /// Whether the pace follows the consumer's refusals.
     is_adaptive: bool,
     /// Set with `concurrency: auto`.
     pub(crate) auto: Option<Arc<AutoShare>>,
@@ -54,10 +63,13 @@ pub(crate) struct LanePace {
     pub(crate) waiting: Waiting,
     /// The lane's earliest entry in the scheduler's timers.
     timer_ms: Option<u64>,
+    /// The rows that the consumer has refused for overload, by row ID.
     records: BTreeMap<u32, Record>,
+    /// The recent deliveries and, in `arrivals`, the recent new hooks.
     meter: Meter,
     arrivals: Meter,
     growth: Growth,
+    /// The replay whose row was seen last. Only the first row of a replay starts a ramp.
     last_replay: Option<ReplayId>,
     /// Set for a pull sink.
     pub(super) demand: Option<Arc<Demand>>,
@@ -75,7 +87,8 @@ impl LanePace {
         self.records.remove(&row.0);
     }
 
-    /// Whether other deliveries succeed, but slowly, beside an attempt that has timed out.
+    /// For an attempt that has timed out: whether other deliveries have succeeded around that time,
+    /// but slowly. That suggests a queue at the consumer.
     pub(super) fn is_slow_beside(&self, start: &Start, now_ms: u64) -> bool {
         self.meter
             .is_slow_beside(now_ms.saturating_sub(start.started_ms), now_ms)
@@ -92,6 +105,7 @@ impl LanePace {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Finding {
     pub(super) diagnosis: Diagnosis,
+    /// The hook's refusals, including this one.
     pub(super) record: Record,
 }
 
@@ -113,8 +127,9 @@ impl Scheduler {
         lane.pace.waiting = Waiting::None;
     }
 
-    /// Sets whether the sink has `concurrency: auto`. Its configured concurrency is then the first limit.
-    /// `shared` is its part of the limit of its origin, if it has one.
+    /// Sets whether the sink has `concurrency: auto`. Its configured concurrency is then only the
+    /// first limit. `shared` is its part of the limit of its origin, if it shares that with other
+    /// sinks. The attempts in flight move from the old limit to the new one.
     pub(crate) fn set_auto_concurrency(
         &mut self,
         sink: SinkNo,
@@ -132,7 +147,8 @@ impl Scheduler {
         }
     }
 
-    /// One consumer that stops answering must not hold all attempts of the node.
+    /// The highest value of `concurrency: auto`. One consumer that stops answering must not hold
+    /// all attempts of the node.
     pub(super) fn auto_limit_max(&self) -> u32 {
         self.limits.inflight_max / 4
     }
@@ -168,7 +184,8 @@ impl Scheduler {
         }
     }
 
-    /// Forgets what was learned about the consumer, and ramps up if anything was.
+    /// Forgets what was learned about the consumer. If the sink was being slowed, it starts again
+    /// with a ramp.
     pub(super) fn restart_pacing(&mut self, sink: SinkNo, now_ms: u64) {
         let lane = self.lanes.get_mut(sink);
         lane.pace.waiting = Waiting::None;
@@ -221,7 +238,8 @@ impl Scheduler {
         None
     }
 
-    /// Reports an attempt to the pacer. Call it before the attempt leaves the windows.
+    /// Reports an attempt to the pacer and to `concurrency: auto`. Call it while the attempt still
+    /// counts as in flight.
     pub(super) fn report(&mut self, start: &Start, result: ForSink, now_ms: u64) -> Finding {
         let auto_max = self.auto_limit_max();
         let lane = self.lanes.get_mut(start.sink);
@@ -245,8 +263,8 @@ impl Scheduler {
             inflight.max(lane.inflight.rows)
         };
         let mut finding = Finding::default();
-        // The failed retries of a bad hook, and the added tries of an open breaker, say nothing about the
-        // consumer's load.
+        // A hook that keeps failing is probably bad itself, and an open breaker's added tries go to
+        // a sink that is known to fail. Neither says anything about the consumer's load.
         let shows_load = start.attempt <= 2 && start.ticket.held_until_ms.is_none();
         let has_failed = matches!(result.pace, ForPace::Failed(_)) && shows_load;
         if let Some(auto) = &pace.auto
@@ -292,7 +310,7 @@ impl Scheduler {
         finding
     }
 
-    /// Measures a delivery that held no slot: the delete of a pulled message.
+    /// Counts a delivery that was not in flight here: the delete of a pulled message.
     pub(crate) fn count_delivery(&mut self, sink: SinkNo, now_ms: u64) {
         self.lanes.get_mut(sink).pace.meter.count(0, now_ms);
     }
@@ -301,7 +319,8 @@ impl Scheduler {
         self.lanes.get_mut(sink).pace.arrivals.count(0, now_ms);
     }
 
-    /// Follows the growth of the sink's backlog. `followers` wait in its ordered groups.
+    /// Takes a sample of the sink's backlog, to notice if it keeps growing. `followers` is the
+    /// number of rows that wait in its ordered groups.
     pub(crate) fn observe_backlog(
         &mut self,
         sink: SinkNo,

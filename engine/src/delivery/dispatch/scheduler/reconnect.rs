@@ -1,4 +1,11 @@
-//! Ends the waits that an outage has caused, once the sink is back. `outage` has the rules.
+//! Ends the retry delays that an outage has caused, once the sink is back.
+//!
+//! Each lane has an `Outage`, which decides which of its failed rows wait for a sign of recovery,
+//! and which rows a sign releases. This file feeds it the results of attempts and probes, and moves
+//! the released rows from the timer wheel into the lane.
+//!
+//! Invariant: at most one task of the driver watches a lane, and one does so while anything waits
+//! for a sign. Runs on the shard's core.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +36,8 @@ impl Scheduler {
                 let attempts_max = lane.retry().attempts_max;
                 let is_error = failure.meaning.blame == Blame::Error;
                 match verdict {
+                    // After a 500, the hook itself is probably at fault. In the second half of its
+                    // attempts, it therefore keeps its delay.
                     Verdict::RetryIn { attempts, .. }
                         if is_error && is_scarce(attempts + 1, attempts_max) =>
                     {
@@ -42,7 +51,7 @@ impl Scheduler {
         lane.outage.needs_task() && !std::mem::replace(&mut lane.outage.has_task, true)
     }
 
-    /// Returns false if the task must end.
+    /// Whether the task that watches the outage is still needed. If not, it must end.
     pub(crate) fn keeps_watching(&mut self, sink: SinkNo, rows: &impl Rows) -> bool {
         let lane = self.lanes.get_mut(sink);
         let is_probed = lane.retry_options.is_probed;
@@ -54,12 +63,14 @@ impl Scheduler {
         lane.outage.has_task
     }
 
+    /// Whether the task should try a connection without a request.
     pub(crate) fn needs_probe(&mut self, sink: SinkNo) -> bool {
         let lane = self.lanes.get_mut(sink);
         lane.outage.probe != Probe::No && !lane.is_held()
     }
 
-    /// At the end of an outage, lets the breaker of every shard try a row. Only a delivery closes it.
+    /// Records the result of a probe. If it shows the end of an outage, the breaker of every shard
+    /// tries a hook at once. Only a delivery closes the breaker.
     pub(crate) fn note_probe(&mut self, sink: SinkNo, has_connected: bool, now_ms: u64) {
         let lane = self.lanes.get_mut(sink);
         if lane.outage.note_probe(has_connected) {
@@ -96,7 +107,8 @@ impl Scheduler {
         let is_delayed = |row: &RowId| matches!(place(row), Some(Place::Timer { .. }));
         let is_closed = lane.gate.state() == BreakerState::Closed;
         let outage = &mut lane.outage;
-        // The rows that the breaker has held are due already, and only take their place among the others.
+        // Some recovered rows are due already, and only the breaker has held them. They are
+        // returned too, so that the caller can sort them in among the others.
         let (held, mut recovered): (BTreeSet<_>, BTreeSet<_>) =
             std::mem::take(&mut outage.recovered)
                 .into_iter()
@@ -112,7 +124,8 @@ impl Scheduler {
         held.into_iter().chain(recovered).collect()
     }
 
-    /// Makes the rows due. They join one queue, whatever their attempts, so that they keep this order.
+    /// Makes the rows ready. They all join one queue, whatever their number of attempts, so that
+    /// they start in this order.
     pub(crate) fn end_delays(&mut self, sink: SinkNo, delayed: &[RowId], rows: &impl Rows) {
         for &row in delayed {
             let removed = self.remove(&[(row, sink)]);

@@ -1,7 +1,16 @@
 //! Applies the limits on concurrent deliveries to all shards together.
 //!
-//! A delivery reserves, in this order, the retry budget of its sink (if it is a retry), its sink's
-//! budget, its tenant's and the node's. It keeps earlier reservations while it waits for later ones.
+//! Each limit, or *window*, is a budget that the shards share. A shard draws on a budget through a
+//! [`FairLease`], which is unrelated to the leases of pull sinks. If a budget is used up, the
+//! shard's reservation waits in line, and a signal reports when it is granted.
+//!
+//! A delivery reserves its budgets in this order: that for its sink's retries if it is one, its
+//! sink's, its tenant's and the node's. It keeps the earlier reservations while it waits for a
+//! later one.
+//!
+//! Invariant: a shard does not keep a reservation that it will not use, because other shards could
+//! not use it either. A sink that may hold one is in `blocked`, which [`Scheduler::unblock`] checks
+//! periodically. Runs on the shard's core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +33,7 @@ struct SinkLeases {
 /// One shard's leases of the node's delivery budgets.
 pub(super) struct Windows {
     budgets: Arc<Budgets>,
+    /// Raised when a waiting reservation is granted.
     signal: Arc<Signal>,
     pub(super) node: FairLease,
     tenants: BTreeMap<TenantNo, FairLease>,
@@ -98,19 +108,21 @@ impl Scheduler {
         self.lanes.get_mut(sink).pace.demand = demand;
     }
 
+    /// Set for a pull sink: the number of messages for which its consumers are ready.
     pub(crate) fn demand(&self, sink: SinkNo) -> Option<&Demand> {
         self.lanes.get(sink)?.pace.demand.as_deref()
     }
 
-    /// For a pull sink, lets the other shards use the place of an attempt that has ended. `None` for other sinks.
+    /// For a pull sink, tells the other shards that an offer has ended, so that they can make one.
+    /// `None` for other sinks.
     pub(super) fn end_lease(&mut self, sink: SinkNo) -> Option<()> {
         let demand = self.lanes.get_mut(sink).pace.demand.as_ref()?;
         demand.finished(self.windows.as_ref()?.node_inflight(sink));
         Some(())
     }
 
-    /// Reserves the node's budgets for a delivery that fits this shard's windows. With `is_exempt`, it needs no
-    /// place in the sink's budget.
+    /// Reserves the node's budgets for a delivery that fits within this shard's own counts. An
+    /// awaited delivery `is_exempt` from the sink's budget.
     pub(super) fn reserve(
         &mut self,
         sink: SinkNo,
@@ -124,7 +136,8 @@ impl Scheduler {
             return Room::Yes;
         };
         if let Some(demand) = &lane.pace.demand {
-            // A delivery that waits for a later budget is already counted.
+            // If this delivery has reserved its place in an earlier call, the count includes it
+            // already.
             let has_place = windows
                 .sinks
                 .get(&sink)
@@ -148,7 +161,8 @@ impl Scheduler {
         let reserve = |lease: &mut FairLease, (rows_max, bytes_max): (u32, u64)| {
             lease.reserve(bytes.into(), Amount::new(rows_max.into(), bytes_max))
         };
-        // A probe may start even if hanging attempts fill the sink's window.
+        // A half-open breaker tries one hook, even if attempts that hang have used up the sink's
+        // budget.
         let is_probe = lane.gate.state() == BreakerState::HalfOpen;
         let config = lane.in_force(config);
         let retry_limit = (config.retries_max(), u64::MAX);
@@ -169,7 +183,8 @@ impl Scheduler {
         room
     }
 
-    /// The limit of the node, or the sink's or tenant's share of it, that has no room for a delivery of average size.
+    /// For `status`: which of `dispatch.max_inflight` and `dispatch.max_inflight_bytes` has no room
+    /// for another delivery of average size, in the sink's share, the tenant's share or the whole.
     pub(super) fn exhausted_budget(&self, sink: SinkNo) -> Option<Bottleneck> {
         let windows = self.windows.as_ref()?;
         let leases = windows.sinks.get(&sink)?;

@@ -1,11 +1,14 @@
-//! The dispatcher's interface to the store: it looks up delivery rows, reads hooks and records outcomes.
+//! The dispatcher's interface to the store: it looks up rows, reads hooks and queues results.
 //!
-//! [`Backlog`] is the interface, implemented here over [`Store`]. Invariant: a row is never returned before
-//! its hook is durable. Each lookup checks this.
+//! [`Backlog`] is the interface, and [`StoreBacklog`] implements it for a shard's [`Store`].
 //!
-//! Outcomes are queued in the store and written with a later group. Nothing waits for that sync, because an
-//! outcome lost in a crash only causes a redelivery. A full queue loses no outcome either: no delivery starts
-//! while the queue is more than half full, as happens when the store cannot write.
+//! Invariant: a row is offered for delivery only if its hook is durable. The store's index also
+//! shows hooks that are applied but not yet synced, and a failed sync would roll those back.
+//!
+//! A result is queued in the store, and written with a later commit group. The dispatcher normally
+//! does not wait for that sync, because a result that is lost in a crash only repeats the delivery.
+//! If the store cannot write, its queue fills. No attempt starts while it is more than half full,
+//! so the results of the attempts in flight still fit.
 //!
 //! Runs on the shard's core. No borrow of the store's state outlives a call.
 
@@ -101,11 +104,13 @@ pub trait Backlog: Rows {
 /// The [`Backlog`] of a shard's store. It notifies the committer of each queued record.
 pub struct StoreBacklog<D: Disk> {
     store: Store<D>,
+    /// Tells the commit task that a record is queued.
     queued: Rc<dyn Fn()>,
+    /// The same for the record of a success, which may wait for the next commit group.
     delivered: Rc<dyn Fn()>,
     sync: Option<Box<dyn Fn() -> LocalFuture<bool>>>,
     queued_max: usize,
-    /// The slot of the last hook looked up, used as a hint for the next lookup.
+    /// The slot of the hook that was looked up last. It is a hint for the next lookup.
     last: Cell<HookSlot>,
     unapplied: RefCell<Unapplied>,
 }

@@ -1,7 +1,8 @@
 //! Finds the oldest undelivered hook of each sink, including hooks that wait for a retry.
 //!
-//! An index by age would cost memory for every delivery, so the store is scanned repeatedly, one
-//! slice at a time. Runs on the shard's core.
+//! An index by age would cost memory for every row. Instead, each call scans one more slice of the
+//! store, and the answer comes from the last complete pass. It can therefore still name a hook that
+//! has been delivered since. Only gauges and the timeline use it. Runs on the shard's core.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,11 @@ use ankusa_wal::SinkNo;
 
 use super::backlog::Backlog;
 
-/// The state of the scan. Times are those of receipt, in wall clock milliseconds.
+/// The state of the scan. Each time is that at which a hook was received, in wall-clock
+/// milliseconds.
 #[derive(Default)]
 pub(crate) struct Oldest {
+    /// Where the current pass continues.
     from: u32,
     /// The result of the current pass, by sink number.
     so_far_ms: BTreeMap<u16, u64>,

@@ -1,5 +1,12 @@
-//! The attempt counts that wait in the store's queue. A retry can begin before the store has applied the
-//! failure that caused it.
+//! The attempt counts of rows whose last failure is still in the store's queue.
+//!
+//! A retry can be due before the store has applied the failure that caused it:
+//!
+//! 1. The first attempt fails, and the record "1 attempt" is queued.
+//! 2. The disk is slow, so the store's index still says "0 attempts" when the retry starts.
+//! 3. The retry would count as the first attempt again, and the row could exceed `max_attempts`.
+//!
+//! The backlog therefore takes a row's count from here if there is one. Runs on the shard's core.
 
 use std::collections::VecDeque;
 
@@ -7,10 +14,11 @@ use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo};
 
 use crate::delivery::dispatch::queue::row_key::RowKey;
 
-/// It has about as many entries as the store's queue, at most.
+/// Each entry stands for a queued record, so the store's queue bounds their number.
 #[derive(Default)]
 pub(crate) struct Unapplied {
     attempts: foldhash::HashMap<RowKey, u16>,
+    /// The keys of `attempts`, oldest first.
     order: VecDeque<RowKey>,
 }
 
@@ -19,7 +27,8 @@ impl Unapplied {
         self.attempts.get(&RowKey { seq, sink }).copied()
     }
 
-    /// Notes a queued outcome, and forgets those that are applied. `stored` returns the count of a due row.
+    /// Notes a result that is being queued, and forgets the oldest counts that the store has
+    /// applied. `stored` returns the store's count for a row, if that row is due.
     pub(crate) fn note(
         &mut self,
         delivery: &Delivery,

@@ -1,8 +1,14 @@
-//! Attempt deadlines, enforced by a periodic sweep instead of one timer per attempt.
+//! Enforces the timeouts of a shard's attempts, with one periodic sweep instead of a timer for
+//! each.
 //!
-//! Each attempt in flight has one small slot. The sweep marks overdue attempts as expired and wakes them. A
-//! deadline is therefore accurate to the sweep interval, and costs two memory writes. Runs on the shard's
-//! core.
+//! An attempt that has to wait takes a slot, and writes its deadline there. The sweep marks the
+//! slots whose deadline has passed, and wakes their attempts. A timeout can therefore be late by
+//! one sweep interval, but is never early.
+//!
+//! Invariant: a slot is freed when its wait ends, even if the future is dropped. A free slot has
+//! the deadline `u64::MAX`, so no sweep marks it.
+//!
+//! Runs on the shard's core.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -24,13 +30,15 @@ pub(crate) struct Deadlines {
     free: RefCell<Vec<usize>>,
 }
 
-/// Identifies an attempt. A later one in the same slot has another deadline.
+/// Identifies a running attempt by its slot and its deadline. A later attempt in the same slot has
+/// another deadline.
 pub(crate) struct Running {
     slot: usize,
     at_ms: u64,
 }
 
 impl Deadlines {
+    /// The attempts that are waiting for a read or a response now.
     pub(crate) fn running(&self) -> Vec<Running> {
         let slots = self.slots.borrow();
         let all = (0..slots.len()).map(|slot| Running {
@@ -99,6 +107,7 @@ impl Deadlines {
     }
 }
 
+/// Frees its slot when it is dropped.
 struct Place<'a> {
     deadlines: &'a Deadlines,
     slot: usize,

@@ -1,17 +1,24 @@
-//! An upper bound of the automatic limit that the queue of other senders cannot raise. Pure.
+//! An upper bound of `concurrency: auto` that the queue of other senders cannot raise.
 //!
-//! The highest throughput times the processing time is the number of requests that the consumer has been seen
-//! to process at once. A standing queue delays even the fastest response of a round, so that delay is not
-//! counted as processing time.
+//! Several nodes can deliver to one consumer. A node that starts while the others keep a queue
+//! there would take that wait for the consumer's normal response time, and would lengthen the
+//! queue.
 //!
-//! The consumer may also have become slower. A sender that the ceiling holds back checks this by nearly stopping
-//! for one round. It accepts the slower time only if several checks in a row do not change it, because other
-//! senders can take its place during one.
+//! The ceiling is therefore based on the number of requests that the consumer has been seen to
+//! process at once: its highest throughput times its processing time. A standing queue delays even
+//! the fastest response of a round, so that delay is not counted as processing time.
+//!
+//! The consumer may also have become slower. A node that the ceiling holds back *checks* this, by
+//! nearly stopping for one round. It accepts the slower time only if several checks in a row do not
+//! change it, because other senders can take its place during one.
+//!
+//! It does no I/O and reads no clock.
 
 use super::{GAIN, RESPONSE_MS_MIN};
 
+/// After this many checks in a row have found no queue, the measurements start again.
 const CHECKS: u32 = 3;
-/// The largest change of the fastest response that counts as none, relative to the mean.
+/// A check finds no queue if the fastest response changes by at most this part of the mean.
 const TOLERANCE: f64 = 0.06;
 /// The time between two checks. It grows while they find a queue.
 const INTERVAL_MS_MIN: u64 = 5_000;
@@ -28,15 +35,18 @@ pub(super) struct Measured {
 
 #[derive(Debug, Default)]
 pub(super) struct Ceiling {
+    /// The fastest response that has been seen.
     fastest_ms: Option<f64>,
+    /// The lowest mean response time of a round, without the wait in a standing queue.
     processing_ms: Option<f64>,
-    /// In responses per millisecond.
+    /// The highest throughput of a round, in responses per millisecond.
     highest_rate: f64,
     /// During a check, the round before it.
     before_check: Option<Measured>,
     /// The fastest response before the first of the consecutive checks that have found no queue.
     steady_ms: Option<f64>,
     passed_checks: u32,
+    /// The current time between two checks. It is 0 until a check has found a queue.
     interval_ms: u64,
     next_check_ms: u64,
 }
@@ -50,7 +60,8 @@ impl Ceiling {
     pub(super) fn limit(&self, round: Measured, initial: f64) -> f64 {
         let has_found_queue = self.interval_ms > 0;
         if has_found_queue && self.is_mostly_queue(round) {
-            // This leaves room for a sender that started behind the queue and cannot see it.
+            // Backing off shortens the queue. That also helps a sender which started behind the
+            // queue, and so cannot see it.
             return (round.level / GAIN).max(initial / 2.0);
         }
         (GAIN * self.highest_rate * self.processing_ms.unwrap_or(0.0)).max(initial)
@@ -60,8 +71,10 @@ impl Ceiling {
         self.queue_ms(round) > round.mean_ms / 2.0
     }
 
+    /// The wait in a standing queue: by how much even the round's fastest response is slower than
+    /// the fastest ever.
     fn queue_ms(&self, round: Measured) -> f64 {
-        // Short times are mostly the node's own.
+        // Very short response times are mostly the node's own, so they count as the minimum.
         (round.fastest_ms - self.fastest_ms.unwrap_or(0.0).max(RESPONSE_MS_MIN)).max(0.0)
     }
 
@@ -93,7 +106,7 @@ impl Ceiling {
     pub(super) fn end_check(&mut self, round: Measured, now_ms: u64) -> Option<f64> {
         let before = self.before_check.take()?;
         let steady_ms = *self.steady_ms.get_or_insert(before.fastest_ms);
-        // The clock counts milliseconds.
+        // The clock counts whole milliseconds, so a difference of one means nothing.
         let tolerance_ms = (TOLERANCE * before.mean_ms).max(1.0);
         if [before, round]
             .iter()

@@ -1,7 +1,13 @@
 //! Lists of rows from which any row can be removed in constant time, without a second link per row.
 //!
-//! A list is a doubly linked list of *runs* of at most [`RUN_ROWS`] rows. The last row of a run links to the
-//! run itself, so a short walk from any row finds its list and the row before it.
+//! An erasure or a cancellation must take a row out of a list that can have millions. A list is
+//! therefore cut into *runs* of at most [`RUN_ROWS`] rows, and only the runs are doubly linked.
+//! Within a run, each row links to the next.
+//!
+//! Invariant: the last row of a run links to the run itself, as [`ITEMS_MAX`] plus its number. A
+//! short walk from any row therefore finds its run, and from there its list and the row before it.
+//!
+//! Runs on the shard's core.
 
 use ankusa_wal::SinkNo;
 
@@ -9,7 +15,7 @@ use super::{END, FREE, HELD, ITEMS_MAX, Links};
 
 const RUN_ROWS: u16 = 128;
 
-/// Identifies a list.
+/// Identifies a list: a bucket in one of a lane's queues, or a slot of a timer wheel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Ready {
@@ -24,7 +30,7 @@ pub(crate) enum Place {
     },
 }
 
-/// A row that is on a list. It is valid until that list changes.
+/// Where a row is on its list. It is valid until that list changes.
 #[derive(Clone, Copy)]
 pub(crate) struct Position {
     pub(crate) place: Place,
@@ -32,6 +38,7 @@ pub(crate) struct Position {
     run: u32,
 }
 
+/// A piece of a list. `head` and `tail` are rows, and `previous` and `next` are runs or [`END`].
 #[derive(Clone, Copy)]
 struct Run {
     head: u32,
@@ -54,7 +61,7 @@ impl Runs {
         self.all.capacity() * size_of::<Run>() + self.free.capacity() * size_of::<u32>()
     }
 
-    /// `None` for [`END`].
+    /// The run with this number. `None` for [`END`].
     fn get(&mut self, run: u32) -> Option<&mut Run> {
         self.all.get_mut(run as usize)
     }
@@ -144,6 +151,7 @@ impl RowList {
         self.unlink(links, at.row, at.run);
     }
 
+    /// Removes a row from the run `no`, and frees the run if that was its last row.
     fn unlink(&mut self, links: &mut Links, row: u32, no: u32) {
         let (mut run, after) = (links.runs.all[no as usize], links.get(row));
         links.set(row, FREE);

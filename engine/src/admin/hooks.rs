@@ -23,7 +23,7 @@ use super::waiting::waits_for;
 use crate::commit::dual::Halves;
 use crate::cores::Core;
 use crate::cores::ask;
-use crate::delivery::dispatch::{Cause, dead_code};
+use crate::delivery::dispatch::{AttemptCause, dead_code};
 use crate::jobs::scan::dead_letters::{died_ms, received_ms};
 use crate::shard::Shard;
 
@@ -150,7 +150,7 @@ pub(super) fn dead_delivery(id: HookId, at_s: u32, reason: u8) -> (DeadDelivery,
         reason: dead_code::reason_word(reason).map(String::from),
     };
     let last = LastAttempt {
-        last_status: cause.and_then(Cause::status),
+        last_status: cause.and_then(AttemptCause::status),
         last_failure: cause.map(|cause| cause.to_string()),
     };
     (dead, last)

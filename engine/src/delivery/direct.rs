@@ -15,7 +15,7 @@ use futures_lite::FutureExt;
 use futures_util::future::join_all;
 
 use super::dispatch::driver::LastFailure;
-use super::dispatch::{Cause, Limits, Outcome, Parsed, Plan, Report, SinkTable};
+use super::dispatch::{AttemptCause, AttemptOutcome, Limits, Parsed, Plan, Report, SinkTable};
 use crate::commit::group::driver::NotTaken;
 use crate::commit::group::{Item, Remains, Verdict};
 use crate::config::Config;
@@ -23,7 +23,7 @@ use crate::ingest::DirectDelivery;
 use crate::log_limited;
 use crate::platform::budget::{Amount, Budgets, Lease, Resource};
 use crate::platform::hasher::Hasher;
-use crate::platform::metrics::{CoreMetrics, DeliveryResult, Metric, SourceSinkLabel};
+use crate::platform::metrics::{CoreMetrics, Metric, SourceSinkLabel};
 use crate::platform::names::SinkId;
 use crate::routing::{self, Decision, Filters, Request};
 
@@ -149,7 +149,7 @@ impl Direct {
             self.host
                 .sleep(Duration::from_micros(deadline_us.saturating_sub(began_us)))
                 .await;
-            Outcome::retry(Cause::Timeout)
+            AttemptOutcome::retry(AttemptCause::Timeout)
         };
         sink.state.borrow_mut().in_flight += 1;
         let (mut stored, mut report) = (Parsed::new(envelope), Report::default());
@@ -160,13 +160,7 @@ impl Direct {
             .or(timeout)
             .await;
         sink.state.borrow_mut().in_flight -= 1;
-        let (result, cause) = match outcome {
-            Outcome::Delivered => (DeliveryResult::Delivered, None),
-            Outcome::Permanent { cause } => (DeliveryResult::Permanent, Some(cause)),
-            Outcome::Retry { cause, .. } | Outcome::NotMade { cause, .. } => {
-                (DeliveryResult::Retry, Some(cause))
-            }
-        };
+        let result = outcome.metric_result();
         self.metrics.delivery(sink.plan.label, result);
         self.metrics.sink_delivery(sink.label, result);
         if report.is_skipped {
@@ -175,7 +169,9 @@ impl Direct {
         let took_us = self.host.mono_us().saturating_sub(began_us);
         self.metrics
             .observe(Metric::DispatchAttemptDuration, took_us);
-        let Some(cause) = cause else { return true };
+        let Some(cause) = outcome.cause() else {
+            return true;
+        };
         let (response, error) = (report.excerpt(), report.error);
         log_limited!(
             warn, LOG_INTERVAL, tenant = sink.tenant, source = sink.source, sink = sink.name,

@@ -24,7 +24,7 @@ use crate::commit::rows::{Batch, table};
 use crate::config::lifecycle::{SOURCE, TENANT};
 use crate::config::{Compat, Config};
 use crate::cores::Core;
-use crate::delivery::dispatch::{Cause, Outcome, Parsed, Plan, Report, SinkTable};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Parsed, Plan, Report, SinkTable};
 use crate::platform::disk::NodeDisk;
 use crate::platform::metrics::Metric;
 use crate::platform::runtime::next_tick;
@@ -237,19 +237,15 @@ pub(super) async fn attempt(
 ) -> Result<(), FailedAttempt> {
     let timeout = async {
         host.sleep(Duration::from_millis(plan.timeout_ms)).await;
-        Outcome::retry(Cause::Timeout)
+        AttemptOutcome::retry(AttemptCause::Timeout)
     };
     let (mut event, mut report) = (Parsed::new(envelope), Report::default());
     event.attempt = number;
-    let (cause, retry_after_ms) = match plan.attempt(&event, None, &mut report).or(timeout).await {
-        Outcome::Delivered => return Ok(()),
-        Outcome::Retry {
-            cause,
-            retry_after_ms,
-        } => (cause, retry_after_ms.unwrap_or(0)),
-        Outcome::Permanent { cause } => (cause, 0),
-        Outcome::NotMade { cause, again_ms } => (cause, again_ms),
+    let outcome = plan.attempt(&event, None, &mut report).or(timeout).await;
+    let Some(cause) = outcome.cause() else {
+        return Ok(());
     };
+    let retry_after_ms = outcome.requested_delay_ms().unwrap_or(0);
     let response = report.excerpt();
     let error = report.error;
     crate::log_limited!(warn, LOG_INTERVAL, sink, %cause, error, "cannot deliver a lifecycle event; retrying");

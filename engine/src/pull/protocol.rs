@@ -12,7 +12,7 @@ use super::handle;
 use crate::config::sink_types::pull::LEASE_MAX;
 use crate::config::{Secret, is_name};
 use crate::delivery::dispatch::lease::{LeaseError, Receipt};
-use crate::delivery::dispatch::{Cause, lease};
+use crate::delivery::dispatch::{AttemptCause, lease};
 use crate::delivery::sinks::pull::Offer;
 use crate::platform::names::SinkId;
 
@@ -153,10 +153,10 @@ impl Entry {
     pub(super) fn response(&self) -> Option<lease::HandlerResponse> {
         let response = self.handler_response.as_ref()?;
         let cause = match response.status {
-            status @ 300..400 => Cause::Redirect(status),
-            status @ (100..300 | 400..1000) => Cause::Status(status),
-            _ if response.timed_out => Cause::Timeout,
-            _ => Cause::Protocol,
+            status @ 300..400 => AttemptCause::Redirect(status),
+            status @ (100..300 | 400..1000) => AttemptCause::Status(status),
+            _ if response.timed_out => AttemptCause::Timeout,
+            _ => AttemptCause::Protocol,
         };
         let text = response.text.chars().take(RESPONSE_CHARS_MAX).collect();
         Some(lease::HandlerResponse { cause, text })

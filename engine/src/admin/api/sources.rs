@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::config::rate_limits::RateLimit as Limits;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::jobs::backlog;
 use crate::platform::states::{Reported, SinkBreaker};
 use crate::records::quarantine::by_source;
@@ -178,7 +178,7 @@ responses! {
         pub last_failure: Option<String>,
         /// The same, on the node that has seen it.
         #[serde(skip)]
-        pub cause: Option<Cause>,
+        pub cause: Option<AttemptCause>,
         /// The DNS, egress, proxy, connection or TLS error of the last failed attempt.
         pub last_error: Option<String>,
         /// Time of the last failure, milliseconds since 1970.

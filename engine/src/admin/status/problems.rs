@@ -8,7 +8,7 @@ use crate::admin::api::{
     BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota,
 };
 use crate::delivery::dispatch::LONG_PAUSE_MS;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::{duration, size, time};
 use crate::jobs::backlog;
@@ -476,7 +476,7 @@ fn waits_for_token(sink: &SinkStatus, now_ms: u64) -> bool {
     let failure = &sink.failure;
     let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < 30_000;
     sink.waiting > 0
-        && failure.cause == Some(Cause::TOKEN)
+        && failure.cause == Some(AttemptCause::Token)
         && failure.last_failure_at.is_some_and(is_recent)
 }
 

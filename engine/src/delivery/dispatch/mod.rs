@@ -41,6 +41,7 @@ pub use health::breaker;
 pub(crate) use health::results::Symptoms;
 pub use health::shared::SinkHealth;
 pub use lanes::{LaneConfig, LaneState, Load, TenantNo};
+pub(crate) use outcome::{AttemptCause, AttemptOutcome};
 pub use outcome::{Cause, Outcome};
 pub(crate) use pace::sink_pace::SinkPace;
 pub(crate) use pace::{AutoShare, OriginLimit};

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use ankusa_wal::{HookId, Seq, SinkNo};
 
 use self::feed::Feed;
-use super::dispatch::Cause;
+use super::dispatch::AttemptCause;
 use super::end::End;
 
 /// How much of a response body or an error text is kept.
@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 32 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EventKind {
     Delivered,
-    Failed(Cause),
+    Failed(AttemptCause),
     /// A delivery ended without a successful attempt. If it was superseded, the text is the id of the newer hook.
     Ended(End),
     /// The hook has no sink, and the text is `tenant/source`.
@@ -232,7 +232,7 @@ mod tests {
     fn deliveries_evict_the_oldest_deliveries_and_no_failure() {
         let mut history = History::new(1 << 20, 0);
         history.record(
-            event(0, EventKind::Failed(Cause::Tls)),
+            event(0, EventKind::Failed(AttemptCause::Tls)),
             b"key",
             &[b'x'; 100_000],
         );

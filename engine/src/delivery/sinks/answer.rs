@@ -17,18 +17,23 @@ use std::time::{Duration, SystemTime};
 
 use crate::config::delivery::StatusRules;
 use crate::delivery::dispatch::RETRY_AFTER_MS_MAX;
-use crate::delivery::dispatch::{Cause, Outcome};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Outcome};
 
 /// The outcome of a response. `now_ms` is the wall-clock time, needed if `Retry-After` is a date.
 pub fn judge(status: u16, retry_after: Option<&[u8]>, now_ms: u64) -> Outcome {
+    judge_by_table(status, retry_after, now_ms).into()
+}
+
+#[inline]
+fn judge_by_table(status: u16, retry_after: Option<&[u8]>, now_ms: u64) -> AttemptOutcome {
     match status {
-        200..=299 => Outcome::Delivered,
-        300..=399 => Outcome::retry(Cause::Redirect(status)),
-        400 | 401 | 403 | 404 | 410 | 413 | 422 => Outcome::Permanent {
-            cause: Cause::Status(status),
+        200..=299 => AttemptOutcome::Delivered,
+        300..=399 => AttemptOutcome::retry(AttemptCause::Redirect(status)),
+        400 | 401 | 403 | 404 | 410 | 413 | 422 => AttemptOutcome::Permanent {
+            cause: AttemptCause::Status(status),
         },
-        _ => Outcome::Retry {
-            cause: Cause::Status(status),
+        _ => AttemptOutcome::Retry {
+            cause: AttemptCause::Status(status),
             retry_after_ms: match status {
                 408 | 429 | 500..=599 => retry_after.and_then(|v| parse_retry_after(v, now_ms)),
                 _ => None,
@@ -43,12 +48,12 @@ pub(super) fn judge_with(
     status: u16,
     retry_after: Option<&[u8]>,
     now_ms: u64,
-) -> Outcome {
-    let cause = Cause::Status(status);
+) -> AttemptOutcome {
+    let cause = AttemptCause::Status(status);
     match rules.is_retried(status) {
-        None => judge(status, retry_after, now_ms),
-        Some(false) => Outcome::Permanent { cause },
-        Some(true) => Outcome::Retry {
+        None => judge_by_table(status, retry_after, now_ms),
+        Some(false) => AttemptOutcome::Permanent { cause },
+        Some(true) => AttemptOutcome::Retry {
             cause,
             retry_after_ms: retry_after.and_then(|value| parse_retry_after(value, now_ms)),
         },

@@ -23,7 +23,7 @@ use crate::config::broker_sinks::BrokerSinkConfig;
 use crate::config::sink_types::{Failure, HttpApi, Outgoing, Stored, Transport};
 use crate::config::{Config, SinkUrl, SourceConfig, resolved};
 use crate::dedupe::idempotency_key;
-use crate::delivery::dispatch::{Cause, Demand, Outcome, Report};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Demand, Report};
 use crate::platform::names::SinkId;
 
 /// A broker, a queue or a database.
@@ -111,7 +111,7 @@ impl BrokerSink {
         delivery: &Delivery<'_>,
         added: Additions<'_>,
         report: &mut Report,
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         let mut describes_request = self.config.sends_body;
         let (error, bytes) = loop {
             let mut message = self.message(delivery, added).await;
@@ -136,23 +136,25 @@ impl BrokerSink {
         let text = report.error.insert(self.config.about(&error));
         let error = match error {
             Failure::Send(error) => error,
-            Failure::Refused(_) => return Outcome::REFUSED,
-            Failure::Blocked(_) => return Outcome::BLOCKED,
+            Failure::Refused(_) => return AttemptOutcome::BrokerRefused,
+            Failure::Blocked(_) => return AttemptOutcome::BrokerBlocked,
         };
         match error {
             SendError::TooLarge(_) => {
                 *text += &format!(" by a message of {bytes} bytes");
-                Outcome::Permanent {
-                    cause: Cause::TooLarge,
+                AttemptOutcome::Permanent {
+                    cause: AttemptCause::TooLarge,
                 }
             }
-            SendError::Invalid(_) => Outcome::Permanent {
-                cause: Cause::Broker,
+            SendError::Invalid(_) => AttemptOutcome::Permanent {
+                cause: AttemptCause::Broker,
             },
-            SendError::Connect(_) => Outcome::retry(Cause::Connect),
-            SendError::Broker(_) if is_throttled(&error) => Outcome::retry(Cause::THROTTLED),
-            SendError::Broker(_) => Outcome::retry(Cause::Broker),
-            SendError::Timeout(_) => Outcome::retry(Cause::Timeout),
+            SendError::Connect(_) => AttemptOutcome::retry(AttemptCause::Connect),
+            SendError::Broker(_) if is_throttled(&error) => {
+                AttemptOutcome::retry(AttemptCause::Throttled)
+            }
+            SendError::Broker(_) => AttemptOutcome::retry(AttemptCause::Broker),
+            SendError::Timeout(_) => AttemptOutcome::retry(AttemptCause::Timeout),
         }
     }
 
@@ -204,7 +206,7 @@ impl BrokerSink {
         delivery: &Delivery<'_>,
         added: Additions<'_>,
         report: &mut Report,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<AttemptOutcome, Failure> {
         if message.value.len() > self.config.max_record_bytes {
             return Err(
                 SendError::TooLarge("the sink's max_record_bytes is exceeded".into()).into(),
@@ -220,7 +222,7 @@ impl BrokerSink {
                     .sleep(Duration::from_millis(self.config.timeout_ms));
                 let stored = shared.get(connector)?.send(message, timeout).await?;
                 report.is_skipped = stored == Stored::Skipped;
-                Ok(Outcome::Delivered)
+                Ok(AttemptOutcome::Delivered)
             }
             // Boxed, so that its state does not enlarge the future of every other attempt.
             (Link::Http(http), Transport::Http(api)) => {
@@ -250,14 +252,14 @@ async fn publish(
     message: &Message<'_>,
     added: Additions<'_>,
     report: &mut Report,
-) -> Result<Outcome, SendError> {
+) -> Result<AttemptOutcome, SendError> {
     let response = &mut report.response;
     if let Err(error) = http.call(&api.publish(message)?, added, response).await {
         return Ok(http.failed(&error, report));
     }
     report.error = None;
     api.published(response.status, &response.body)
-        .map(|()| Outcome::Delivered)
+        .map(|()| AttemptOutcome::Delivered)
 }
 
 /// Logs in and looks up the destination of a sink, with the settings of a delivery.

@@ -36,7 +36,7 @@ use super::forward::ForwardRule;
 use super::message;
 use super::registry::Registry;
 use super::shaping::Additions;
-use crate::delivery::dispatch::{Cause, Outcome};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Outcome};
 
 /// Limit on the lines queued for one file.
 pub const FILE_QUEUE_MAX: usize = 1024;
@@ -224,14 +224,18 @@ impl FileSink {
     /// # Cancel safety
     /// A line that is already queued is still written.
     pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        self.attempt(delivery, Additions::default()).await
+        self.attempt(delivery, Additions::default()).await.into()
     }
 
-    pub(super) async fn attempt(&self, delivery: &Delivery<'_>, added: Additions<'_>) -> Outcome {
+    pub(super) async fn attempt(
+        &self,
+        delivery: &Delivery<'_>,
+        added: Additions<'_>,
+    ) -> AttemptOutcome {
         let mut line = message::encode(&*self.host, delivery, added, &self.forward, 1).await;
         line.push(b'\n');
-        let busy = Outcome::NotMade {
-            cause: Cause::Busy,
+        let busy = AttemptOutcome::NotMade {
+            cause: AttemptCause::Busy,
             again_ms: BUSY_AGAIN_MS,
         };
         if !self.writer.reserve(line.len()) {
@@ -239,8 +243,8 @@ impl FileSink {
         }
         match self.writer.append(line).await {
             None => busy,
-            Some(true) => Outcome::Delivered,
-            Some(false) => Outcome::retry(Cause::File),
+            Some(true) => AttemptOutcome::Delivered,
+            Some(false) => AttemptOutcome::retry(AttemptCause::File),
         }
     }
 }

@@ -33,7 +33,7 @@ use crate::config::egress::{RouteError, Router};
 use crate::config::resolved::SinkOptions;
 use crate::config::sink_types::ApiRequest;
 use crate::config::{HttpSinkConfig, SinkMethod, SinkUrl, UrlHost};
-use crate::delivery::dispatch::{Cause, Outcome, Report};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Outcome, Report};
 use crate::routing;
 use crate::syntax::target;
 
@@ -164,6 +164,7 @@ impl HttpSink {
     pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
         self.attempt(delivery, Additions::default(), &mut Report::default())
             .await
+            .into()
     }
 
     /// As [`HttpSink::deliver`], and puts the response or the error text in `report`.
@@ -172,7 +173,7 @@ impl HttpSink {
         delivery: &Delivery<'_>,
         added: Additions<'_>,
         report: &mut Report,
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         let response = &mut report.response;
         match self.send(delivery, added, response).await {
             Ok(()) => {
@@ -180,7 +181,7 @@ impl HttpSink {
                 let now_ms = retry_after.map_or(0, |_| self.context.host.wall_ms());
                 let mut outcome =
                     judge_with(&self.options.statuses, response.status, retry_after, now_ms);
-                if let Outcome::Retry {
+                if let AttemptOutcome::Retry {
                     retry_after_ms: Some(ms),
                     ..
                 } = &mut outcome
@@ -200,14 +201,19 @@ impl HttpSink {
     }
 
     /// Reports an attempt that got no response.
-    pub(super) fn failed(&self, error: &AttemptError, report: &mut Report) -> Outcome {
+    pub(super) fn failed(&self, error: &AttemptError, report: &mut Report) -> AttemptOutcome {
         report.response.status = 0;
         report.error = Some(format!("{}: {error}", self.url.origin()));
         outcome_of(error)
     }
 
     /// Replaces the `outcome` of the status by that of `success_when`. In doubt, the hook is not delivered.
-    async fn apply(&self, rule: &SuccessRule, outcome: Outcome, report: &mut Report) -> Outcome {
+    async fn apply(
+        &self,
+        rule: &SuccessRule,
+        outcome: AttemptOutcome,
+        report: &mut Report,
+    ) -> AttemptOutcome {
         let Response {
             status,
             body,
@@ -217,13 +223,13 @@ impl HttpSink {
         let pause = || routing::yield_if_due(&*self.context.host);
         let response = (*status, &body[..], *is_cut);
         let why = match routing::is_success(rule, response, &*self.context.host, pause).await {
-            Ok(true) => return Outcome::Delivered,
-            _ if outcome != Outcome::Delivered => return outcome,
+            Ok(true) => return AttemptOutcome::Delivered,
+            _ if outcome != AttemptOutcome::Delivered => return outcome,
             Ok(false) => "is false".into(),
             Err(error) => format!("has no result: {error}"),
         };
         report.error = Some(format!("status {status}, but success_when {why}"));
-        Outcome::retry(Cause::NO_SUCCESS)
+        AttemptOutcome::retry(AttemptCause::SuccessWhen)
     }
 
     /// Signs and sends the hook.
@@ -428,29 +434,33 @@ fn router(context: &SinkContext, proxy: Option<ProxyConfig>) -> Router {
     Router::new(Rc::clone(&context.egress), proxy, context.resolver.clone())
 }
 
-fn outcome_of(error: &AttemptError) -> Outcome {
+fn outcome_of(error: &AttemptError) -> AttemptOutcome {
     let error = match error {
-        AttemptError::Route(RouteError::Resolve(..)) => return Outcome::retry(Cause::Resolve),
+        AttemptError::Route(RouteError::Resolve(..)) => {
+            return AttemptOutcome::retry(AttemptCause::Resolve);
+        }
         // Retried, because the rules or the DNS record may be corrected.
-        AttemptError::Route(RouteError::Refused(_)) => return Outcome::retry(Cause::Egress),
+        AttemptError::Route(RouteError::Refused(_)) => {
+            return AttemptOutcome::retry(AttemptCause::Egress);
+        }
         AttemptError::Send(SendError::Call(error)) => error,
         AttemptError::Line => {
-            return Outcome::Permanent {
-                cause: Cause::TRANSFORM,
+            return AttemptOutcome::Permanent {
+                cause: AttemptCause::Transform,
             };
         }
-        AttemptError::Send(_) => return Outcome::retry(Cause::Protocol),
+        AttemptError::Send(_) => return AttemptOutcome::retry(AttemptCause::Protocol),
     };
-    Outcome::retry(match error {
-        CallError::ConnectTimeout(_) => return Outcome::CONNECT_TIMEOUT,
-        CallError::Connect(_) => Cause::Connect,
-        CallError::Tls(_) | CallError::NoTls => Cause::Tls,
-        CallError::HostName => Cause::Unsendable,
-        CallError::Timeout(_) => Cause::Timeout,
-        CallError::Http(_) => Cause::Protocol,
+    AttemptOutcome::retry(match error {
+        CallError::ConnectTimeout(_) => return AttemptOutcome::ConnectTimeout,
+        CallError::Connect(_) => AttemptCause::Connect,
+        CallError::Tls(_) | CallError::NoTls => AttemptCause::Tls,
+        CallError::HostName => AttemptCause::Unsendable,
+        CallError::Timeout(_) => AttemptCause::Timeout,
+        CallError::Http(_) => AttemptCause::Protocol,
         CallError::TooManyConnections => {
-            return Outcome::NotMade {
-                cause: Cause::Busy,
+            return AttemptOutcome::NotMade {
+                cause: AttemptCause::Busy,
                 again_ms: BUSY_AGAIN_MS,
             };
         }

@@ -8,7 +8,7 @@
 use super::Delivery;
 use super::origin::Origin;
 use super::shaping::Additions;
-use crate::delivery::dispatch::Outcome;
+use crate::delivery::dispatch::{AttemptOutcome, Outcome};
 
 /// Bytes of a body that are printed.
 const SHOWN_BYTES: usize = 512;
@@ -35,10 +35,10 @@ impl LogSink {
 
     /// Prints one hook.
     pub fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        self.attempt(delivery, Additions::default())
+        self.attempt(delivery, Additions::default()).into()
     }
 
-    pub(super) fn attempt(&self, delivery: &Delivery<'_>, added: Additions<'_>) -> Outcome {
+    pub(super) fn attempt(&self, delivery: &Delivery<'_>, added: Additions<'_>) -> AttemptOutcome {
         let hook = &delivery.hook;
         let shown = &hook.body[..hook.body.len().min(SHOWN_BYTES)];
         let origin = Origin::of(hook, &self.prefix);
@@ -64,6 +64,6 @@ impl LogSink {
             body = %shown.escape_ascii(),
             "hook"
         );
-        Outcome::Delivered
+        AttemptOutcome::Delivered
     }
 }

@@ -61,7 +61,7 @@ pub use stamp::{Signer, Stamp, stamp};
 pub use table::{CoreSinks, TableError};
 
 use crate::config::{EgressConfig, SinkConfig, SinkKind, SourceConfig};
-use crate::delivery::dispatch::{Outcome, Report};
+use crate::delivery::dispatch::{AttemptOutcome, Outcome, Report};
 
 /// The time between two connections that test whether a sink is back, and the timeout of each.
 pub(crate) const PROBE_INTERVAL_MS: u64 = 2_000;
@@ -158,6 +158,7 @@ impl Sink {
     pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
         self.attempt(delivery, Default::default(), &mut Report::default())
             .await
+            .into()
     }
 
     async fn attempt(
@@ -165,7 +166,7 @@ impl Sink {
         delivery: &Delivery<'_>,
         added: shaping::Additions<'_>,
         report: &mut Report,
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         match self {
             Sink::Http(http) => http.attempt(delivery, added, report).await,
             Sink::File(file) => file.attempt(delivery, added).await,

@@ -15,7 +15,8 @@ use super::{Delivery, Sink};
 use crate::config::delivery::SinkPacing;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::{
-    Attempt, AutoShare, Cause, Demand, Outcome, Parsed, Report, RetryOptions, SinkHealth, Target,
+    Attempt, AttemptCause, AttemptOutcome, AutoShare, Demand, Parsed, Report, RetryOptions,
+    SinkHealth, Target,
 };
 use crate::ingest::reply::deciding_sink;
 use crate::routing::yield_if_due;
@@ -93,12 +94,12 @@ impl NamedSink {
         hook: ankusa_wal::HookId,
         error: &dyn std::fmt::Display,
         report: &mut Report,
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         let (tenant, source, sink) = (&self.tenant, &self.source, &self.name);
         tracing::warn!(tenant, source, sink, %hook, %error, "transform failed");
         report.error = Some(error.to_string());
-        Outcome::Permanent {
-            cause: Cause::TRANSFORM,
+        AttemptOutcome::Permanent {
+            cause: AttemptCause::Transform,
         }
     }
 
@@ -108,7 +109,7 @@ impl NamedSink {
         stored: &Parsed<'_>,
         replay: Option<ReplayId>,
         report: &mut Report,
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         let (tenant, source, sink) = (&self.tenant, &self.source, &self.name);
         let replay_id = replay.map(|replay| replay.to_string());
         let mut delivery = match &stored.hook {
@@ -118,8 +119,8 @@ impl NamedSink {
             },
             Err(error) => {
                 tracing::error!(%error, tenant, source, sink, "cannot parse a stored hook");
-                return Outcome::NotMade {
-                    cause: Cause::Unreadable,
+                return AttemptOutcome::NotMade {
+                    cause: AttemptCause::Unreadable,
                     again_ms: UNREADABLE_AGAIN_MS,
                 };
             }
@@ -197,15 +198,15 @@ impl NamedSink {
             .take()
             .map(crate::platform::tls_errors::explain);
         let (hook, error) = (delivery.hook.id, report.error.as_deref());
-        match outcome {
-            Outcome::Delivered => tracing::debug!(tenant, source, sink, %hook, "hook delivered"),
-            Outcome::Permanent { cause } => {
+        match outcome.cause() {
+            None => tracing::debug!(tenant, source, sink, %hook, "hook delivered"),
+            Some(cause) if matches!(outcome, AttemptOutcome::Permanent { .. }) => {
                 crate::log_limited!(warn, REJECTION_LOG_INTERVAL, tenant, source, sink, %hook, %cause, error, "sink rejected the hook");
             }
-            Outcome::Retry { cause, .. } => {
+            Some(cause) if outcome.is_made() => {
                 tracing::debug!(tenant, source, sink, %hook, %cause, error, "hook not delivered");
             }
-            Outcome::NotMade { cause, .. } => {
+            Some(cause) => {
                 tracing::debug!(tenant, source, sink, %hook, %cause, "delivery postponed");
             }
         }
@@ -221,7 +222,7 @@ impl Target for NamedSink {
                 .attempt(&Parsed::new(envelope), replay, &mut report)
                 .await;
             self.last.replace(report);
-            outcome
+            outcome.into()
         })
     }
 

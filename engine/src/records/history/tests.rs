@@ -14,7 +14,7 @@ use super::times::Times;
 use super::trace::Trace;
 use super::writer::OPEN_FILE;
 use super::*;
-use crate::delivery::dispatch::Cause;
+use crate::delivery::dispatch::AttemptCause;
 use crate::delivery::history::{Event, EventKind, History as Memory};
 use crate::ingest::arrivals::{Arrival, Fate};
 use crate::platform::metrics::MetricsConfig;
@@ -78,7 +78,7 @@ impl Events {
         let kind = if status < 300 {
             EventKind::Delivered
         } else {
-            EventKind::Failed(Cause::Status(status))
+            EventKind::Failed(AttemptCause::Status(status))
         };
         let event = Event {
             sinks: 1,

@@ -2,7 +2,7 @@
 
 use super::{backlog_of, last_cause, remedy};
 use crate::admin::api::SinkStatus;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::metrics::added::ReplyResult;
 use crate::platform::states::SinkBreaker;
@@ -88,7 +88,7 @@ fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
 
 /// One redirect is reported, because each retry of an intended one runs the handler again.
 fn redirecting(view: &SinkStatus) -> Option<Problem> {
-    let Cause::Redirect(status) = view.failure.cause? else {
+    let AttemptCause::Redirect(status) = view.failure.cause? else {
         return None;
     };
     (view.redirecting && is_active(view)).then(|| {

@@ -3,13 +3,13 @@
 //! neutralize mentions and links only in the message. Pure.
 
 use crate::admin::api::SinkStatus;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::platform::advice::Advice;
 
 /// A sentence to append to a message.
 pub(super) fn last_response(sink: &SinkStatus) -> String {
     match (&sink.failure.last_response, sink.failure.cause) {
-        (Some(target), Some(Cause::Redirect(_))) => format!(" It redirects to {target:?}."),
+        (Some(target), Some(AttemptCause::Redirect(_))) => format!(" It redirects to {target:?}."),
         (Some(body), _) => format!(" Its last response was {body:?}."),
         (None, _) => String::new(),
     }
@@ -56,47 +56,47 @@ fn wrong_url(likely_cause: &str, sink: &SinkStatus) -> Advice {
 
 pub(super) fn repair(sink: &SinkStatus) -> Advice {
     match sink.failure.cause {
-        Some(Cause::Redirect(_)) => wrong_url(
+        Some(AttemptCause::Redirect(_)) => wrong_url(
             "The sink's URL is outdated. Redirects are not followed.",
             sink,
         ),
-        Some(Cause::Status(404 | 405 | 410)) => {
+        Some(AttemptCause::Status(404 | 405 | 410)) => {
             wrong_url("The sink's URL or method is wrong.", sink)
         }
-        Some(Cause::Status(400)) | None => {
+        Some(AttemptCause::Status(400)) | None => {
             "Look for the error in the consumer's log, and check that it has the sink's secret.".into()
         }
-        Some(Cause::Status(401 | 403)) => {
+        Some(AttemptCause::Status(401 | 403)) => {
             Advice::because("The consumer expects other credentials.")
                 .step("Check the sink's secret, headers and auth against the consumer's.")
         }
-        Some(Cause::Status(429) | Cause::THROTTLED) => {
+        Some(AttemptCause::Status(429) | AttemptCause::Throttled) => {
             "Lower the sink's rate, or raise the consumer's limit.".into()
         }
         Some(cause) if cause.status().is_some() => {
             "Look for the error in the consumer's log.".into()
         }
-        Some(Cause::NO_SUCCESS) => "Compare the response with the sink's success_when.".into(),
-        Some(Cause::Timeout | Cause::Connect) if sink.kind.as_deref() == Some("kafka") => {
+        Some(AttemptCause::SuccessWhen) => "Compare the response with the sink's success_when.".into(),
+        Some(AttemptCause::Timeout | AttemptCause::Connect) if sink.kind.as_deref() == Some("kafka") => {
             Advice::check("the brokers, the topic, and the sink's ssl and sasl")
         }
-        Some(Cause::Timeout) if sink.queueing => {
+        Some(AttemptCause::Timeout) if sink.queueing => {
             Advice::because("Requests wait in the consumer's queue.").run(
                 "Set the sink's concurrency to the number of the consumer's workers, and its timeout_ms above the time of one request. Reload",
                 "ankusa reload",
             )
         }
-        Some(Cause::Timeout) => {
+        Some(AttemptCause::Timeout) => {
             "Make the consumer respond sooner, or raise the sink's timeout_ms.".into()
         }
-        Some(Cause::Connect | Cause::Resolve) => Advice::because("The consumer is down.")
+        Some(AttemptCause::Connect | AttemptCause::Resolve) => Advice::because("The consumer is down.")
             .step("Check the address, and that the server runs."),
-        Some(Cause::Tls) => "Check the server's certificate and the sink's tls settings.".into(),
-        Some(Cause::Egress) => Advice::new().run(
+        Some(AttemptCause::Tls) => "Check the server's certificate and the sink's tls settings.".into(),
+        Some(AttemptCause::Egress) => Advice::new().run(
             "Add the host to egress.allow (for a managed source, to egress.managed_allow if that is set) and reload",
             "ankusa reload",
         ),
-        Some(Cause::File) => "Check the file's permissions and the free disk space.".into(),
+        Some(AttemptCause::File) => "Check the file's permissions and the free disk space.".into(),
         _ => Advice::check("the sink"),
     }
 }
@@ -106,8 +106,8 @@ pub(super) fn public_url(sink: &SinkStatus) -> Advice {
     let options = sink.names().name_options();
     let target = sink.failure.last_response.as_deref();
     let may_help = match sink.failure.cause {
-        Some(Cause::Redirect(_)) => target.is_none_or(|target| target.starts_with("https:")),
-        failure => matches!(failure, Some(Cause::Status(400 | 403 | 421))),
+        Some(AttemptCause::Redirect(_)) => target.is_none_or(|target| target.starts_with("https:")),
+        failure => matches!(failure, Some(AttemptCause::Status(400 | 403 | 421))),
     };
     match may_help && sink.kind.as_deref() == Some("http") {
         true => Advice::new().run(
@@ -122,13 +122,13 @@ pub(super) fn public_url(sink: &SinkStatus) -> Advice {
 pub(super) fn intended_status(sink: &SinkStatus) -> Advice {
     let is_selective = !sink.partly_accepted_event_types.is_empty();
     match sink.failure.cause {
-        Some(Cause::Redirect(301 | 308)) | Some(Cause::Status(401 | 403 | 408 | 429)) => {
+        Some(AttemptCause::Redirect(301 | 308)) | Some(AttemptCause::Status(401 | 403 | 408 | 429)) => {
             Advice::new()
         }
-        Some(Cause::Redirect(status)) => {
+        Some(AttemptCause::Redirect(status)) => {
             format!("Only if the handler processes the event before it redirects, add `success_when: status < 300 or status == {status}` to the sink; such hooks then count as delivered.").into()
         }
-        Some(Cause::Status(400..500)) if is_selective => {
+        Some(AttemptCause::Status(400..500)) if is_selective => {
             "The handler accepts only some events of the same type. If it ignores the others on purpose, match the status and the body of that response in the sink's `success_when`; such hooks then count as delivered.".into()
         }
         _ => Advice::new(),

@@ -21,13 +21,13 @@ use ankusa_wal::{Envelope, ReadError, Seq};
 use super::plan::{Parsed, Plan, Report};
 use super::record::{MadeAttempt, Subject};
 use super::{Clocks, Dispatcher};
-use crate::delivery::dispatch::outcome::{Attempted, Blame, Cause, Outcome};
+use crate::delivery::dispatch::outcome::{AttemptCause, AttemptOutcome, Attempted, Blame};
 use crate::delivery::dispatch::queue::lease::Summary;
 use crate::delivery::dispatch::scheduler::{NoRetry, Start};
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::sinks::NamedSink;
 use crate::log_limited;
-use crate::platform::metrics::{DeliveryResult, Metric};
+use crate::platform::metrics::Metric;
 use crate::platform::system::lock;
 
 /// The shortest interval between two log lines about unreadable hooks.
@@ -37,7 +37,7 @@ const UNREADABLE_AGAIN_MS: u64 = 30_000;
 
 /// How and when an attempt ended.
 pub(super) struct Ended {
-    pub(super) outcome: Outcome,
+    pub(super) outcome: AttemptOutcome,
     pub(super) at: Clocks,
 }
 
@@ -81,7 +81,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             start.no_retry = no_retry(sink, hook, reply_by_ms.is_some() || replay.is_some());
         }
         match start.no_retry {
-            Some(NoRetry::Expired) => return self.ended_now(Outcome::retry(Cause::Timeout)),
+            Some(NoRetry::Expired) => {
+                return self.ended_now(AttemptOutcome::retry(AttemptCause::Timeout));
+            }
             Some(NoRetry::Decision) => {
                 deadline_ms = deadline_ms.min(reply_by_ms.unwrap_or(u64::MAX))
             }
@@ -94,29 +96,29 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .await;
         let mut outcome = sent.unwrap_or_else(|| {
             report.clear();
-            Outcome::retry(Cause::Timeout)
+            AttemptOutcome::retry(AttemptCause::Timeout)
         });
         if reply_by_ms.is_some() {
             outcome = self.relay(start, seq, outcome, report);
         }
 
         self.classify_rejection(start, &plan, hook, outcome, report);
-        if let Outcome::NotMade { cause, .. } = outcome {
-            self.note_unsent(start, hook, cause, report);
+        if !outcome.is_made() {
+            self.note_unsent(start, hook, outcome, report);
             return self.ended_now(outcome);
         }
         self.count_and_record(start, &plan, subject, outcome, began_us, report)
     }
 
-    fn ended_now(&self, outcome: Outcome) -> Ended {
+    fn ended_now(&self, outcome: AttemptOutcome) -> Ended {
         let at = self.clocks();
         Ended { outcome, at }
     }
 
     /// The end of an attempt that had no hook to send. It does not use up one of the row's attempts.
     fn unreadable(&self, again_ms: u64) -> Ended {
-        let cause = Cause::Unreadable;
-        self.ended_now(Outcome::NotMade { cause, again_ms })
+        let cause = AttemptCause::Unreadable;
+        self.ended_now(AttemptOutcome::NotMade { cause, again_ms })
     }
 
     pub(super) fn log_unreadable(&self, seq: Seq, error: &ReadError) {
@@ -138,7 +140,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         start: &mut Start,
         plan: &Plan,
         hook: Option<&Envelope<'_>>,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         report: &mut Report,
     ) {
         let attempted = Attempted::of(outcome);
@@ -162,11 +164,13 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         &self,
         start: &Start,
         hook: Option<&Envelope<'_>>,
-        cause: Cause,
+        outcome: AttemptOutcome,
         report: &mut Report,
     ) {
         // A missing token or a blocked broker stops every delivery, so `status` must show the error.
-        if matches!(cause, Cause::TOKEN | Cause::Broker) && report.error.is_some() {
+        if let Some(cause @ (AttemptCause::Token | AttemptCause::Broker)) = outcome.cause()
+            && report.error.is_some()
+        {
             self.note_failure(start.sink, cause, report.error.take(), None);
         }
         // The attempt of a pulled message is recorded when its lease ends. The hook is not in memory then.
@@ -182,7 +186,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         start: &Start,
         plan: &Plan,
         subject: Option<Subject<'_>>,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         began_us: u64,
         report: &mut Report,
     ) -> Ended {
@@ -191,11 +195,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             wall_ms: self.host.wall_ms(),
             mono_ms: ended_us / 1_000,
         };
-        let result = match outcome {
-            Outcome::Delivered => DeliveryResult::Delivered,
-            Outcome::Permanent { .. } => DeliveryResult::Permanent,
-            _ => DeliveryResult::Retry,
-        };
+        let result = outcome.metric_result();
         let label = self.label(start.sink);
         self.metrics.delivery(plan.label, result);
         self.metrics.sink_delivery(label, result);

@@ -20,7 +20,7 @@ use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, mutations};
 
 use super::{Clocks, Dispatcher};
 use crate::delivery::dispatch::LONG_PAUSE_MS;
-use crate::delivery::dispatch::outcome::{Cause, Outcome};
+use crate::delivery::dispatch::outcome::{AttemptCause, AttemptOutcome};
 use crate::delivery::dispatch::retry::dead_code;
 use crate::delivery::dispatch::retry::verdict::{DeadReason, Verdict};
 use crate::delivery::dispatch::scheduler::{NoRetry, Start};
@@ -35,12 +35,18 @@ struct Finished {
     attempt: u32,
     bytes: u32,
     no_retry: Option<NoRetry>,
-    outcome: Outcome,
+    outcome: AttemptOutcome,
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
     /// Ends the attempt that was made for the hook `seq`.
-    pub(super) fn finish(&self, mut start: Start, seq: Option<Seq>, outcome: Outcome, now: Clocks) {
+    pub(super) fn finish(
+        &self,
+        mut start: Start,
+        seq: Option<Seq>,
+        outcome: AttemptOutcome,
+        now: Clocks,
+    ) {
         if outcome.failure().is_some() {
             start.has_followers = seq.is_some_and(|seq| self.has_followers(seq, start.sink));
             let received_ms = self.backlog.received_ms(start.row).unwrap_or(now.wall_ms);
@@ -53,9 +59,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             attempt: start.attempt,
             bytes: start.bytes,
             // Even a delivery without retries is tried again if nothing was sent.
-            no_retry: start
-                .no_retry
-                .filter(|_| !matches!(outcome, Outcome::NotMade { .. })),
+            no_retry: start.no_retry.filter(|_| outcome.is_made()),
             outcome,
         };
         let seq_now = self.backlog.seq_of(start.row);
@@ -86,14 +90,14 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         scheduler.sync(sink, now_ms);
         let breaker_before = scheduler.breaker(sink);
         // A row that was erased during its attempt must not be scheduled again.
-        let is_due = outcome == Outcome::Delivered || self.backlog.facts(row).is_some();
+        let is_due = outcome == AttemptOutcome::Delivered || self.backlog.facts(row).is_some();
         let verdict = match (is_same_hook && is_due, finished.no_retry) {
-            (true, None) => scheduler.finish(start, outcome, now_ms, random),
+            (true, None) => scheduler.finish_attempt(start, outcome, now_ms, random),
             (true, Some(no_retry)) => {
                 scheduler.finish_without_retry(start, no_retry, outcome, now_ms)
             }
             (false, _) => {
-                scheduler.let_go(start, outcome, now_ms);
+                scheduler.let_go_attempt(start, outcome, now_ms);
                 Verdict::Unchanged
             }
         };
@@ -117,7 +121,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 
     #[inline]
     fn log_long_pause(&self, finished: &Finished) {
-        if let Outcome::Retry {
+        if let AttemptOutcome::Retry {
             retry_after_ms: Some(pause_ms @ LONG_PAUSE_MS..),
             ..
         } = finished.outcome
@@ -152,7 +156,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             Verdict::Delivered => {
                 // Continuing would delete a hook that no consumer has.
                 assert!(
-                    matches!(finished.outcome, Outcome::Delivered),
+                    matches!(finished.outcome, AttemptOutcome::Delivered),
                     "only a confirmed delivery is stored as successful"
                 );
                 let ready = self.scheduler.borrow().sink_load(sink).0;
@@ -209,7 +213,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         sink: SinkNo,
         attempts: u32,
         reason: DeadReason,
-        cause: Option<Cause>,
+        cause: Option<AttemptCause>,
     ) {
         self.store_dead_letter(row, sink, attempts, dead_code::encode(reason, cause));
     }

@@ -23,7 +23,7 @@ use super::plan::Report;
 use super::record::{MadeAttempt, Subject};
 use super::{Dispatch, Dispatcher, SLICE_ROWS, SWEEP_MS};
 use crate::config::sink_types::pull::{LEASE_MAX, LEASES_MAX};
-use crate::delivery::dispatch::outcome::{Attempted, Cause, Outcome};
+use crate::delivery::dispatch::outcome::{AttemptCause, AttemptOutcome, Attempted};
 use crate::delivery::dispatch::queue::lease::{
     Grant, HandlerResponse, Lease, LeaseError, LeasedAttempt, Receipt, Settlement, Summary,
 };
@@ -34,7 +34,6 @@ use crate::delivery::dispatch::scheduler::Start;
 use crate::delivery::dispatch::scheduler::lanes::LaneState;
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::end::End;
-use crate::platform::metrics::DeliveryResult;
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
 /// How long a consumer's request waits until it can be carried out. It cannot while the store's
@@ -105,7 +104,13 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
 impl<B: Backlog + 'static> Dispatcher<B> {
     /// Moves a row from the scheduler to a lease, because a consumer has received its message.
-    pub(super) fn begin_lease(&self, start: Start, seq: Seq, outcome: Outcome, grant: Grant) {
+    pub(super) fn begin_lease(
+        &self,
+        start: Start,
+        seq: Seq,
+        outcome: AttemptOutcome,
+        grant: Grant,
+    ) {
         let message = Message {
             sink: start.sink,
             row: start.row,
@@ -129,7 +134,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         };
         self.scheduler
             .borrow_mut()
-            .let_go(start, outcome, now.mono_ms);
+            .let_go_attempt(start, outcome, now.mono_ms);
         self.store_due_in(message, self.attempts_of(message.row), grant.length_ms);
         self.leases
             .borrow_mut()
@@ -282,7 +287,13 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 summary,
             });
         let response = request.response.as_ref();
-        self.record_lease(message, &attempt, Outcome::Delivered, response, took_ms);
+        self.record_lease(
+            message,
+            &attempt,
+            AttemptOutcome::Delivered,
+            response,
+            took_ms,
+        );
         self.scheduler
             .borrow_mut()
             .count_delivery(sink, now.mono_ms);
@@ -358,7 +369,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let state = self.lane_state(sink);
         let mut verdict = Verdict::Unchanged;
         if let (Some(attempt), LaneState::Live(lane)) = (&lease.attempt, state) {
-            let outcome = Outcome::retry(failure.cause);
+            let outcome = AttemptOutcome::retry(failure.cause);
             self.record_lease(message, attempt, outcome, Some(failure), took_ms);
             let circumstances = Circumstances {
                 retry: lane.retry,
@@ -398,7 +409,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         &self,
         Message { sink, row, seq }: Message,
         attempt: &LeasedAttempt,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         response: Option<&HandlerResponse>,
         took_ms: u64,
     ) {
@@ -412,9 +423,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 None => report.error = Some(text.clone()),
             }
         }
-        let result = outcome
-            .failure()
-            .map_or(DeliveryResult::Delivered, |_| DeliveryResult::Retry);
+        let result = outcome.metric_result();
         if let Some(plan) = self.plans.borrow().plan(sink) {
             self.metrics.delivery(plan.label, result);
         }
@@ -444,7 +453,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 /// The failure of a lease that has ended without a response of the consumer's handler.
 fn without_response(text: &str) -> HandlerResponse {
     HandlerResponse {
-        cause: Cause::Timeout,
+        cause: AttemptCause::Timeout,
         text: text.into(),
     }
 }

@@ -347,7 +347,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         let results = self.inner.results.borrow();
         results
             .last_failure(sink)
-            .map(|last| (last.at_ms, last.cause))
+            .map(|last| (last.at_ms, last.cause.into()))
     }
 
     /// The current state of a sink. Looks up its configuration on first use.

@@ -18,7 +18,7 @@ use crate::config::DispatchConfig;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::health::breaker::BreakerPolicy;
 use crate::delivery::dispatch::health::shared::SinkHealth;
-use crate::delivery::dispatch::outcome::Outcome;
+use crate::delivery::dispatch::outcome::{AttemptOutcome, Outcome};
 use crate::delivery::dispatch::queue::lease::Grant;
 use crate::delivery::dispatch::retry::backoff::RetryPolicy;
 use crate::delivery::dispatch::scheduler::Limits;
@@ -188,7 +188,7 @@ impl Plan {
         stored: &Parsed<'_>,
         replay: Option<ReplayId>,
         report: &mut Report,
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         if let Some(sink) = self.target.as_named_sink() {
             return sink.attempt(stored, replay, report).await;
         }
@@ -197,7 +197,7 @@ impl Plan {
         if let Some((status, body)) = self.target.take_response() {
             (report.response.status, report.response.body) = (status, body.into());
         }
-        outcome
+        outcome.into()
     }
 }
 

@@ -8,7 +8,7 @@ use ankusa_wal::{HookId, Seq, SinkNo};
 
 use super::plan::{Parsed, Report};
 use super::{Dispatch, Dispatcher};
-use crate::delivery::dispatch::outcome::Outcome;
+use crate::delivery::dispatch::outcome::AttemptOutcome;
 use crate::delivery::dispatch::scheduler::Start;
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::history::{Event, EventKind, History};
@@ -30,7 +30,7 @@ pub(super) struct MadeAttempt {
     pub(super) sink: SinkNo,
     /// Which attempt of its row it was, from 1.
     pub(super) number: u32,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: AttemptOutcome,
     /// On the wall clock.
     pub(super) ended_ms: u64,
     pub(super) took_us: u64,

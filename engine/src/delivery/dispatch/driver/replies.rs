@@ -19,7 +19,7 @@ use futures_channel::oneshot;
 use super::plan::Report;
 use super::state::waiters::Waiter;
 use super::{Dispatch, Dispatcher};
-use crate::delivery::dispatch::outcome::{Blame, Cause, Outcome};
+use crate::delivery::dispatch::outcome::{AttemptCause, AttemptOutcome, Blame};
 use crate::delivery::dispatch::queue::ready::{AWAITED, DECISIONS, UNTRIED};
 use crate::delivery::dispatch::retry::verdict::DeadReason;
 use crate::delivery::dispatch::scheduler::lanes::LaneState;
@@ -127,7 +127,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                     waiter.sink,
                     0,
                     DeadReason::Permanent,
-                    Some(Cause::Timeout),
+                    Some(AttemptCause::Timeout),
                 );
             }
         }
@@ -161,7 +161,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         &self,
         seq: Option<Seq>,
         sink: SinkNo,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         report: &Report,
     ) -> Result<u16, ReplyResult> {
         let waiter = self.take_waiter(seq, sink).ok_or(ReplyResult::Timeout)?;
@@ -170,8 +170,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             self.note_wait(&waiter);
         }
         let reply = match outcome.failure() {
-            Some(Cause::Timeout) if terms.is_decision => Err(ReplyResult::Timeout),
-            _ => terms.reply(&report.response, outcome == Outcome::Delivered),
+            Some(AttemptCause::Timeout) if terms.is_decision => Err(ReplyResult::Timeout),
+            _ => terms.reply(&report.response, outcome == AttemptOutcome::Delivered),
         };
         let status = reply
             .as_ref()
@@ -191,20 +191,20 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         &self,
         start: &mut Start,
         seq: Seq,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         report: &Report,
-    ) -> Outcome {
+    ) -> AttemptOutcome {
         match self.reply(Some(seq), start.sink, outcome, report) {
             _ if start.no_retry != Some(NoRetry::Decision) => outcome,
-            Ok(status) if Cause::Status(status).meaning().blame == Blame::Rejected => {
+            Ok(status) if AttemptCause::Status(status).meaning().blame == Blame::Rejected => {
                 start.no_retry = Some(NoRetry::Refused);
-                Outcome::Delivered
+                AttemptOutcome::Delivered
             }
-            Ok(status) if Cause::Status(status).is_error_status() => outcome,
-            Ok(_) => Outcome::Delivered,
-            Err(_) if outcome != Outcome::Delivered => outcome,
-            Err(ReplyResult::Timeout) => Outcome::retry(Cause::Timeout),
-            Err(_) => Outcome::retry(Cause::Protocol),
+            Ok(status) if AttemptCause::Status(status).is_error_status() => outcome,
+            Ok(_) => AttemptOutcome::Delivered,
+            Err(_) if outcome != AttemptOutcome::Delivered => outcome,
+            Err(ReplyResult::Timeout) => AttemptOutcome::retry(AttemptCause::Timeout),
+            Err(_) => AttemptOutcome::retry(AttemptCause::Protocol),
         }
     }
 

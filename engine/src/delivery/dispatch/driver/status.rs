@@ -11,7 +11,7 @@ use super::state::sink_results::LastFailure;
 use super::{Dispatch, Dispatcher};
 use crate::delivery::dispatch::health::breaker::BreakerState;
 use crate::delivery::dispatch::health::shared::LogEvent;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::delivery::dispatch::scheduler::lanes::LaneState;
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::dispatch::{FAILED_ATTEMPTS, SinkPace, Symptoms};
@@ -130,7 +130,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     pub(super) fn note_failure(
         &self,
         sink: SinkNo,
-        cause: Cause,
+        cause: AttemptCause,
         error: Option<String>,
         response: Option<String>,
     ) {

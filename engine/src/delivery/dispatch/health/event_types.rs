@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::delivery::dispatch::outcome::{Attempted, Cause};
+use crate::delivery::dispatch::outcome::{AttemptCause, Attempted};
 
 /// The limit on the types that are tracked for a sink. Further ones are ignored.
 const TYPES_MAX: usize = 256;
@@ -81,7 +81,8 @@ impl EventTypes {
             };
             return false;
         };
-        results.is_declined = failure.is_rejection() && matches!(failure.cause, Cause::Status(_));
+        results.is_declined =
+            failure.is_rejection() && matches!(failure.cause, AttemptCause::Status(_));
         results.failing_since.get_or_insert(self.successes);
         if attempt == 1 {
             results.failures_in_a_row = results.failures_in_a_row.saturating_add(1);

@@ -14,7 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use super::event_types::EventTypes;
 use super::failures::SharedFailures;
-use crate::delivery::dispatch::outcome::{Attempted, Blame, Cause, FailedAttempt, QUICK_RETRIES};
+use crate::delivery::dispatch::outcome::{
+    AttemptCause, Attempted, Blame, FailedAttempt, QUICK_RETRIES,
+};
 use crate::platform::metrics::added::ReplyResult;
 use crate::platform::system::lock;
 
@@ -138,9 +140,9 @@ impl Results {
     /// Notes the failure of an attempt, or `None` for a success. Only a successful retry shows that
     /// a redirect is gone, because it may concern only some hooks.
     #[inline]
-    pub(crate) fn note_redirect(&self, cause: Option<Cause>, attempt: u32) {
+    pub(crate) fn note_redirect(&self, cause: Option<AttemptCause>, attempt: u32) {
         match cause {
-            Some(Cause::Redirect(_)) => self.has_redirected.store(true, Relaxed),
+            Some(AttemptCause::Redirect(_)) => self.has_redirected.store(true, Relaxed),
             None if attempt > 1 => self.has_redirected.store(false, Relaxed),
             _ => {}
         }
@@ -255,7 +257,7 @@ impl Results {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::delivery::dispatch::Outcome;
+    use crate::delivery::dispatch::AttemptOutcome;
 
     #[test]
     fn a_sink_is_rejecting_while_most_recent_hooks_get_an_error_status() {
@@ -273,12 +275,12 @@ mod tests {
             let results = Results::default();
             for result in history.chars() {
                 let outcome = match result {
-                    '.' => Outcome::Delivered,
-                    '4' => Outcome::Permanent {
-                        cause: Cause::Status(400),
+                    '.' => AttemptOutcome::Delivered,
+                    '4' => AttemptOutcome::Permanent {
+                        cause: AttemptCause::Status(400),
                     },
-                    'o' => Outcome::retry(Cause::Status(429)),
-                    _ => Outcome::retry(Cause::Status(500)),
+                    'o' => AttemptOutcome::retry(AttemptCause::Status(429)),
+                    _ => AttemptOutcome::retry(AttemptCause::Status(500)),
                 };
                 results.note(Attempted::of(outcome), result == 'r', 1);
             }

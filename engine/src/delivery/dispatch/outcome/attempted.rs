@@ -1,20 +1,38 @@
-//! The result of an attempt with its [`Meaning`], and what follows from it for the sink. Pure.
+//! Combines an attempt's outcome with its [`Meaning`], and derives what it says about the sink.
+//!
+//! [`Attempted`] is the form in which the rest of dispatch sees a result. [`ForSink`] is the part
+//! of it that concerns the sink's breaker, its pace and its `Retry-After` pause. What becomes of
+//! the hook is decided in `retry`. There is no state, no I/O and no clock.
 
 use super::meaning::{Blame, BreakerScope, Early, IfPermanent, Load, Meaning};
-use super::{Cause, Outcome, RETRY_AFTER_MS_MAX};
+use super::{AttemptCause, AttemptOutcome, RETRY_AFTER_MS_MAX};
 use crate::config::handler::HandlerRules;
 
-/// An [`Outcome`], classified.
+/// An [`AttemptOutcome`], with the meaning of its failure looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attempted {
     Delivered,
-    Unsent { cause: Cause, again_ms: u64 },
+    /// Nothing was sent. The row is tried again in `again_ms`, and uses no attempt.
+    Unsent {
+        reason: Unsent,
+        again_ms: u64,
+    },
     Failed(FailedAttempt),
+}
+
+/// Why nothing was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unsent {
+    BrokerBlocked,
+    /// The sink has no bearer token, so none of its hooks can be sent.
+    NoToken,
+    /// The reason says nothing about the sink.
+    Other,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FailedAttempt {
-    pub(crate) cause: Cause,
+    pub(crate) cause: AttemptCause,
     pub(crate) meaning: Meaning,
     pub(crate) is_permanent: bool,
     pub(crate) retry_after_ms: Option<u64>,
@@ -31,12 +49,17 @@ pub(crate) struct ForSink {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ForBreaker {
+    /// The attempt does not count either way.
     Nothing,
+    /// The sink works, even if it has rejected the hook.
     Success,
     Failure {
+        /// What the breaker holds back if this failure opens it.
         scope: BreakerScope,
+        /// The hook may be the cause, so its further failures do not count.
         is_once_per_hook: bool,
-        /// An opening lets first attempts pass, as if this one had been a retry.
+        /// The failure counts like that of a retry: if the breaker opens, it still lets first
+        /// attempts pass.
         counts_as_retry: bool,
     },
 }
@@ -44,9 +67,10 @@ pub(crate) enum ForBreaker {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ForPace {
     Nothing,
+    /// The sink waits for a bearer token, which `status` shows as its limit.
     NoToken,
     Delivered,
-    /// The consumer had the capacity to reject the hook.
+    /// The consumer has rejected the hook, which shows that it had the capacity to look at it.
     Answered,
     Failed(Load),
 }
@@ -60,14 +84,15 @@ impl FailedAttempt {
         !self.is_permanent && self.meaning.load != Load::Unknown
     }
 
-    /// The `Retry-After` of a response.
+    /// The `Retry-After` of an HTTP response.
     pub(crate) fn pause_ms(self) -> Option<u64> {
-        let is_response = matches!(self.cause, Cause::Status(_)) && self.cause.status().is_some();
+        let is_response = matches!(self.cause, AttemptCause::Status(_));
         let pause_ms = self.retry_after_ms.filter(|_| is_response)?;
         Some(pause_ms.min(RETRY_AFTER_MS_MAX))
     }
 
-    /// A hook that got `Retry-After` keeps that delay.
+    /// Whether the hook can be retried early after an outage. One that got `Retry-After` keeps that
+    /// delay.
     pub(crate) fn early(self) -> Early {
         match self.pause_ms() {
             Some(1..) => Early::Never,
@@ -76,7 +101,8 @@ impl FailedAttempt {
     }
 
     fn for_sink(self, handler: HandlerRules) -> ForSink {
-        // A handler that was written for its provider also rejects events on purpose.
+        // A handler that was written for its provider also rejects events on purpose, such as types
+        // that it does not use. That must neither pause nor slow down its sink.
         let may_be_intended = self.is_rejection() && handler.expects_provider();
         let pause_ms = self.pause_ms().filter(|_| !may_be_intended);
         let failure = ForBreaker::Failure {
@@ -86,8 +112,10 @@ impl FailedAttempt {
         };
         let permanent = self.is_permanent.then_some(self.meaning.if_permanent);
         let breaker = match permanent {
-            // The slow schedule limits its retries. For other handlers, only the breaker does.
+            // An adopted handler gets a rejected hook again only on a slow schedule, so the breaker
+            // need not protect it. For other handlers, only the breaker limits those retries.
             _ if may_be_intended && handler.is_adopted => ForBreaker::Success,
+            // The pause holds the sink's hooks already.
             None if pause_ms.is_some() => ForBreaker::Nothing,
             None | Some(IfPermanent::Counts) => failure,
             Some(IfPermanent::Works) => ForBreaker::Success,
@@ -124,23 +152,30 @@ impl ForSink {
 
 impl Attempted {
     #[inline]
-    pub(crate) fn of(outcome: Outcome) -> Attempted {
-        let (cause, retry_after_ms) = match outcome {
-            Outcome::Delivered => return Attempted::Delivered,
-            Outcome::NotMade { cause, again_ms } => return Attempted::Unsent { cause, again_ms },
-            Outcome::Permanent { cause } => (cause, None),
-            Outcome::Retry {
+    pub(crate) fn of(outcome: AttemptOutcome) -> Attempted {
+        match outcome.cause() {
+            None => Attempted::Delivered,
+            Some(cause) => Attempted::undelivered(outcome, cause),
+        }
+    }
+
+    fn undelivered(outcome: AttemptOutcome, cause: AttemptCause) -> Attempted {
+        let delay_ms = outcome.requested_delay_ms();
+        if outcome.is_made() {
+            return Attempted::Failed(FailedAttempt {
                 cause,
-                retry_after_ms,
-            } => (cause, retry_after_ms),
+                meaning: Meaning::of(cause, outcome),
+                is_permanent: matches!(outcome, AttemptOutcome::Permanent { .. }),
+                retry_after_ms: delay_ms,
+            });
+        }
+        let reason = match (outcome, cause) {
+            (AttemptOutcome::BrokerBlocked, _) => Unsent::BrokerBlocked,
+            (_, AttemptCause::Token) => Unsent::NoToken,
+            _ => Unsent::Other,
         };
-        let is_marked = matches!(outcome, Outcome::CONNECT_TIMEOUT | Outcome::REFUSED);
-        Attempted::Failed(FailedAttempt {
-            cause,
-            meaning: Meaning::of(cause, is_marked),
-            is_permanent: matches!(outcome, Outcome::Permanent { .. }),
-            retry_after_ms,
-        })
+        let again_ms = delay_ms.unwrap_or(0);
+        Attempted::Unsent { reason, again_ms }
     }
 
     pub(crate) fn failure(self) -> Option<FailedAttempt> {
@@ -154,8 +189,8 @@ impl Attempted {
         match self {
             Attempted::Delivered => ForSink::DELIVERED,
             Attempted::Failed(failure) => failure.for_sink(handler),
-            Attempted::Unsent { cause, again_ms } => match (Outcome::NotMade { cause, again_ms }) {
-                Outcome::BLOCKED => {
+            Attempted::Unsent { reason, again_ms } => match reason {
+                Unsent::BrokerBlocked => {
                     let failure = ForBreaker::Failure {
                         scope: BreakerScope::All,
                         is_once_per_hook: false,
@@ -163,11 +198,11 @@ impl Attempted {
                     };
                     ForSink::of(failure, ForPace::Nothing)
                 }
-                _ if cause == Cause::TOKEN => ForSink {
+                Unsent::NoToken => ForSink {
                     pause_ms: Some(again_ms.min(RETRY_AFTER_MS_MAX)),
                     ..ForSink::of(ForBreaker::Nothing, ForPace::NoToken)
                 },
-                _ => ForSink::NOTHING,
+                Unsent::Other => ForSink::NOTHING,
             },
         }
     }

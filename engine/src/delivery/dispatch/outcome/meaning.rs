@@ -1,6 +1,14 @@
-//! The table of what each kind of failure means. No other file of dispatch interprets a status. Pure.
+//! The table of what each kind of failure means.
+//!
+//! A failure can be the fault of the hook or of the sink. If one hook crashes the handler, the
+//! other hooks should continue. If the handler is down, the node should wait, and should not turn
+//! its backlog into dead letters. Each column of the table answers one such question, independently
+//! of the others.
+//!
+//! Invariant: the rest of dispatch acts on these columns, and does not single out an HTTP status.
+//! To change how a status is handled, change its row. There is no state, no I/O and no clock.
 
-use super::Cause;
+use super::{AttemptCause, AttemptOutcome};
 
 /// One row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +21,8 @@ pub(crate) struct Meaning {
     pub(crate) early: Early,
     pub(crate) probe: Probe,
     pub(crate) if_permanent: IfPermanent,
-    /// The failure does not depend on the path of the URL, so `status` reports the sinks of one server together.
+    /// The failure does not depend on the path of the URL, so `status` reports all sinks of that
+    /// server together.
     pub(crate) is_of_server: bool,
 }
 
@@ -22,24 +31,27 @@ pub(crate) struct Meaning {
 pub(crate) enum Blame {
     /// The handler does not want it. An adopted handler gets it again on a slow schedule.
     Rejected,
-    /// The handler's code has failed on it, so an early retry uses an attempt.
+    /// The handler's code has failed on it, so it is probably the cause. Even an early retry then
+    /// uses an attempt.
     Error,
     /// The handler may still be processing it, so its retry waits for another timeout.
     Slow,
     /// It may be the cause.
     Suspect,
-    /// It is not the cause. While it holds up an ordered group and nothing succeeds, it has unlimited attempts.
+    /// It is not the cause. If it holds up an ordered group while nothing succeeds, it does not run
+    /// out of attempts.
     Innocent,
 }
 
-/// The deliveries that an open breaker holds back.
+/// Which rows the breaker holds back if this failure opens it. The numbers are used in a packed
+/// atomic word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BreakerScope {
     /// All of them.
     All = 1,
     /// All except those that have already waited for an earlier opening.
     Recent = 2,
-    /// As `Recent`, but first attempts are also made.
+    /// As `Recent`, but first attempts also pass.
     Retries = 3,
 }
 
@@ -55,28 +67,36 @@ pub(crate) enum Load {
     Late,
 }
 
-/// What the success of another hook does to the failed hook of an adopted sink.
+/// Whether a hook that has failed in this way is retried early, when an adopted handler accepts
+/// another hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Early {
-    /// Nothing, because a handler that is down does not fail in this way.
+    /// No. A handler that is down does not fail in this way, so the failure is no sign of an
+    /// outage.
     Never,
-    /// The failure is a sign of an outage, but the handler may still be processing this hook.
+    /// No, because the handler may still be processing this hook. The failure is a sign of an
+    /// outage, however, so it helps other hooks to be retried early.
     Others,
-    /// The failure is a sign of an outage, and the hook is retried at its end.
+    /// Yes. The failure is a sign of an outage, and the hook is retried when that ends.
     Retried,
-    /// As `Retried`. The hook may be the cause, so while others succeed, that adds only one run to its attempts.
+    /// As `Retried`, but the hook may also be the cause. While other hooks succeed, its early
+    /// retries therefore add only one run to its attempts.
     Once,
 }
 
-/// Whether the node tries connections without a request, and retries the hook when one succeeds.
+/// Whether the node *probes* the sink after this failure: tries connections without a request, and
+/// retries the hook when one succeeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Probe {
     #[default]
     No,
-    /// As `Twice`, but only for a broker. At an HTTP server, such probes can keep a firewall's rate limit in force.
+    /// As `Twice`, but only for a broker, where the probe is a login. An HTTP server is not probed,
+    /// because that could keep a firewall's rate limit in force.
     Login,
-    /// A probe must fail first. One that connects at once does not share the hook's fault.
+    /// A success counts only after a probe has failed. If the first probe connects, the connection
+    /// was not the problem, and probing ends.
     Twice,
+    /// The connection is known to fail, so the next successful probe ends the outage.
     Yes,
 }
 
@@ -92,20 +112,24 @@ pub(crate) enum IfPermanent {
 }
 
 impl Meaning {
-    /// `is_marked` tells a connect timeout from a refused connection, and a broker's refusal from its other errors.
+    /// The row for a failure. Two causes have a second row, which `outcome` selects: a connection
+    /// that timed out instead of being refused, and a broker that refused this hook instead of
+    /// failing.
     #[rustfmt::skip]
-    pub(super) fn of(cause: Cause, is_marked: bool) -> Meaning {
+    pub(super) fn of(cause: AttemptCause, outcome: AttemptOutcome) -> Meaning {
         use {Blame::*, Early::*, BreakerScope::*, IfPermanent::*, Load::*, Probe::*};
-        use Cause::{Broker, Connect, Redirect, Status};
+        use AttemptCause::*;
+        let has_timed_out = outcome == AttemptOutcome::ConnectTimeout;
+        let is_refused = outcome == AttemptOutcome::BrokerRefused;
         let row = |blame, was_seen, scope, load, early, probe, if_permanent, is_of_server| {
             Meaning { blame, was_seen, scope, load, early, probe, if_permanent, is_of_server }
         };
         match cause {
             //                                   blame     seen   scope    load     early    probe  permanent server
-            Cause::THROTTLED              => row(Innocent, false, All,     Limited, Never,   No,    Works,    false),
-            Cause::TOKEN                  => row(Innocent, false, All,     Unknown, Never,   No,    Works,    false),
-            Cause::TRANSFORM              => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Ignored,  false),
-            Cause::NO_SUCCESS             => row(Suspect,  true,  Recent,  Shed,    Never,   No,    Works,    false),
+            Throttled                     => row(Innocent, false, All,     Limited, Never,   No,    Works,    false),
+            Token                         => row(Innocent, false, All,     Unknown, Never,   No,    Works,    false),
+            Transform                     => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Ignored,  false),
+            SuccessWhen                   => row(Suspect,  true,  Recent,  Shed,    Never,   No,    Works,    false),
             Status(408)                   => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Works,    false),
             Status(429)                   => row(Innocent, true,  All,     Limited, Never,   No,    Works,    false),
             Status(401 | 403 | 404 | 410) => row(Rejected, true,  Recent,  Unknown, Never,   No,    Counts,   false),
@@ -118,31 +142,25 @@ impl Meaning {
             Status(524)                   => row(Suspect,  true,  Recent,  Unknown, Others,  No,    Works,    false),
             Status(501..600)              => row(Suspect,  true,  Recent,  Unknown, Once,    No,    Works,    false),
             Status(_)                     => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Works,    false),
-            Cause::Timeout                => row(Slow,     true,  Recent,  Late,    Others,  Login, Works,    false),
-            Cause::Protocol               => row(Suspect,  true,  Recent,  Unknown, Once,    No,    Works,    false),
-            Connect if is_marked          => row(Innocent, false, All,     Late,    Retried, Login, Works,    true),
+            Timeout                       => row(Slow,     true,  Recent,  Late,    Others,  Login, Works,    false),
+            Protocol                      => row(Suspect,  true,  Recent,  Unknown, Once,    No,    Works,    false),
+            Connect if has_timed_out      => row(Innocent, false, All,     Late,    Retried, Login, Works,    true),
             Connect                       => row(Innocent, false, All,     Unknown, Retried, Yes,   Works,    true),
-            Cause::Resolve | Cause::Tls   => row(Innocent, false, All,     Unknown, Retried, Login, Works,    true),
-            Broker if is_marked           => row(Suspect,  true,  Retries, Unknown, Never,   No,    Works,    false),
+            Resolve | Tls                 => row(Innocent, false, All,     Unknown, Retried, Login, Works,    true),
+            Broker if is_refused          => row(Suspect,  true,  Retries, Unknown, Never,   No,    Works,    false),
             Broker                        => row(Suspect,  true,  Recent,  Unknown, Never,   Login, Works,    false),
-            Cause::Egress | Cause::Busy | Cause::File | Cause::Unsendable | Cause::Unreadable | Cause::TooLarge
+            Egress | Busy | File | Unsendable | Unreadable | TooLarge
                                           => row(Innocent, false, All,     Unknown, Never,   No,    Works,    false),
         }
     }
 }
 
-impl Cause {
-    /// Whether the sink would reject any hook: the credentials are wrong (401) or the endpoint is gone (410).
-    /// A 403 or 404 may concern only one hook.
-    pub fn is_of_every_hook(self) -> bool {
-        matches!(self, Cause::Status(401 | 410))
-    }
-
+impl AttemptCause {
     pub(crate) fn is_error_status(self) -> bool {
         matches!(self.status(), Some(400..))
     }
 
     pub(crate) fn meaning(self) -> Meaning {
-        Meaning::of(self, false)
+        Meaning::of(self, AttemptOutcome::retry(self))
     }
 }

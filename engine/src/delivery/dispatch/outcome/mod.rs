@@ -1,155 +1,115 @@
-//! The outcomes and failure causes of delivery attempts, with the names that operators see, and what each
-//! means.
+//! The result of an attempt, and what it means for the hook and for the sink.
+//!
+//! A sink returns an `AttemptOutcome`, which for a failure has an `AttemptCause`. `meaning` has the
+//! table of what each failure says, and `attempted` combines the two for the rest of dispatch. Other
+//! programs see the older types [`Outcome`] and [`Cause`], to which `released` converts. None of this
+//! has state, does I/O or reads a clock.
 
-pub(crate) mod added_cause;
 mod attempted;
+mod cause;
 mod meaning;
-
-use std::fmt;
+mod released;
 
 pub(crate) use attempted::{Attempted, FailedAttempt, ForBreaker, ForPace, ForSink};
+pub(crate) use cause::AttemptCause;
 pub(crate) use meaning::{Blame, BreakerScope, Early, IfPermanent, Load, Probe};
+pub use released::{Cause, Outcome};
+
+use crate::platform::metrics::DeliveryResult;
 
 /// The longest Retry-After that is honoured, milliseconds.
 pub const RETRY_AFTER_MS_MAX: u64 = 3_600_000;
-/// The retries of a rejected hook that come before the hourly ones. They outlast a deploy.
+/// A hook that an adopted handler rejects gets this many quick retries before the hourly ones. Together, they
+/// outlast a deploy.
 pub(crate) const QUICK_RETRIES: u32 = 5;
 
 /// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum AttemptOutcome {
     /// The sink has confirmed that it has the hook.
     Delivered,
     /// The sink did not confirm. It may still have received the hook, so a retry can cause a duplicate.
     Retry {
-        /// The cause of the failure.
-        cause: Cause,
+        cause: AttemptCause,
         /// The delay that the sink requested, at most one hour.
         retry_after_ms: Option<u64>,
     },
     /// The sink rejected the hook, and a retry would not help.
-    Permanent {
-        /// The cause of the rejection.
-        cause: Cause,
-    },
-    /// Nothing was sent, for a local reason. This does not count as an attempt.
-    NotMade {
-        /// Why nothing was sent.
-        cause: Cause,
-        /// The delay before the next try.
-        again_ms: u64,
-    },
+    Permanent { cause: AttemptCause },
+    /// Nothing was sent, for a local reason. The row is tried again in `again_ms`, and uses no attempt.
+    NotMade { cause: AttemptCause, again_ms: u64 },
+    /// Connecting timed out, and the hook is retried. Operators see the cause `connect`. Unlike a refused
+    /// connection, this can mean overload, because a full listen queue causes it.
+    ConnectTimeout,
+    /// A broker refused this hook for now, but may accept others. The hook is retried, and operators see the
+    /// cause `broker`.
+    BrokerRefused,
+    /// A broker makes all writers wait, so nothing was sent. This uses no attempt, but counts toward the breaker.
+    BrokerBlocked,
 }
 
-impl Outcome {
-    /// A full listen queue causes this, so it can mean overload. It has no cause of its own, because
-    /// operators and programs know it as `connect`.
-    pub(crate) const CONNECT_TIMEOUT: Outcome = Outcome::Retry {
-        cause: Cause::Connect,
-        retry_after_ms: Some(0),
-    };
-
-    /// A broker refused this hook for now, and may accept others. An open breaker then holds only retries.
-    pub(crate) const REFUSED: Outcome = Outcome::Retry {
-        cause: Cause::Broker,
-        retry_after_ms: Some(0),
-    };
-
-    /// A broker makes all writers wait. This uses no attempt, but counts toward the breaker.
-    pub(crate) const BLOCKED: Outcome = Outcome::NotMade {
-        cause: Cause::Broker,
-        again_ms: 100,
-    };
-
-    /// The cause, if an attempt was made and failed.
-    pub(crate) fn failure(self) -> Option<Cause> {
-        match self {
-            Outcome::Retry { cause, .. } | Outcome::Permanent { cause } => Some(cause),
-            Outcome::Delivered | Outcome::NotMade { .. } => None,
-        }
-    }
+impl AttemptOutcome {
+    /// The delay after [`AttemptOutcome::BrokerBlocked`].
+    const BLOCKED_AGAIN_MS: u64 = 100;
 
     /// A retryable failure without a `Retry-After`.
-    pub fn retry(cause: Cause) -> Outcome {
-        Outcome::Retry {
+    pub(crate) fn retry(cause: AttemptCause) -> AttemptOutcome {
+        AttemptOutcome::Retry {
             cause,
             retry_after_ms: None,
         }
     }
-}
 
-// This enum is released and must not grow. New causes go in `added_cause.rs`.
-/// Why a hook was not delivered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Cause {
-    /// The sink answered with this status. A value from 1000 stands for another cause, which
-    /// [`Cause::word`] names.
-    Status(u16),
-    /// The sink responded with this redirect status. Redirects are not followed, so the URL must be
-    /// corrected.
-    Redirect(u16),
-    /// The attempt timed out.
-    Timeout,
-    /// The name did not resolve.
-    Resolve,
-    /// The egress rules forbid every address that the name resolved to, or plain http.
-    Egress,
-    /// The connection could not be established.
-    Connect,
-    /// No trusted TLS connection could be established.
-    Tls,
-    /// The connection broke, or the response is not valid HTTP.
-    Protocol,
-    /// A local limit on concurrent deliveries was reached.
-    Busy,
-    /// The file could not be opened, written or synced.
-    File,
-    /// The URL or a header of the sink cannot be sent.
-    Unsendable,
-    /// The hook cannot be read from the store, or no longer exists.
-    Unreadable,
-    /// The message exceeds the size limit of a broker sink.
-    TooLarge,
-    /// The broker reported an error.
-    Broker,
-}
+    /// Whether this counts as an attempt. If not, nothing was sent.
+    #[inline]
+    pub(crate) fn is_made(self) -> bool {
+        !matches!(
+            self,
+            AttemptOutcome::NotMade { .. } | AttemptOutcome::BrokerBlocked
+        )
+    }
 
-impl Cause {
-    /// The HTTP status, if the sink responded.
-    pub(crate) fn status(self) -> Option<u16> {
+    /// Why the hook was not delivered. `None` if it was.
+    #[inline]
+    pub(crate) fn cause(self) -> Option<AttemptCause> {
         match self {
-            _ if self.added_word().is_some() => None,
-            Cause::Status(status) | Cause::Redirect(status) => Some(status),
-            _ => None,
+            AttemptOutcome::Delivered => None,
+            AttemptOutcome::Retry { cause, .. }
+            | AttemptOutcome::Permanent { cause }
+            | AttemptOutcome::NotMade { cause, .. } => Some(cause),
+            AttemptOutcome::ConnectTimeout => Some(AttemptCause::Connect),
+            AttemptOutcome::BrokerRefused | AttemptOutcome::BrokerBlocked => {
+                Some(AttemptCause::Broker)
+            }
         }
     }
 
-    /// The fixed name of the cause, for metrics and listings.
-    pub fn word(self) -> &'static str {
+    /// The cause, if an attempt was made and failed.
+    #[inline]
+    pub(crate) fn failure(self) -> Option<AttemptCause> {
+        self.cause().filter(|_| self.is_made())
+    }
+
+    /// The result under which the metrics count this attempt.
+    #[inline]
+    pub(crate) fn metric_result(self) -> DeliveryResult {
         match self {
-            Cause::Status(_) => self.added_word().unwrap_or("status"),
-            Cause::Redirect(_) => "redirect",
-            Cause::Timeout => "timeout",
-            Cause::Resolve => "resolve",
-            Cause::Egress => "egress_refused",
-            Cause::Connect => "connect",
-            Cause::Tls => "tls",
-            Cause::Protocol => "protocol",
-            Cause::Busy => "busy",
-            Cause::File => "file",
-            Cause::Unsendable => "unsendable",
-            Cause::Unreadable => "unreadable",
-            Cause::TooLarge => "too_large",
-            Cause::Broker => "broker",
+            AttemptOutcome::Delivered => DeliveryResult::Delivered,
+            AttemptOutcome::Permanent { .. } => DeliveryResult::Permanent,
+            _ => DeliveryResult::Retry,
         }
     }
-}
 
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.status() {
-            Some(status) => write!(f, "{}:{status}", self.word()),
-            None => f.write_str(self.word()),
+    /// The delay that the sink has asked for before the next try.
+    pub(crate) fn requested_delay_ms(self) -> Option<u64> {
+        match self {
+            AttemptOutcome::Retry { retry_after_ms, .. } => retry_after_ms,
+            AttemptOutcome::NotMade { again_ms, .. } => Some(again_ms),
+            AttemptOutcome::BrokerBlocked => Some(AttemptOutcome::BLOCKED_AGAIN_MS),
+            AttemptOutcome::Delivered
+            | AttemptOutcome::Permanent { .. }
+            | AttemptOutcome::ConnectTimeout
+            | AttemptOutcome::BrokerRefused => None,
         }
     }
 }

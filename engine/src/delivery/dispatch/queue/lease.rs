@@ -17,7 +17,7 @@ use ankusa_wal::{Envelope, HookId, Seq, ShardId, SinkNo};
 use siphasher::sip::SipHasher13;
 
 use super::row_key::RowKey;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 
 /// Names one receive of one stored hook. It stays valid across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub(crate) struct Settlement {
 /// What the consumer reports about the handler to which it has passed a message.
 pub(crate) struct HandlerResponse {
     /// The handler's status, which can also be a success, or the reason why there was none.
-    pub(crate) cause: Cause,
+    pub(crate) cause: AttemptCause,
     /// The start of the response's body, or the error text.
     pub(crate) text: String,
 }

@@ -7,57 +7,43 @@
 //! | 16 to 135 | `permanent`, plus the index of the failure |
 //! | 136 to 255 | `attempts_exhausted`, plus the index of the failure |
 //!
-//! The tables below define the indexes. They are part of the storage format.
+//! [`AttemptCause::WITHOUT_STATUS`] and [`STATUSES`] define the indexes. They are part of the storage
+//! format, so a byte must never change its meaning.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use super::verdict::DeadReason;
-use crate::delivery::dispatch::outcome::{Cause, added_cause};
+use crate::delivery::dispatch::outcome::AttemptCause;
 
 /// An operator has cancelled the delivery. Releases up to 0.8.0 show such a dead letter without a reason.
 pub(crate) const CANCELLED: u8 = 6;
 const PERMANENT: u8 = 16;
 const EXHAUSTED: u8 = 136;
 
-/// Indexes from 0. The added causes follow, below [`FIRST_STATUS`].
-const CAUSES: &[Cause] = &[
-    Cause::Timeout,
-    Cause::Resolve,
-    Cause::Egress,
-    Cause::Connect,
-    Cause::Tls,
-    Cause::Protocol,
-    Cause::Busy,
-    Cause::File,
-    Cause::Unsendable,
-    Cause::Unreadable,
-    Cause::TooLarge,
-    Cause::Broker,
-];
+/// The causes without a status have the indexes below this, and the statuses follow.
 const FIRST_STATUS: usize = 16;
-const _: () = assert!(CAUSES.len() + added_cause::TABLE.len() <= FIRST_STATUS);
+const _: () = assert!(AttemptCause::WITHOUT_STATUS.len() == FIRST_STATUS);
 /// The registered error statuses, and those that common proxies add.
 const STATUSES: [RangeInclusive<u16>; 4] = [300..=308, 400..=451, 490..=530, 598..=599];
 
 /// The causes without a status, in the order of their indexes.
-fn causes() -> impl Iterator<Item = Cause> {
-    let added = (0..added_cause::TABLE.len()).map(Cause::from_added);
-    CAUSES.iter().copied().chain(added)
+fn causes() -> impl Iterator<Item = AttemptCause> {
+    AttemptCause::WITHOUT_STATUS.into_iter()
 }
 
 /// The cause that is shown as `text`, such as `status:502`.
 #[cfg(test)]
-pub(crate) fn cause_named(text: &str) -> Option<Cause> {
+pub(crate) fn cause_named(text: &str) -> Option<AttemptCause> {
     match text.split_once(':') {
-        Some(("redirect", status)) => status.parse().ok().map(Cause::Redirect),
-        Some((_, status)) => status.parse().ok().map(Cause::Status),
+        Some(("redirect", status)) => status.parse().ok().map(AttemptCause::Redirect),
+        Some((_, status)) => status.parse().ok().map(AttemptCause::Status),
         None => causes().find(|cause| cause.word() == text),
     }
 }
 
 /// The byte to store. A failure that has no index is stored as unknown.
-pub(crate) fn encode(reason: DeadReason, cause: Option<Cause>) -> u8 {
+pub(crate) fn encode(reason: DeadReason, cause: Option<AttemptCause>) -> u8 {
     let index = cause.and_then(|cause| match cause.status() {
         Some(status) => {
             Some(FIRST_STATUS + STATUSES.into_iter().flatten().position(|s| s == status)?)
@@ -89,17 +75,17 @@ pub(crate) fn reason_word(code: u8) -> Option<&'static str> {
 }
 
 /// The last failure in a stored byte.
-pub(crate) fn cause(code: u8) -> Option<Cause> {
+pub(crate) fn cause(code: u8) -> Option<AttemptCause> {
     if code == DeadReason::TooLarge.code() {
-        return Some(Cause::TooLarge);
+        return Some(AttemptCause::TooLarge);
     }
     let index = usize::from(code.checked_sub(PERMANENT)? % (EXHAUSTED - PERMANENT));
     let Some(index) = index.checked_sub(FIRST_STATUS) else {
         return causes().nth(index);
     };
     Some(match STATUSES.into_iter().flatten().nth(index)? {
-        status @ 300..=399 => Cause::Redirect(status),
-        status => Cause::Status(status),
+        status @ 300..=399 => AttemptCause::Redirect(status),
+        status => AttemptCause::Status(status),
     })
 }
 
@@ -109,7 +95,7 @@ pub(crate) enum StatusFilter {
     Status(u16),
     /// The first digit of the status.
     Class(u16),
-    NoResponse(Cause),
+    NoResponse(AttemptCause),
     Cancelled,
     Unknown,
 }
@@ -136,7 +122,7 @@ impl StatusFilter {
     /// Whether a dead letter with this stored byte is selected.
     pub(crate) fn matches(self, code: u8) -> bool {
         let cause = cause(code);
-        let status = cause.and_then(Cause::status);
+        let status = cause.and_then(AttemptCause::status);
         match self {
             Self::Status(wanted) => status == Some(wanted),
             Self::Class(class) => status.is_some_and(|status| status / 100 == class),
@@ -148,7 +134,7 @@ impl StatusFilter {
 }
 
 impl StatusFilter {
-    /// Whether a failed attempt with this status and [`Cause`] text is selected.
+    /// Whether a failed attempt with this status and [`AttemptCause`] text is selected.
     pub(crate) fn matches_attempt(self, status: Option<u16>, failure: &str) -> bool {
         match self {
             Self::Status(wanted) => status == Some(wanted),
@@ -180,13 +166,30 @@ mod tests {
     fn a_status_is_stored_exactly_or_as_unknown() {
         for reason in [DeadReason::Permanent, DeadReason::AttemptsExhausted] {
             for status in 100..1000 {
-                let code = encode(reason, Some(Cause::Status(status)));
+                let code = encode(reason, Some(AttemptCause::Status(status)));
                 let expected = StatusFilter::parse(&status.to_string()).map(|_| status);
-                assert_eq!(cause(code).and_then(Cause::status), expected);
+                assert_eq!(cause(code).and_then(AttemptCause::status), expected);
                 assert_eq!(DeadReason::from_code(code), Some(reason));
             }
-            for &known in CAUSES {
-                assert_eq!(cause(encode(reason, Some(known))), Some(known));
+        }
+    }
+
+    #[test]
+    fn a_cause_without_a_status_keeps_its_stored_byte_and_is_filtered_by_its_word() {
+        let words = "timeout resolve egress_refused connect tls protocol busy file unsendable unreadable \
+            too_large broker throttled transform token success_when";
+        for (index, word) in (0..).zip(words.split(' ')) {
+            let known = cause_named(word).unwrap();
+            let filter = StatusFilter::parse(word).unwrap();
+            assert_eq!([known.to_string(), filter.to_string()], [word; 2]);
+            for (reason, code) in [
+                (DeadReason::Permanent, 16 + index),
+                (DeadReason::AttemptsExhausted, 136 + index),
+            ] {
+                assert_eq!(encode(reason, Some(known)), code, "{word}");
+                assert_eq!(cause(code), Some(known));
+                assert_eq!(DeadReason::from_code(code), Some(reason));
+                assert!(filter.matches(code) && !StatusFilter::Unknown.matches(code));
             }
         }
     }

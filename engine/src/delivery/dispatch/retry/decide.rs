@@ -12,7 +12,9 @@ use ankusa_wal::state::ATTEMPTS_MAX;
 use super::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 use super::verdict::{DeadReason, RetryOptions, Verdict};
 use crate::delivery::dispatch::health::breaker::BreakerPolicy;
-use crate::delivery::dispatch::outcome::{Blame, Cause, FailedAttempt, IfPermanent, QUICK_RETRIES};
+use crate::delivery::dispatch::outcome::{
+    AttemptCause, Blame, FailedAttempt, IfPermanent, QUICK_RETRIES,
+};
 use crate::delivery::dispatch::pace::Diagnosis;
 
 /// After its first quick retries, a hook that an adopted handler rejects waits this many times
@@ -94,7 +96,7 @@ pub(crate) fn decide(failure: FailedAttempt, of: &Circumstances) -> Decided {
     let is_rejected = failure.is_rejection() && of.sink.handler.is_adopted;
     if failure.is_permanent && !may_concern_every_hook(failure, is_rejected, of) {
         return match failure.cause {
-            Cause::TooLarge => dead(of.attempt, DeadReason::TooLarge),
+            AttemptCause::TooLarge => dead(of.attempt, DeadReason::TooLarge),
             _ => dead(of.attempt, DeadReason::Permanent),
         };
     }

@@ -295,7 +295,7 @@ impl Outage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::delivery::dispatch::outcome::{Attempted, Cause, Outcome};
+    use crate::delivery::dispatch::outcome::{AttemptCause, AttemptOutcome, Attempted};
 
     /// Each step is a hook's letter and its result. Hooks `a` and `c` are on one shard, and `b` and `d` on another.
     /// Returns the hooks that are retried early.
@@ -306,14 +306,16 @@ mod tests {
         for step in history.split_whitespace() {
             let hook = step.as_bytes()[0];
             let outcome = match &step[1..] {
-                "200" => Outcome::Delivered,
-                "-long" => Outcome::retry(Cause::Status(502)),
-                "-late" => Outcome::retry(Cause::Timeout),
-                "-pause" => Outcome::Retry {
-                    cause: Cause::Status(503),
+                "200" => AttemptOutcome::Delivered,
+                "-long" => AttemptOutcome::retry(AttemptCause::Status(502)),
+                "-late" => AttemptOutcome::retry(AttemptCause::Timeout),
+                "-pause" => AttemptOutcome::Retry {
+                    cause: AttemptCause::Status(503),
                     retry_after_ms: Some(1_000),
                 },
-                status => Outcome::retry(Cause::Status(status.parse().expect("a status"))),
+                status => {
+                    AttemptOutcome::retry(AttemptCause::Status(status.parse().expect("a status")))
+                }
             };
             let shard = &mut shards[usize::from(hook - b'a') % 2];
             match Attempted::of(outcome).failure() {

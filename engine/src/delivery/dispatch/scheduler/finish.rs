@@ -12,7 +12,7 @@ use super::lanes::LaneState;
 use super::pacing::Finding;
 use super::{Scheduler, Start};
 use crate::delivery::dispatch::outcome::{
-    Attempted, Blame, Early, FailedAttempt, ForSink, Outcome,
+    AttemptOutcome, Attempted, Blame, Early, FailedAttempt, ForSink, Outcome,
 };
 use crate::delivery::dispatch::retry::decide::{Circumstances, decide};
 use crate::delivery::dispatch::retry::outage::Timing;
@@ -36,6 +36,17 @@ pub(crate) enum NoRetry {
 impl Scheduler {
     /// Ends an attempt and returns the verdict to persist. `random` is 64 random bits for the backoff.
     pub fn finish(&mut self, start: Start, outcome: Outcome, now_ms: u64, random: u64) -> Verdict {
+        self.finish_attempt(start, outcome.into(), now_ms, random)
+    }
+
+    /// [`Scheduler::finish`], with the node's own type of outcome.
+    pub(crate) fn finish_attempt(
+        &mut self,
+        start: Start,
+        outcome: AttemptOutcome,
+        now_ms: u64,
+        random: u64,
+    ) -> Verdict {
         match Attempted::of(outcome) {
             Attempted::Delivered => self.finish_delivered(start, now_ms),
             result => self.finish_undelivered(start, result, now_ms, random),
@@ -168,7 +179,7 @@ impl Scheduler {
         &mut self,
         start: Start,
         no_retry: NoRetry,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         now_ms: u64,
     ) -> Verdict {
         let attempts = start.attempt - u32::from(no_retry == NoRetry::Expired);
@@ -218,6 +229,11 @@ impl Scheduler {
     /// Ends an attempt whose row id no longer belongs to its hook. Frees its capacity and updates the sink's
     /// breaker, but decides nothing about the row.
     pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
+        self.let_go_attempt(start, outcome.into(), now_ms);
+    }
+
+    /// [`Scheduler::let_go`], with the node's own type of outcome.
+    pub(crate) fn let_go_attempt(&mut self, start: Start, outcome: AttemptOutcome, now_ms: u64) {
         let handler = self.lanes.get_mut(start.sink).retry_options.handler;
         self.end_attempt(start, Attempted::of(outcome).for_sink(handler), now_ms);
     }

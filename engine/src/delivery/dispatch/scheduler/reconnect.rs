@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use ankusa_wal::SinkNo;
 
 use super::{BreakerState, Place, RowId, Rows, Scheduler};
-use crate::delivery::dispatch::outcome::{Attempted, Blame, Outcome, Probe};
+use crate::delivery::dispatch::outcome::{AttemptOutcome, Attempted, Blame, Probe};
 use crate::delivery::dispatch::retry::decide::is_scarce;
 use crate::delivery::dispatch::retry::verdict::Verdict;
 
@@ -22,7 +22,7 @@ impl Scheduler {
         &mut self,
         row: RowId,
         sink: SinkNo,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         verdict: Verdict,
     ) -> bool {
         let lane = self.lanes.get_mut(sink);

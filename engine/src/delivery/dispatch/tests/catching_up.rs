@@ -8,7 +8,7 @@ use ankusa_wal::sim::SimRng;
 
 use super::failures_rig::{Response, Rig, SINK};
 use super::*;
-use crate::delivery::dispatch::{Cause, Outcome, RetryOptions, Verdict};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, RetryOptions, Verdict};
 use crate::platform::budget::Budgets;
 
 /// One hook arrives per tick.
@@ -37,7 +37,7 @@ enum Fault {
     Refused,
     /// New connections time out.
     Dropped,
-    Errors(Cause),
+    Errors(AttemptCause),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,9 +54,9 @@ struct Case {
 impl Kind {
     fn faults(self) -> Vec<Fault> {
         let errors = match self {
-            Kind::File => return vec![Fault::Errors(Cause::File)],
-            Kind::Broker => vec![Cause::Broker],
-            _ => [500, 502, 503].map(Cause::Status).into(),
+            Kind::File => return vec![Fault::Errors(AttemptCause::File)],
+            Kind::Broker => vec![AttemptCause::Broker],
+            _ => [500, 502, 503].map(AttemptCause::Status).into(),
         };
         let of_network = [
             Fault::Hang,
@@ -158,18 +158,23 @@ impl Case {
             no_retry: None,
             random,
         };
-        let timeout = after(self.timeout_ms, Outcome::retry(Cause::Timeout));
+        let timeout = after(
+            self.timeout_ms,
+            AttemptOutcome::retry(AttemptCause::Timeout),
+        );
         let read_ms = match self.fault_at(now_ms) {
             None => now_ms,
             Some(Fault::Hang) if self.ends_ms() < now_ms + self.timeout_ms => self.ends_ms(),
             Some(Fault::Hang | Fault::DeadConnection) => return timeout,
-            Some(Fault::Refused) => return after(0, Outcome::retry(Cause::Connect)),
-            Some(Fault::Dropped) => return after(CONNECT_TIMEOUT_MS, Outcome::CONNECT_TIMEOUT),
-            Some(Fault::Errors(cause)) => return after(0, Outcome::retry(cause)),
+            Some(Fault::Refused) => return after(0, AttemptOutcome::retry(AttemptCause::Connect)),
+            Some(Fault::Dropped) => {
+                return after(CONNECT_TIMEOUT_MS, AttemptOutcome::ConnectTimeout);
+            }
+            Some(Fault::Errors(cause)) => return after(0, AttemptOutcome::retry(cause)),
         };
         *free_ms = read_ms.max(*free_ms) + SERVICE_MS;
         match *free_ms + self.latency_ms - now_ms {
-            took_ms if took_ms < self.timeout_ms => after(took_ms, Outcome::Delivered),
+            took_ms if took_ms < self.timeout_ms => after(took_ms, AttemptOutcome::Delivered),
             _ => timeout,
         }
     }
@@ -265,7 +270,11 @@ fn a_short_burst_of_errors_needs_the_added_tries() {
         let case = Case {
             fault_ms: 2_000,
             adds_tries,
-            ..Case::draw(Kind::Http, Fault::Errors(Cause::Status(502)), &mut rng)
+            ..Case::draw(
+                Kind::Http,
+                Fault::Errors(AttemptCause::Status(502)),
+                &mut rng,
+            )
         };
         assert_eq!(case.violation(&mut rng).is_none(), adds_tries);
     }

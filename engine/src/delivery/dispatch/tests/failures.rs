@@ -6,7 +6,9 @@ use super::failures_rig::{Attempt, Response, Rig, SINK};
 use super::*;
 use crate::config::handler::HandlerRules;
 use crate::delivery::dispatch::scheduler::NoRetry;
-use crate::delivery::dispatch::{BreakerState, Cause, Outcome, RetryOptions, Verdict};
+use crate::delivery::dispatch::{
+    AttemptCause, AttemptOutcome, BreakerState, RetryOptions, Verdict,
+};
 
 const LEGEND: &str = "\
 # What follows a failure. `UPDATE_FAILURES=1 drills/test unit dispatch::tests::failures` writes this file.
@@ -29,49 +31,53 @@ const END_MS: u64 = 150_000;
 /// Further attempts of the hook are only counted.
 const SHOWN_MAX: usize = 12;
 
-pub(super) fn failures() -> Vec<(String, Outcome)> {
-    let statuses = [400, 401, 404, 408, 429, 500, 502, 503, 504, 524, 530].map(Cause::Status);
+pub(super) fn failures() -> Vec<(String, AttemptOutcome)> {
+    let statuses =
+        [400, 401, 404, 408, 429, 500, 502, 503, 504, 524, 530].map(AttemptCause::Status);
     let others = [
-        Cause::Redirect(302),
-        Cause::NO_SUCCESS,
-        Cause::Timeout,
-        Cause::Protocol,
-        Cause::Connect,
-        Cause::Resolve,
-        Cause::Tls,
-        Cause::Egress,
-        Cause::File,
-        Cause::Broker,
-        Cause::THROTTLED,
+        AttemptCause::Redirect(302),
+        AttemptCause::SuccessWhen,
+        AttemptCause::Timeout,
+        AttemptCause::Protocol,
+        AttemptCause::Connect,
+        AttemptCause::Resolve,
+        AttemptCause::Tls,
+        AttemptCause::Egress,
+        AttemptCause::File,
+        AttemptCause::Broker,
+        AttemptCause::Throttled,
     ];
-    let permanent = [400, 401, 404, 429, 500, 503].map(Cause::Status);
-    let permanent =
-        (permanent.into_iter()).chain([Cause::TRANSFORM, Cause::TooLarge, Cause::Broker]);
+    let permanent = [400, 401, 404, 429, 500, 503].map(AttemptCause::Status);
+    let permanent = (permanent.into_iter()).chain([
+        AttemptCause::Transform,
+        AttemptCause::TooLarge,
+        AttemptCause::Broker,
+    ]);
     let retried = statuses.into_iter().chain(others);
-    let name = |cause: Cause| {
+    let name = |cause: AttemptCause| {
         cause
             .status()
             .map_or(cause.word().into(), |status| status.to_string())
     };
-    let mut all = Vec::from_iter(retried.map(|cause| (name(cause), Outcome::retry(cause))));
-    all.extend(permanent.map(|cause| (name(cause) + "!", Outcome::Permanent { cause })));
+    let mut all = Vec::from_iter(retried.map(|cause| (name(cause), AttemptOutcome::retry(cause))));
+    all.extend(permanent.map(|cause| (name(cause) + "!", AttemptOutcome::Permanent { cause })));
     for (status, seconds) in [(404, 2), (429, 2), (500, 2), (503, 0), (503, 20)] {
-        let outcome = Outcome::Retry {
-            cause: Cause::Status(status),
+        let outcome = AttemptOutcome::Retry {
+            cause: AttemptCause::Status(status),
             retry_after_ms: Some(seconds * 1_000),
         };
         all.push((format!("{status}+{seconds}"), outcome));
     }
-    let not_made = |cause| Outcome::NotMade {
+    let not_made = |cause| AttemptOutcome::NotMade {
         cause,
         again_ms: 5_000,
     };
     let special = [
-        ("connect_timeout", Outcome::CONNECT_TIMEOUT),
-        ("broker_refusal", Outcome::REFUSED),
-        ("broker_blocked", Outcome::BLOCKED),
-        ("no_token", not_made(Cause::TOKEN)),
-        ("busy", not_made(Cause::Busy)),
+        ("connect_timeout", AttemptOutcome::ConnectTimeout),
+        ("broker_refusal", AttemptOutcome::BrokerRefused),
+        ("broker_blocked", AttemptOutcome::BrokerBlocked),
+        ("no_token", not_made(AttemptCause::Token)),
+        ("busy", not_made(AttemptCause::Busy)),
     ];
     all.extend(special.map(|(name, outcome)| (name.into(), outcome)));
     all
@@ -164,14 +170,19 @@ const SITUATIONS: [Situation; 7] = [
 ];
 
 /// Whether a connection without a request fails too.
-fn fails_probes(failure: Outcome) -> bool {
+fn fails_probes(failure: AttemptOutcome) -> bool {
     matches!(
         failure.failure(),
-        Some(Cause::Connect | Cause::Resolve | Cause::Tls | Cause::Egress)
+        Some(
+            AttemptCause::Connect
+                | AttemptCause::Resolve
+                | AttemptCause::Tls
+                | AttemptCause::Egress
+        )
     )
 }
 
-fn play(situation: &Situation, sink: RetryOptions, failure: Outcome) -> String {
+fn play(situation: &Situation, sink: RetryOptions, failure: AttemptOutcome) -> String {
     let mut rig = Rig::new(1, sink, RETRY);
     let mut snapshot = String::new();
     while rig.now_ms < END_MS {
@@ -186,7 +197,7 @@ fn play(situation: &Situation, sink: RetryOptions, failure: Outcome) -> String {
         rig.tick(!is_down, |hook| Response {
             outcome: match (situation.fails)(hook, now_ms) {
                 true => failure,
-                false => Outcome::Delivered,
+                false => AttemptOutcome::Delivered,
             },
             took_ms: 0,
             has_followers: situation.has_followers,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::*;
 use crate::delivery::dispatch::scheduler::NoRetry;
 use crate::delivery::dispatch::{
-    AutoShare, Decision, Limits, Outcome, RetryOptions, Scheduler, SinkHealth, Start, Verdict,
+    AttemptOutcome, AutoShare, Decision, Limits, RetryOptions, Scheduler, SinkHealth, Start,
+    Verdict,
 };
 
 pub(super) const SINK: SinkNo = SinkNo(0);
@@ -15,7 +16,7 @@ const PROBE_INTERVAL_MS: u64 = 2_000;
 /// How the consumer treats an attempt, and what the driver knows about its hook.
 #[derive(Clone, Copy)]
 pub(super) struct Response {
-    pub(super) outcome: Outcome,
+    pub(super) outcome: AttemptOutcome,
     pub(super) took_ms: u64,
     pub(super) has_followers: bool,
     pub(super) no_retry: Option<NoRetry>,
@@ -128,13 +129,13 @@ impl Rig {
         } = running;
         let row = start.row;
         let outcome = response.outcome;
-        start.has_followers = response.has_followers && outcome != Outcome::Delivered;
+        start.has_followers = response.has_followers && outcome != AttemptOutcome::Delivered;
         start.age_ms = self.now_ms - self.received_ms[row.0 as usize];
         let own = &mut self.shards[shard];
         let scheduler = &mut own.scheduler;
-        let is_sent = !matches!(outcome, Outcome::NotMade { .. });
+        let is_sent = outcome.is_made();
         let verdict = match response.no_retry.filter(|_| is_sent) {
-            None => scheduler.finish(start, outcome, self.now_ms, response.random),
+            None => scheduler.finish_attempt(start, outcome, self.now_ms, response.random),
             Some(no_retry) => scheduler.finish_without_retry(start, no_retry, outcome, self.now_ms),
         };
         if scheduler.note_attempt(row, SINK, outcome, verdict) {

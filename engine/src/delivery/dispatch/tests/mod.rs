@@ -1,7 +1,6 @@
 //! Tests of dispatch: each component alone, and the scheduler against a naive model.
 #![allow(clippy::unwrap_used)]
 
-mod added_causes;
 mod auto;
 mod catching_up;
 mod consumers;

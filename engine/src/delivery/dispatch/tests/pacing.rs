@@ -1,6 +1,6 @@
 //! Adaptive pacing and configured rates, with the real dispatcher in virtual time.
 
-use super::super::{BreakerState, Cause, Outcome};
+use super::super::{AttemptCause, BreakerState, Cause, Outcome};
 use super::limited::Limit::{self, Bucket, Concurrency, Queue, Window};
 use super::limited::Limiter;
 use super::limited::Refuses::{self, Hang, RetryAfter, Status};
@@ -477,7 +477,7 @@ fn concurrency_applies_to_all_cores_and_is_reported() {
 #[test]
 fn wait_for_a_token_or_a_retry_after_is_reported() {
     let no_token = Outcome::NotMade {
-        cause: Cause::TOKEN,
+        cause: AttemptCause::Token.into(),
         again_ms: 5_000,
     };
     let retry_after = Outcome::Retry {

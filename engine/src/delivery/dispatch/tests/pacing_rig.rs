@@ -11,8 +11,8 @@ use ankusa_wal::state::RowId;
 use ankusa_wal::{Delivery, DeliveryState, ReadError, Seq, SinkName, SinkNo};
 
 use super::super::{
-    Attempt, Backlog, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy, RowFacts, Rows,
-    SinkHealth, SinkPace, SinkTable, Target,
+    Attempt, AttemptOutcome, Backlog, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy,
+    RowFacts, Rows, SinkHealth, SinkPace, SinkTable, Target,
 };
 use super::limited::{Answer, Limit, Limiter};
 use crate::delivery::ReplayId;
@@ -157,7 +157,7 @@ impl Consumer {
         }
         let answer = (self.limiter.borrow_mut()).request(self.world.now_us(), random);
         match answer {
-            Answer::Dropped => (Outcome::CONNECT_TIMEOUT, 0),
+            Answer::Dropped => (Outcome::from(AttemptOutcome::ConnectTimeout), 0),
             Answer::Accepted(us) if us < TIMEOUT_MS * 1_000 || self.is_listening() => {
                 (Outcome::Delivered, us + 200)
             }
@@ -191,7 +191,7 @@ impl Target for Endpoint {
                 .set(c.inflight_max.get().max(c.inflight.get()));
             let (mut outcome, mut us) = c.answer(hook);
             for (tries, wait_ms) in (1..).zip(CONNECT_WAITS_MS) {
-                if outcome == Outcome::CONNECT_TIMEOUT {
+                if outcome == Outcome::from(AttemptOutcome::ConnectTimeout) {
                     c.world.sleep_us(wait_ms * 1_000).await;
                     if tries < CONNECT_WAITS_MS.len() {
                         (outcome, us) = c.answer(hook);

@@ -4,7 +4,7 @@ use ankusa_wal::sim::SimRng;
 
 use super::failures_rig::{Response, Rig};
 use super::*;
-use crate::delivery::dispatch::{Cause, Outcome, RetryOptions, Verdict};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, RetryOptions, Verdict};
 
 const TIMEOUT_MS: u64 = 30_000;
 const WORK_MS: u64 = 300;
@@ -22,7 +22,7 @@ fn rig(shards: usize, adds_tries: bool) -> Rig {
     Rig::new(shards, retry_options, retry)
 }
 
-fn response(outcome: Outcome, took_ms: u64, rng: &mut SimRng) -> Response {
+fn response(outcome: AttemptOutcome, took_ms: u64, rng: &mut SimRng) -> Response {
     Response {
         outcome,
         took_ms,
@@ -73,8 +73,12 @@ fn a_handler_that_its_load_stalls_gets_one_quick_recovery() {
             };
             (0..arrivals).for_each(|_| rig.receive());
             rig.tick(true, |_| match pool.is_served(now_ms) {
-                true => response(Outcome::Delivered, WORK_MS, &mut rng),
-                false => response(Outcome::retry(Cause::Timeout), TIMEOUT_MS, &mut rng),
+                true => response(AttemptOutcome::Delivered, WORK_MS, &mut rng),
+                false => response(
+                    AttemptOutcome::retry(AttemptCause::Timeout),
+                    TIMEOUT_MS,
+                    &mut rng,
+                ),
             });
             let delivered = rig
                 .attempts
@@ -98,8 +102,12 @@ fn events_that_always_fail_get_the_added_tries_of_one_opening() {
                 rig.receive();
             }
             rig.tick(true, |hook| match hook {
-                ..6 => response(Outcome::retry(Cause::Status(500)), 1, &mut rng),
-                _ => response(Outcome::Delivered, 1, &mut rng),
+                ..6 => response(
+                    AttemptOutcome::retry(AttemptCause::Status(500)),
+                    1,
+                    &mut rng,
+                ),
+                _ => response(AttemptOutcome::Delivered, 1, &mut rng),
             });
         }
         rig.attempts.iter().filter(|own| own.hook < 6).count()

@@ -26,7 +26,7 @@ use super::{Delivery, HttpSink, Sink, SinkContext, SinkError};
 use crate::config::resolved::SinkOptions;
 use crate::config::sink_auth::{AwsConfig, ServiceAccount, SinkAuth};
 use crate::config::{Config, Secret};
-use crate::delivery::dispatch::{Cause, Outcome, Report};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Report};
 use crate::platform::logging::Site;
 
 /// How long an attempt waits for a fetch. The rest of its timeout is needed for the request.
@@ -148,8 +148,8 @@ impl Auth {
         delivery: &Delivery<'_>,
         added: Additions<'_>,
         report: &mut Report,
-    ) -> Outcome {
-        let mut rejected: Option<(Token, Outcome)> = None;
+    ) -> AttemptOutcome {
+        let mut rejected: Option<(Token, AttemptOutcome)> = None;
         let (token, outcome) = loop {
             let token = match self.token().await {
                 Lookup::Ready(token) => token,
@@ -309,9 +309,9 @@ impl Auth {
 }
 
 /// The scheduler holds the whole sink for `again_ms`, and `status` shows the error.
-fn postpone(report: &mut Report, error: Option<String>, again_ms: u64) -> Outcome {
+fn postpone(report: &mut Report, error: Option<String>, again_ms: u64) -> AttemptOutcome {
     report.clear();
     report.error = error;
-    let cause = Cause::TOKEN;
-    Outcome::NotMade { cause, again_ms }
+    let cause = AttemptCause::Token;
+    AttemptOutcome::NotMade { cause, again_ms }
 }

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use self::usage::Usage;
 use crate::delivery::dispatch::lease::{Grant, Summary};
-use crate::delivery::dispatch::{Cause, Demand, Outcome, Report};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Demand, Report};
 use crate::platform::names::SinkId;
 use crate::platform::system::lock;
 
@@ -103,13 +103,13 @@ impl Queue {
     }
 
     /// Offers a message. If a consumer receives it, `report` has the lease. Runs on a shard core.
-    pub(super) async fn attempt(&self, offer: Offer, report: &mut Report) -> Outcome {
+    pub(super) async fn attempt(&self, offer: Offer, report: &mut Report) -> AttemptOutcome {
         report.lease = self
             .update(|offers| offers.add(offer, self.clock.now()))
             .await
             .ok();
-        Outcome::NotMade {
-            cause: Cause::Busy,
+        AttemptOutcome::NotMade {
+            cause: AttemptCause::Busy,
             again_ms: 1,
         }
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use ankusa_wal::{Seq, SinkNo};
 
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::platform::metrics::minutes::Minute;
 
 /// The last failed attempt of a sink.
@@ -17,7 +17,7 @@ use crate::platform::metrics::minutes::Minute;
 pub(crate) struct LastFailure {
     /// When the attempt ended, in wall-clock milliseconds.
     pub(crate) at_ms: u64,
-    pub(crate) cause: Cause,
+    pub(crate) cause: AttemptCause,
     /// The error text, where the cause has one.
     pub(crate) error: Option<String>,
     /// The target of a redirect, or else the start of the response's body. It can contain secrets.
@@ -89,7 +89,7 @@ mod tests {
         let mut results = SinkResults::default();
         let failure = LastFailure {
             at_ms: 1,
-            cause: Cause::Timeout,
+            cause: AttemptCause::Timeout,
             error: None,
             response: None,
         };

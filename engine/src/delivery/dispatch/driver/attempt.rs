@@ -42,8 +42,8 @@ pub(super) struct Ended {
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Makes one attempt for the hook `seq`, which is `None` if the hook has left the store. Describes it in
-    /// `report`, and notes in `start` what the scheduler must know about the hook.
+    /// Makes one attempt for the hook `seq`. Describes it in `report`, and notes in `start` what
+    /// the scheduler must know about the hook.
     pub(super) async fn attempt(
         &self,
         start: &mut Start,
@@ -62,6 +62,10 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .await;
         let bytes = match read {
             Some(Ok(bytes)) => bytes,
+            // The hook was erased before it could be read, which is no fault.
+            Some(Err(_)) if self.backlog.seq_of(start.row) != Some(seq) => {
+                return self.unreadable(0);
+            }
             Some(Err(error)) => {
                 self.log_unreadable(seq, &error);
                 return self.unreadable(UNREADABLE_AGAIN_MS);

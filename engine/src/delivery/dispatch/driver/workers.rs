@@ -13,7 +13,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use ankusa_wal::TaskClass;
+use ankusa_wal::{Seq, TaskClass};
 
 use super::plan::Report;
 use super::{Dispatcher, SLICE_ROWS};
@@ -25,10 +25,22 @@ use crate::delivery::dispatch::store::backlog::Backlog;
 /// The limit on the workers that wait for a row. Further ones end.
 const IDLE_MAX: usize = 64;
 
+/// A delivery that the scheduler has started, and the hook for which it has done so.
+///
+/// IMPORTANT: the hook is looked up at the start, and not by the worker. Other tasks run in between:
+///
+/// 1. The scheduler starts the row 3, which belongs to hook 7 and the sink A.
+/// 2. Hook 7 is erased, and the store gives the ID 3 to the new hook 9, for the sink B.
+/// 3. The worker runs. If it looked up the row now, it would send hook 9 to the sink A.
+struct Job {
+    start: Start,
+    seq: Option<Seq>,
+}
+
 /// Where a waiting worker finds its next delivery.
 #[derive(Default)]
 struct Mailbox {
-    start: Cell<Option<Start>>,
+    job: Cell<Option<Job>>,
     waker: Cell<Option<Waker>>,
 }
 
@@ -55,15 +67,15 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     /// Gives each delivery that may start to a worker. Returns true if it stopped at the end of a slice.
     pub(super) fn start_workers(self: &Rc<Self>) -> bool {
         for _ in 0..SLICE_ROWS {
-            let Some(start) = self.next_start() else {
+            let Some(job) = self.next_start() else {
                 return false;
             };
             let idle = self.idle_workers.0.borrow_mut().pop();
             if let Some(mailbox) = idle {
-                mailbox.start.set(Some(start));
+                mailbox.job.set(Some(job));
                 mailbox.wake();
             } else {
-                let worker = work(Rc::clone(self), start);
+                let worker = work(Rc::clone(self), job);
                 self.host.spawn(TaskClass::Dispatch, Box::pin(worker));
             }
         }
@@ -71,7 +83,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     /// Returns the next delivery to start. Rows of removed sinks that come first become dead letters.
-    fn next_start(&self) -> Option<Start> {
+    fn next_start(&self) -> Option<Job> {
         for _ in 0..SLICE_ROWS {
             // IMPORTANT: start nothing while the store's queue is short of room. The result would be lost after
             // the scheduler has let go of the row, and nothing would deliver the hook until a restart.
@@ -88,7 +100,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             match self.unless_outdated(decision?)? {
                 Decision::Start(start) => {
                     if let Some(start) = self.keep_order(start) {
-                        return Some(start);
+                        let seq = self.backlog.seq_of(start.row);
+                        return Some(Job { start, seq });
                     }
                 }
                 Decision::SinkGone(row, sink) => {
@@ -110,32 +123,31 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     /// Waits for a delivery. Returns `None` if the worker should end.
-    async fn wait_for_start(&self, mailbox: &Rc<Mailbox>) -> Option<Start> {
+    async fn wait_for_start(&self, mailbox: &Rc<Mailbox>) -> Option<Job> {
         if self.is_stopping() || self.idle_workers.0.borrow().len() >= IDLE_MAX {
             return None;
         }
         self.idle_workers.0.borrow_mut().push(Rc::clone(mailbox));
-        poll_fn(|cx| match mailbox.start.take() {
+        poll_fn(|cx| match mailbox.job.take() {
             None if !self.is_stopping() => {
                 mailbox.waker.set(Some(cx.waker().clone()));
                 Poll::Pending
             }
-            start => Poll::Ready(start),
+            job => Poll::Ready(job),
         })
         .await
     }
 }
 
 /// The task of one worker.
-async fn work<B: Backlog + 'static>(inner: Rc<Dispatcher<B>>, first: Start) {
+async fn work<B: Backlog + 'static>(inner: Rc<Dispatcher<B>>, first: Job) {
     let mailbox = Rc::default();
     let mut report = Report {
         shard: inner.shard.get(),
         ..Report::default()
     };
     let mut next = Some(first);
-    while let Some(mut start) = next {
-        let seq = inner.backlog.seq_of(start.row);
+    while let Some(Job { mut start, seq }) = next {
         let ended = inner.attempt(&mut start, seq, &mut report).await;
         // `attempt` answers a waiting request itself, unless it could not read the hook.
         let _ = inner.reply(seq, start.sink, ended.outcome, &report);

@@ -381,6 +381,24 @@ fn row_that_names_another_hook_when_its_attempt_ends_is_delivered_for_that_one()
     assert_eq!(rig.saw(0), [0, 10]);
 }
 
+#[test]
+fn hook_that_gets_a_started_row_is_not_sent_to_the_sink_of_the_old_one() {
+    let rig = rig(1, 2, |shelf, _| shelf.put(0, 0, 0, 0));
+    let is_started = || rig.dispatch.sink_load(SinkNo(0)).1 == 1;
+    rig.world.run_until(is_started).unwrap();
+    assert!(rig.saw(0).is_empty(), "the worker has not run yet");
+    let new_hook = Delivery {
+        seq: Seq(10),
+        sink: SinkNo(1),
+        ..rig.backlog.row(0)
+    };
+    rig.backlog.0.rows.borrow_mut().insert(0, new_hook);
+    rig.dispatch.durable(Seq(10));
+    rig.run_ms(500);
+    assert!(!rig.saw(0).contains(&10));
+    assert_eq!(rig.saw(1), [10]);
+}
+
 /// Regression test: the hook that reused the row waited for the first hook's `Retry-After`.
 #[test]
 fn row_that_names_another_hook_waits_for_nothing_that_the_first_was_told() {

@@ -564,4 +564,6 @@ impl Drop for KafkaPublisher {
 }
 
 #[cfg(test)]
+mod replacement_tests;
+#[cfg(test)]
 mod tests;

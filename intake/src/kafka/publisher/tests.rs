@@ -11,7 +11,7 @@ use super::super::settings::{ClientSettings, KafkaSettings, Sasl, SaslMechanism}
 use super::*;
 
 /// Settings without brokers, so that the client produces no events after its initial ones.
-fn settings(sasl: Option<Sasl>) -> ClientSettings {
+pub(super) fn settings(sasl: Option<Sasl>) -> ClientSettings {
     let kafka = KafkaSettings {
         brokers: Vec::new(),
         topic: "topic".to_owned(),
@@ -30,14 +30,14 @@ fn settings(sasl: Option<Sasl>) -> ClientSettings {
     }
 }
 
-struct Alone {
-    publisher: KafkaPublisher,
-    chores: Receiver<Chore>,
-    ready: Arc<AtomicU8>,
-    files: Arc<AtomicU64>,
+pub(super) struct Alone {
+    pub(super) publisher: KafkaPublisher,
+    pub(super) chores: Receiver<Chore>,
+    pub(super) ready: Arc<AtomicU8>,
+    pub(super) files: Arc<AtomicU64>,
 }
 
-fn alone() -> Alone {
+pub(super) fn alone() -> Alone {
     let (chores, kept) = sync_channel(8);
     let ready = Arc::new(AtomicU8::new(Readiness::NoLeader as u8));
     let (files, wake) = (Arc::default(), Arc::default());
@@ -73,12 +73,17 @@ fn record(token: u64) -> Outgoing<'static> {
 
 impl Alone {
     /// Publishes one record per token, all with the same deadline.
-    fn publish(&self, tokens: std::ops::Range<u64>, now_us: u64, deadline_us: u64) {
+    pub(super) fn publish(&self, tokens: std::ops::Range<u64>, now_us: u64, deadline_us: u64) {
         let mut records = tokens.map(record);
         self.publisher.publish(&mut records, now_us, deadline_us);
     }
 
-    fn poll(&self) -> Vec<Answer> {
+    pub(super) fn raise_fatal_error(&self) {
+        let client = self.publisher.client.borrow().clone().unwrap();
+        client.end_for_good();
+    }
+
+    pub(super) fn poll(&self) -> Vec<Answer> {
         let mut out = Vec::new();
         let mut cx = Context::from_waker(Waker::noop());
         let _ = self.publisher.poll_answers(&mut cx, &mut out);
@@ -174,8 +179,7 @@ fn a_client_that_fails_for_a_minute_although_somebody_leads_is_replaced() {
 #[test]
 fn a_client_that_can_go_on_no_more_is_replaced_at_once() {
     let alone = alone();
-    let client = alone.publisher.client.borrow().clone().unwrap();
-    client.end_for_good();
+    alone.raise_fatal_error();
     assert_eq!(alone.poll(), []);
     alone.publisher.tick(1, &mut Vec::new());
     assert!(alone.is_replaced(2));
@@ -240,8 +244,7 @@ fn a_waiting_record_that_times_out_and_is_then_rejected_gets_one_result() {
         failure: DEADLINE,
     };
     assert_eq!(out, [timeout]);
-    let client = alone.publisher.client.borrow().clone().unwrap();
-    client.end_for_good();
+    alone.raise_fatal_error();
     alone.publisher.tick(100_000, &mut out);
     assert!(alone.publisher.batch.borrow().is_empty());
     out.extend(alone.poll());

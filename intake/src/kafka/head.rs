@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use atomic_waker::AtomicWaker;
 
 use super::admin::Admin;
-use super::raw::{RawClient, Report, Says};
+use super::raw::{ClientEvent, RawClient, Report};
 use super::settings::ClientSettings;
 use super::topic;
 use crate::log::AskError;
@@ -45,8 +45,8 @@ pub(super) fn confirmed(
         client.drain(
             usize::MAX,
             |report| reported = Some(report),
-            |says| {
-                if let Says::WantsToken = says {
+            |event| {
+                if let ClientEvent::WantsToken = event {
                     // If this fails, the client requests a token again.
                     let _ = client.give_token(settings);
                 }

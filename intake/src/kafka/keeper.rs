@@ -23,31 +23,31 @@ use crate::log::{Class, Failure};
 
 /// The capacity of the keeper's queue.
 const WAITING_MAX: usize = 256;
-/// The timeout of a metadata refresh, which blocks the other tasks in the queue.
+/// The timeout of a metadata refresh, which blocks the other jobs in the queue.
 const REFRESH_WAIT: Duration = Duration::from_millis(200);
 /// How long a closing client may take to release all payloads.
-const BURIAL_WAIT: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const GONE: Failure = Failure {
+const CLOSED: Failure = Failure {
     class: Class::Unavailable,
     reason: "the client is closed",
 };
 
-pub(super) enum Chore {
+pub(super) enum BlockingJob {
     /// Refresh the client's metadata to find the leader, then clear the flag.
-    Refresh(Arc<RawClient>, Arc<AtomicBool>),
+    RefreshMetadata(Arc<RawClient>, Arc<AtomicBool>),
     /// Give a client a new token.
-    Token(Arc<RawClient>),
+    RefreshToken(Arc<RawClient>),
     /// Create a new client for a core.
-    Build(u16, Arc<AtomicWaker>, Arc<ReplacementSlot>),
+    CreateClient(u16, Arc<AtomicWaker>, Arc<ReplacementSlot>),
     /// Close a client.
-    Bury(Box<Grave>),
+    CloseClient(Box<RetiredClient>),
 }
 
 #[derive(Default)]
 pub(super) struct ReplacementSlot {
-    ordered: AtomicBool,
-    there: AtomicBool,
+    is_requested: AtomicBool,
+    is_ready: AtomicBool,
     client: Mutex<Option<RawClient>>,
 }
 
@@ -58,65 +58,67 @@ pub(super) struct Replacement(Arc<ReplacementSlot>);
 impl Replacement {
     /// Takes the new client if it is ready.
     pub(super) fn take(&self) -> Option<RawClient> {
-        if !self.0.there.swap(false, Ordering::AcqRel) {
+        if !self.0.is_ready.swap(false, Ordering::AcqRel) {
             return None;
         }
-        self.0.ordered.store(false, Ordering::Release);
+        self.0.is_requested.store(false, Ordering::Release);
         lock(&self.0.client).take()
     }
 
     /// Requests a new client. Returns false if one is already requested or the keeper's queue is
     /// full.
-    pub(super) fn order(
+    pub(super) fn request(
         &self,
-        chores: &SyncSender<Chore>,
+        jobs: &SyncSender<BlockingJob>,
         core: u16,
         wake: &Arc<AtomicWaker>,
     ) -> bool {
-        if self.0.ordered.swap(true, Ordering::AcqRel) {
+        if self.0.is_requested.swap(true, Ordering::AcqRel) {
             return false;
         }
-        let chore = Chore::Build(core, Arc::clone(wake), Arc::clone(&self.0));
-        let sent = chores.try_send(chore).is_ok();
+        let job = BlockingJob::CreateClient(core, Arc::clone(wake), Arc::clone(&self.0));
+        let sent = jobs.try_send(job).is_ok();
         if !sent {
-            self.0.ordered.store(false, Ordering::Release);
+            self.0.is_requested.store(false, Ordering::Release);
         }
         sent
     }
 }
 
 /// A retired client, together with the attempts whose payloads it may still read.
-pub(super) struct Grave {
+pub(super) struct RetiredClient {
     pub(super) client: Arc<RawClient>,
     pub(super) attempts: Attempts,
 }
 
-impl Grave {
+impl RetiredClient {
     /// Closes the client on the keeper, or on a new thread if the keeper's queue is full.
-    pub(super) fn bury(self, chores: &SyncSender<Chore>) {
-        let chore = match chores.try_send(Chore::Bury(Box::new(self))) {
+    pub(super) fn close(self, jobs: &SyncSender<BlockingJob>) {
+        let job = match jobs.try_send(BlockingJob::CloseClient(Box::new(self))) {
             Ok(()) => return,
-            Err(TrySendError::Full(chore) | TrySendError::Disconnected(chore)) => chore,
+            Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) => job,
         };
-        let Chore::Bury(grave) = chore else { return };
+        let BlockingJob::CloseClient(retired) = job else {
+            return;
+        };
         let spawned = std::thread::Builder::new()
             .name("ankusa-kafka-end".into())
-            .spawn(move || grave.wait());
+            .spawn(move || retired.finish_closing());
         if let Err(error) = spawned {
             tracing::error!(%error, "cannot start a thread to close a Kafka client");
         }
     }
 
     /// Waits until the client has released all payloads, then destroys it.
-    fn wait(mut self) {
+    fn finish_closing(mut self) {
         self.client.purge();
         let begun = Instant::now();
-        while self.attempts.held().0 > 0 && begun.elapsed() < BURIAL_WAIT {
+        while self.attempts.held().0 > 0 && begun.elapsed() < CLOSE_TIMEOUT {
             let attempts = &mut self.attempts;
             self.client.drain(
                 usize::MAX,
                 |report| {
-                    attempts.settle(Key(report.opaque), Err(GONE));
+                    attempts.settle(Key(report.opaque), Err(CLOSED));
                 },
                 |_| (),
             );
@@ -135,7 +137,7 @@ impl Grave {
     }
 }
 
-impl Drop for Grave {
+impl Drop for RetiredClient {
     fn drop(&mut self) {
         if self.attempts.held().0 > 0 {
             std::mem::forget(std::mem::take(&mut self.attempts));
@@ -144,16 +146,16 @@ impl Drop for Grave {
 }
 
 /// Starts the keeper thread and returns its queue.
-pub(super) fn start(settings: Arc<ClientSettings>) -> std::io::Result<SyncSender<Chore>> {
-    let (chores, queue): (SyncSender<Chore>, Receiver<Chore>) = sync_channel(WAITING_MAX);
+pub(super) fn start(settings: Arc<ClientSettings>) -> std::io::Result<SyncSender<BlockingJob>> {
+    let (jobs, queue): (SyncSender<BlockingJob>, Receiver<BlockingJob>) = sync_channel(WAITING_MAX);
     std::thread::Builder::new()
         .name("ankusa-kafka-keep".into())
         .spawn(move || {
-            while let Ok(chore) = queue.recv() {
-                work(&settings, chore);
+            while let Ok(job) = queue.recv() {
+                run(&settings, job);
             }
         })?;
-    Ok(chores)
+    Ok(jobs)
 }
 
 /// The part of a core's `client.id` that identifies it in the brokers' logs.
@@ -161,31 +163,31 @@ pub(super) fn core_role(core: u16) -> String {
     format!("core{core}")
 }
 
-/// Runs one task. Blocking.
-pub(super) fn work(settings: &ClientSettings, chore: Chore) {
-    match chore {
-        Chore::Refresh(client, asking) => {
+/// Runs one job. Blocking.
+pub(super) fn run(settings: &ClientSettings, job: BlockingJob) {
+    match job {
+        BlockingJob::RefreshMetadata(client, is_pending) => {
             let _ = client.refresh(REFRESH_WAIT);
-            asking.store(false, Ordering::Release);
+            is_pending.store(false, Ordering::Release);
         }
-        Chore::Token(client) => {
+        BlockingJob::RefreshToken(client) => {
             if let Err(why) = client.give_token(settings) {
                 tracing::warn!("cannot refresh the OAUTHBEARER token: {why}");
             }
         }
-        Chore::Build(core, wake, slot) => {
+        BlockingJob::CreateClient(core, wake, slot) => {
             match RawClient::new(settings, &core_role(core), Arc::clone(&wake)) {
                 Ok(client) => {
                     *lock(&slot.client) = Some(client);
-                    slot.there.store(true, Ordering::Release);
+                    slot.is_ready.store(true, Ordering::Release);
                 }
                 Err(error) => {
                     tracing::error!(error, core, "cannot create a new Kafka client");
-                    slot.ordered.store(false, Ordering::Release);
+                    slot.is_requested.store(false, Ordering::Release);
                 }
             }
             wake.wake();
         }
-        Chore::Bury(grave) => grave.wait(),
+        BlockingJob::CloseClient(retired) => retired.finish_closing(),
     }
 }

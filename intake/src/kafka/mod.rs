@@ -54,7 +54,7 @@ use std::time::{Duration, Instant, SystemTime};
 use atomic_waker::AtomicWaker;
 
 use self::admin::Admin;
-use self::keeper::Chore;
+use self::keeper::BlockingJob;
 use self::raw::RawClient;
 use self::settings::ClientSettings;
 use self::side::SideThread;
@@ -77,7 +77,7 @@ const SET_BACK_MS: i64 = 5_000;
 struct Inner {
     settings: Arc<ClientSettings>,
     asker: SideThread<Admin>,
-    chores: SyncSender<Chore>,
+    jobs: SyncSender<BlockingJob>,
     ready: Arc<AtomicU8>,
     files_changed: Arc<AtomicU64>,
     throttle_ms: Arc<AtomicU32>,
@@ -127,7 +127,7 @@ impl KafkaLog {
         RawClient::new(&settings, "try", Arc::default()).map_err(refused)?;
         let inner = Arc::new(Inner {
             asker: SideThread::start("ankusa-kafka-ask", move || asking).map_err(thread)?,
-            chores: keeper::start(Arc::clone(&settings)).map_err(thread)?,
+            jobs: keeper::start(Arc::clone(&settings)).map_err(thread)?,
             ready: Arc::new(AtomicU8::new(Readiness::Unknown as u8)),
             files_changed: Arc::default(),
             throttle_ms: Arc::default(),
@@ -171,7 +171,7 @@ impl KafkaLog {
         let wake = Arc::new(AtomicWaker::new());
         let shared = publisher::Shared {
             core,
-            chores: self.0.chores.clone(),
+            jobs: self.0.jobs.clone(),
             ready: Arc::clone(&self.0.ready),
             files_changed: Arc::clone(&self.0.files_changed),
             throttle_ms: Arc::clone(&self.0.throttle_ms),

@@ -22,8 +22,8 @@ use bytes::Bytes;
 use super::batch::{self, Batch, Previous};
 use super::codes::{INVALID_TIMESTAMP, failure_of};
 use super::flusher::Flusher;
-use super::keeper::{Chore, Grave, Replacement};
-use super::raw::{FATAL, RawClient, Report, Says};
+use super::keeper::{BlockingJob, Replacement, RetiredClient};
+use super::raw::{ClientEvent, FATAL, RawClient, Report};
 use super::settings::ClientSettings;
 use super::stall::StallClock;
 use crate::attempts::{Attempts, DEADLINE, Key};
@@ -38,7 +38,7 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 /// Results taken per poll, so that other tasks get the core.
 const DRAIN_MAX: usize = 1024;
 /// During a stall or failures, metadata is refreshed at this interval to find a new leader.
-const NUDGE_US: u64 = 100_000;
+const METADATA_INTERVAL_US: u64 = 100_000;
 /// The client is replaced if it has only failures for this long although the partition has a
 /// leader.
 const REBUILD_US: u64 = 60_000_000;
@@ -47,7 +47,7 @@ const REBUILD_US: u64 = 60_000_000;
 const RECENT_US: u64 = 10_000_000;
 
 /// The minimum interval between log messages about a wrong clock.
-const SAY_AGAIN_US: u64 = 60_000_000;
+const CLOCK_WARNING_INTERVAL_US: u64 = 60_000_000;
 
 /// Requests that queued behind a quota delay may still time out this long after it.
 const THROTTLE_AFTERMATH_US: u64 = 3_000_000;
@@ -70,7 +70,7 @@ const REPLACED: Failure = Failure {
 /// The state that a publisher shares with the log's background threads.
 pub(super) struct Shared {
     pub(super) core: u16,
-    pub(super) chores: SyncSender<Chore>,
+    pub(super) jobs: SyncSender<BlockingJob>,
     pub(super) ready: Arc<std::sync::atomic::AtomicU8>,
     /// Incremented when clients must be replaced, for example because a certificate file changed.
     pub(super) files_changed: Arc<AtomicU64>,
@@ -100,21 +100,21 @@ pub struct KafkaPublisher {
     /// The time of the last publish or tick. A poll has no time of its own.
     now_us: Cell<u64>,
     /// The previous client, kept while its attempts may still be confirmed.
-    leaving: RefCell<Option<Grave>>,
+    draining: RefCell<Option<RetiredClient>>,
     refused: RefCell<Vec<(u64, Failure)>>,
     head: Cell<u64>,
-    nudged_us: Cell<u64>,
-    nudging: Arc<AtomicBool>,
+    metadata_requested_us: Cell<u64>,
+    is_metadata_pending: Arc<AtomicBool>,
     failing_since_us: Cell<Option<u64>>,
     failed_last_us: Cell<u64>,
     /// The client has reported a failure since the last tick.
     failed: Cell<bool>,
     fatal: Cell<bool>,
     /// The replacement was requested because the current client is broken.
-    is_useless: Cell<bool>,
+    is_broken: Cell<bool>,
     /// A record was rejected for its timestamp since the last tick.
     clock_is_off: Cell<bool>,
-    clock_said_us: Cell<Option<u64>>,
+    clock_warned_us: Cell<Option<u64>>,
     /// The client needs a token. Each tick tries to pass that request to the keeper.
     wants_token: Cell<bool>,
     files_seen: Cell<u64>,
@@ -147,18 +147,18 @@ impl KafkaPublisher {
             in_flight: Cell::new(None),
             sent_us: Cell::new(0),
             now_us: Cell::new(0),
-            leaving: RefCell::default(),
+            draining: RefCell::default(),
             refused: RefCell::default(),
             head: Cell::new(0),
-            nudged_us: Cell::new(0),
-            nudging: Arc::new(AtomicBool::new(false)),
+            metadata_requested_us: Cell::new(0),
+            is_metadata_pending: Arc::new(AtomicBool::new(false)),
             failing_since_us: Cell::new(None),
             failed_last_us: Cell::new(0),
             failed: Cell::new(false),
             fatal: Cell::new(false),
-            is_useless: Cell::new(false),
+            is_broken: Cell::new(false),
             clock_is_off: Cell::new(false),
-            clock_said_us: Cell::new(None),
+            clock_warned_us: Cell::new(None),
             wants_token: Cell::new(false),
             replacement: Replacement::default(),
             rebuilds: Cell::new(0),
@@ -198,7 +198,7 @@ impl KafkaPublisher {
 
     /// Passes the batch to the client.
     ///
-    /// IMPORTANT: call this before `attempts` moves into a [`Grave`], which expects a report for
+    /// IMPORTANT: call this before `attempts` moves into a [`RetiredClient`], which expects a report for
     /// each of them.
     fn send(&self) {
         let Some(client) = self.client.borrow().clone() else {
@@ -219,7 +219,7 @@ impl KafkaPublisher {
             #[expect(unsafe_code, reason = "the payload is not copied")]
             // SAFETY: `attempts` shares the payload, and keeps it until the report for `key` is
             // drained and settled. If the client is retired first, `attempts` moves with it into a
-            // `Grave`, which waits for the reports. `Bytes` never moves or changes its data.
+            // `RetiredClient`, which waits for the reports. `Bytes` never moves or changes its data.
             let queued =
                 unsafe { client.produce(self.partition, &self.node, &headers, value, key.0) };
             match queued {
@@ -245,7 +245,7 @@ impl KafkaPublisher {
         self.fatal.set(self.fatal.get() || code == FATAL);
         self.note_failure(self.now_us.get());
         // The client treats a denied or missing topic as such until it refreshes its metadata.
-        self.nudge(self.now_us.get());
+        self.request_metadata(self.now_us.get());
     }
 
     /// Tracks the quota delays that the brokers report.
@@ -305,23 +305,23 @@ impl KafkaPublisher {
     }
 
     /// Closes the previous client once all its attempts have a result.
-    fn take_leave(&self, now_us: u64, out: &mut Vec<Answer>) {
-        let mut leaving = self.leaving.borrow_mut();
-        if let Some(old) = &mut *leaving {
+    fn close_drained(&self, now_us: u64, out: &mut Vec<Answer>) {
+        let mut draining = self.draining.borrow_mut();
+        if let Some(old) = &mut *draining {
             old.attempts.expire(now_us, out);
         }
-        let is_done = |old: &mut Grave| old.attempts.oldest_open_us().is_none();
-        if let Some(old) = leaving.take_if(is_done) {
-            old.bury(&self.shared.chores);
+        let is_done = |old: &mut RetiredClient| old.attempts.oldest_open_us().is_none();
+        if let Some(old) = draining.take_if(is_done) {
+            old.close(&self.shared.jobs);
         }
     }
 
     /// Logs that records are rejected for their timestamps. The brokers are reachable, so nothing
     /// else would explain why hooks are refused.
-    fn say_clock(&self, now_us: u64) {
-        let is_said = |at: u64| now_us.saturating_sub(at) < SAY_AGAIN_US;
-        if self.clock_is_off.replace(false) && !self.clock_said_us.get().is_some_and(is_said) {
-            self.clock_said_us.set(Some(now_us));
+    fn warn_of_clock(&self, now_us: u64) {
+        let is_recent = |at: u64| now_us.saturating_sub(at) < CLOCK_WARNING_INTERVAL_US;
+        if self.clock_is_off.replace(false) && !self.clock_warned_us.get().is_some_and(is_recent) {
+            self.clock_warned_us.set(Some(now_us));
             tracing::error!(
                 reason = failure_of(INVALID_TIMESTAMP).reason,
                 "the intake log refuses every record: set the clock, or the topic's \
@@ -331,25 +331,27 @@ impl KafkaPublisher {
     }
 
     /// Asks the keeper to refresh the topic's metadata, with at most one request outstanding.
-    fn nudge(&self, now_us: u64) {
-        if now_us.saturating_sub(self.nudged_us.get()) < NUDGE_US && self.nudged_us.get() != 0 {
+    fn request_metadata(&self, now_us: u64) {
+        if now_us.saturating_sub(self.metadata_requested_us.get()) < METADATA_INTERVAL_US
+            && self.metadata_requested_us.get() != 0
+        {
             return;
         }
         let Some(client) = self.client.borrow().clone() else {
             return;
         };
-        if self.nudging.swap(true, Ordering::AcqRel) {
+        if self.is_metadata_pending.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.nudged_us.set(now_us);
-        let nudging = Arc::clone(&self.nudging);
+        self.metadata_requested_us.set(now_us);
+        let is_metadata_pending = Arc::clone(&self.is_metadata_pending);
         if self
             .shared
-            .chores
-            .try_send(Chore::Refresh(client, nudging))
+            .jobs
+            .try_send(BlockingJob::RefreshMetadata(client, is_metadata_pending))
             .is_err()
         {
-            self.nudging.store(false, Ordering::Release);
+            self.is_metadata_pending.store(false, Ordering::Release);
         }
     }
 
@@ -362,7 +364,7 @@ impl KafkaPublisher {
         let Some(client) = self.client.borrow().clone() else {
             return;
         };
-        let sent = self.shared.chores.try_send(Chore::Token(client));
+        let sent = self.shared.jobs.try_send(BlockingJob::RefreshToken(client));
         self.wants_token.set(sent.is_err());
     }
 
@@ -375,19 +377,19 @@ impl KafkaPublisher {
             self.stall.borrow_mut().forget_request();
             let attempts = std::mem::take(&mut *self.attempts.borrow_mut());
             if let Some(old) = self.client.replace(Some(Arc::new(client))) {
-                let old = Grave {
+                let old = RetiredClient {
                     client: old,
                     attempts,
                 };
                 // A client that only has outdated files finishes its attempts. Failing them would
                 // refuse every hook in flight, and three such groups would open the breaker.
-                let gone = match self.is_useless.replace(false) || self.fatal.get() {
+                let closing = match self.is_broken.replace(false) || self.fatal.get() {
                     true => Some(old),
-                    false => self.leaving.replace(Some(old)),
+                    false => self.draining.replace(Some(old)),
                 };
-                if let Some(mut gone) = gone {
-                    gone.attempts.give_up(REPLACED, out);
-                    gone.bury(&self.shared.chores);
+                if let Some(mut closing) = closing {
+                    closing.attempts.give_up(REPLACED, out);
+                    closing.close(&self.shared.jobs);
                 }
             }
             self.fatal.set(false);
@@ -406,16 +408,16 @@ impl KafkaPublisher {
             }
             _ => 0,
         };
-        let useless = self.fatal.get() || (failing_us >= REBUILD_US && has_leader);
-        if (useless || files != self.files_seen.get())
+        let is_broken = self.fatal.get() || (failing_us >= REBUILD_US && has_leader);
+        if (is_broken || files != self.files_seen.get())
             && self
                 .replacement
-                .order(&self.shared.chores, self.shared.core, &self.shared.wake)
+                .request(&self.shared.jobs, self.shared.core, &self.shared.wake)
         {
             self.files_seen.set(files);
-            self.is_useless.set(useless);
+            self.is_broken.set(is_broken);
             // Do not replace it again before another minute of failures.
-            self.failing_since_us.set(useless.then_some(now_us));
+            self.failing_since_us.set(is_broken.then_some(now_us));
         }
     }
 }
@@ -484,22 +486,22 @@ impl Publisher for KafkaPublisher {
                     }
                     out.extend(self.settled(&mut attempts, &report));
                 },
-                |says| match says {
-                    Says::Error(code) => {
+                |event| match event {
+                    ClientEvent::Error(code) => {
                         self.fatal.set(self.fatal.get() || code == FATAL);
                         tracing::debug!(
                             reason = failure_of(code).reason,
                             "the Kafka client reports"
                         );
                     }
-                    Says::WantsToken => self.wants_token.set(true),
+                    ClientEvent::WantsToken => self.wants_token.set(true),
                 },
             )
         });
         drop(attempts);
         self.send_if_due();
         // Failures of the previous client do not count against the current one.
-        if let Some(Grave { client, attempts }) = &mut *self.leaving.borrow_mut() {
+        if let Some(RetiredClient { client, attempts }) = &mut *self.draining.borrow_mut() {
             let each = |report: Report| out.extend(self.settled(attempts, &report));
             more |= client.drain(DRAIN_MAX, each, |_| ());
         }
@@ -526,18 +528,18 @@ impl Publisher for KafkaPublisher {
             self.note_failure(now_us);
         }
         if failed || oldest.is_some_and(|at| self.has_stalled(at)) {
-            self.nudge(now_us);
+            self.request_metadata(now_us);
         }
-        self.say_clock(now_us);
+        self.warn_of_clock(now_us);
         self.fetch_token();
-        self.take_leave(now_us, out);
+        self.close_drained(now_us, out);
         self.replace(now_us, out);
     }
 
     fn outstanding(&self) -> (usize, usize) {
         let (records, bytes) = self.attempts.borrow().held();
-        let leaving = self.leaving.borrow();
-        let before = leaving.as_ref().map_or((0, 0), |old| old.attempts.held());
+        let draining = self.draining.borrow();
+        let before = draining.as_ref().map_or((0, 0), |old| old.attempts.held());
         (records + before.0, bytes + before.1)
     }
 
@@ -553,12 +555,12 @@ impl Publisher for KafkaPublisher {
 impl Drop for KafkaPublisher {
     fn drop(&mut self) {
         self.send();
-        if let Some(old) = self.leaving.take() {
-            old.bury(&self.shared.chores);
+        if let Some(old) = self.draining.take() {
+            old.close(&self.shared.jobs);
         }
         let attempts = std::mem::take(&mut *self.attempts.borrow_mut());
         if let Some(client) = self.client.take() {
-            Grave { client, attempts }.bury(&self.shared.chores);
+            RetiredClient { client, attempts }.close(&self.shared.jobs);
         }
     }
 }

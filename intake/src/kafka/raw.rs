@@ -39,7 +39,7 @@ pub(super) struct Report {
 }
 
 /// A client event other than a delivery report.
-pub(super) enum Says {
+pub(super) enum ClientEvent {
     /// A client-level error, with its code.
     Error(i32),
     /// The client needs a new token from [`RawClient::give_token`].
@@ -77,7 +77,7 @@ const C_NAMES: [&CStr; HEADERS + 2] = [
 ];
 
 /// Wakes the task. It runs on a library thread under the queue's lock, so it must do nothing else.
-unsafe extern "C" fn on_event(_: *mut sys::rd_kafka_t, wake: *mut c_void) {
+unsafe extern "C" fn wake_task(_: *mut sys::rd_kafka_t, wake: *mut c_void) {
     // SAFETY: `wake` is the AtomicWaker that the client keeps alive while its queue exists.
     unsafe { &*wake.cast::<AtomicWaker>() }.wake();
 }
@@ -137,7 +137,7 @@ impl RawClient {
             let queue = sys::rd_kafka_queue_get_main(rk);
             sys::rd_kafka_queue_cb_event_enable(
                 queue,
-                Some(on_event),
+                Some(wake_task),
                 Arc::as_ptr(&wake).cast_mut().cast(),
             );
             Ok(RawClient {
@@ -221,7 +221,7 @@ impl RawClient {
         &self,
         most: usize,
         mut report: impl FnMut(Report),
-        mut says: impl FnMut(Says),
+        mut on_event: impl FnMut(ClientEvent),
     ) -> bool {
         let mut taken = 0;
         while taken < most {
@@ -255,9 +255,9 @@ impl RawClient {
                         let code = sys::rd_kafka_event_error(event) as i32;
                         (code, sys::rd_kafka_event_error_is_fatal(event) != 0)
                     };
-                    says(Says::Error(if is_fatal { FATAL } else { code }));
+                    on_event(ClientEvent::Error(if is_fatal { FATAL } else { code }));
                 }
-                sys::RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH => says(Says::WantsToken),
+                sys::RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH => on_event(ClientEvent::WantsToken),
                 _ => {}
             }
             // SAFETY: this function owns the event and does not use it again.
@@ -307,7 +307,7 @@ impl RawClient {
 
     /// Raises a fatal error in the client, as an idempotent producer would.
     #[cfg(test)]
-    pub(super) fn end_for_good(&self) {
+    pub(super) fn raise_fatal_error(&self) {
         let code = sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_UNKNOWN;
         // SAFETY: the handle is valid, and the text is copied.
         unsafe { sys::rd_kafka_test_fatal_error(self.rk, code, c"a test".as_ptr()) };

@@ -4,9 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::super::keeper::{self, Chore};
+use super::super::keeper::{self, BlockingJob};
 use super::REPLACED;
-use super::tests::{Alone, alone, settings};
+use super::tests::{Rig, rig, settings};
 use crate::log::{Answer, Publisher, Readiness};
 
 #[derive(Clone, Copy, Debug)]
@@ -38,34 +38,34 @@ struct Outcome {
 }
 
 struct Run {
-    alone: Alone,
+    rig: Rig,
     now_us: u64,
-    requested: Option<Chore>,
+    requested: Option<BlockingJob>,
     outcome: Outcome,
 }
 
 impl Run {
     fn step(&mut self, step: Step) {
         match step {
-            Step::Leader => (self.alone.ready).store(Readiness::Up as u8, Ordering::Release),
+            Step::Leader => (self.rig.ready).store(Readiness::Up as u8, Ordering::Release),
             Step::Timeouts(seconds) => {
                 for _ in 0..seconds {
-                    self.alone.publish(0..1, self.now_us, self.now_us + 1);
+                    self.rig.publish(0..1, self.now_us, self.now_us + 1);
                     self.tick(1);
                 }
             }
             Step::Idle(seconds) => (0..seconds).for_each(|_| self.tick(1)),
-            Step::Publish => self.alone.publish(1..2, self.now_us, u64::MAX),
+            Step::Publish => self.rig.publish(1..2, self.now_us, u64::MAX),
             Step::Fatal => {
-                self.alone.raise_fatal_error();
-                self.alone.poll();
+                self.rig.raise_fatal_error();
+                self.rig.poll();
             }
-            Step::FilesChange => drop(self.alone.files.fetch_add(1, Ordering::AcqRel)),
+            Step::FilesChange => drop(self.rig.files.fetch_add(1, Ordering::AcqRel)),
             Step::Switch => {
-                let before = self.alone.publisher.rebuilds();
-                keeper::work(&settings(None), self.requested.take().unwrap());
+                let before = self.rig.publisher.rebuilds();
+                keeper::run(&settings(None), self.requested.take().unwrap());
                 self.tick(0);
-                assert_eq!(self.alone.publisher.rebuilds(), before + 1);
+                assert_eq!(self.rig.publisher.rebuilds(), before + 1);
             }
         }
         self.tick(0);
@@ -74,16 +74,16 @@ impl Run {
     fn tick(&mut self, seconds: u64) {
         self.now_us += seconds * 1_000_000;
         let mut answers = Vec::new();
-        self.alone.publisher.tick(self.now_us, &mut answers);
+        self.rig.publisher.tick(self.now_us, &mut answers);
         let is_replaced = |answer: &&Answer| matches!(answer, Answer::Failed { failure, .. } if *failure == REPLACED);
         self.outcome.failed += answers.iter().filter(is_replaced).count();
-        for job in self.alone.chores.try_iter() {
+        for job in self.rig.jobs.try_iter() {
             match job {
-                Chore::Build(..) => {
+                BlockingJob::CreateClient(..) => {
                     self.outcome.requests += 1;
                     self.requested = Some(job);
                 }
-                Chore::Bury(_) => self.outcome.closed += 1,
+                BlockingJob::CloseClient(_) => self.outcome.closed += 1,
                 _ => {}
             }
         }
@@ -126,7 +126,7 @@ fn every_row_of_client_replacement() {
     ];
     for (steps, [requests, closed, failed]) in rows.iter().copied() {
         let mut run = Run {
-            alone: alone(),
+            rig: rig(),
             now_us: 1_000_000,
             requested: None,
             outcome: Outcome::default(),

@@ -30,29 +30,29 @@ pub(super) fn settings(sasl: Option<Sasl>) -> ClientSettings {
     }
 }
 
-pub(super) struct Alone {
+pub(super) struct Rig {
     pub(super) publisher: KafkaPublisher,
-    pub(super) chores: Receiver<Chore>,
+    pub(super) jobs: Receiver<BlockingJob>,
     pub(super) ready: Arc<AtomicU8>,
     pub(super) files: Arc<AtomicU64>,
 }
 
-pub(super) fn alone() -> Alone {
-    let (chores, kept) = sync_channel(8);
+pub(super) fn rig() -> Rig {
+    let (jobs, kept) = sync_channel(8);
     let ready = Arc::new(AtomicU8::new(Readiness::NoLeader as u8));
     let (files, wake) = (Arc::default(), Arc::default());
     let client = RawClient::new(&settings(None), "old", Arc::clone(&wake)).unwrap();
     let shared = Shared {
         core: 0,
-        chores,
+        jobs,
         ready: Arc::clone(&ready),
         files_changed: Arc::clone(&files),
         throttle_ms: Arc::default(),
         wake,
     };
-    Alone {
+    Rig {
         publisher: KafkaPublisher::new(shared, client, 0, &settings(None)).unwrap(),
-        chores: kept,
+        jobs: kept,
         ready,
         files,
     }
@@ -71,7 +71,7 @@ fn record(token: u64) -> Outgoing<'static> {
     }
 }
 
-impl Alone {
+impl Rig {
     /// Publishes one record per token, all with the same deadline.
     pub(super) fn publish(&self, tokens: std::ops::Range<u64>, now_us: u64, deadline_us: u64) {
         let mut records = tokens.map(record);
@@ -80,7 +80,7 @@ impl Alone {
 
     pub(super) fn raise_fatal_error(&self) {
         let client = self.publisher.client.borrow().clone().unwrap();
-        client.end_for_good();
+        client.raise_fatal_error();
     }
 
     pub(super) fn poll(&self) -> Vec<Answer> {
@@ -109,13 +109,13 @@ impl Alone {
 
     /// If a new client was requested, creates it, lets it take over and returns true.
     fn is_replaced(&self, now_us: u64) -> bool {
-        let ordered = self
-            .chores
+        let requested = self
+            .jobs
             .try_iter()
-            .find(|c| matches!(c, Chore::Build(..)));
-        let Some(chore) = ordered else { return false };
+            .find(|c| matches!(c, BlockingJob::CreateClient(..)));
+        let Some(job) = requested else { return false };
         let before = self.publisher.rebuilds();
-        keeper::work(&settings(None), chore);
+        keeper::run(&settings(None), job);
         self.publisher.tick(now_us, &mut Vec::new());
         assert_eq!(self.publisher.rebuilds(), before + 1);
         true
@@ -134,13 +134,13 @@ impl Wake for Woken {
 /// An OAUTHBEARER client queues a token request when it is created. Unless the takeover wakes the
 /// task, that queue never empties and no confirmation is ever seen.
 #[test]
-fn a_client_that_takes_over_with_something_to_say_is_heard() {
-    let Alone {
+fn a_client_that_takes_over_with_a_queued_event_is_polled() {
+    let Rig {
         publisher,
-        chores,
+        jobs,
         files,
         ..
-    } = alone();
+    } = rig();
     let mut out = Vec::new();
     files.fetch_add(1, Ordering::AcqRel);
     publisher.tick(0, &mut out);
@@ -150,7 +150,7 @@ fn a_client_that_takes_over_with_something_to_say_is_heard() {
         password: "token".to_owned(),
         token_file: None,
     }));
-    keeper::work(&by_token, chores.try_recv().unwrap());
+    keeper::run(&by_token, jobs.try_recv().unwrap());
 
     let woken = Arc::new(Woken::default());
     let waker = Waker::from(Arc::clone(&woken));
@@ -159,95 +159,95 @@ fn a_client_that_takes_over_with_something_to_say_is_heard() {
     woken.0.store(false, Ordering::Release);
     publisher.tick(0, &mut out);
     assert_eq!(publisher.rebuilds(), 1);
-    assert!(woken.0.load(Ordering::Acquire), "nobody looks");
+    assert!(woken.0.load(Ordering::Acquire), "the task is not woken");
     assert!(publisher.poll_answers(&mut cx, &mut out).is_pending());
-    assert!(publisher.wants_token.get(), "it had nothing to say");
+    assert!(publisher.wants_token.get(), "its event is not read");
 }
 
 #[test]
-fn a_client_that_fails_for_a_minute_although_somebody_leads_is_replaced() {
-    let alone = alone();
-    assert_eq!(alone.fails_until_replaced(1, 90), None, "nobody leads");
+fn a_client_that_fails_for_a_minute_although_there_is_a_leader_is_replaced() {
+    let rig = rig();
+    assert_eq!(rig.fails_until_replaced(1, 90), None, "there is no leader");
     // Failures from long ago do not count.
-    alone.ready.store(Readiness::Up as u8, Ordering::Release);
-    assert_eq!(alone.fails_until_replaced(200, 59), None);
-    assert_eq!(alone.fails_until_replaced(259, 10), Some(1));
+    rig.ready.store(Readiness::Up as u8, Ordering::Release);
+    assert_eq!(rig.fails_until_replaced(200, 59), None);
+    assert_eq!(rig.fails_until_replaced(259, 10), Some(1));
     // The new client also gets a full minute.
-    assert_eq!(alone.fails_until_replaced(261, 59), None);
+    assert_eq!(rig.fails_until_replaced(261, 59), None);
 }
 
 #[test]
-fn a_client_that_can_go_on_no_more_is_replaced_at_once() {
-    let alone = alone();
-    alone.raise_fatal_error();
-    assert_eq!(alone.poll(), []);
-    alone.publisher.tick(1, &mut Vec::new());
-    assert!(alone.is_replaced(2));
-    alone.poll();
-    alone.publisher.tick(3, &mut Vec::new());
-    assert!(!alone.is_replaced(4), "the new one is sound");
+fn a_client_with_a_fatal_error_is_replaced_at_once() {
+    let rig = rig();
+    rig.raise_fatal_error();
+    assert_eq!(rig.poll(), []);
+    rig.publisher.tick(1, &mut Vec::new());
+    assert!(rig.is_replaced(2));
+    rig.poll();
+    rig.publisher.tick(3, &mut Vec::new());
+    assert!(!rig.is_replaced(4), "the new one is sound");
 }
 
 /// If a certificate renewal failed the hooks in flight, three such groups would open the breaker.
 #[test]
-fn a_client_whose_files_have_changed_keeps_what_it_was_handed() {
-    let alone = alone();
-    alone.publish(1..4, 0, 2_000_000);
-    alone.files.fetch_add(1, Ordering::AcqRel);
+fn a_client_whose_files_have_changed_keeps_its_records() {
+    let rig = rig();
+    rig.publish(1..4, 0, 2_000_000);
+    rig.files.fetch_add(1, Ordering::AcqRel);
     let mut out = Vec::new();
-    alone.publisher.tick(1, &mut out);
-    let chore = alone
-        .chores
+    rig.publisher.tick(1, &mut out);
+    let job = rig
+        .jobs
         .try_iter()
-        .find(|c| matches!(c, Chore::Build(..)));
-    keeper::work(&settings(None), chore.unwrap());
-    alone.publisher.tick(2, &mut out);
-    assert_eq!((alone.publisher.rebuilds(), out.len()), (1, 0));
-    assert_eq!(alone.publisher.outstanding().0, 3);
-    alone.publish(4..5, 3, 3_000_000);
-    alone.publisher.tick(2_000_001, &mut out);
+        .find(|c| matches!(c, BlockingJob::CreateClient(..)));
+    keeper::run(&settings(None), job.unwrap());
+    rig.publisher.tick(2, &mut out);
+    assert_eq!((rig.publisher.rebuilds(), out.len()), (1, 0));
+    assert_eq!(rig.publisher.outstanding().0, 3);
+    rig.publish(4..5, 3, 3_000_000);
+    rig.publisher.tick(2_000_001, &mut out);
     let due =
         |answer: &Answer| matches!(answer, Answer::Failed { failure, .. } if *failure == DEADLINE);
     assert_eq!((out.len(), out.iter().all(due)), (3, true));
     assert_eq!(
-        alone.publisher.outstanding().0,
+        rig.publisher.outstanding().0,
         1,
-        "the one before is let go"
+        "the previous client is closed"
     );
-    let bury = |chore: &Chore| matches!(chore, Chore::Bury(_));
-    assert!(alone.chores.try_iter().any(|chore| bury(&chore)));
+    let is_close = |job: &BlockingJob| matches!(job, BlockingJob::CloseClient(_));
+    assert!(rig.jobs.try_iter().any(|job| is_close(&job)));
 }
 
 #[test]
 fn records_wait_for_the_previous_batch_until_it_stalls() {
-    let alone = alone();
-    let is_waiting = || !alone.publisher.batch.borrow().is_empty();
-    alone.publish(1..3, 0, 2_000_000);
+    let rig = rig();
+    let is_waiting = || !rig.publisher.batch.borrow().is_empty();
+    rig.publish(1..3, 0, 2_000_000);
     assert!(!is_waiting());
-    alone.publish(3..5, 10, 2_000_000);
-    alone.publisher.tick(99_999, &mut Vec::new());
+    rig.publish(3..5, 10, 2_000_000);
+    rig.publisher.tick(99_999, &mut Vec::new());
     assert!(is_waiting());
-    assert_eq!(alone.publisher.outstanding().0, 4);
-    alone.publisher.tick(100_000, &mut Vec::new());
+    assert_eq!(rig.publisher.outstanding().0, 4);
+    rig.publisher.tick(100_000, &mut Vec::new());
     assert!(!is_waiting());
 }
 
 #[test]
 fn a_waiting_record_that_times_out_and_is_then_rejected_gets_one_result() {
-    let alone = alone();
-    alone.publish(1..2, 0, 2_000_000);
-    alone.publish(2..3, 0, 10);
+    let rig = rig();
+    rig.publish(1..2, 0, 2_000_000);
+    rig.publish(2..3, 0, 10);
     let mut out = Vec::new();
-    alone.publisher.tick(10, &mut out);
+    rig.publisher.tick(10, &mut out);
     let timeout = Answer::Failed {
         token: 2,
         failure: DEADLINE,
     };
     assert_eq!(out, [timeout]);
-    alone.raise_fatal_error();
-    alone.publisher.tick(100_000, &mut out);
-    assert!(alone.publisher.batch.borrow().is_empty());
-    out.extend(alone.poll());
+    rig.raise_fatal_error();
+    rig.publisher.tick(100_000, &mut out);
+    assert!(rig.publisher.batch.borrow().is_empty());
+    out.extend(rig.poll());
     out.retain(|answer| matches!(answer, Answer::Failed { token: 2, .. }));
     assert_eq!(out, [timeout]);
 }
@@ -255,22 +255,22 @@ fn a_waiting_record_that_times_out_and_is_then_rejected_gets_one_result() {
 #[test]
 fn the_payload_of_a_waiting_record_is_freed_when_its_client_is_closed() {
     for is_replaced in [false, true] {
-        let alone = alone();
-        alone.publish(1..2, 0, 10);
+        let rig = rig();
+        rig.publish(1..2, 0, 10);
         let value = Bytes::from(vec![1; 100]);
         let mut records = std::iter::once(Outgoing {
             value: value.clone(),
             ..record(2)
         });
-        alone.publisher.publish(&mut records, 0, 10);
+        rig.publisher.publish(&mut records, 0, 10);
         if is_replaced {
-            alone.files.fetch_add(1, Ordering::AcqRel);
-            alone.publisher.tick(1, &mut Vec::new());
-            assert!(alone.is_replaced(2));
+            rig.files.fetch_add(1, Ordering::AcqRel);
+            rig.publisher.tick(1, &mut Vec::new());
+            assert!(rig.is_replaced(2));
         }
-        drop(alone.publisher);
-        for chore in alone.chores.try_iter() {
-            keeper::work(&settings(None), chore);
+        drop(rig.publisher);
+        for job in rig.jobs.try_iter() {
+            keeper::run(&settings(None), job);
         }
         assert!(value.is_unique(), "replaced: {is_replaced}");
     }
@@ -278,13 +278,13 @@ fn the_payload_of_a_waiting_record_is_freed_when_its_client_is_closed() {
 
 #[test]
 fn what_does_not_fit_into_the_queue_is_unavailable_at_once() {
-    let alone = alone();
+    let rig = rig();
     let most = HELD_RECORDS_MAX as u64;
-    alone.publish(0..most + 2, 0, 1_000_000);
+    rig.publish(0..most + 2, 0, 1_000_000);
     let full = |token| Answer::Failed {
         token,
         failure: FULL,
     };
-    assert_eq!(alone.poll(), [full(most), full(most + 1)]);
-    assert_eq!(alone.publisher.outstanding().0, HELD_RECORDS_MAX);
+    assert_eq!(rig.poll(), [full(most), full(most + 1)]);
+    assert_eq!(rig.publisher.outstanding().0, HELD_RECORDS_MAX);
 }

@@ -51,7 +51,7 @@ fn cause_of(code: i32, text: &str) -> i32 {
     }
 }
 
-fn worth(code: i32, text: &str) -> u8 {
+fn rank(code: i32, text: &str) -> u8 {
     match code {
         _ if code == AUTHENTICATION || is_tls(code, text) => 3,
         _ if text.contains(HUNG_UP) => 2,
@@ -66,7 +66,7 @@ pub(super) struct Admin {
     settings: Arc<ClientSettings>,
     /// The best error since the last successful request. It is kept because the client reports it
     /// only once.
-    said: RefCell<Option<(i32, String)>>,
+    last_error: RefCell<Option<(i32, String)>>,
 }
 
 impl Admin {
@@ -76,13 +76,13 @@ impl Admin {
         // librdkafka keeps using the broker it used last until that connection is closed. With the
         // default of 60 s, one frozen broker would look like an outage of the whole cluster.
         config.set("socket.timeout.ms", "2000");
-        // Deliver errors and token refresh requests as events, which `hear` reads.
+        // Deliver errors and token refresh requests as events, which `read_events` reads.
         let events = sys::RD_KAFKA_EVENT_ERROR | sys::RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH;
         config.set("enabled_events", events.to_string());
         let admin = Admin {
             client: config.create()?,
             settings: Arc::clone(settings),
-            said: RefCell::default(),
+            last_error: RefCell::default(),
         };
         // SAFETY: the client lives as long as `admin`.
         let _ = unsafe { token::give(admin.native(), settings) };
@@ -99,7 +99,7 @@ impl Admin {
 
     /// Processes the client's queued events. Call it about once a second, because they accumulate
     /// until then.
-    pub(super) fn hear(&self) {
+    pub(super) fn read_events(&self) {
         // SAFETY: the client outlives this call. The queue and each event are destroyed after their
         // last use. The error text belongs to its event and is copied before that is destroyed.
         unsafe {
@@ -135,27 +135,27 @@ impl Admin {
     /// Keeps the more informative error. An authentication or TLS error outranks the lost
     /// connection that it causes, and that outranks "all brokers down".
     fn note(&self, code: i32, text: String) {
-        let mut said = self.said.borrow_mut();
-        let kept = said.as_ref();
-        if kept.is_none_or(|(last, before)| worth(*last, before) <= worth(code, &text)) {
-            *said = Some((code, text));
+        let mut last_error = self.last_error.borrow_mut();
+        let kept = last_error.as_ref();
+        if kept.is_none_or(|(last, before)| rank(*last, before) <= rank(code, &text)) {
+            *last_error = Some((code, text));
         }
     }
 
     /// Clears the recorded error after a successful request, so that it is not blamed for a later
     /// failure.
-    pub(super) fn answered(&self) {
-        self.hear();
-        *self.said.borrow_mut() = None;
+    pub(super) fn clear_error(&self) {
+        self.read_events();
+        *self.last_error.borrow_mut() = None;
     }
 
     /// Turns a request's error code into an error with a remedy. The recorded client error tells a
     /// broker that denies access from one that does not respond.
     pub(super) fn error(&self, code: i32) -> AskError {
-        self.hear();
+        self.read_events();
         let failure = failure_of(code);
-        let said = self.said.borrow();
-        match (failure.class, said.as_ref()) {
+        let last_error = self.last_error.borrow();
+        match (failure.class, last_error.as_ref()) {
             (Class::NotFound, _) => AskError::NotFound(self.topic().to_owned()),
             (_, Some((AUTHENTICATION, text))) => AskError::Denied(self.credentials(text)),
             (_, Some((code, text))) if is_tls(*code, text) => AskError::Denied(format!(

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::settings::ClientSettings;
-use super::sink_client::{Kind, Native, PLACES, close, open, unusable};
+use super::sink_client::{Kind, Native, PERMITS, close, open, unusable};
 use crate::ask::lock;
 
 /// The pause before a try doubles from this, because each refusal is a line in the brokers' audit log.
@@ -32,7 +32,7 @@ pub(super) struct IdRetry {
     pub(super) settings: Arc<ClientSettings>,
     /// The sink's client.
     pub(super) current: Weak<Mutex<Option<Native>>>,
-    pub(super) places: Arc<Semaphore>,
+    pub(super) permits: Arc<Semaphore>,
     /// All tries of this sink. A broker that grants an ID and refuses its records gets ever fewer.
     pub(super) tries: Arc<AtomicU32>,
 }
@@ -63,8 +63,8 @@ impl IdRetry {
 
     /// Returns the previous client, or `None` if it still has records.
     async fn switch_to(&self, candidate: &Native) -> Option<Native> {
-        let all_places = timeout(DRAIN_TIMEOUT, self.places.acquire_many(PLACES));
-        let _all_places = all_places.await.ok()?.ok()?;
+        let all_permits = timeout(DRAIN_TIMEOUT, self.permits.acquire_many(PERMITS));
+        let _all_permits = all_permits.await.ok()?.ok()?;
         let current = self.current.upgrade()?;
         let plain = lock(&current).replace(Arc::clone(candidate))?;
         assert_eq!(
@@ -72,7 +72,7 @@ impl IdRetry {
             Kind::Plain,
             "only this task ends the plain client"
         );
-        // IMPORTANT: before the places are released. The records that wait for one chose the old client.
+        // IMPORTANT: before the permits are released. The records that wait for one chose the old client.
         plain.context().supersede();
         Some(plain)
     }

@@ -19,8 +19,8 @@ use super::admin::Admin;
 use super::id_retry::IdRetry;
 use super::settings::{ClientSettings, KafkaSettings};
 use super::sink_client::{
-    Held, IdRefusal, Kind, Native, PLACES, Unusable, close, explain, is_outdated, open, produce,
-    unusable,
+    IdRefusal, Kind, Native, PERMITS, SendPermits, Unusable, close, explain, is_outdated, open,
+    produce, unusable,
 };
 use super::topic;
 use crate::ask::lock;
@@ -33,8 +33,8 @@ pub(crate) struct Client {
     settings: Arc<ClientSettings>,
     batched: Arc<Mutex<Option<Native>>>,
     unbatched: OnceCell<Native>,
-    /// Set for an ordered sink. A record holds one place until its report, or all to be sent alone.
-    places: Option<Arc<Semaphore>>,
+    /// Set for an ordered sink. A record holds one permit until its report, or all to be sent alone.
+    permits: Option<Arc<Semaphore>>,
     /// See [`IdRetry::tries`].
     id_tries: Arc<AtomicU32>,
 }
@@ -45,7 +45,7 @@ impl Client {
             settings: Arc::new(settings),
             batched: Arc::default(),
             unbatched: OnceCell::new(),
-            places: is_ordered.then(|| Arc::new(Semaphore::new(PLACES as usize))),
+            permits: is_ordered.then(|| Arc::new(Semaphore::new(PERMITS as usize))),
             id_tries: Arc::default(),
         }
     }
@@ -58,16 +58,16 @@ impl Client {
         timeout: impl Future<Output = ()>,
     ) -> Option<Result<(), SendError>> {
         let batched = lock(&self.batched).clone()?;
-        let held = match self.places.clone() {
-            Some(places) => Some(Held {
-                _places: places.try_acquire_owned().ok()?,
+        let permits = match self.permits.clone() {
+            Some(permits) => Some(SendPermits {
+                _client: permits.try_acquire_owned().ok()?,
                 turn: batched.context().turns.try_take(message)?,
             }),
             None => None,
         };
         tokio::select! {
             biased;
-            result = produce(&batched, message, held) => match result {
+            result = produce(&batched, message, permits) => match result {
                 Err(SendError::TooLarge(_) | SendError::Invalid(_)) => None,
                 Err(_) if is_outdated(&batched) => None,
                 result => Some(result),
@@ -93,8 +93,8 @@ impl Client {
     }
 
     async fn send_alone(&self, message: &Message<'_>) -> Result<(), SendError> {
-        if self.places.is_some() {
-            return self.send_batched(message, PLACES).await;
+        if self.permits.is_some() {
+            return self.send_batched(message, PERMITS).await;
         }
         let unbatched = || async { open(&self.settings, Kind::Unbatched) };
         produce(
@@ -106,11 +106,16 @@ impl Client {
     }
 
     /// Tries once more if the client turns out to be unusable or superseded.
-    async fn send_batched(&self, message: &Message<'_>, places: u32) -> Result<(), SendError> {
+    async fn send_batched(
+        &self,
+        message: &Message<'_>,
+        permit_count: u32,
+    ) -> Result<(), SendError> {
         let native = self.batched()?;
-        match self.send_in_turn(&native, message, places).await {
+        match self.send_in_turn(&native, message, permit_count).await {
             Err(_) if is_outdated(&native) => {
-                self.send_in_turn(&self.batched()?, message, places).await
+                self.send_in_turn(&self.batched()?, message, permit_count)
+                    .await
             }
             result => result,
         }
@@ -120,18 +125,18 @@ impl Client {
         &self,
         native: &Native,
         message: &Message<'_>,
-        places: u32,
+        permit_count: u32,
     ) -> Result<(), SendError> {
-        let Some(all) = self.places.clone() else {
+        let Some(all) = self.permits.clone() else {
             return produce(native, message, None).await;
         };
-        // IMPORTANT: the turn first. A record that waits for one must not keep places from those that have theirs.
+        // IMPORTANT: the turn first. A record that waits for one must not keep permits from those that have theirs.
         let Some(turn) = native.context().turns.take(message).await else {
             return Err(explain(native, Code::MessageTimedOut));
         };
-        let taken = all.acquire_many_owned(places).await.ok();
-        let held = taken.map(|_places| Held { turn, _places });
-        produce(native, message, held).await
+        let taken = all.acquire_many_owned(permit_count).await.ok();
+        let permits = taken.map(|_client| SendPermits { turn, _client });
+        produce(native, message, permits).await
     }
 
     /// Opens or replaces the client if necessary. Runs only on the producer's thread.
@@ -139,7 +144,7 @@ impl Client {
         let current = lock(&self.batched).clone();
         let mut is_denied = false;
         let kind = match current {
-            None if self.places.is_some() => Kind::Idempotent,
+            None if self.permits.is_some() => Kind::Idempotent,
             None => Kind::Plain,
             Some(native) => match unusable(&native) {
                 None => return Ok(native),
@@ -165,11 +170,11 @@ impl Client {
         if let Some(replaced) = lock(&self.batched).replace(Arc::clone(&native)) {
             tokio::spawn(close(replaced));
         }
-        if is_denied && let Some(places) = self.places.clone() {
+        if is_denied && let Some(permits) = self.permits.clone() {
             let retry = IdRetry {
                 settings: Arc::clone(&self.settings),
                 current: Arc::downgrade(&self.batched),
-                places,
+                permits,
                 tries: Arc::clone(&self.id_tries),
             };
             tokio::spawn(retry.run());
@@ -184,8 +189,8 @@ impl Client {
         reads_settings: bool,
     ) -> Result<Destination, SendError> {
         let native = self.batched()?;
-        let checks_id = reads_settings && self.places.is_some();
-        let applicant = checks_id
+        let checks_id = reads_settings && self.permits.is_some();
+        let id_client = checks_id
             .then(|| open(&self.settings, Kind::IdCheck))
             .transpose()?;
         let settings = Arc::new(ClientSettings {
@@ -201,7 +206,7 @@ impl Client {
                 return Ok(Destination::Found(found));
             }
             let checked = check_settings(&settings, found);
-            let Some(risk) = applicant.as_ref().and_then(check_id) else {
+            let Some(risk) = id_client.as_ref().and_then(check_id) else {
                 return Ok(checked);
             };
             let (Destination::Found(text) | Destination::Unknown(text)) = checked;

@@ -47,7 +47,7 @@ enum End {
     /// An end was reported below a confirmed head, so more records will follow.
     Premature,
     /// An end was reported at this time.
-    Said(Instant),
+    Reported(Instant),
     /// The head was checked again, and the remaining positions are being read once more.
     Read,
 }
@@ -250,7 +250,9 @@ impl Reader<'_> {
                 self.note_end_at(self.next);
             }
             End::Read => return Some(Stop::AtHead),
-            End::Ahead | End::Premature | End::Said(_) => self.end = End::Said(Instant::now()),
+            End::Ahead | End::Premature | End::Reported(_) => {
+                self.end = End::Reported(Instant::now())
+            }
         }
         None
     }
@@ -298,7 +300,7 @@ impl Reader<'_> {
     /// A reported end may be the real one, because control records take positions too. If the head is
     /// unchanged, the remaining positions are read once more: they may have become readable meanwhile.
     fn check_end(&mut self, consumer: &BaseConsumer) -> Result<(), AskError> {
-        if !matches!(self.end, End::Said(at) if at.elapsed() > END_WAIT) {
+        if !matches!(self.end, End::Reported(at) if at.elapsed() > END_WAIT) {
             return Ok(());
         }
         let watermarks = consumer.fetch_watermarks(&self.settings.topic, self.partition, END_WAIT);

@@ -28,8 +28,8 @@ const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between two log lines about the connection errors of one client.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The places of an ordered sink. They are more than the records that librdkafka holds.
-pub(super) const PLACES: u32 = 1 << 20;
+/// The permits of an ordered sink. They are more than the records that librdkafka holds.
+pub(super) const PERMITS: u32 = 1 << 20;
 
 pub(super) type Native = Arc<ThreadedProducer<Context>>;
 
@@ -184,17 +184,17 @@ async fn watch(native: Weak<ThreadedProducer<Context>>) {
 }
 
 /// What the record of an ordered sink holds until the library reports it, which can be after its sender's timeout.
-pub(super) struct Held {
+pub(super) struct SendPermits {
     pub(super) turn: Turn,
-    pub(super) _places: OwnedSemaphorePermit,
+    pub(super) _client: OwnedSemaphorePermit,
 }
 
 pub(super) async fn produce(
     native: &Native,
     message: &Message<'_>,
-    held: Option<Held>,
+    permits: Option<SendPermits>,
 ) -> Result<(), SendError> {
-    let result = match enqueue(native, message, held) {
+    let result = match enqueue(native, message, permits) {
         Ok(report) => report.await.unwrap_or(Err(Code::Fail)),
         Err(code) => Err(code),
     };
@@ -204,7 +204,7 @@ pub(super) async fn produce(
 fn enqueue(
     native: &Native,
     message: &Message<'_>,
-    held: Option<Held>,
+    permits: Option<SendPermits>,
 ) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
     if native.context().is_superseded.load(Ordering::Acquire) {
         return Err(Code::Outdated);
@@ -219,7 +219,11 @@ fn enqueue(
     let (sender, report) = oneshot::channel();
     let watch = &native.context().watch;
     let key = watch.sent(&message.destination);
-    let waiter = Box::new(Waiter { key, sender, held });
+    let waiter = Box::new(Waiter {
+        key,
+        sender,
+        permits,
+    });
     let mut record = BaseRecord::with_opaque_to(&message.destination, waiter)
         .payload(&message.value[..])
         .headers(headers);
@@ -262,7 +266,7 @@ pub(super) fn explain(native: &Native, code: Code) -> SendError {
 pub(super) struct Waiter {
     key: Key,
     sender: oneshot::Sender<Result<(), Code>>,
-    held: Option<Held>,
+    permits: Option<SendPermits>,
 }
 
 /// Receives the events of a native client, on its polling thread.
@@ -401,8 +405,8 @@ impl ProducerContext for Context {
         {
             self.id_refusal.get_or_init(|| refusal);
         }
-        if let (Err(Code::MessageTimedOut), Some(held)) = (result, &waiter.held) {
-            held.turn.fail_waiting();
+        if let (Err(Code::MessageTimedOut), Some(permits)) = (result, &waiter.permits) {
+            permits.turn.fail_waiting();
         }
         self.watch.reported(waiter.key, result.is_ok());
         // The receiver is gone after a timeout.

@@ -15,7 +15,7 @@ use rdkafka::client::{Client, ClientContext};
 use super::settings::{ClientSettings, Sasl, SaslMechanism};
 
 /// The assumed lifetime of a token that has no expiry.
-const UNSAID: Duration = Duration::from_secs(300);
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(300);
 /// The principal name if none is configured.
 const PRINCIPAL: &str = "ankusa";
 
@@ -34,9 +34,10 @@ impl Token {
         };
         let text = text.trim().to_owned();
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let unsaid = now.unwrap_or_default() + UNSAID;
+        let default_end = now.unwrap_or_default() + DEFAULT_LIFETIME;
         Ok(Token {
-            ends_ms: ends_s(&text).map_or(unsaid.as_millis() as i64, |s| s.saturating_mul(1_000)),
+            ends_ms: ends_s(&text)
+                .map_or(default_end.as_millis() as i64, |s| s.saturating_mul(1_000)),
             principal: match sasl.username.as_str() {
                 "" => PRINCIPAL.to_owned(),
                 name => name.to_owned(),

@@ -39,6 +39,8 @@ struct Attempt {
     generation: u32,
     live: bool,
     expired: bool,
+    /// See [`Attempts::lend`].
+    is_lent: bool,
     token: u64,
     floor: u64,
     handed_us: u64,
@@ -73,6 +75,7 @@ impl Attempts {
                     generation: 0,
                     live: false,
                     expired: false,
+                    is_lent: false,
                     token: 0,
                     floor: 0,
                     handed_us: 0,
@@ -88,6 +91,7 @@ impl Attempts {
         attempt.generation = attempt.generation.wrapping_add(1).max(1);
         attempt.live = true;
         attempt.expired = false;
+        attempt.is_lent = false;
         attempt.token = token;
         attempt.floor = floor;
         attempt.handed_us = handed_us;
@@ -107,6 +111,18 @@ impl Attempts {
         self.slots
             .get_mut(key.slot())
             .filter(|a| a.live && a.generation == key.generation())
+    }
+
+    /// The payload of an attempt, for a client that does not copy it. `None` if it is freed, or was lent
+    /// before: the report on the first use would free it during the second.
+    #[cfg_attr(
+        not(feature = "kafka"),
+        expect(dead_code, reason = "Kafka does not copy payloads")
+    )]
+    pub(crate) fn lend(&mut self, key: Key) -> Option<&[u8]> {
+        let attempt = self.get(key).filter(|attempt| !attempt.is_lent)?;
+        attempt.is_lent = true;
+        Some(&attempt.value)
     }
 
     /// Records that the client is done with an attempt, and frees its payload. Returns the result

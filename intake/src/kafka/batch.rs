@@ -8,8 +8,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
 use super::settings::BATCH_RECORDS_MAX;
 use crate::attempts::Key;
 use crate::log::Outgoing;
@@ -52,7 +50,15 @@ struct Queued {
     tenant: Range<usize>,
     source: Range<usize>,
     sinks: Range<usize>,
-    value: Bytes,
+    value_bytes: usize,
+}
+
+/// A record that leaves the batch. Its attempt has its payload.
+pub(super) struct Waiting<'a> {
+    pub(super) key: Key,
+    pub(super) head: RecordHead<'a>,
+    pub(super) sinks: &'a [u8],
+    pub(super) value_bytes: usize,
 }
 
 /// Records in the order of their publication. Its buffers are reused.
@@ -65,12 +71,12 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Appends the record of the attempt `key`.
-    pub(super) fn push(&mut self, key: Key, record: Outgoing<'_>, sinks: SinksOf<'_>) {
+    pub(super) fn push(&mut self, key: Key, record: &Outgoing<'_>, sinks: SinksOf<'_>) {
         let [tenant, source] = [record.tenant, record.source].map(|name| {
             self.names.extend_from_slice(name);
             self.names.len() - name.len()..self.names.len()
         });
-        sinks(&record, &mut self.names);
+        sinks(record, &mut self.names);
         self.value_bytes += record.value.len();
         self.records.push(Queued {
             key,
@@ -81,7 +87,7 @@ impl Batch {
             tenant,
             sinks: source.end..self.names.len(),
             source,
-            value: record.value,
+            value_bytes: record.value.len(),
         });
     }
 
@@ -97,12 +103,8 @@ impl Batch {
         }
     }
 
-    /// Removes all records, and passes each to `send` with its sinks and its payload.
-    pub(super) fn drain(
-        &mut self,
-        node: &[u8],
-        mut send: impl FnMut(Key, RecordHead<'_>, &[u8], &[u8]),
-    ) {
+    /// Removes all records, and passes each to `send`.
+    pub(super) fn drain(&mut self, node: &[u8], mut send: impl FnMut(Waiting<'_>)) {
         for record in self.records.drain(..) {
             let head = RecordHead {
                 node,
@@ -113,7 +115,12 @@ impl Batch {
                 tenant: &self.names[record.tenant],
                 source: &self.names[record.source],
             };
-            send(record.key, head, &self.names[record.sinks], &record.value);
+            send(Waiting {
+                key: record.key,
+                head,
+                sinks: &self.names[record.sinks],
+                value_bytes: record.value_bytes,
+            });
         }
         self.names.clear();
         self.value_bytes = 0;
@@ -122,7 +129,9 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use bytes::Bytes;
+
+    use super::{Batch, Key, Outgoing, Previous, Size, is_due};
 
     #[test]
     fn a_batch_waits_for_the_previous_one_unless_it_is_full_or_that_one_has_stalled() {
@@ -157,17 +166,21 @@ mod tests {
                     incarnation: 1,
                     tenant: tenant.as_bytes(),
                     source: source.as_bytes(),
-                    value: Bytes::from(vec![seq as u8]),
+                    value: Bytes::from(vec![0; seq as usize]),
                 };
-                batch.push(Key(seq), record, &|record, out| out.extend(record.tenant));
+                batch.push(Key(seq), &record, &|record, out| out.extend(record.tenant));
             }
             let mut expected = (1..).zip(names);
-            batch.drain(b"node", |key, head, sinks, value| {
-                assert_eq!(sinks, head.tenant);
+            batch.drain(b"node", |record| {
+                let head = record.head;
+                assert_eq!(record.sinks, head.tenant);
                 let text = |name| str::from_utf8(name).unwrap_or_default();
                 let names = (text(head.tenant), text(head.source));
                 assert_eq!(Some((head.seq, names)), expected.next());
-                assert_eq!((key, value), (Key(head.seq), &[head.seq as u8][..]));
+                assert_eq!(
+                    (record.key, record.value_bytes),
+                    (Key(head.seq), head.seq as usize)
+                );
             });
             assert_eq!((expected.next(), batch.size().bytes), (None, 0));
         }

@@ -49,9 +49,9 @@ impl Flusher {
     }
 
     /// Requests a flush, unless one is already queued. Never blocks.
-    pub(super) fn flush(&self, client: &Arc<RawClient>) {
+    pub(super) fn flush(&self, client: Arc<RawClient>) {
         self.state.flushes.fetch_add(1, SeqCst);
-        if self.clients.try_send(Arc::clone(client)).is_err() {
+        if self.clients.try_send(client).is_err() {
             self.state.flushes.fetch_sub(1, SeqCst);
         }
     }

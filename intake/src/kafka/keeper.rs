@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
 use atomic_waker::AtomicWaker;
@@ -35,11 +35,18 @@ const CLOSED: Failure = Failure {
 
 pub(super) enum BlockingJob {
     /// Refresh the client's metadata to find the leader, then clear the flag.
-    RefreshMetadata(Arc<RawClient>, Arc<AtomicBool>),
+    RefreshMetadata {
+        client: Arc<RawClient>,
+        is_pending: Arc<AtomicBool>,
+    },
     /// Give a client a new token.
     RefreshToken(Arc<RawClient>),
     /// Create a new client for a core.
-    CreateClient(u16, Arc<AtomicWaker>, Arc<ReplacementSlot>),
+    CreateClient {
+        core: u16,
+        wake: Arc<AtomicWaker>,
+        slot: Arc<ReplacementSlot>,
+    },
     /// Close a client.
     CloseClient(Box<RetiredClient>),
 }
@@ -76,7 +83,11 @@ impl Replacement {
         if self.0.is_requested.swap(true, Ordering::AcqRel) {
             return false;
         }
-        let job = BlockingJob::CreateClient(core, Arc::clone(wake), Arc::clone(&self.0));
+        let job = BlockingJob::CreateClient {
+            core,
+            wake: Arc::clone(wake),
+            slot: Arc::clone(&self.0),
+        };
         let sent = jobs.try_send(job).is_ok();
         if !sent {
             self.0.is_requested.store(false, Ordering::Release);
@@ -147,7 +158,7 @@ impl Drop for RetiredClient {
 
 /// Starts the keeper thread and returns its queue.
 pub(super) fn start(settings: Arc<ClientSettings>) -> std::io::Result<SyncSender<BlockingJob>> {
-    let (jobs, queue): (SyncSender<BlockingJob>, Receiver<BlockingJob>) = sync_channel(WAITING_MAX);
+    let (jobs, queue) = sync_channel(WAITING_MAX);
     std::thread::Builder::new()
         .name("ankusa-kafka-keep".into())
         .spawn(move || {
@@ -166,7 +177,7 @@ pub(super) fn core_role(core: u16) -> String {
 /// Runs one job. Blocking.
 pub(super) fn run(settings: &ClientSettings, job: BlockingJob) {
     match job {
-        BlockingJob::RefreshMetadata(client, is_pending) => {
+        BlockingJob::RefreshMetadata { client, is_pending } => {
             let _ = client.refresh(REFRESH_WAIT);
             is_pending.store(false, Ordering::Release);
         }
@@ -175,7 +186,7 @@ pub(super) fn run(settings: &ClientSettings, job: BlockingJob) {
                 tracing::warn!("cannot refresh the OAUTHBEARER token: {why}");
             }
         }
-        BlockingJob::CreateClient(core, wake, slot) => {
+        BlockingJob::CreateClient { core, wake, slot } => {
             match RawClient::new(settings, &core_role(core), Arc::clone(&wake)) {
                 Ok(client) => {
                     *lock(&slot.client) = Some(client);

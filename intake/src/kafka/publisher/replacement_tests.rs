@@ -4,9 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::super::keeper::{self, BlockingJob};
-use super::REPLACED;
+use super::rotation::REPLACED;
 use super::tests::{Rig, rig, settings};
+use crate::kafka::keeper::{self, BlockingJob};
 use crate::log::{Answer, Publisher, Readiness};
 
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +79,7 @@ impl Run {
         self.outcome.failed += answers.iter().filter(is_replaced).count();
         for job in self.rig.jobs.try_iter() {
             match job {
-                BlockingJob::CreateClient(..) => {
+                BlockingJob::CreateClient { .. } => {
                     self.outcome.requests += 1;
                     self.requested = Some(job);
                 }

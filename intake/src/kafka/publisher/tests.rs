@@ -2,13 +2,21 @@
 //! There is no broker, and the tests supply the time.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::atomic::AtomicU8;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::task::{Wake, Waker};
+use std::task::{Context, Wake, Waker};
 
-use super::super::keeper;
-use super::super::settings::{ClientSettings, KafkaSettings, Sasl, SaslMechanism};
-use super::*;
+use bytes::Bytes;
+
+use super::next_request::NextRequest;
+use super::{FULL, HELD_RECORDS_MAX, KafkaPublisher, Shared};
+use crate::attempts::{DEADLINE, Key};
+use crate::compression::Compression;
+use crate::kafka::keeper::{self, BlockingJob};
+use crate::kafka::raw::RawClient;
+use crate::kafka::settings::{ClientSettings, KafkaSettings, Sasl, SaslMechanism};
+use crate::log::{Answer, Class, Outgoing, Publisher, Readiness};
 
 /// Settings without brokers, so that the client produces no events after its initial ones.
 pub(super) fn settings(sasl: Option<Sasl>) -> ClientSettings {
@@ -79,7 +87,7 @@ impl Rig {
     }
 
     pub(super) fn raise_fatal_error(&self) {
-        let client = self.publisher.client.borrow().clone().unwrap();
+        let client = self.publisher.clients.borrow().client();
         client.raise_fatal_error();
     }
 
@@ -112,7 +120,7 @@ impl Rig {
         let requested = self
             .jobs
             .try_iter()
-            .find(|c| matches!(c, BlockingJob::CreateClient(..)));
+            .find(|c| matches!(c, BlockingJob::CreateClient { .. }));
         let Some(job) = requested else { return false };
         let before = self.publisher.rebuilds();
         keeper::run(&settings(None), job);
@@ -199,7 +207,7 @@ fn a_client_whose_files_have_changed_keeps_its_records() {
     let job = rig
         .jobs
         .try_iter()
-        .find(|c| matches!(c, BlockingJob::CreateClient(..)));
+        .find(|c| matches!(c, BlockingJob::CreateClient { .. }));
     keeper::run(&settings(None), job.unwrap());
     rig.publisher.tick(2, &mut out);
     assert_eq!((rig.publisher.rebuilds(), out.len()), (1, 0));
@@ -221,7 +229,7 @@ fn a_client_whose_files_have_changed_keeps_its_records() {
 #[test]
 fn records_wait_for_the_previous_batch_until_it_stalls() {
     let rig = rig();
-    let is_waiting = || !rig.publisher.batch.borrow().is_empty();
+    let is_waiting = || !rig.publisher.next_request.borrow().is_empty();
     rig.publish(1..3, 0, 2_000_000);
     assert!(!is_waiting());
     rig.publish(3..5, 10, 2_000_000);
@@ -246,7 +254,7 @@ fn a_waiting_record_that_times_out_and_is_then_rejected_gets_one_result() {
     assert_eq!(out, [timeout]);
     rig.raise_fatal_error();
     rig.publisher.tick(100_000, &mut out);
-    assert!(rig.publisher.batch.borrow().is_empty());
+    assert!(rig.publisher.next_request.borrow().is_empty());
     out.extend(rig.poll());
     out.retain(|answer| matches!(answer, Answer::Failed { token: 2, .. }));
     assert_eq!(out, [timeout]);
@@ -287,4 +295,22 @@ fn what_does_not_fit_into_the_queue_is_unavailable_at_once() {
     };
     assert_eq!(rig.poll(), [full(most), full(most + 1)]);
     assert_eq!(rig.publisher.outstanding().0, HELD_RECORDS_MAX);
+}
+
+#[test]
+#[should_panic(expected = "a key would name another record")]
+fn clients_cannot_switch_while_a_record_waits() {
+    let mut next_request = NextRequest::new(&settings(None));
+    next_request.push(Key(1), &record(1), &|_, _| {});
+    next_request.client_switched();
+}
+
+#[test]
+#[should_panic(expected = "a payload goes to the client once")]
+fn a_payload_cannot_go_to_the_client_twice() {
+    let rig = rig();
+    let mut clients = rig.publisher.clients.borrow_mut();
+    let key = clients.add(&record(1), 0, 0, 1).unwrap();
+    assert!(clients.produce(key, 0, b"node", &[]).is_ok());
+    let _ = clients.produce(key, 0, b"node", &[]);
 }

@@ -11,7 +11,7 @@
 //!
 //! - The request thread runs blocking admin requests.
 //! - The keeper does the publishers' blocking work; see `keeper`.
-//! - The watcher checks readiness every second, and the certificate files every ten seconds.
+//! - The watcher checks readiness and the certificate files; see `watcher`.
 //!
 //! The request thread starts one more for each publisher; see `flusher`.
 
@@ -41,15 +41,14 @@ mod token;
 mod topic;
 mod topic_id;
 mod turns;
+mod watcher;
 
 pub use publisher::KafkaPublisher;
 pub use settings::{KafkaSettings, Sasl, SaslMechanism, Tls};
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::{Arc, Mutex};
 
 use atomic_waker::AtomicWaker;
 
@@ -62,17 +61,6 @@ use crate::ask::{Asked, lock, stream};
 use crate::compression::Compression;
 use crate::log::{AskError, Bounds, IntakeLog, Readiness, Replay, ReplayRequest, partition_of};
 use crate::verify::{Expected, Verified};
-
-const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// The readiness interval during an outage, shorter so that the recovery is noticed promptly.
-const WATCH_AWAY_EVERY: Duration = Duration::from_millis(200);
-/// How long metadata requests may fail before a healthy log counts as unreachable. In this time the
-/// client drops a silent broker (2 s timeout, checked once a second) and connects to another.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Interval between checks of the certificate files.
-const FILES_EVERY: Duration = Duration::from_secs(10);
-/// A wall clock that falls back by less than this counts as slewed, not stepped.
-const SET_BACK_MS: i64 = 5_000;
 
 struct Inner {
     settings: Arc<ClientSettings>,
@@ -134,13 +122,13 @@ impl KafkaLog {
             watched: AtomicI64::new(-1),
             described: Mutex::default(),
             retention_ms: Mutex::default(),
-            certificate_ends_s: AtomicI64::new(certificate_end(&settings)),
+            certificate_ends_s: AtomicI64::new(watcher::certificate_end(&settings)),
             settings,
         });
         let weak = Arc::downgrade(&inner);
         std::thread::Builder::new()
             .name("ankusa-kafka-see".into())
-            .spawn(move || watch(&weak, watching))
+            .spawn(move || watcher::run(&weak, watching))
             .map_err(thread)?;
         Ok(KafkaLog(inner))
     }
@@ -275,168 +263,5 @@ impl IntakeLog for KafkaLog {
                 self.0.settings.topic
             )
         })
-    }
-}
-
-/// The earliest certificate expiry, or `i64::MAX` if there is none.
-fn certificate_end(settings: &ClientSettings) -> i64 {
-    let tls = settings.tls.as_ref();
-    tls.and_then(|tls| {
-        crate::certificate::earliest_end_s(tls.certificate.as_deref(), tls.ca.as_deref())
-    })
-    .unwrap_or(i64::MAX)
-}
-
-type Stamps = Vec<(PathBuf, Option<SystemTime>)>;
-
-fn stamps(settings: &ClientSettings) -> Stamps {
-    let files = settings.watched_files().into_iter();
-    files
-        .map(|file| {
-            let at = std::fs::metadata(&file).and_then(|m| m.modified()).ok();
-            (file, at)
-        })
-        .collect()
-}
-
-/// Polls topic metadata for readiness and reloads changed certificates, until the log is dropped.
-fn watch(log: &Weak<Inner>, mut admin: Admin) {
-    let Some(settings) = log.upgrade().map(|inner| Arc::clone(&inner.settings)) else {
-        return;
-    };
-    let mut seen = stamps(&settings);
-    let mut clock = StepClock::new();
-    let mut files_checked = Instant::now();
-    let mut last_up: Option<Instant> = None;
-    loop {
-        let layout = topic::layout(&admin, topic::ASK_WAIT);
-        let Some(inner) = log.upgrade() else { return };
-        let ready = readiness(&layout, inner.watched.load(Ordering::Acquire));
-        let is_failing_over = ready == Readiness::Unreachable
-            && last_up.is_some_and(|at| at.elapsed() < WATCH_EVERY + FAILOVER_TIMEOUT);
-        if !is_failing_over {
-            inner.ready.store(ready as u8, Ordering::Release);
-            last_up = (ready == Readiness::Up).then(Instant::now);
-        }
-        if files_checked.elapsed() >= FILES_EVERY {
-            files_checked = Instant::now();
-            let now = stamps(&settings);
-            if now != seen && now.iter().all(|(_, at)| at.is_some()) {
-                let ends_s = certificate_end(&settings);
-                inner.certificate_ends_s.store(ends_s, Ordering::Release);
-                // Half-written files are rejected. They are retried even if their timestamps do not
-                // change again.
-                if renew(&inner, &mut admin, "certificate files have changed") {
-                    seen = now;
-                }
-            }
-        }
-        if token::is_used(&settings)
-            && clock.is_set_back()
-            && renew(&inner, &mut admin, "this host's clock was set back")
-        {
-            clock = StepClock::new();
-        }
-        drop(inner);
-        std::thread::sleep(match ready {
-            Readiness::Up => WATCH_EVERY,
-            _ => WATCH_AWAY_EVERY,
-        });
-    }
-}
-
-fn readiness(layout: &Result<topic::Layout, AskError>, watched: i64) -> Readiness {
-    match layout {
-        Ok(layout) if watched < 0 => match layout.has_leader.contains(&true) {
-            true => Readiness::Up,
-            false => Readiness::NoLeader,
-        },
-        Ok(layout) => match layout.has_leader.get(watched as usize) {
-            Some(true) => Readiness::Up,
-            Some(false) => Readiness::NoLeader,
-            None => Readiness::NotFound,
-        },
-        Err(AskError::NotFound(_)) => Readiness::NotFound,
-        Err(AskError::Denied(_)) => Readiness::Denied,
-        Err(_) => Readiness::Unreachable,
-    }
-}
-
-/// Detects backward steps of the wall clock by comparing it with the monotonic clock.
-struct StepClock {
-    origin: Instant,
-    /// The largest lead that the wall clock has had over the monotonic clock.
-    ahead_ms: i64,
-}
-
-impl StepClock {
-    fn new() -> StepClock {
-        let mut clock = StepClock {
-            origin: Instant::now(),
-            ahead_ms: i64::MIN,
-        };
-        clock.is_set_back();
-        clock
-    }
-
-    /// Whether the wall clock has stepped back.
-    ///
-    /// IMPORTANT: the client library schedules token refreshes by the wall clock. After a step
-    /// back, it requests no token until the clock has caught up.
-    fn is_set_back(&mut self) -> bool {
-        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let wall_ms = wall.unwrap_or_default().as_millis() as i64;
-        self.judge(wall_ms - self.origin.elapsed().as_millis() as i64)
-    }
-
-    fn judge(&mut self, ahead_ms: i64) -> bool {
-        self.ahead_ms = self.ahead_ms.max(ahead_ms);
-        ahead_ms + SET_BACK_MS < self.ahead_ms
-    }
-}
-
-/// Replaces the admin clients and tells the publishers to replace theirs. Returns false if new
-/// clients cannot be created.
-fn renew(inner: &Inner, admin: &mut Admin, why: &str) -> bool {
-    let make = || Admin::new(&inner.settings);
-    match (make(), make()) {
-        (Ok(asking), Ok(watching)) => {
-            *admin = watching;
-            drop(inner.asker.ask(move |held| {
-                *held = asking;
-                Ok(())
-            }));
-            inner.files_changed.fetch_add(1, Ordering::AcqRel);
-            tracing::info!("replaced the Kafka clients: {why}");
-            true
-        }
-        (Err(error), _) | (_, Err(error)) => {
-            tracing::warn!(%error, "{why}, but new Kafka clients cannot be created");
-            false
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_clock_that_is_set_back_is_told() {
-        let mut clock = StepClock {
-            origin: Instant::now(),
-            ahead_ms: i64::MIN,
-        };
-        // The clock runs normally, is slewed, steps forward, and finally steps back.
-        for (ahead_ms, is_set_back) in [
-            (0, false),
-            (-4_000, false),
-            (7_200_000, false),
-            (7_199_000, false),
-            (0, true),
-            (0, true),
-        ] {
-            assert_eq!(clock.judge(ahead_ms), is_set_back, "{ahead_ms}");
-        }
     }
 }

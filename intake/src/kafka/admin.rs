@@ -51,6 +51,7 @@ fn cause_of(code: i32, text: &str) -> i32 {
     }
 }
 
+/// How much an error says about the cause of a failure.
 fn rank(code: i32, text: &str) -> u8 {
     match code {
         _ if code == AUTHENTICATION || is_tls(code, text) => 3,
@@ -60,13 +61,19 @@ fn rank(code: i32, text: &str) -> u8 {
     }
 }
 
+/// An error event of the client.
+struct ClientError {
+    code: i32,
+    text: String,
+}
+
 /// An admin client and its most informative recent error. Used by one thread.
 pub(super) struct Admin {
     pub(super) client: AdminClient<DefaultClientContext>,
     settings: Arc<ClientSettings>,
     /// The best error since the last successful request. It is kept because the client reports it
     /// only once.
-    last_error: RefCell<Option<(i32, String)>>,
+    last_error: RefCell<Option<ClientError>>,
 }
 
 impl Admin {
@@ -137,8 +144,8 @@ impl Admin {
     fn note(&self, code: i32, text: String) {
         let mut last_error = self.last_error.borrow_mut();
         let kept = last_error.as_ref();
-        if kept.is_none_or(|(last, before)| rank(*last, before) <= rank(code, &text)) {
-            *last_error = Some((code, text));
+        if kept.is_none_or(|kept| rank(kept.code, &kept.text) <= rank(code, &text)) {
+            *last_error = Some(ClientError { code, text });
         }
     }
 
@@ -157,20 +164,32 @@ impl Admin {
         let last_error = self.last_error.borrow();
         match (failure.class, last_error.as_ref()) {
             (Class::NotFound, _) => AskError::NotFound(self.topic().to_owned()),
-            (_, Some((AUTHENTICATION, text))) => AskError::Denied(self.credentials(text)),
-            (_, Some((code, text))) if is_tls(*code, text) => AskError::Denied(format!(
-                "{text}; check intake.kafka.ssl: ca must have signed the brokers' certificates, the brokers must trust cert, and no certificate may be expired"
-            )),
-            (_, Some((_, text))) if text.contains(HUNG_UP) => AskError::Denied(format!(
-                "{text}; the broker closed the connection: check intake.kafka.ssl and intake.kafka.sasl"
-            )),
+            (
+                _,
+                Some(ClientError {
+                    code: AUTHENTICATION,
+                    text,
+                }),
+            ) => AskError::Denied(self.credentials(text)),
+            (_, Some(ClientError { code, text })) if is_tls(*code, text) => {
+                AskError::Denied(format!(
+                    "{text}; check intake.kafka.ssl: ca must have signed the brokers' certificates, the brokers must trust cert, and no certificate may be expired"
+                ))
+            }
+            (_, Some(ClientError { text, .. })) if text.contains(HUNG_UP) => {
+                AskError::Denied(format!(
+                    "{text}; the broker closed the connection: check intake.kafka.ssl and intake.kafka.sasl"
+                ))
+            }
             (Class::Permanent(PermanentAbout::Access), _) if code == AUTHENTICATION => {
                 AskError::Denied(self.credentials(failure.reason))
             }
             (Class::Permanent(PermanentAbout::Access), _) => {
                 AskError::Denied(format!("{}; {}", failure.reason, self.grant()))
             }
-            (_, Some((_, text))) => AskError::Unreachable(format!("{}: {text}", failure.reason)),
+            (_, Some(ClientError { text, .. })) => {
+                AskError::Unreachable(format!("{}: {text}", failure.reason))
+            }
             _ => AskError::Unreachable(failure.reason.to_owned()),
         }
     }
@@ -228,7 +247,7 @@ pub(super) fn consumer_error(error: &KafkaError, topic: &str) -> AskError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{AUTHENTICATION, TRANSPORT, cause_of};
 
     #[test]
     fn a_connection_lost_during_a_login_is_not_a_wrong_password() {

@@ -54,7 +54,7 @@ impl EpochWatch {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{EpochWatch, Key, Partition};
 
     enum Report {
         Refused { record: u64, newest: u64 },

@@ -75,7 +75,7 @@ impl FetchSize {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Change, Duration, FetchSize, Progress};
 
     #[test]
     fn a_silence_shrinks_the_fetches_and_steady_records_enlarge_them_ever_more_rarely() {

@@ -91,7 +91,7 @@ async fn gets_id(candidate: &Native) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::pause_after;
 
     #[test]
     fn the_pause_doubles_up_to_a_minute() {

@@ -4,6 +4,8 @@
 //! therefore made to ask another broker. If the cluster has dropped the leader, the client then closes that
 //! connection and sends its records to the new leader. A leader that is only slow keeps its connection, so a
 //! quota or a slow link causes no repeats, as a short socket timeout would.
+//!
+//! The senders and the client's polling thread note the records. The requests run on a blocking thread.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,9 @@
 //! One librdkafka producer of a sink: its settings, its events and the results of its records.
+//!
+//! Records are sent from a core or from the producer's thread, and the library's polling thread runs the
+//! callbacks of [`Context`]. Opening a client needs the producer's thread, and closing one blocks.
+//!
+//! Invariant: a client that is [unusable] or superseded stays so, and the sink opens another.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -183,7 +188,8 @@ async fn watch(native: Weak<ThreadedProducer<Context>>) {
     }
 }
 
-/// What the record of an ordered sink holds until the library reports it, which can be after its sender's timeout.
+/// What the record of an ordered sink holds until the library reports it, which can be after its sender's
+/// timeout: its turn in the partition, and its permits of the whole client.
 pub(super) struct SendPermits {
     pub(super) turn: Turn,
     pub(super) _client: OwnedSemaphorePermit,

@@ -78,7 +78,7 @@ impl StallClock {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Key, StallClock};
 
     #[test]
     fn the_limit_follows_the_usual_request_time() {

@@ -147,7 +147,7 @@ pub(super) fn give_to_client(client: &Client<impl ClientContext>, settings: &Cli
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::*;
+    use super::{Sasl, SaslMechanism, Token, ends_s};
 
     /// An unsigned token with the claims `{"sub":"ankusa","exp": 2000000000}`.
     const JWT: &str = "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbmt1c2EiLCJleHAiOiAyMDAwMDAwMDAwfQ.";

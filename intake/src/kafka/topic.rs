@@ -153,7 +153,7 @@ pub(super) fn bounds(admin: &Admin, partition: u32) -> Result<Bounds, AskError> 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{TopicFacts, with_implied_settings};
     use crate::Expected;
 
     #[test]

@@ -3,6 +3,8 @@
 //! Such a client starts no batch for a partition that has five unconfirmed records. If a batch is due meanwhile,
 //! librdkafka 2.12 polls without sleeping, which takes one CPU per broker. Records therefore wait here instead.
 //! The order of a key does not depend on this.
+//!
+//! Any thread may take a turn, and the client's polling thread releases it with the record's report.
 
 use std::collections::{HashMap, VecDeque};
 use std::ptr::{null, null_mut};
@@ -188,7 +190,7 @@ fn size_of_record(message: &Message<'_>) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Arc, BATCH_BYTES, Duration, Instant, LINGER, Load, lock, oneshot, request};
 
     #[test]
     fn beyond_five_records_only_those_of_the_open_batch_are_admitted() {

@@ -5,7 +5,7 @@
     reason = "the list of codes is only told through a pointer"
 )]
 
-use super::*;
+use super::{ACCESS, Class, RECORD, TABLE, THROTTLED, failure_of, unknown_codes};
 use rdkafka::bindings::{rd_kafka_err_desc, rd_kafka_get_err_descs};
 use std::ffi::CStr;
 

@@ -84,7 +84,7 @@ pub mod internal {
     pub use crate::hash_index::{Compact, Index, Tuning};
     pub use crate::open::survey::segment_files;
     pub use crate::state::sink_counts::repeatedly_failed;
-    pub use crate::store::claim::{last_record_lsn, write_empty_frame};
+    pub use crate::store::empty_frame::{last_record_lsn, write_empty_frame};
     pub use crate::store::read::envelope_of_record;
     pub use crate::store::scrub::{Scrub, ScrubError, ScrubSpace};
     pub use crate::store::sink_names::{free_sink_name, reuse_sink_numbers, sink_has_rows};

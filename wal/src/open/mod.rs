@@ -42,7 +42,7 @@ use crate::host::Host;
 use crate::ids::Seq;
 use crate::mutations;
 use crate::state::State;
-use crate::store::{Inner, OpenReport};
+use crate::store::{OpenReport, OpenStore};
 
 use scan::StartAt;
 
@@ -87,7 +87,7 @@ pub(crate) async fn open<D: Disk>(
     disk: D,
     host: Rc<dyn Host>,
     config: StoreConfig,
-) -> Result<(Inner<D>, OpenReport), OpenError> {
+) -> Result<(OpenStore<D>, OpenReport), OpenError> {
     check(&config)?;
     let is_marked = survey::remove_half_made(&disk).await?;
     let slots = survey::survey(&disk, &config).await?;

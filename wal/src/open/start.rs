@@ -23,7 +23,7 @@ use crate::open::scan::{Scanned, TailFrame};
 use crate::open::survey::{self, FoundSlot, SlotHead, io_error};
 use crate::slots::{ListedSlot, Slot, SlotNo, SlotUse, Slots, list};
 use crate::state::State;
-use crate::store::Inner;
+use crate::store::OpenStore;
 use crate::store::checkpoint::Maintenance;
 use crate::store::fill::unpaced;
 use crate::store::housekeeping::{create_slot, open_slot};
@@ -42,7 +42,7 @@ pub(crate) async fn start<D: Disk>(
     mut scanned: Scanned,
     loaded: FromCheckpoint,
     listed: Vec<ListedSlot>,
-) -> Result<Inner<D>, OpenError> {
+) -> Result<OpenStore<D>, OpenError> {
     if mutations::is("trust_above_mark") {
         trust_tail(&mut scanned);
     }
@@ -118,7 +118,7 @@ pub(crate) async fn start<D: Disk>(
     let maintenance = maintenance(&disk, &config, &mut scanned.state, loaded).await?;
     mutations::point("open.done");
     let state = scanned.state;
-    let inner = Inner::new(
+    let inner = OpenStore::new(
         disk,
         host,
         config,
@@ -202,7 +202,7 @@ async fn maintenance<D: Disk>(
         kept: loaded.kept,
         newest: None,
         is_running: false,
-        fruitless: 0,
+        unproductive: 0,
         rest_until_us: 0,
         is_relocating: false,
         suspended_until: BTreeMap::new(),

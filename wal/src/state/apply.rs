@@ -12,7 +12,7 @@ use crate::record::{DedupeRow, Delivery, DeliveryState, Location, Record, Resequ
 use super::table::NewHook;
 use super::{Deferred, Holds, HookEnd, HookSlot, Inserted, RowState, State};
 
-/// Limit on the hooks that one call of [`State::release_passed`] releases, which takes a few tenths of a
+/// Limit on the hooks that one call of [`State::free_confirmed_hooks`] releases, which takes a few tenths of a
 /// millisecond.
 const RELEASED_AT_ONCE: usize = 256;
 
@@ -103,12 +103,12 @@ impl State {
     pub fn apply(&mut self, record: &Record, lsn: Lsn) {
         let mut has_more = self.apply_in_steps(record, lsn);
         while has_more {
-            has_more = self.release_passed();
+            has_more = self.free_confirmed_hooks();
         }
     }
 
     /// Like [`State::apply`], but does a bounded amount of work, for a core that serves requests. A watermark
-    /// can pass every live hook at once, so only some are released. Returns true if [`State::release_passed`]
+    /// can pass every live hook at once, so only some are released. Returns true if [`State::free_confirmed_hooks`]
     /// must be called for the rest.
     ///
     /// Correctness does not depend on when that happens. A hook that is released late only stays live longer.
@@ -138,7 +138,7 @@ impl State {
             }
             Record::Watermark(mark) => {
                 self.meta.watermark = mark.clone();
-                return self.release_passed();
+                return self.free_confirmed_hooks();
             }
             Record::SinkName(name) => {
                 self.tally.forget_sink(name.sink);
@@ -219,7 +219,7 @@ impl State {
     /// Releases the intake log hold of a batch of hooks that the watermark has passed. Returns true if there
     /// may be more.
     #[must_use]
-    pub(crate) fn release_passed(&mut self) -> bool {
+    pub(crate) fn free_confirmed_hooks(&mut self) -> bool {
         let passed = self.log_held.range(..=self.meta.watermark.seq).copied();
         let passed = passed.filter(|&seq| self.meta.is_confirmed(seq));
         let passed: Vec<Seq> = passed.take(RELEASED_AT_ONCE).collect();

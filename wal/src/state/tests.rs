@@ -186,7 +186,7 @@ fn a_watermark_stands_at_once_and_releases_what_it_passes_in_steps() {
     assert!(has_more && state.live_hooks() > 500);
     while has_more {
         let before = state.live_hooks();
-        has_more = state.release_passed();
+        has_more = state.free_confirmed_hooks();
         assert!(before - state.live_hooks() < 500);
     }
     assert_eq!(state.live_hooks(), 101);

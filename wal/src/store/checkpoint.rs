@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::housekeeping::SPACE_EVERY;
-use super::inner::Inner;
+use super::inner::OpenStore;
 use super::{CheckpointReport, Store};
 use crate::checkpoint::{self, CHECKPOINTS_KEPT, SegmentUse, Start, Unnamed};
 use crate::disk::Disk;
@@ -38,7 +38,7 @@ pub(crate) struct Maintenance<D: Disk> {
     pub(crate) newest: Option<super::backup::Named>,
     pub(crate) is_running: bool,
     /// The number of consecutive checkpoints that freed no slot.
-    pub(crate) fruitless: usize,
+    pub(crate) unproductive: usize,
     /// No automatic checkpoint starts before this time, in monotonic microseconds.
     pub(crate) rest_until_us: u64,
     pub(crate) is_relocating: bool,
@@ -129,7 +129,7 @@ impl<D: Disk> Store<D> {
 }
 
 /// A guard that clears `is_running` when a checkpoint completes, fails or is cancelled.
-struct Running<'a, D: Disk>(&'a Inner<D>);
+struct Running<'a, D: Disk>(&'a OpenStore<D>);
 
 impl<D: Disk> Drop for Running<'_, D> {
     fn drop(&mut self) {
@@ -139,7 +139,7 @@ impl<D: Disk> Drop for Running<'_, D> {
 }
 
 /// A guard for exclusive use of the generations. It puts them back when it is dropped.
-struct Taken<'a, D: Disk>(&'a Inner<D>, Option<Generations<D>>);
+struct Taken<'a, D: Disk>(&'a OpenStore<D>, Option<Generations<D>>);
 
 impl<D: Disk> Drop for Taken<'_, D> {
     fn drop(&mut self) {
@@ -148,7 +148,7 @@ impl<D: Disk> Drop for Taken<'_, D> {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Starts a checkpoint if enough has been written since the last one, or if it may free a slot and either
     /// space is short or reuse is cheaper than a new slot, or if the shard `has_surplus` slots to delete.
     /// Otherwise only writes the dedupe rows, if many are pending.
@@ -204,13 +204,13 @@ impl<D: Disk> Inner<D> {
     /// attempt, because every attempt may fail near its end.
     fn delay_next_checkpoint(&self, taken: Option<&CheckpointReport>, began_us: u64) {
         let mut maintenance = self.maintenance.borrow_mut();
-        maintenance.fruitless = match taken {
+        maintenance.unproductive = match taken {
             Some(report) if report.slots_freed > 0 => 0,
-            Some(_) => maintenance.fruitless + 1,
+            Some(_) => maintenance.unproductive + 1,
             None => CHECKPOINTS_KEPT,
         };
-        if maintenance.fruitless >= CHECKPOINTS_KEPT {
-            maintenance.fruitless = 0;
+        if maintenance.unproductive >= CHECKPOINTS_KEPT {
+            maintenance.unproductive = 0;
             let now_us = self.host.mono_us();
             let took_us = match taken {
                 Some(_) => 0,
@@ -250,7 +250,7 @@ impl<D: Disk> Inner<D> {
             maintenance.next_number - 1
         };
         let running = Running(self);
-        self.use_room().await;
+        self.free_reserve_if_needed().await;
         let (since, fences) = {
             let writer = self.writer.borrow();
             (writer.since_checkpoint, writer.stats.fences)

@@ -34,12 +34,12 @@ impl<D: Disk> Store<D> {
             if is_frozen {
                 return Err(CloseError::Fenced);
             }
-            if queued == 0 && inner.is_claimed() {
+            if queued == 0 && inner.is_recorded_durable() {
                 break;
             }
             let group = (queued > 0).then(|| inner.begin(0, 0, Purpose::Closing));
             match group {
-                None if inner.claim_now() => {}
+                None if inner.record_durable_now() => {}
                 Some(Some(group)) => {
                     inner.submit(group, true);
                 }
@@ -60,7 +60,7 @@ impl<D: Disk> Store<D> {
         let is_quiet = || !inner.is_housekeeping.get();
         inner.progress.until(|| is_quiet().then_some(())).await;
         self.checkpoint().await?;
-        inner.hold_room().await;
+        inner.reserve_for_checkpoint().await;
         mutations::point("close.done");
         Ok(())
     }

@@ -6,7 +6,7 @@
 use std::io;
 use std::rc::Rc;
 
-use super::inner::{Current, Inner};
+use super::inner::{Current, OpenStore};
 use crate::disk::{BLOCK_BYTES, Disk};
 use crate::format::segment::SEGMENT_DATA_OFFSET;
 use crate::ids::SegmentId;
@@ -14,7 +14,7 @@ use crate::slots::SlotNo;
 use crate::writer::io::{sync, write_all};
 
 /// Tries to start a new segment until it succeeds or the store is closed.
-pub(crate) async fn leave<D: Disk>(inner: Rc<Inner<D>>) {
+pub(crate) async fn recover<D: Disk>(inner: Rc<OpenStore<D>>) {
     inner.leave_current();
     loop {
         if inner.is_closed.get() {
@@ -40,11 +40,11 @@ pub(crate) async fn leave<D: Disk>(inner: Rc<Inner<D>>) {
     inner.housekeeping.signal();
     inner.progress.signal();
     inner.wake_ready();
-    inner.arm_claim();
+    inner.start_idle_timer();
 }
 
 async fn start_segment<D: Disk>(
-    inner: &Rc<Inner<D>>,
+    inner: &Rc<OpenStore<D>>,
     slot: SlotNo,
     file: D::File,
     capacity: u64,
@@ -69,7 +69,7 @@ async fn start_segment<D: Disk>(
     let mut slots = inner.slots.borrow_mut();
     slots.enter(slot, segment, salt);
     slots.forget_abandoned();
-    writer.claimed = writer.claimed.max(header.cut.lsn);
+    writer.recorded_durable = writer.recorded_durable.max(header.cut.lsn);
     writer.current = Current {
         slot,
         file,
@@ -83,7 +83,7 @@ async fn start_segment<D: Disk>(
     Ok(segment)
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// A spare slot with its descriptor and size. This may be the slot reserved for the next open.
     fn spare_slot(&self) -> Option<(SlotNo, D::File, u64)> {
         let slots = self.slots.borrow();

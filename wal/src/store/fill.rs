@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::Store;
-use super::inner::Inner;
+use super::inner::OpenStore;
 use crate::disk::{Disk, IO_BYTES_MAX};
 use crate::error::Refusal;
 use crate::host::Host;
@@ -85,7 +85,7 @@ impl FillWork {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// The pace of a fill in an open store.
     pub(super) fn fill_pace(&self) -> impl AsyncFnMut(u64) -> usize {
         let mut groups = self.writer.borrow().stats.groups;

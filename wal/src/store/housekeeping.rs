@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::fill::fill;
-use super::inner::Inner;
+use super::inner::OpenStore;
 use super::reserve::FILES_HELD;
 use super::shrink::Demand;
 use crate::config::SyncMode;
@@ -27,14 +27,14 @@ pub(crate) const SPACE_EVERY: Duration = Duration::from_secs(1);
 const REUSABLE_ENOUGH: u32 = 2;
 
 /// Starts the housekeeping task.
-pub(crate) fn start<D: Disk>(inner: &Rc<Inner<D>>) {
+pub(crate) fn start<D: Disk>(inner: &Rc<OpenStore<D>>) {
     let weak = Rc::downgrade(inner);
     inner
         .host
         .spawn(TaskClass::Maintenance, Box::pin(run(weak)));
 }
 
-async fn run<D: Disk>(weak: Weak<Inner<D>>) {
+async fn run<D: Disk>(weak: Weak<OpenStore<D>>) {
     let mut demand = Demand::default();
     loop {
         let Some(inner) = weak.upgrade() else { return };
@@ -65,12 +65,12 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
             inner.wake_ready();
         }
         if inner.is_list_due.get() {
-            inner.use_room().await;
+            inner.free_reserve_if_needed().await;
             if let Err(error) = inner.rewrite_slot_list().await {
                 tracing::warn!(shard = %inner.config.shard, %error, "cannot add a slot to the slot list");
             }
         }
-        inner.hold_room().await;
+        inner.reserve_for_checkpoint().await;
         inner.is_housekeeping.set(false);
         inner.progress.signal();
         let (host, signal, pause) = (
@@ -89,7 +89,7 @@ async fn run<D: Disk>(weak: Weak<Inner<D>>) {
 }
 
 /// A guard that clears `is_preparing` when preparing a slot completes, fails or is cancelled.
-pub(super) struct Preparing<'a, D: Disk>(&'a Inner<D>);
+pub(super) struct Preparing<'a, D: Disk>(&'a OpenStore<D>);
 
 impl<D: Disk> Drop for Preparing<'_, D> {
     fn drop(&mut self) {
@@ -98,7 +98,7 @@ impl<D: Disk> Drop for Preparing<'_, D> {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     async fn check_free_space(&self) {
         match self.disk.space().await {
             Ok(space) => {
@@ -332,7 +332,7 @@ impl<D: Disk> Inner<D> {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Rewrites the slot list. It waits until no slot is being prepared, because that also writes the list.
     async fn rewrite_slot_list(&self) -> io::Result<()> {
         let _preparing = self.lock_slots().await;

@@ -57,7 +57,7 @@ pub(crate) struct Applied {
     pub(crate) lsn: Lsn,
     pub(crate) end: LogEnd,
     /// The durable LSN recorded in the group's frame.
-    pub(crate) claims: Lsn,
+    pub(crate) recorded_durable: Lsn,
     /// The group's records other than hooks, in order. A fence returns them to the queue.
     pub(crate) others: Vec<Record>,
     /// The offsets and watermarks that the group replaced. A fence restores them.
@@ -85,10 +85,10 @@ pub(crate) struct Writer<D: Disk> {
     /// Length of a new segment.
     pub(crate) segment_bytes: u64,
     /// The highest LSN that a frame or segment header on disk records as durable.
-    pub(crate) claimed: Lsn,
+    pub(crate) recorded_durable: Lsn,
     /// The LSN of the last frame that has records. Empty frames need not be recorded as durable.
     pub(crate) last_with_records: Lsn,
-    pub(crate) is_claim_armed: bool,
+    pub(crate) has_idle_timer: bool,
     pub(crate) settled_waker: Option<Waker>,
     pub(crate) ready_waker: Option<Waker>,
     pub(crate) spare: SpareBuffers,
@@ -98,7 +98,7 @@ pub(crate) struct Writer<D: Disk> {
 }
 
 /// The state shared by all handles of a store.
-pub(crate) struct Inner<D: Disk> {
+pub(crate) struct OpenStore<D: Disk> {
     pub(crate) disk: D,
     pub(crate) host: Rc<dyn Host>,
     pub(crate) config: StoreConfig,
@@ -121,7 +121,7 @@ pub(crate) struct Inner<D: Disk> {
     /// The housekeeping task is between two pauses, and may use the disk.
     pub(crate) is_housekeeping: Cell<bool>,
     /// A task is releasing the hooks that a watermark has passed.
-    pub(crate) is_releasing: Cell<bool>,
+    pub(crate) is_freeing_hooks: Cell<bool>,
     /// `slots.list` is out of date and must be rewritten.
     pub(crate) is_list_due: Cell<bool>,
     /// A slot that was created but could not be listed or opened. The next attempt continues with it.
@@ -134,13 +134,13 @@ pub(crate) struct Inner<D: Disk> {
     next_seq: Cell<Seq>,
 }
 
-impl<D: Disk> Drop for Inner<D> {
+impl<D: Disk> Drop for OpenStore<D> {
     fn drop(&mut self) {
         self.housekeeping.signal();
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn new(
         disk: D,
@@ -151,8 +151,8 @@ impl<D: Disk> Inner<D> {
         slots: Slots<D>,
         writer: Writer<D>,
         maintenance: Maintenance<D>,
-    ) -> Inner<D> {
-        Inner {
+    ) -> OpenStore<D> {
+        OpenStore {
             store_tag: store_tag(&config.store_uuid, config.shard),
             writer_id: WriterId::from_random(host.random()),
             disk,
@@ -170,7 +170,7 @@ impl<D: Disk> Inner<D> {
             is_slotless: Cell::new(false),
             is_preparing: Cell::new(false),
             is_housekeeping: Cell::new(false),
-            is_releasing: Cell::new(false),
+            is_freeing_hooks: Cell::new(false),
             is_list_due: Cell::new(false),
             unlisted: Cell::new(None),
             room_held: Cell::new(0),
@@ -249,7 +249,7 @@ impl<D: Disk> Writer<D> {
         current: Current<D>,
         end: LogEnd,
         (last_lsn, given): (Lsn, Lsn),
-        claimed: Lsn,
+        recorded_durable: Lsn,
     ) -> Writer<D> {
         let next_segment = current.segment.next();
         Writer {
@@ -265,9 +265,9 @@ impl<D: Disk> Writer<D> {
             put_in_front: 0,
             wanted_bytes: 0,
             segment_bytes: config.segment_bytes,
-            claimed,
+            recorded_durable,
             last_with_records: last_lsn,
-            is_claim_armed: false,
+            has_idle_timer: false,
             settled_waker: None,
             ready_waker: None,
             spare: SpareBuffers::default(),

@@ -19,7 +19,7 @@ mod shrink;
 
 pub(crate) mod sink_names;
 
-pub(crate) mod claim;
+pub(crate) mod empty_frame;
 
 pub(crate) mod scrub;
 pub(crate) mod space;
@@ -58,7 +58,7 @@ pub use checkpoint::Pin;
 pub use read::StoredHook;
 pub use submit::HookRoom;
 
-pub(crate) use inner::Inner;
+pub(crate) use inner::OpenStore;
 
 /// The outcome of a submitted group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,7 +170,7 @@ pub struct StoreStats {
 
 /// The store of one shard. Clones refer to the same store.
 pub struct Store<D: Disk> {
-    pub(crate) inner: Rc<Inner<D>>,
+    pub(crate) inner: Rc<OpenStore<D>>,
 }
 
 impl<D: Disk> Clone for Store<D> {
@@ -195,7 +195,7 @@ impl<D: Disk> Store<D> {
         let (inner, report) = crate::open::open(disk, host, config).await?;
         let inner = Rc::new(inner);
         housekeeping::start(&inner);
-        inner.arm_claim();
+        inner.start_idle_timer();
         let store = Store { inner };
         if report.segments_scanned > SEGMENTS_SCANNED_MAX
             && let Err(error) = store.checkpoint().await

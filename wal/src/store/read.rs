@@ -4,7 +4,7 @@ use std::io;
 use std::ops::{Deref, Range};
 
 use super::Store;
-use super::inner::Inner;
+use super::inner::OpenStore;
 use super::spans::Blocks;
 use crate::disk::{Disk, IO_BYTES_MAX};
 use crate::error::{Damage, ReadError};
@@ -74,7 +74,7 @@ impl<D: Disk> Store<D> {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     fn read_cached(&self, seq: Seq, at: Location) -> Option<StoredHook<D>> {
         let mut writer = self.writer.borrow_mut();
         let Some((group, from)) = writer.cache.find(at.segment, at.offset) else {

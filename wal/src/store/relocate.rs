@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::inner::Inner;
+use super::inner::OpenStore;
 use super::submit::Purpose;
 use super::{Store, StoredHook};
 use crate::disk::{BLOCK_BYTES, Disk};
@@ -59,7 +59,7 @@ impl<D: Disk> Straggler<D> {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Starts relocating the sealed segment with the fewest live bytes, if it is below the threshold.
     pub(crate) fn relocate_if_due(self: &Rc<Self>) {
         let is_idle = !self.maintenance.borrow().is_relocating;

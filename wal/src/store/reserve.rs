@@ -6,7 +6,7 @@
 //! Deleting the oldest checkpoint then frees enough to reserve again. Runs on the shard core in the
 //! maintenance queue.
 
-use super::inner::Inner;
+use super::inner::OpenStore;
 use crate::disk::{BLOCK_BYTES, Disk};
 
 /// The placeholder files. Each reserves an inode, and the first also reserves the space. A new store creates
@@ -24,7 +24,7 @@ pub(crate) const FILES_HELD: usize = 4;
 const BYTES_PER_HOOK: u64 = 64;
 const BYTES_MIN: u64 = 32 << 10;
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Estimates the space for the next checkpoint, plus the same amount for dedupe rows, or more if more are
     /// pending.
     pub(super) fn next_checkpoint(&self) -> u64 {
@@ -44,13 +44,13 @@ impl<D: Disk> Inner<D> {
     }
 
     /// Reserves space and inodes for the next checkpoint, or as much of them as is available.
-    pub(crate) async fn hold_room(&self) {
+    pub(crate) async fn reserve_for_checkpoint(&self) {
         if self.maintenance.borrow().is_running {
             return;
         }
         let (wanted, held) = (self.next_checkpoint(), self.room_held.get());
         if held < wanted {
-            self.hold_bytes(wanted, held).await;
+            self.reserve_bytes(wanted, held).await;
         }
         for name in &HELD[self.files_held.get()..] {
             // A checkpoint that started during the await may have released all reservations.
@@ -61,7 +61,7 @@ impl<D: Disk> Inner<D> {
         }
     }
 
-    async fn hold_bytes(&self, wanted: u64, held: u64) {
+    async fn reserve_bytes(&self, wanted: u64, held: u64) {
         let Ok(space) = self.disk.space().await else {
             return;
         };
@@ -81,7 +81,7 @@ impl<D: Disk> Inner<D> {
     }
 
     /// Releases the reservation if a checkpoint would otherwise lack space or inodes.
-    pub(crate) async fn use_room(&self) {
+    pub(crate) async fn free_reserve_if_needed(&self) {
         let space = self.disk.space().await.unwrap_or_default();
         // Other shards may be about to use the same free inodes.
         let files = u64::from(self.config.shards_on_disk.max(1)) * FILES_HELD as u64;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::Store;
 use super::fill::fill;
-use super::inner::Inner;
+use super::inner::OpenStore;
 use super::space::free_finished_segments;
 use crate::checkpoint::{CHECKPOINTS_KEPT, SegmentUse};
 use crate::disk::{BLOCK_BYTES, Disk, IO_BYTES_MAX};
@@ -196,7 +196,7 @@ impl<D: Disk> Scrub<D> {
                     writer.current.capacity = writer.current.pos;
                 }
             }
-            super::claim::write_empty_frame(&self.store);
+            super::empty_frame::write_empty_frame(&self.store);
             inner.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -261,13 +261,13 @@ impl<D: Disk> Scrub<D> {
                 zeroed?;
                 self.slots.remove(&no);
             } else {
-                super::claim::write_empty_frame(&self.store);
+                super::empty_frame::write_empty_frame(&self.store);
             }
         }
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Whether a sealed segment has no erased hook, and only zeros after its end. Anything else there is left
     /// from a fence or an earlier use of the slot, and may be a part of any hook.
     async fn is_clean(

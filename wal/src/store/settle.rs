@@ -4,7 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use super::fence;
-use super::inner::{Applied, Inner};
+use super::inner::{Applied, OpenStore};
 use crate::disk::{Disk, IO_BYTES_MAX};
 use crate::host::TaskClass;
 use crate::ids::Lsn;
@@ -25,29 +25,29 @@ pub(crate) struct GroupIo<D: Disk> {
 }
 
 /// Writes and syncs a group, then processes the result. This task is never cancelled.
-pub(crate) async fn run_group<D: Disk>(inner: Rc<Inner<D>>, io: GroupIo<D>) {
+pub(crate) async fn run_group<D: Disk>(inner: Rc<OpenStore<D>>, io: GroupIo<D>) {
     if mutations::is("ack_before_write") {
         // The committer has already answered. Without a pause, the answers and the write reach the
         // kernel together, and a kill rarely falls between them.
         inner.host.sleep(std::time::Duration::from_millis(50)).await;
-        inner.reap(io.lsn, Ok(()), io.started_us);
+        inner.finish_group(io.lsn, Ok(()), io.started_us);
         let _ = write_and_sync(&inner, &io).await;
         return;
     }
     if mutations::is("ack_before_sync") {
         let written = write(&inner, &io).await;
         let is_written = written.is_ok();
-        inner.reap(io.lsn, written, io.started_us);
+        inner.finish_group(io.lsn, written, io.started_us);
         if is_written {
             let _ = sync(&inner.disk, &io.file, inner.config.sync).await;
         }
         return;
     }
     let result = write_and_sync(&inner, &io).await;
-    inner.reap(io.lsn, result, io.started_us);
+    inner.finish_group(io.lsn, result, io.started_us);
 }
 
-async fn write_and_sync<D: Disk>(inner: &Inner<D>, io: &GroupIo<D>) -> io::Result<()> {
+async fn write_and_sync<D: Disk>(inner: &OpenStore<D>, io: &GroupIo<D>) -> io::Result<()> {
     write(inner, io).await?;
     inner.check_not_frozen()?;
     if mutations::is("skip_sync_of_two") && inner.is_behind_another(io.lsn) {
@@ -56,7 +56,7 @@ async fn write_and_sync<D: Disk>(inner: &Inner<D>, io: &GroupIo<D>) -> io::Resul
     sync(&inner.disk, &io.file, inner.config.sync).await
 }
 
-async fn write<D: Disk>(inner: &Inner<D>, io: &GroupIo<D>) -> io::Result<()> {
+async fn write<D: Disk>(inner: &OpenStore<D>, io: &GroupIo<D>) -> io::Result<()> {
     match &io.bytes {
         GroupBytes::Aligned(buf, _) => {
             inner.check_not_frozen()?;
@@ -70,7 +70,11 @@ async fn write<D: Disk>(inner: &Inner<D>, io: &GroupIo<D>) -> io::Result<()> {
     Ok(())
 }
 
-async fn write_large<D: Disk>(inner: &Inner<D>, io: &GroupIo<D>, bytes: &[u8]) -> io::Result<()> {
+async fn write_large<D: Disk>(
+    inner: &OpenStore<D>,
+    io: &GroupIo<D>,
+    bytes: &[u8],
+) -> io::Result<()> {
     let mut pos = io.pos;
     for bytes in bytes.chunks(IO_BYTES_MAX) {
         inner.check_not_frozen()?;
@@ -82,7 +86,7 @@ async fn write_large<D: Disk>(inner: &Inner<D>, io: &GroupIo<D>, bytes: &[u8]) -
     Ok(())
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Fails if the shard is fenced. No I/O may be issued on a segment after an operation on it has failed.
     fn check_not_frozen(&self) -> io::Result<()> {
         if self.writer.borrow().pipeline.is_frozen() && !mutations::is("retry_failed_sync") {
@@ -100,7 +104,7 @@ impl<D: Disk> Inner<D> {
     }
 
     /// Processes the result of a group's write and sync: advances the durable LSN, or fences the shard.
-    fn reap(self: &Rc<Self>, lsn: Lsn, result: io::Result<()>, started_us: u64) {
+    fn finish_group(self: &Rc<Self>, lsn: Lsn, result: io::Result<()>, started_us: u64) {
         let took_us = self.host.mono_us().saturating_sub(started_us);
         let mut writer = self.writer.borrow_mut();
         writer.stats.last_group_us = took_us;
@@ -120,7 +124,7 @@ impl<D: Disk> Inner<D> {
                 };
                 writer.spare.keep_records(std::mem::take(&mut group.others));
                 writer.durable_end = group.end;
-                writer.claimed = writer.claimed.max(group.claims);
+                writer.recorded_durable = writer.recorded_durable.max(group.recorded_durable);
                 writer.last_durable = Some(group);
             }
             assert_eq!(writer.durable_end.lsn, durable);
@@ -135,7 +139,7 @@ impl<D: Disk> Inner<D> {
                 state.move_dedupe_ready(&mut self.maintenance.borrow_mut().dedupe_rows);
                 drop(state);
                 self.wake_settled();
-                self.arm_claim();
+                self.start_idle_timer();
             }
             Step::Froze { durable } => {
                 self.undo(durable);
@@ -147,7 +151,7 @@ impl<D: Disk> Inner<D> {
         drop(writer);
         if is_fence_due && !self.is_fencing.replace(true) {
             self.host
-                .spawn(TaskClass::Commit, Box::pin(fence::leave(Rc::clone(self))));
+                .spawn(TaskClass::Commit, Box::pin(fence::recover(Rc::clone(self))));
         }
         self.wake_ready();
         self.progress.signal();
@@ -172,7 +176,7 @@ impl<D: Disk> Inner<D> {
             assert!(group.lsn > durable, "a durable group in the undo set");
             for before in group.before.iter().rev() {
                 if state.apply_in_steps(before, durable) {
-                    self.release_passed();
+                    self.free_confirmed_hooks();
                 }
             }
             for record in group.others.into_iter().rev() {

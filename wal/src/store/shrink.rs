@@ -11,7 +11,7 @@
 
 use std::io;
 
-use super::inner::Inner;
+use super::inner::OpenStore;
 use crate::disk::Disk;
 
 /// The unused slots that a shard always keeps: one for the next open, and three so that steady traffic
@@ -46,7 +46,7 @@ impl Demand {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Deletes the slots that the shard does not need. Returns whether a checkpoint would free more.
     pub(super) async fn shrink(&self, demand: &mut Demand) -> bool {
         let segment = self.writer.borrow().current.segment;
@@ -98,7 +98,7 @@ impl<D: Disk> Inner<D> {
             return Ok(());
         }
         // On a full disk, the new list needs the reserved space.
-        self.use_room().await;
+        self.free_reserve_if_needed().await;
         self.list_slots(None).await?;
         for no in marked {
             // Close the file first, so that its blocks are freed by the thread that removes it.

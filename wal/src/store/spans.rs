@@ -12,7 +12,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use super::inner::Inner;
+use super::inner::OpenStore;
 use crate::disk::{BLOCK_BYTES, Disk, IO_BYTES_MAX};
 use crate::ids::SegmentId;
 use crate::record::Location;
@@ -198,7 +198,7 @@ impl<D: Disk> Drop for Reading<'_, D> {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Reads ahead from `at` within the durable part of its segment. Returns the record, or `None` if the
     /// caller should read it alone.
     ///

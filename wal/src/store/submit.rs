@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::inner::{Applied, Current, Inner, LogEnd, Writer};
+use super::inner::{Applied, Current, LogEnd, OpenStore, Writer};
 use super::{StoreStats, settle};
 use crate::disk::{BLOCK_BYTES, Disk, DiskBuf, IO_BYTES_MAX};
 use crate::error::Refusal;
@@ -40,14 +40,14 @@ pub(crate) enum Purpose {
     /// A group for the caller that may be built while the maximum number of groups is in flight.
     Ahead,
     /// An empty frame that records the durable LSN.
-    Claim,
+    EmptyFrame,
     /// Copies of the live hooks of an old segment.
     Relocation,
     /// The records that are still queued at a clean shutdown.
     Closing,
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     pub(crate) fn admit(&self) -> Result<(), Refusal> {
         self.admit_with(false)
     }
@@ -146,8 +146,8 @@ impl<D: Disk> Inner<D> {
             Purpose::Ahead => !writer.pipeline.is_frozen(),
             _ => writer.pipeline.has_room(),
         };
-        let is_own = matches!(purpose, Purpose::Claim | Purpose::Closing);
-        if self.is_closed.get() && !is_own || writer.is_building || !has_room {
+        let is_allowed_when_closed = matches!(purpose, Purpose::EmptyFrame | Purpose::Closing);
+        if self.is_closed.get() && !is_allowed_when_closed || writer.is_building || !has_room {
             return None;
         }
         let need = writer.need(planned);
@@ -182,7 +182,7 @@ impl<D: Disk> Inner<D> {
             .min(room);
         let limit = limit / BLOCK_BYTES * BLOCK_BYTES;
         let (queued, queued_bytes) = match purpose {
-            Purpose::Claim | Purpose::Relocation => (Vec::new(), 0),
+            Purpose::EmptyFrame | Purpose::Relocation => (Vec::new(), 0),
             Purpose::Caller | Purpose::Ahead | Purpose::Closing => {
                 self.take_queued(&mut writer, planned.max(first), first, limit)
             }
@@ -334,8 +334,8 @@ impl<D: Disk> Inner<D> {
             offset: pos + frame_bytes as u64,
             lsn,
         };
-        let claims = writer.pipeline.durable();
-        let applied = self.apply(&mut group, bytes.frame(), end, pos, claims);
+        let recorded_durable = writer.pipeline.durable();
+        let applied = self.apply(&mut group, bytes.frame(), end, pos, recorded_durable);
         if !group.entries.is_empty() {
             writer.last_with_records = lsn;
         }
@@ -408,14 +408,14 @@ impl<D: Disk> Inner<D> {
         frame: &[u8],
         end: LogEnd,
         pos: u64,
-        claims: Lsn,
+        recorded_durable: Lsn,
     ) -> Applied {
         let mut state = self.state.borrow_mut();
         let mut sinks: Vec<SinkNo> = Vec::new();
         let mut applied = Applied {
             lsn: end.lsn,
             end,
-            claims,
+            recorded_durable,
             others: std::mem::take(&mut group.others),
             before: Vec::new(),
             hooks: Vec::new(),
@@ -428,7 +428,7 @@ impl<D: Disk> Inner<D> {
                 let record: &Record = &applied.others[entry.extra_or_index as usize];
                 applied.before.extend(state.before(record));
                 if state.apply_in_steps(record, end.lsn) {
-                    self.release_passed();
+                    self.free_confirmed_hooks();
                 }
                 continue;
             }
@@ -459,16 +459,16 @@ impl<D: Disk> Inner<D> {
 
     /// Starts a task that releases the hooks that the watermark has passed, in batches. After an outage of
     /// the intake log, the watermark passes all waiting hooks at once.
-    pub(crate) fn release_passed(self: &Rc<Self>) {
-        if self.is_releasing.replace(true) {
+    pub(crate) fn free_confirmed_hooks(self: &Rc<Self>) {
+        if self.is_freeing_hooks.replace(true) {
             return;
         }
         let inner = Rc::clone(self);
         let task = async move {
-            while inner.state.borrow_mut().release_passed() {
+            while inner.state.borrow_mut().free_confirmed_hooks() {
                 inner.host.yield_now().await;
             }
-            inner.is_releasing.set(false);
+            inner.is_freeing_hooks.set(false);
         };
         self.host.spawn(TaskClass::Maintenance, Box::pin(task));
     }
@@ -494,7 +494,7 @@ fn slot_need(need: usize) -> u64 {
     SEGMENT_DATA_OFFSET + need as u64
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// The pause between attempts to start a segment or prepare a slot.
     pub(crate) fn retry_pause(&self) -> Duration {
         Duration::from_millis(self.config.fence_retry_ms.max(1))

@@ -15,7 +15,7 @@ use crate::hook::{HookDraft, HookExtra};
 use crate::ids::{SegmentId, Seq, WriterId};
 use crate::record::Record;
 use crate::state::{Deferred, Holds};
-use crate::store::inner::Inner;
+use crate::store::inner::OpenStore;
 
 impl HookDraft<'_> {
     /// Bytes that the hook's record takes in a group.
@@ -67,7 +67,7 @@ pub(crate) struct Entry {
 /// A group being built. If it is dropped without being submitted, the seqs that it took are skipped and never
 /// assigned again.
 pub struct GroupBuilder<D: Disk> {
-    inner: Rc<Inner<D>>,
+    inner: Rc<OpenStore<D>>,
     /// The segment that the group was begun for. If a fence starts another one, the group must be dropped.
     pub(crate) segment: SegmentId,
     pub(crate) body: Option<Body<D>>,
@@ -121,7 +121,7 @@ fn encode_hook_head(
 
 impl<D: Disk> GroupBuilder<D> {
     pub(crate) fn new(
-        inner: Rc<Inner<D>>,
+        inner: Rc<OpenStore<D>>,
         planned_bytes: usize,
         headroom: usize,
         limit: usize,
@@ -493,7 +493,7 @@ impl<D: Disk> GroupBuilder<D> {
         });
     }
 
-    pub(crate) fn store(&self) -> &Rc<Inner<D>> {
+    pub(crate) fn store(&self) -> &Rc<OpenStore<D>> {
         &self.inner
     }
 }

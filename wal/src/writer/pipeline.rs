@@ -16,7 +16,7 @@ use crate::store::{Outcome, Settled};
 
 /// A group in flight.
 #[derive(Clone, Copy, Debug)]
-struct Flight {
+struct GroupInFlight {
     lsn: Lsn,
     started_us: u64,
     /// The store submitted the group itself, so its outcome is not reported to the caller.
@@ -44,7 +44,7 @@ pub(crate) enum Step {
 /// The pipeline of one shard.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
-    flights: VecDeque<Flight>,
+    flights: VecDeque<GroupInFlight>,
     settled: VecDeque<Settled>,
     inflight_max: usize,
     applied: Lsn,
@@ -109,7 +109,7 @@ impl Pipeline {
         );
         let lsn = self.applied.next();
         self.applied = lsn;
-        self.flights.push_back(Flight {
+        self.flights.push_back(GroupInFlight {
             lsn,
             started_us: now_us,
             is_internal,
@@ -127,7 +127,7 @@ impl Pipeline {
         assert!(flight.result.is_none(), "the I/O of LSN {lsn} ended twice");
         flight.result = Some(ok);
         if self.frozen {
-            self.drop_reaped();
+            self.drop_finished();
             return Step::Waiting;
         }
         if !ok {
@@ -159,17 +159,17 @@ impl Pipeline {
             self.settle(flight, Outcome::Fenced);
             self.flights[at].is_settled = true;
         }
-        self.drop_reaped();
+        self.drop_finished();
         Step::Froze {
             durable: self.durable,
         }
     }
 
-    fn drop_reaped(&mut self) {
+    fn drop_finished(&mut self) {
         self.flights.retain(|flight| flight.result.is_none());
     }
 
-    fn settle(&mut self, flight: Flight, outcome: Outcome) {
+    fn settle(&mut self, flight: GroupInFlight, outcome: Outcome) {
         if !flight.is_internal && !flight.is_settled {
             self.settled.push_back(Settled {
                 lsn: flight.lsn,

@@ -8,48 +8,48 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::Store;
-use super::inner::Inner;
+use super::inner::OpenStore;
 use super::submit::Purpose;
 use crate::disk::Disk;
 use crate::error::Refusal;
 use crate::host::TaskClass;
 use crate::ids::Lsn;
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> OpenStore<D> {
     /// Whether every frame that has records is recorded as durable on disk.
-    pub(crate) fn is_claimed(&self) -> bool {
+    pub(crate) fn is_recorded_durable(&self) -> bool {
         let writer = self.writer.borrow();
-        writer.claimed >= writer.last_with_records
+        writer.recorded_durable >= writer.last_with_records
     }
 
     /// Starts the idle timer if some group is not yet recorded as durable and no timer is running.
-    pub(crate) fn arm_claim(self: &Rc<Self>) {
+    pub(crate) fn start_idle_timer(self: &Rc<Self>) {
         let mut writer = self.writer.borrow_mut();
-        if writer.is_claim_armed || writer.claimed >= writer.last_with_records {
+        if writer.has_idle_timer || writer.recorded_durable >= writer.last_with_records {
             return;
         }
-        writer.is_claim_armed = true;
+        writer.has_idle_timer = true;
         let applied = writer.pipeline.applied();
         drop(writer);
-        let task = wait_and_claim(
+        let task = record_durable_when_idle(
             Rc::downgrade(self),
-            self.idle_claim(),
+            self.idle_interval(),
             applied,
             Rc::clone(&self.host),
         );
         self.host.spawn(TaskClass::Maintenance, Box::pin(task));
     }
 
-    fn idle_claim(&self) -> Duration {
+    fn idle_interval(&self) -> Duration {
         Duration::from_millis(self.config.idle_claim_ms.max(1))
     }
 
     /// Submits an empty frame if the last groups are durable but not yet recorded as such. Returns true if it
     /// was submitted or is not needed.
-    pub(crate) fn claim_now(self: &Rc<Self>) -> bool {
+    pub(crate) fn record_durable_now(self: &Rc<Self>) -> bool {
         {
             let writer = self.writer.borrow();
-            if writer.claimed >= writer.last_with_records {
+            if writer.recorded_durable >= writer.last_with_records {
                 return true;
             }
             if writer.pipeline.inflight() > 0
@@ -76,7 +76,7 @@ impl<D: Disk> Inner<D> {
     }
 
     fn submit_empty_frame(self: &Rc<Self>) -> bool {
-        match self.begin(0, 0, Purpose::Claim) {
+        match self.begin(0, 0, Purpose::EmptyFrame) {
             Some(group) => {
                 self.submit(group, true);
                 true
@@ -98,8 +98,8 @@ pub fn last_record_lsn<D: Disk>(store: &Store<D>) -> Lsn {
     store.inner.writer.borrow().last_with_records
 }
 
-async fn wait_and_claim<D: Disk>(
-    weak: Weak<Inner<D>>,
+async fn record_durable_when_idle<D: Disk>(
+    weak: Weak<OpenStore<D>>,
     pause: Duration,
     mut applied: Lsn,
     host: Rc<dyn crate::host::Host>,
@@ -111,8 +111,8 @@ async fn wait_and_claim<D: Disk>(
         let is_idle = now == applied;
         applied = now;
         let is_frozen = inner.writer.borrow().pipeline.is_frozen();
-        if inner.is_closed.get() || is_frozen || is_idle && inner.claim_now() {
-            inner.writer.borrow_mut().is_claim_armed = false;
+        if inner.is_closed.get() || is_frozen || is_idle && inner.record_durable_now() {
+            inner.writer.borrow_mut().has_idle_timer = false;
             return;
         }
     }

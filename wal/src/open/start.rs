@@ -128,7 +128,9 @@ pub(crate) async fn start<D: Disk>(
         writer,
         maintenance,
     );
-    inner.is_list_due.set(!is_listed);
+    if !is_listed {
+        inner.supply.borrow_mut().list_outdated();
+    }
     Ok(inner)
 }
 

@@ -161,7 +161,7 @@ impl<D: Disk> Store<D> {
         };
         let is_live =
             |segment| inner.is_end(segment) || inner.state.borrow().live_in(segment).hooks > 0;
-        named.bytes >= REUSED_BYTES_MIN.max(writer.since_checkpoint.0)
+        named.bytes >= REUSED_BYTES_MIN.max(writer.since_checkpoint.bytes())
             && named.fences == writer.stats.fences
             && inner.host.wall_ms().abs_diff(named.start.wall_ms) < REUSED_AGE_MS_MAX
             && self

@@ -154,10 +154,12 @@ impl<D: Disk> OpenStore<D> {
     /// Otherwise only writes the dedupe rows, if many are pending.
     pub(crate) fn checkpoint_if_due(self: &Rc<Self>, has_surplus: bool) {
         let since = self.writer.borrow().since_checkpoint;
-        let is_long = since.0 >= self.config.checkpoint_log_bytes
-            || since.1 >= self.config.checkpoint_segments;
+        let is_long = since.bytes() >= self.config.checkpoint_log_bytes
+            || since.segments() >= self.config.checkpoint_segments;
         // Otherwise the checkpoints of a large backlog would write more than the WAL does.
-        let spanned_bytes = since.0.max(u64::from(since.1) * self.config.segment_bytes);
+        let spanned_bytes = since
+            .bytes()
+            .max(u64::from(since.segments()) * self.config.segment_bytes);
         let checkpoint_bytes = self
             .maintenance
             .borrow()
@@ -165,9 +167,10 @@ impl<D: Disk> OpenStore<D> {
             .as_ref()
             .map_or(0, |named| named.bytes);
         let is_long = is_long && spanned_bytes >= checkpoint_bytes;
-        let is_short = self.is_short_of_space.get() || self.is_slotless.get();
+        let is_short =
+            self.supply.borrow().is_short_of_space() || self.supply.borrow().has_failed();
         let is_rested = self.host.mono_us() >= self.maintenance.borrow().rest_until_us;
-        let wants_slot = is_short || self.is_reuse_cheaper(since.0);
+        let wants_slot = is_short || self.is_reuse_cheaper(since.bytes());
         let is_due =
             is_rested && (is_long || has_surplus || wants_slot && self.dead_segments() > 0);
         let has_rows = self.maintenance.borrow().dedupe_rows.len() >= DEDUPE_ROWS_MAX;
@@ -276,9 +279,10 @@ impl<D: Disk> OpenStore<D> {
         let (start, end) = self.name(unnamed, fences).await?;
         {
             // Reset the counters only on success, so that a failed checkpoint is still due.
-            let mut writer = self.writer.borrow_mut();
-            writer.since_checkpoint.0 -= since.0;
-            writer.since_checkpoint.1 -= since.1;
+            self.writer
+                .borrow_mut()
+                .since_checkpoint
+                .checkpointed(since);
         }
         mutations::point("checkpoint.named");
         let bad = std::mem::take(&mut self.maintenance.borrow_mut().bad_numbers);

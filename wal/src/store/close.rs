@@ -17,15 +17,9 @@ impl<D: Disk> Store<D> {
         let inner = &self.inner;
         inner.is_closed.set(true);
         loop {
-            let (inflight, is_frozen, queued) = {
-                let writer = inner.writer.borrow();
-                let pipeline = &writer.pipeline;
-                (
-                    pipeline.inflight(),
-                    pipeline.is_frozen(),
-                    writer.queue.len(),
-                )
-            };
+            let inflight = inner.writer.borrow().pipeline.inflight();
+            let is_frozen = self.is_fenced();
+            let queued = self.queued();
             if inflight > 0 {
                 let is_idle = || inner.writer.borrow().pipeline.inflight() == 0;
                 inner.progress.until(|| is_idle().then_some(())).await;

@@ -1,8 +1,10 @@
-//! Writes an empty frame on an idle shard, to record that the last groups are durable.
+//! Writes an empty frame on an idle shard, so that its last groups are recorded as durable.
 //!
-//! Each frame records, or *claims*, the durable LSN at the time it is written. Without a later frame, damage
-//! to the last groups would look like a torn write, and they would be dropped silently. An empty frame needs
-//! no claim itself.
+//! Each frame records the LSN that was durable when it was written. Suppose that frame 42 is acknowledged, and no
+//! further hook arrives. If the disk then damaged frame 42, an open would take that for an interrupted write, and drop
+//! the frame silently. An empty frame 43 that records 42 prevents this. [`crate::writer::recorded`] has the state.
+//!
+//! Runs on the shard's core.
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -18,17 +20,15 @@ use crate::ids::Lsn;
 impl<D: Disk> OpenStore<D> {
     /// Whether every frame that has records is recorded as durable on disk.
     pub(crate) fn is_recorded_durable(&self) -> bool {
-        let writer = self.writer.borrow();
-        writer.recorded_durable >= writer.last_with_records
+        !self.writer.borrow().recorded.needs_frame()
     }
 
     /// Starts the idle timer if some group is not yet recorded as durable and no timer is running.
     pub(crate) fn start_idle_timer(self: &Rc<Self>) {
         let mut writer = self.writer.borrow_mut();
-        if writer.has_idle_timer || writer.recorded_durable >= writer.last_with_records {
+        if !writer.recorded.take_idle_timer() {
             return;
         }
-        writer.has_idle_timer = true;
         let applied = writer.pipeline.applied();
         drop(writer);
         let task = record_durable_when_idle(
@@ -49,11 +49,11 @@ impl<D: Disk> OpenStore<D> {
     pub(crate) fn record_durable_now(self: &Rc<Self>) -> bool {
         {
             let writer = self.writer.borrow();
-            if writer.recorded_durable >= writer.last_with_records {
+            if !writer.recorded.needs_frame() {
                 return true;
             }
             if writer.pipeline.inflight() > 0
-                || writer.pipeline.durable() < writer.last_with_records
+                || writer.pipeline.durable() < writer.recorded.last_with_records()
             {
                 return false;
             }
@@ -95,9 +95,11 @@ pub fn write_empty_frame<D: Disk>(store: &Store<D>) -> bool {
 
 /// All frames after this LSN are empty.
 pub fn last_record_lsn<D: Disk>(store: &Store<D>) -> Lsn {
-    store.inner.writer.borrow().last_with_records
+    store.inner.writer.borrow().recorded.last_with_records()
 }
 
+/// Writes the empty frame once no group has been submitted for a whole `pause`. After a fence, the new segment
+/// starts the timer again.
 async fn record_durable_when_idle<D: Disk>(
     weak: Weak<OpenStore<D>>,
     pause: Duration,
@@ -112,7 +114,7 @@ async fn record_durable_when_idle<D: Disk>(
         applied = now;
         let is_frozen = inner.writer.borrow().pipeline.is_frozen();
         if inner.is_closed.get() || is_frozen || is_idle && inner.record_durable_now() {
-            inner.writer.borrow_mut().has_idle_timer = false;
+            inner.writer.borrow_mut().recorded.idle_timer_ended();
             return;
         }
     }

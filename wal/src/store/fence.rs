@@ -69,7 +69,8 @@ async fn start_segment<D: Disk>(
     let mut slots = inner.slots.borrow_mut();
     slots.enter(slot, segment, salt);
     slots.forget_abandoned();
-    writer.recorded_durable = writer.recorded_durable.max(header.cut.lsn);
+    let durable = writer.pipeline.durable();
+    writer.recorded.recorded(header.cut.lsn, durable);
     writer.current = Current {
         slot,
         file,

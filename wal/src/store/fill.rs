@@ -99,7 +99,8 @@ impl<D: Disk> OpenStore<D> {
             }
             let work = self.fill_work(left);
             let grown = std::mem::replace(&mut last_room, work.room).saturating_sub(work.room);
-            let is_urgent = self.is_fencing.get() || self.is_closed.get() || self.is_slotless.get();
+            let is_urgent =
+                self.is_fencing.get() || self.is_closed.get() || self.supply.borrow().has_failed();
             if left > 0
                 && now_us < busy_until_us
                 && !is_urgent
@@ -129,7 +130,7 @@ impl<D: Disk> OpenStore<D> {
 
     /// Whether hooks need a slot that is being prepared.
     pub(super) fn awaits_slot(&self) -> bool {
-        !self.is_slotless.get() && !self.is_closed.get() && self.is_last_room()
+        !self.supply.borrow().has_failed() && !self.is_closed.get() && self.is_last_room()
     }
 }
 
@@ -144,7 +145,7 @@ impl<D: Disk> Store<D> {
     /// none can be made. Shares its waker with [`Store::poll_ready`].
     pub fn poll_slot(&self, cx: &mut Context<'_>) -> Poll<bool> {
         if self.inner.awaits_slot() {
-            self.inner.writer.borrow_mut().ready_waker = Some(cx.waker().clone());
+            self.inner.wake_when_ready(cx.waker());
             return Poll::Pending;
         }
         Poll::Ready(!self.inner.is_last_room())

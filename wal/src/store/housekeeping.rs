@@ -60,11 +60,13 @@ async fn run<D: Disk>(weak: Weak<OpenStore<D>>) {
                 }
             }
         }
-        if !inner.is_slotless.replace(failed) && failed {
+        let is_first_failure = inner.supply.borrow_mut().attempted(failed);
+        if is_first_failure {
             // Hooks may be waiting for this slot.
             inner.wake_ready();
         }
-        if inner.is_list_due.get() {
+        let is_list_due = inner.supply.borrow().is_list_due();
+        if is_list_due {
             inner.free_reserve_if_needed().await;
             if let Err(error) = inner.rewrite_slot_list().await {
                 tracing::warn!(shard = %inner.config.shard, %error, "cannot add a slot to the slot list");
@@ -88,12 +90,12 @@ async fn run<D: Disk>(weak: Weak<OpenStore<D>>) {
     }
 }
 
-/// A guard that clears `is_preparing` when preparing a slot completes, fails or is cancelled.
+/// Holds the lock of the slot supply until the work on a slot completes, fails or is cancelled.
 pub(super) struct Preparing<'a, D: Disk>(&'a OpenStore<D>);
 
 impl<D: Disk> Drop for Preparing<'_, D> {
     fn drop(&mut self) {
-        self.0.is_preparing.set(false);
+        self.0.supply.borrow_mut().unlock();
         self.0.progress.signal();
     }
 }
@@ -104,7 +106,7 @@ impl<D: Disk> OpenStore<D> {
             Ok(space) => {
                 self.writer.borrow_mut().stats.free_bytes = space.free_bytes;
                 let is_short = self.is_short(space);
-                self.is_short_of_space.set(is_short);
+                self.supply.borrow_mut().measured_space(is_short);
             }
             Err(error) => {
                 tracing::warn!(shard = %self.config.shard, %error, "cannot determine free disk space");
@@ -129,10 +131,9 @@ impl<D: Disk> OpenStore<D> {
         for_slots + reusable_bytes < self.config.min_free_bytes && reusable < enough
     }
 
-    /// Waits until no other task creates, prepares or deletes a slot. Two tasks would create the same slot,
-    /// and the second would overwrite the first.
+    /// Waits until no other task creates, prepares or deletes a slot.
     pub(super) async fn lock_slots(&self) -> Preparing<'_, D> {
-        let is_free = || !self.is_preparing.replace(true);
+        let is_free = || self.supply.borrow_mut().try_lock();
         self.progress.until(|| is_free().then_some(())).await;
         Preparing(self)
     }
@@ -196,7 +197,7 @@ impl<D: Disk> OpenStore<D> {
             slot.file = Some(file);
             if slot.bytes != bytes {
                 slot.bytes = bytes;
-                self.is_list_due.set(true);
+                self.supply.borrow_mut().list_outdated();
             }
             slot.use_ = SlotUse::Spare;
             slot.is_tainted = false;
@@ -274,18 +275,17 @@ impl<D: Disk> OpenStore<D> {
             true => 0,
             false => u64::from(self.config.shards_on_disk.max(1)),
         };
-        let free = space
-            .free_files
-            .saturating_add(self.files_held.get() as u64);
+        let free = space.free_files.saturating_add(self.reserve.files() as u64);
         free >= SLOT + shards * (FILES_HELD as u64 + SLOT)
     }
 
     async fn create_slot(&self, bytes: u64) -> io::Result<SlotNo> {
-        let made = match self.unlisted.get() {
+        let unlisted = self.supply.borrow().unlisted();
+        let made = match unlisted {
             Some(made) => made,
             None => self.make_slot(bytes).await?,
         };
-        self.unlisted.set(Some(made));
+        self.supply.borrow_mut().created(made);
         // IMPORTANT: list the slot before using it, so that the loss of its file is always detected.
         self.list_slots(Some(made)).await?;
         let no = SlotNo(made.no);
@@ -303,7 +303,7 @@ impl<D: Disk> OpenStore<D> {
             omitted_by: 0,
         };
         self.slots.borrow_mut().push(slot);
-        self.unlisted.set(None);
+        self.supply.borrow_mut().adopted();
         Ok(no)
     }
 
@@ -346,7 +346,7 @@ impl<D: Disk> OpenStore<D> {
         slots.sort_unstable_by_key(|slot| slot.no);
         let store = (self.config.store_uuid, self.config.shard);
         list::write(&self.disk, store, &slots).await?;
-        self.is_list_due.set(false);
+        self.supply.borrow_mut().list_written();
         Ok(())
     }
 }

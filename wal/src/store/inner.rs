@@ -1,7 +1,12 @@
-//! The state that all handles of one store share, and small operations on it.
+//! The state of an open store, which all its handles and its background tasks share.
 //!
-//! Every `RefCell` borrow ends in the function that takes it, and none is held across an await. Runs on the
-//! shard core.
+//! [`Writer`] has the state of the write path, and [`OpenStore`] everything else. The other files of this module add
+//! their methods to `OpenStore`. Two rules keep that safe:
+//!
+//! - A `RefCell` borrow ends in the function that takes it, and none is held across an await.
+//! - A waker is called only after the borrow has ended, because the woken task may use the store.
+//!
+//! Runs on the shard's core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -11,18 +16,23 @@ use std::task::Waker;
 use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::format::segment::{SEGMENT_DATA_OFFSET, store_tag};
-use crate::host::Host;
+use crate::host::{Host, TaskClass};
 use crate::ids::{Lsn, SegmentId, Seq, WriterId};
 use crate::record::Record;
-use crate::slots::{ListedSlot, SlotNo, Slots};
+use crate::slots::{SlotNo, Slots};
 use crate::state::State;
 use crate::store::StoreStats;
 use crate::store::checkpoint::Maintenance;
+use crate::store::reserve::CheckpointReserve;
 use crate::store::spans::Spans;
+use crate::store::supply::SlotSupply;
 use crate::writer::cache::Cache;
 use crate::writer::group::Entry;
+use crate::writer::growth::Growth;
 use crate::writer::notify::{Notify, Progress};
 use crate::writer::pipeline::Pipeline;
+use crate::writer::queue::RecordQueue;
+use crate::writer::recorded::RecordedDurability;
 use crate::writer::spare::SpareBuffers;
 
 /// A position in the WAL at the end of a group. The last durable one becomes the next segment's cut.
@@ -75,26 +85,19 @@ pub(crate) struct Writer<D: Disk> {
     pub(crate) applied: VecDeque<Applied>,
     pub(crate) last_durable: Option<Applied>,
     pub(crate) cache: Cache<D>,
-    pub(crate) queue: VecDeque<Record>,
-    pub(crate) is_building: bool,
-    /// The number of records put at the front of the queue since the current group was begun: sink names, and
-    /// records of fenced groups, which are older than those in the current group.
-    pub(crate) put_in_front: usize,
+    pub(crate) queue: RecordQueue,
     /// The size of the group that the caller is waiting to begin.
     pub(crate) wanted_bytes: usize,
     /// Length of a new segment.
     pub(crate) segment_bytes: u64,
-    /// The highest LSN that a frame or segment header on disk records as durable.
-    pub(crate) recorded_durable: Lsn,
-    /// The LSN of the last frame that has records. Empty frames need not be recorded as durable.
-    pub(crate) last_with_records: Lsn,
-    pub(crate) has_idle_timer: bool,
-    pub(crate) settled_waker: Option<Waker>,
-    pub(crate) ready_waker: Option<Waker>,
+    pub(crate) recorded: RecordedDurability,
+    /// The task that waits for the outcome of a group.
+    settled_waker: Option<Waker>,
+    /// The task that waits to begin or submit a group.
+    ready_waker: Option<Waker>,
     pub(crate) spare: SpareBuffers,
     pub(crate) stats: StoreStats,
-    /// Bytes appended and segments started since the last checkpoint.
-    pub(crate) since_checkpoint: (u64, u32),
+    pub(crate) since_checkpoint: Growth,
 }
 
 /// The state shared by all handles of a store.
@@ -114,22 +117,12 @@ pub(crate) struct OpenStore<D: Disk> {
     pub(crate) progress: Progress,
     pub(crate) is_fencing: Cell<bool>,
     pub(crate) is_closed: Cell<bool>,
-    pub(crate) is_short_of_space: Cell<bool>,
-    /// The last attempt to prepare a spare slot failed.
-    pub(crate) is_slotless: Cell<bool>,
-    pub(crate) is_preparing: Cell<bool>,
+    pub(crate) supply: RefCell<SlotSupply>,
     /// The housekeeping task is between two pauses, and may use the disk.
     pub(crate) is_housekeeping: Cell<bool>,
-    /// A task is releasing the hooks that a watermark has passed.
-    pub(crate) is_freeing_hooks: Cell<bool>,
-    /// `slots.list` is out of date and must be rewritten.
-    pub(crate) is_list_due: Cell<bool>,
-    /// A slot that was created but could not be listed or opened. The next attempt continues with it.
-    pub(crate) unlisted: Cell<Option<ListedSlot>>,
-    /// The disk space reserved for the next checkpoint.
-    pub(crate) room_held: Cell<u64>,
-    /// The number of files that reserve inodes for the next checkpoints.
-    pub(crate) files_held: Cell<usize>,
+    /// A task is freeing the finished hooks that a watermark has passed.
+    is_freeing_hooks: Cell<bool>,
+    pub(crate) reserve: CheckpointReserve,
     pub(crate) maintenance: RefCell<Maintenance<D>>,
     next_seq: Cell<Seq>,
 }
@@ -166,15 +159,10 @@ impl<D: Disk> OpenStore<D> {
             progress: Progress::default(),
             is_fencing: Cell::new(false),
             is_closed: Cell::new(false),
-            is_short_of_space: Cell::new(false),
-            is_slotless: Cell::new(false),
-            is_preparing: Cell::new(false),
+            supply: RefCell::default(),
             is_housekeeping: Cell::new(false),
             is_freeing_hooks: Cell::new(false),
-            is_list_due: Cell::new(false),
-            unlisted: Cell::new(None),
-            room_held: Cell::new(0),
-            files_held: Cell::new(0),
+            reserve: CheckpointReserve::default(),
             maintenance: RefCell::new(maintenance),
             next_seq: Cell::new(next_seq),
         }
@@ -202,26 +190,39 @@ impl<D: Disk> OpenStore<D> {
     /// return to the queue.
     pub(crate) fn end_building(&self, entries: Vec<Entry>, scratch: Vec<u8>, queued: Vec<Record>) {
         let mut writer = self.writer.borrow_mut();
-        let put_in_front = std::mem::take(&mut writer.put_in_front);
-        let is_name = |record: &Record| matches!(record, Record::SinkName(_));
-        let (names, others): (Vec<_>, Vec<_>) = queued.into_iter().partition(is_name);
-        // Restore the queue order: sink names, then the older records that a fence returned, then these
-        // records, then those queued since.
-        let at = put_in_front + names.len();
-        for record in names.into_iter().rev() {
-            writer.queue.push_front(record);
-        }
-        let at = at.max(writer.names_queued());
-        for record in others.into_iter().rev() {
-            writer.queue.insert(at, record);
-        }
-        writer.is_building = false;
+        writer.queue.end_group(queued);
         writer.spare.keep_builder(entries, scratch);
         let waker = writer.ready_waker.take();
         drop(writer);
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+
+    /// Starts a task that frees the finished hooks that the watermark has passed. It works in batches, because
+    /// after an outage of the intake log the watermark passes all waiting hooks at once.
+    pub(crate) fn free_confirmed_hooks(self: &Rc<Self>) {
+        if self.is_freeing_hooks.replace(true) {
+            return;
+        }
+        let inner = Rc::clone(self);
+        let task = async move {
+            while inner.state.borrow_mut().free_confirmed_hooks() {
+                inner.host.yield_now().await;
+            }
+            inner.is_freeing_hooks.set(false);
+        };
+        self.host.spawn(TaskClass::Maintenance, Box::pin(task));
+    }
+
+    /// Registers the task that [`OpenStore::wake_ready`] wakes.
+    pub(crate) fn wake_when_ready(&self, waker: &Waker) {
+        self.writer.borrow_mut().ready_waker = Some(waker.clone());
+    }
+
+    /// Registers the task that [`OpenStore::wake_settled`] wakes.
+    pub(crate) fn wake_when_settled(&self, waker: &Waker) {
+        self.writer.borrow_mut().settled_waker = Some(waker.clone());
     }
 
     /// Wakes the task that is waiting to begin a group.
@@ -260,50 +261,21 @@ impl<D: Disk> Writer<D> {
             applied: VecDeque::new(),
             last_durable: None,
             cache: Cache::new(config.cache_bytes_max),
-            queue: VecDeque::new(),
-            is_building: false,
-            put_in_front: 0,
+            queue: RecordQueue::default(),
             wanted_bytes: 0,
             segment_bytes: config.segment_bytes,
-            recorded_durable,
-            last_with_records: last_lsn,
-            has_idle_timer: false,
+            recorded: RecordedDurability::new(recorded_durable, last_lsn),
             settled_waker: None,
             ready_waker: None,
             spare: SpareBuffers::default(),
             stats: StoreStats::default(),
-            since_checkpoint: (0, 0),
+            since_checkpoint: Growth::default(),
         }
-    }
-
-    /// Queues a record. Sink names go to the front, because a hook must not be written before the names of
-    /// its sinks.
-    pub(crate) fn queue(&mut self, record: Record) {
-        if matches!(record, Record::SinkName(_)) {
-            self.put_in_front += 1;
-            self.queue.push_front(record);
-        } else {
-            self.queue.push_back(record);
-        }
-    }
-
-    /// The number of queued sink names, which are all at the front of the queue.
-    pub(crate) fn names_queued(&self) -> usize {
-        let names = self.queue.iter();
-        let is_name = |record: &&Record| matches!(record, Record::SinkName(_));
-        names.take_while(is_name).count()
-    }
-
-    /// The encoded size of the queued sink names, which are all written in the next group.
-    pub(crate) fn names_bytes(&self) -> usize {
-        let names = self.queue.iter();
-        let names = names.take_while(|record| matches!(record, Record::SinkName(_)));
-        names.map(crate::format::record::record_len).sum()
     }
 
     /// Bytes that a group with `planned` bytes of records needs in the segment.
     pub(crate) fn need(&self, planned: usize) -> usize {
-        let planned = planned.saturating_add(self.names_bytes());
+        let planned = planned.saturating_add(self.queue.names_bytes());
         const BYTES_MIN: usize = 64 << 10;
         // On a full disk, the current segment can be shorter than a new one. A group that does not fit into
         // it waits for the next segment.

@@ -17,6 +17,8 @@ mod reserve;
 
 mod shrink;
 
+mod supply;
+
 pub(crate) mod sink_names;
 
 pub(crate) mod empty_frame;
@@ -272,7 +274,7 @@ impl<D: Disk> Store<D> {
             None => Poll::Ready(false),
             Some(true) => Poll::Ready(true),
             Some(false) => {
-                self.inner.writer.borrow_mut().ready_waker = Some(cx.waker().clone());
+                self.inner.wake_when_ready(cx.waker());
                 Poll::Pending
             }
         }
@@ -288,11 +290,11 @@ impl<D: Disk> Store<D> {
     /// Returns the outcome of each submitted group exactly once, in LSN order. Only one task may call this.
     /// It is woken once for groups that settle together, so it must poll until the result is pending.
     pub fn poll_settled(&self, cx: &mut Context<'_>) -> Poll<Settled> {
-        let mut writer = self.inner.writer.borrow_mut();
-        match writer.pipeline.take_settled() {
+        let settled = self.inner.writer.borrow_mut().pipeline.take_settled();
+        match settled {
             Some(settled) => Poll::Ready(settled),
             None => {
-                writer.settled_waker = Some(cx.waker().clone());
+                self.inner.wake_when_settled(cx.waker());
                 Poll::Pending
             }
         }
@@ -304,7 +306,7 @@ impl<D: Disk> Store<D> {
         if self.inner.can_begin() {
             return Poll::Ready(());
         }
-        self.inner.writer.borrow_mut().ready_waker = Some(cx.waker().clone());
+        self.inner.wake_when_ready(cx.waker());
         Poll::Pending
     }
 
@@ -337,7 +339,7 @@ impl<D: Disk> Store<D> {
         let mut writer = self.inner.writer.borrow_mut();
         let has_room = writer.queue.len() < self.inner.config.queued_records_max;
         if has_room {
-            writer.queue(record);
+            writer.queue.push(record);
         }
         has_room
     }
@@ -345,8 +347,7 @@ impl<D: Disk> Store<D> {
     /// Whether a sink name is waiting in the queue. A group that was begun earlier does not contain the name,
     /// so hooks for that sink must not be added to it.
     pub fn has_names_queued(&self) -> bool {
-        let writer = self.inner.writer.borrow();
-        matches!(writer.queue.front(), Some(Record::SinkName(_)))
+        self.inner.writer.borrow().queue.has_names()
     }
 
     /// Records waiting in the queue.

@@ -2,9 +2,11 @@
 //!
 //! A full store frees slots only through checkpoints, and each needs new blocks and an inode before the
 //! oldest checkpoint is deleted. Another program may have used them all. A shard therefore reserves enough
-//! for the next checkpoint and its dedupe rows, and releases the reservation if it needs it to write them.
+//! for the next checkpoint and its dedupe rows, and frees the reserve if it needs it to write them.
 //! Deleting the oldest checkpoint then frees enough to reserve again. Runs on the shard core in the
 //! maintenance queue.
+
+use std::cell::Cell;
 
 use super::inner::OpenStore;
 use crate::disk::{BLOCK_BYTES, Disk};
@@ -24,6 +26,39 @@ pub(crate) const FILES_HELD: usize = 4;
 const BYTES_PER_HOOK: u64 = 64;
 const BYTES_MIN: u64 = 32 << 10;
 
+/// What the placeholder files hold. Only this file changes it, together with the files.
+#[derive(Default)]
+pub(crate) struct CheckpointReserve(Cell<Reserved>);
+
+#[derive(Clone, Copy, Default)]
+struct Reserved {
+    bytes: u64,
+    files: usize,
+}
+
+impl CheckpointReserve {
+    pub(super) fn files(&self) -> usize {
+        self.0.get().files
+    }
+
+    fn bytes(&self) -> u64 {
+        self.0.get().bytes
+    }
+
+    fn add_file(&self) {
+        let files = self.files() + 1;
+        self.0.update(|reserved| Reserved { files, ..reserved });
+    }
+
+    fn set_bytes(&self, bytes: u64) {
+        self.0.update(|reserved| Reserved { bytes, ..reserved });
+    }
+
+    fn clear(&self) {
+        self.0.take();
+    }
+}
+
 impl<D: Disk> OpenStore<D> {
     /// Estimates the space for the next checkpoint, plus the same amount for dedupe rows, or more if more are
     /// pending.
@@ -40,7 +75,7 @@ impl<D: Disk> OpenStore<D> {
 
     /// The free space that new slots must leave for the next two checkpoints, less what is already reserved.
     pub(crate) fn checkpoint_room(&self) -> u64 {
-        (2 * self.next_checkpoint()).saturating_sub(self.room_held.get())
+        (2 * self.next_checkpoint()).saturating_sub(self.reserve.bytes())
     }
 
     /// Reserves space and inodes for the next checkpoint, or as much of them as is available.
@@ -48,16 +83,17 @@ impl<D: Disk> OpenStore<D> {
         if self.maintenance.borrow().is_running {
             return;
         }
-        let (wanted, held) = (self.next_checkpoint(), self.room_held.get());
+        let wanted = self.next_checkpoint();
+        let held = self.reserve.bytes();
         if held < wanted {
             self.reserve_bytes(wanted, held).await;
         }
-        for name in &HELD[self.files_held.get()..] {
-            // A checkpoint that started during the await may have released all reservations.
+        for name in &HELD[self.reserve.files()..] {
+            // A checkpoint that started during the await may have freed the whole reserve.
             if self.disk.hold(name, 0).await.is_err() || self.maintenance.borrow().is_running {
                 return;
             }
-            self.files_held.set(self.files_held.get() + 1);
+            self.reserve.add_file();
         }
     }
 
@@ -73,14 +109,14 @@ impl<D: Disk> OpenStore<D> {
         }
         match self.disk.hold(HELD[0], bytes).await {
             Ok(()) if self.maintenance.borrow().is_running => {}
-            Ok(()) => self.room_held.set(bytes),
+            Ok(()) => self.reserve.set_bytes(bytes),
             Err(error) => {
                 tracing::debug!(shard = %self.config.shard, %error, "cannot reserve disk space for the next checkpoint");
             }
         }
     }
 
-    /// Releases the reservation if a checkpoint would otherwise lack space or inodes.
+    /// Frees the reserve if a checkpoint would otherwise lack space or inodes.
     pub(crate) async fn free_reserve_if_needed(&self) {
         let space = self.disk.space().await.unwrap_or_default();
         // Other shards may be about to use the same free inodes.
@@ -88,8 +124,7 @@ impl<D: Disk> OpenStore<D> {
         if space.free_bytes >= self.next_checkpoint() && space.free_files >= files {
             return;
         }
-        self.room_held.set(0);
-        self.files_held.set(0);
+        self.reserve.clear();
         let mut is_held = false;
         // Ignore errors: a lack of space is reported when the checkpoint is written. The directory sync makes
         // the freed blocks available.

@@ -178,7 +178,7 @@ impl<D: Disk> Scrub<D> {
     /// Without a spare slot, the remaining space is needed for delivery results.
     async fn wait_for_spare(&self) -> Result<(), ScrubError> {
         let has_spare = || self.store.inner.slots.borrow().has_spare();
-        self.wait(|| has_spare() || self.store.inner.is_slotless.get())
+        self.wait(|| has_spare() || self.store.inner.supply.borrow().has_failed())
             .await?;
         has_spare().then_some(()).ok_or(ScrubError::NoSpace)
     }
@@ -192,7 +192,7 @@ impl<D: Disk> Scrub<D> {
                 let mut writer = inner.writer.borrow_mut();
                 // A segment gets a durable frame first, so that the next header's cut refers to it.
                 let has_frame = writer.durable_end.segment == segment;
-                if writer.current.segment == segment && has_frame && !writer.is_building {
+                if writer.current.segment == segment && has_frame && !writer.queue.is_building() {
                     writer.current.capacity = writer.current.pos;
                 }
             }

@@ -124,7 +124,7 @@ impl<D: Disk> OpenStore<D> {
                 };
                 writer.spare.keep_records(std::mem::take(&mut group.others));
                 writer.durable_end = group.end;
-                writer.recorded_durable = writer.recorded_durable.max(group.recorded_durable);
+                writer.recorded.recorded(group.recorded_durable, durable);
                 writer.last_durable = Some(group);
             }
             assert_eq!(writer.durable_end.lsn, durable);
@@ -168,10 +168,9 @@ impl<D: Disk> OpenStore<D> {
             shard = %self.config.shard, %durable, applied = %writer.pipeline.applied(),
             hooks_undone = undone.len(), "fenced after a failed write or sync"
         );
-        // Rolled-back groups need not be recorded as durable.
-        writer.last_with_records = writer.last_with_records.min(durable);
+        writer.recorded.rolled_back(durable);
         let groups: Vec<Applied> = writer.applied.drain(..).collect();
-        let (mut names, mut others) = (Vec::new(), Vec::new());
+        let mut rewritten = Vec::new();
         for group in groups.into_iter().rev() {
             assert!(group.lsn > durable, "a durable group in the undo set");
             for before in group.before.iter().rev() {
@@ -182,22 +181,14 @@ impl<D: Disk> OpenStore<D> {
             for record in group.others.into_iter().rev() {
                 if let Record::Resequenced(mark) = &record {
                     state.forget_resequenced(mark);
-                } else if let Record::SinkName(_) = record {
-                    names.push(record);
                 } else if is_kept_through_a_fence(&record) {
-                    others.push(record);
+                    rewritten.push(record);
                 }
             }
         }
-        // Sink names stay at the front of the queue, including those that were queued later.
-        writer.put_in_front += names.len() + others.len();
-        let at = writer.names_queued();
-        for record in others {
-            writer.queue.insert(at, record);
-        }
-        for record in names {
-            writer.queue.push_front(record);
-        }
+        rewritten.reverse();
+        writer.queue.put_back_fenced(rewritten);
+        // Only the planted bug `undo_at_mark` takes this branch.
         if Pipeline::undo_above(durable) < durable
             && let Some(group) = writer.last_durable.take()
         {

@@ -67,7 +67,7 @@ impl<D: Disk> OpenStore<D> {
                 return Err(Refusal::Stalled);
             }
         }
-        let is_full = self.is_short_of_space.get()
+        let is_full = self.supply.borrow().is_short_of_space()
             || !slot_is_coming && self.is_last_room()
             || self.state.borrow().live_hooks() >= self.config.max_live_hooks;
         if is_full { Err(Refusal::Full) } else { Ok(()) }
@@ -82,7 +82,11 @@ impl<D: Disk> OpenStore<D> {
     /// The space in the last segment that is reserved for delivery results, which free the other slots. It is
     /// half of the segment if no slot can be created, and a quarter if one will be ready soon.
     fn kept_for_outcomes(&self, writer: &Writer<D>) -> usize {
-        let parts = if self.is_slotless.get() { 2 } else { 4 };
+        let parts = if self.supply.borrow().has_failed() {
+            2
+        } else {
+            4
+        };
         usize::try_from(writer.current.capacity / parts).unwrap_or(usize::MAX)
     }
 
@@ -121,7 +125,7 @@ impl<D: Disk> OpenStore<D> {
     /// Whether a group of the size last requested can be begun now.
     pub(crate) fn can_begin(&self) -> bool {
         let writer = self.writer.borrow();
-        if self.is_closed.get() || writer.is_building || !writer.pipeline.has_room() {
+        if self.is_closed.get() || writer.queue.is_building() || !writer.pipeline.has_room() {
             return false;
         }
         let need = writer.need(writer.wanted_bytes);
@@ -147,7 +151,10 @@ impl<D: Disk> OpenStore<D> {
             _ => writer.pipeline.has_room(),
         };
         let is_allowed_when_closed = matches!(purpose, Purpose::EmptyFrame | Purpose::Closing);
-        if self.is_closed.get() && !is_allowed_when_closed || writer.is_building || !has_room {
+        if self.is_closed.get() && !is_allowed_when_closed
+            || writer.queue.is_building()
+            || !has_room
+        {
             return None;
         }
         let need = writer.need(planned);
@@ -165,10 +172,9 @@ impl<D: Disk> OpenStore<D> {
             && let Ok(mut state) = self.state.try_borrow_mut()
             && let Some(counts) = crate::state::tally::take_unsaved(&mut state)
         {
-            writer.queue(counts);
+            writer.queue.push(counts);
         }
-        writer.is_building = true;
-        writer.put_in_front = 0;
+        writer.queue.begin_group();
         let headroom = if writer.current.is_header_due {
             BLOCK_BYTES
         } else {
@@ -215,18 +221,21 @@ impl<D: Disk> OpenStore<D> {
         let room = writer.current.room().saturating_sub(FRAME_HEADER_BYTES);
         let room = room.saturating_sub(planned);
         let records_max = (self.config.group_records_max / 2).max(1);
-        let (mut queued, mut bytes) = (writer.spare.take_records(), 0);
-        while let Some(record) = writer.queue.front() {
+        let mut queued = writer.spare.take_records();
+        let mut bytes = 0;
+        while let Some(record) = writer.queue.take_if(|record| {
             let end = bytes + codec::record_len(record);
             let is_name = matches!(record, Record::SinkName(_));
             // A queued record that exceeds its share is taken if it is the first.
             let is_large = queued.is_empty() && (first == 0 || end > most);
             let is_due = is_name || is_large || end <= share && queued.len() < records_max;
-            if end > room || !is_due {
-                break;
+            let fits = is_due && end <= room;
+            if fits {
+                bytes = end;
             }
-            bytes = end;
-            queued.extend(writer.queue.pop_front());
+            fits
+        }) {
+            queued.push(record);
         }
         (queued, bytes)
     }
@@ -260,7 +269,7 @@ impl<D: Disk> OpenStore<D> {
         drop(slots);
         mutations::point("segment.chosen");
         writer.next_segment = segment.next();
-        writer.since_checkpoint.1 += 1;
+        writer.since_checkpoint.started_segment();
         writer.current = Current {
             slot: no,
             file,
@@ -337,7 +346,7 @@ impl<D: Disk> OpenStore<D> {
         let recorded_durable = writer.pipeline.durable();
         let applied = self.apply(&mut group, bytes.frame(), end, pos, recorded_durable);
         if !group.entries.is_empty() {
-            writer.last_with_records = lsn;
+            writer.recorded.submitted_records(lsn);
         }
         writer.applied.push_back(applied);
         // New hooks have consecutive seqs. For rewritten ones a wrong range costs only a disk read.
@@ -350,7 +359,7 @@ impl<D: Disk> OpenStore<D> {
             .push(end.segment, pos, lsn, seqs, bytes.clone());
         writer.current.pos = end.offset;
         writer.current.is_header_due = false;
-        writer.since_checkpoint.0 += total as u64;
+        writer.since_checkpoint.appended(total as u64);
         writer.stats.groups += 1;
         writer.stats.records += group.entries.len() as u64;
         writer.stats.bytes += total as u64;
@@ -455,22 +464,6 @@ impl<D: Disk> OpenStore<D> {
             state.defer(change, end.lsn);
         }
         applied
-    }
-
-    /// Starts a task that releases the hooks that the watermark has passed, in batches. After an outage of
-    /// the intake log, the watermark passes all waiting hooks at once.
-    pub(crate) fn free_confirmed_hooks(self: &Rc<Self>) {
-        if self.is_freeing_hooks.replace(true) {
-            return;
-        }
-        let inner = Rc::clone(self);
-        let task = async move {
-            while inner.state.borrow_mut().free_confirmed_hooks() {
-                inner.host.yield_now().await;
-            }
-            inner.is_freeing_hooks.set(false);
-        };
-        self.host.spawn(TaskClass::Maintenance, Box::pin(task));
     }
 }
 

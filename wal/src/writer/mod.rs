@@ -4,7 +4,11 @@
 //! the shard core.
 
 pub(crate) mod pipeline;
+pub(crate) mod queue;
+pub(crate) mod recorded;
 pub(crate) mod spare;
+
+pub(crate) mod growth;
 
 pub(crate) mod group;
 

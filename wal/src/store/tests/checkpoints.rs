@@ -408,7 +408,7 @@ fn a_large_hook_is_relocated_in_steps_and_a_stop_in_between_is_clean() {
         let segment = || rig.store.state().location(first).unwrap().segment;
         let before = segment();
         rig.run(put(&rig.store, 3..4, 10));
-        let is_open = || rig.store.inner.writer.borrow().is_building;
+        let is_open = || rig.store.inner.writer.borrow().queue.is_building();
         let is_over = || rig.world.now_us() > 60_000_000;
         rig.world.run_until(|| is_open() || is_over()).unwrap();
         assert!(is_open(), "in one slice, or not at all");

@@ -209,7 +209,10 @@ async fn maintenance<D: Disk>(
         is_relocating: false,
         suspended_until: BTreeMap::new(),
         bad_numbers: loaded.bad,
-        boot_rows: Some((generations.rows(), rows.clone())),
+        boot_rows: Some(crate::store::checkpoint::BootRows {
+            in_generations: generations.rows(),
+            in_wal: rows.clone(),
+        }),
         generations: Some(generations),
         dedupe_rows: rows,
         pins: Rc::default(),

@@ -53,8 +53,15 @@ pub(crate) struct Maintenance<D: Disk> {
     /// Dedupe rows of durable groups that have not been passed to the generations yet.
     pub(crate) dedupe_rows: Vec<DedupeRow>,
     /// The dedupe rows found by the open, until the engine takes them to fill its table.
-    pub(crate) boot_rows: Option<(Rows<D>, Vec<DedupeRow>)>,
+    pub(crate) boot_rows: Option<BootRows<D>>,
     pub(crate) pins: Rc<RefCell<Vec<Option<Needs>>>>,
+}
+
+/// The dedupe rows that an open has found.
+pub(crate) struct BootRows<D: Disk> {
+    pub(crate) in_generations: Rows<D>,
+    /// The newer rows, in their order.
+    pub(crate) in_wal: Vec<DedupeRow>,
 }
 
 /// Keeps the segments of a running backup from being reused, until it is dropped.
@@ -88,14 +95,17 @@ impl<D: Disk> Store<D> {
     /// Describes the dedupe files. Returns `None` once the store is closed.
     pub async fn dedupe_usage(&self) -> Option<crate::generation::DedupeUsage> {
         let mut taken = self.inner.take_generations().await;
-        let generations = taken.1.as_mut().filter(|_| !self.inner.is_closed.get())?;
+        let generations = taken
+            .generations
+            .as_mut()
+            .filter(|_| !self.inner.is_closed.get())?;
         Some(generations.usage().await)
     }
 
     /// Drops a sealed dedupe file before its rows expire. The file is deleted once no checkpoint
     /// lists it, so this takes a checkpoint: an idle store would otherwise keep every file.
     pub async fn drop_dedupe_file(&self, number: u64) -> Result<(), CheckpointError> {
-        match &mut self.inner.take_generations().await.1 {
+        match &mut self.inner.take_generations().await.generations {
             Some(generations) if !self.inner.is_closed.get() => generations.retire(number),
             _ => return Ok(()),
         }
@@ -124,7 +134,8 @@ impl<D: Disk> Store<D> {
     /// Returns the dedupe rows found by the open: a reader for the rows in the generations, and the newer
     /// rows from the WAL, in order. Only the first call returns them. The caller tracks later rows itself.
     pub fn take_boot_dedupe(&self) -> Option<(Rows<D>, Vec<DedupeRow>)> {
-        self.inner.maintenance.borrow_mut().boot_rows.take()
+        let rows = self.inner.maintenance.borrow_mut().boot_rows.take()?;
+        Some((rows.in_generations, rows.in_wal))
     }
 }
 
@@ -139,12 +150,15 @@ impl<D: Disk> Drop for Running<'_, D> {
 }
 
 /// A guard for exclusive use of the generations. It puts them back when it is dropped.
-struct Taken<'a, D: Disk>(&'a OpenStore<D>, Option<Generations<D>>);
+struct Taken<'a, D: Disk> {
+    store: &'a OpenStore<D>,
+    generations: Option<Generations<D>>,
+}
 
 impl<D: Disk> Drop for Taken<'_, D> {
     fn drop(&mut self) {
-        self.0.maintenance.borrow_mut().generations = self.1.take();
-        self.0.progress.signal();
+        self.store.maintenance.borrow_mut().generations = self.generations.take();
+        self.store.progress.signal();
     }
 }
 
@@ -243,6 +257,8 @@ impl<D: Disk> OpenStore<D> {
         segment == writer.durable_end.segment || segment == writer.current.segment
     }
 
+    /// Writes the index to a temporary file, names the file once its content is durable in the WAL, and then frees
+    /// what only older checkpoints needed.
     async fn checkpoint(&self) -> Result<CheckpointReport, CheckpointError> {
         let number = {
             let mut maintenance = self.maintenance.borrow_mut();
@@ -254,10 +270,8 @@ impl<D: Disk> OpenStore<D> {
         };
         let running = Running(self);
         self.free_reserve_if_needed().await;
-        let (since, fences) = {
-            let writer = self.writer.borrow();
-            (writer.since_checkpoint, writer.stats.fences)
-        };
+        let since = self.writer.borrow().since_checkpoint;
+        let fences = self.writer.borrow().stats.fences;
         let start = Start {
             store_uuid: self.config.store_uuid,
             shard: self.config.shard,
@@ -277,37 +291,20 @@ impl<D: Disk> OpenStore<D> {
         let bytes = unnamed.bytes();
         self.writer.borrow_mut().stats.checkpoint_bytes += bytes;
         let (start, end) = self.name(unnamed, fences).await?;
-        {
-            // Reset the counters only on success, so that a failed checkpoint is still due.
-            self.writer
-                .borrow_mut()
-                .since_checkpoint
-                .checkpointed(since);
-        }
+        // Only now, so that a checkpoint that has failed is still due.
+        self.writer
+            .borrow_mut()
+            .since_checkpoint
+            .checkpointed(since);
         mutations::point("checkpoint.named");
-        let bad = std::mem::take(&mut self.maintenance.borrow_mut().bad_numbers);
-        for number in bad {
-            let _ = self.disk.remove(&checkpoint::file_name(number)).await;
-        }
-        // A failure to remove old files does not fail the checkpoint: `kept` tracks the retained ones.
-        if let Err(error) = checkpoint::prune(&self.disk).await {
-            tracing::warn!(shard = %self.config.shard, %error, "cannot remove old checkpoints");
-        }
-        mutations::point("checkpoint.pruned");
-        self.slots.borrow_mut().checkpoint_completed(&end.slots);
-        let slots_freed = {
-            let mut maintenance = self.maintenance.borrow_mut();
-            maintenance.kept.insert(0, Needs::of(start.start_lsn, &end));
-            maintenance.kept.truncate(CHECKPOINTS_KEPT);
-            maintenance.newest = Some(super::backup::Named {
-                start,
-                end,
-                bytes,
-                fences,
-            });
-            drop(maintenance);
-            self.recycle()
-        };
+        self.remove_old_checkpoints().await;
+        self.retain(super::backup::Named {
+            start,
+            end,
+            bytes,
+            fences,
+        });
+        let slots_freed = self.recycle();
         drop(running);
         self.housekeeping.signal();
         if slots_freed > 0 {
@@ -318,6 +315,30 @@ impl<D: Disk> OpenStore<D> {
             bytes,
             slots_freed,
         })
+    }
+
+    /// A failure here does not fail the checkpoint, because `kept` says which ones are retained.
+    async fn remove_old_checkpoints(&self) {
+        let damaged = std::mem::take(&mut self.maintenance.borrow_mut().bad_numbers);
+        for number in damaged {
+            let _ = self.disk.remove(&checkpoint::file_name(number)).await;
+        }
+        if let Err(error) = checkpoint::prune(&self.disk).await {
+            tracing::warn!(shard = %self.config.shard, %error, "cannot remove old checkpoints");
+        }
+        mutations::point("checkpoint.pruned");
+    }
+
+    /// Makes a complete checkpoint the newest one. The segments that only the oldest needed can then be reused.
+    fn retain(&self, named: super::backup::Named) {
+        self.slots
+            .borrow_mut()
+            .checkpoint_completed(&named.end.slots);
+        let mut maintenance = self.maintenance.borrow_mut();
+        let needs = Needs::of(named.start.start_lsn, &named.end);
+        maintenance.kept.insert(0, needs);
+        maintenance.kept.truncate(CHECKPOINTS_KEPT);
+        maintenance.newest = Some(named);
     }
 
     /// Waits until all the state in the checkpoint is durable, then gives it its final name. `fences` is the
@@ -365,7 +386,10 @@ impl<D: Disk> OpenStore<D> {
     /// Waits until no other task uses the generations.
     async fn take_generations(&self) -> Taken<'_, D> {
         let take = || self.maintenance.borrow_mut().generations.take();
-        Taken(self, Some(self.progress.until(take).await))
+        Taken {
+            store: self,
+            generations: Some(self.progress.until(take).await),
+        }
     }
 
     /// Writes the pending dedupe rows to a generation, drops old generations, and returns the list of synced
@@ -373,7 +397,7 @@ impl<D: Disk> OpenStore<D> {
     async fn flush_dedupe(&self) -> Result<Vec<checkpoint::GenerationRef>, CheckpointError> {
         let failed = |doing| move |source| CheckpointError::Io { doing, source };
         let mut taken = self.take_generations().await;
-        let Some(generations) = &mut taken.1 else {
+        let Some(generations) = &mut taken.generations else {
             unreachable!("given back only when dropped");
         };
         generations.push(std::mem::take(

@@ -27,19 +27,29 @@ const DELETED_AT_ONCE: usize = 16;
 /// Measures how many segments a shard has started recently.
 #[derive(Default)]
 pub(super) struct Demand {
-    /// The start of this period, and the number of the current segment then.
-    began: Option<(u64, u64)>,
+    period: Option<Period>,
     /// The segments started in the previous period.
     previous: Option<u64>,
+}
+
+#[derive(Clone, Copy)]
+struct Period {
+    began_us: u64,
+    /// The number of the segment that was current then.
+    first_segment: u64,
 }
 
 impl Demand {
     /// The slots that two periods would use at the recent rate. `None` during the first period.
     fn slots(&mut self, now_us: u64, segment: u64) -> Option<usize> {
-        let (began_us, first) = *self.began.get_or_insert((now_us, segment));
-        let started = segment.saturating_sub(first);
-        if now_us >= began_us + PERIOD_US {
-            self.began = Some((now_us, segment));
+        let new_period = Period {
+            began_us: now_us,
+            first_segment: segment,
+        };
+        let period = *self.period.get_or_insert(new_period);
+        let started = segment.saturating_sub(period.first_segment);
+        if now_us >= period.began_us + PERIOD_US {
+            self.period = Some(new_period);
             self.previous = Some(started);
         }
         usize::try_from(2 * self.previous?.max(started)).ok()

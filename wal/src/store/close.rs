@@ -1,4 +1,6 @@
-//! Clean shutdown: writes all queued records, records them as durable and takes a checkpoint.
+//! A clean shutdown: writes all queued records, records them as durable and takes a checkpoint.
+//!
+//! The next open then has no frame to scan, and takes any bad frame for damage. Runs on the shard's core.
 
 use super::Store;
 use super::submit::Purpose;

@@ -1,7 +1,11 @@
-//! Recovers from a fence by starting a new segment in another slot, with a cut at the frozen durable LSN.
+//! Recovers from a fence by starting a new segment in another slot.
 //!
-//! This runs once all I/O in flight has ended. If an attempt fails, the next one uses another slot and
-//! another segment number. A descriptor whose write or sync failed is never written again.
+//! The header of the new segment has a *cut*: it says that the previous segment ends at the frozen durable LSN. Frames of
+//! the rolled-back groups may have reached the disk, and the cut keeps a later open from reading them.
+//!
+//! This runs on the shard's core, once all I/O in flight has ended. If an attempt fails, the next one uses another slot
+//! and another segment number. A file descriptor whose write or sync has failed is never written again, because the
+//! kernel reports a failure only once.
 
 use std::io;
 use std::rc::Rc;

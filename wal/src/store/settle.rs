@@ -1,4 +1,15 @@
-//! Writes and syncs one group, and processes its success or failure.
+//! Writes and syncs one group, and then advances the durable LSN or fences the shard.
+//!
+//! Each group has its own task, so several can be in flight. Two rules must hold: a group counts as durable only after
+//! its sync and those of all earlier groups have succeeded, and no further I/O is issued on a segment after a failure.
+//!
+//! Suppose that groups 43 and 44 are in flight:
+//!
+//! 1. The sync of 43 fails. The durable LSN freezes at 42, and both groups are removed from the index at once.
+//! 2. The write of 44 ends. Its task sees the fence, and does not sync.
+//! 3. Now no I/O is in flight, so `fence` starts a new segment.
+//!
+//! Runs on the shard's core.
 
 use std::io;
 use std::rc::Rc;

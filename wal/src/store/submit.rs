@@ -1,4 +1,13 @@
-//! Admission control, and beginning and submitting groups.
+//! Decides whether the store admits a hook, and begins and submits groups.
+//!
+//! A group is *begun* in the current segment, filled by its caller, and then *submitted*. Submitting applies the group to
+//! the index and starts its write, so the index is ahead of the disk until `settle` has the result. These rules hold:
+//!
+//! - One group is built at a time, and it lies within one segment.
+//! - A new segment starts only when no group is in flight, because its header says where the previous one ends.
+//! - If there is no spare slot, hooks leave the end of the segment to delivery results. Only those can free space.
+//!
+//! Runs on the shard's core.
 
 use std::rc::Rc;
 use std::time::Duration;

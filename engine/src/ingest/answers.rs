@@ -219,7 +219,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::collections::BTreeSet;
 
-    use ankusa_net::server::Doubt;
+    use ankusa_net::server::MalformedPart;
     use serde_json::Value;
 
     use super::*;
@@ -289,7 +289,11 @@ mod tests {
         );
         all.extend(Outcome::ALL.iter().map(|o| unavailable(*o, 7)));
         all.extend(every_refusal(Refusal::Overload).map(refusal));
-        all.extend(Doubt::ALL.iter().map(|d| refusal(Refusal::Malformed(*d))));
+        all.extend(
+            MalformedPart::ALL
+                .iter()
+                .map(|d| refusal(Refusal::Malformed(*d))),
+        );
         all
     }
 
@@ -324,12 +328,12 @@ mod tests {
                 .collect()
         };
         assert_eq!(reasons("## Verification failures"), reason_labels());
-        assert_eq!(reasons("## Malformed requests"), Doubt::WORDS);
+        assert_eq!(reasons("## Malformed requests"), MalformedPart::WORDS);
     }
 
     #[test]
     fn a_malformed_request_is_told_what_is_in_doubt() {
-        let response = refusal(Refusal::Malformed(Doubt::ContentLength));
+        let response = refusal(Refusal::Malformed(MalformedPart::ContentLength));
         assert_eq!(
             response.body(),
             b"{\"error\":\"malformed_request\",\"reason\":\"content_length\"}"

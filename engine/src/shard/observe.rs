@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ankusa_net::server::Doubt;
+use ankusa_net::server::MalformedPart;
 use ankusa_wal::{HookId, Outcome as GroupOutcome};
 
 use super::mismatches::{Mismatches, url_plan};
@@ -185,7 +185,7 @@ impl Observer for CoreObserver {
         self.metrics.observe(Metric::WalCommitDuration, micros);
     }
 
-    fn malformed(&self, doubt: Doubt) {
+    fn malformed(&self, doubt: MalformedPart) {
         self.metrics.malformed(doubt);
         let reason = doubt.word();
         crate::log_limited!(

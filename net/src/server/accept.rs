@@ -13,8 +13,8 @@ use futures_lite::FutureExt;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 
 use super::account::Metered;
-use super::core::Core;
 use super::limits::SWEEP_MS;
+use super::state::ServerState;
 use super::{Gauges, Handler, Limits, LimitsError, Transport, connection, transport};
 use crate::Listener;
 use crate::tls::CurrentIdentity;
@@ -28,7 +28,7 @@ const ACCEPT_PAUSE_MS: (u64, u64) = (10, 1000);
 ///
 /// Dropping it does not stop it; call [`Server::stop`].
 pub struct Server {
-    core: Rc<Core>,
+    core: Rc<ServerState>,
     listener: Rc<Listener>,
 }
 
@@ -41,7 +41,7 @@ pub struct StopReport {
 
 /// The clock of a server under test, see [`Server::manual_clock`].
 #[doc(hidden)]
-pub struct ManualClock(Rc<Core>);
+pub struct ManualClock(Rc<ServerState>);
 
 impl ManualClock {
     /// Advances the clock and signals every connection whose timeout has expired.
@@ -87,7 +87,7 @@ impl Server {
         if listener.is_borrowed() {
             transport.group = None;
         }
-        let core = Rc::new(Core::new(limits, transport, Rc::clone(&handler)));
+        let core = Rc::new(ServerState::new(limits, transport, Rc::clone(&handler)));
         let listener = Rc::new(listener);
         ankusa_ring::spawn(sweep(Rc::clone(&core)));
         ankusa_ring::spawn(adopt(Rc::clone(&core), Rc::clone(&handler)));
@@ -175,12 +175,16 @@ pub async fn serve_stream<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
     limits: Limits,
 ) -> Result<(), LimitsError> {
     limits.check()?;
-    let core = Rc::new(Core::new(limits, Transport::default(), Rc::clone(&handler)));
+    let core = Rc::new(ServerState::new(
+        limits,
+        Transport::default(),
+        Rc::clone(&handler),
+    ));
     connection::run(core.open(peer.ip()), handler, stream, peer).await;
     Ok(())
 }
 
-async fn sweep(core: Rc<Core>) {
+async fn sweep(core: Rc<ServerState>) {
     let sweeps = async {
         while !(core.is_stopping() && core.open_count() == 0) {
             Timer::new(Duration::from_millis(SWEEP_MS)).await;
@@ -190,7 +194,7 @@ async fn sweep(core: Rc<Core>) {
     core.account.relieve(sweeps).await;
 }
 
-async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<H>) {
+async fn accept<H: Handler>(core: Rc<ServerState>, listener: Rc<Listener>, handler: Rc<H>) {
     let mut pause_ms = ACCEPT_PAUSE_MS.0;
     let mut run = 0;
     loop {
@@ -231,7 +235,7 @@ async fn accept<H: Handler>(core: Rc<Core>, listener: Rc<Listener>, handler: Rc<
 }
 
 /// Serves the connections that other servers of the group hand over.
-async fn adopt<H: Handler>(core: Rc<Core>, handler: Rc<H>) {
+async fn adopt<H: Handler>(core: Rc<ServerState>, handler: Rc<H>) {
     let Some(member) = &core.member else { return };
     while let Some(streams) = poll_fn(|cx| member.poll_inbox(cx)).await {
         for stream in streams {
@@ -247,7 +251,7 @@ async fn adopt<H: Handler>(core: Rc<Core>, handler: Rc<H>) {
 }
 
 /// The address of a new connection. If the client has already disconnected, counts the connection as ended.
-fn peer_of(core: &Core, stream: &ankusa_ring::TcpStream) -> Option<SocketAddr> {
+fn peer_of(core: &ServerState, stream: &ankusa_ring::TcpStream) -> Option<SocketAddr> {
     let peer = stream.peer_addr().inspect_err(|error| {
         tracing::debug!(%error, "accepted connection without a peer");
         core.gauges.connections_accepted.add(1);
@@ -260,7 +264,7 @@ fn peer_of(core: &Core, stream: &ankusa_ring::TcpStream) -> Option<SocketAddr> {
 
 /// Starts the task of a connection.
 fn serve<H: Handler>(
-    core: &Rc<Core>,
+    core: &Rc<ServerState>,
     handler: &Rc<H>,
     stream: ankusa_ring::TcpStream,
     peer: SocketAddr,

@@ -14,11 +14,11 @@ use std::task::Poll;
 use bytes::BytesMut;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 
-use super::account::{Activity, Held, Resource};
-use super::core::{Core, Entry, Phase};
+use super::account::{Activity, Resource, ResourceGuard};
 use super::head::{Head, HeadFault, ParsedHead, Version};
 use super::request::{HeadLimit, Unserved};
 use super::response::ConnectionHeader;
+use super::state::{Entry, Phase, ServerState};
 use super::{Handler, HeadDecision, Refusal, Request, Response, TransportError, proxy};
 
 mod receive;
@@ -66,7 +66,7 @@ impl Stop {
     /// `limit` is the limit that the failed step enforces.
     fn of_head(fault: HeadFault, limit: HeadLimit) -> Stop {
         match fault {
-            HeadFault::Malformed(doubt) => Stop::Refuse(Refusal::Malformed(doubt)),
+            HeadFault::Malformed(part) => Stop::Refuse(Refusal::Malformed(part)),
             HeadFault::TooLarge => Stop::HeadTooLarge(limit),
         }
     }
@@ -216,7 +216,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         let response = self.handler.handle(request, admitted).await;
         self.core().gauges.requests_inflight.sub(1);
         drop(verification);
-        self.entry.held.release_body();
+        self.entry.held.free_body();
         self.entry.held.set_client(self.peer.ip());
         if response.is_verified {
             self.entry.held.set_verified(peer.ip());
@@ -224,8 +224,12 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         self.reply_as(&response, version, keeps, without_body).await
     }
 
-    async fn hold_for_verification(&self, client: SocketAddr, bytes: u64) -> Result<Held, Stop> {
-        let held = Held::stream(&self.entry.held);
+    async fn hold_for_verification(
+        &self,
+        client: SocketAddr,
+        bytes: u64,
+    ) -> Result<ResourceGuard, Stop> {
+        let held = ResourceGuard::stream(&self.entry.held);
         held.set_client(client.ip());
         held.take(Resource::Overhead, bytes)
             .await
@@ -279,7 +283,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         Ok(keeps)
     }
 
-    fn core(&self) -> &Rc<Core> {
+    fn core(&self) -> &Rc<ServerState> {
         self.entry.core()
     }
 

@@ -29,7 +29,7 @@ const CONNECTION_BYTES_MAX: usize = 512;
 
 /// The malformed part of a request. Its label appears in responses and metrics and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum MalformedPart {
     /// The method, the target or the version.
     RequestLine,
     /// A line that does not end in CR LF, or an empty line where the request should start.
@@ -46,16 +46,20 @@ pub enum Doubt {
     Chunk,
 }
 
-impl Doubt {
+/// The released name of [`MalformedPart`].
+#[doc(hidden)]
+pub use MalformedPart as Doubt;
+
+impl MalformedPart {
     /// All variants.
-    pub const ALL: &'static [Doubt] = &[
-        Doubt::RequestLine,
-        Doubt::LineEnd,
-        Doubt::Header,
-        Doubt::Host,
-        Doubt::ContentLength,
-        Doubt::TransferEncoding,
-        Doubt::Chunk,
+    pub const ALL: &'static [MalformedPart] = &[
+        MalformedPart::RequestLine,
+        MalformedPart::LineEnd,
+        MalformedPart::Header,
+        MalformedPart::Host,
+        MalformedPart::ContentLength,
+        MalformedPart::TransferEncoding,
+        MalformedPart::Chunk,
     ];
     /// The labels, in the order of the variants.
     pub const WORDS: &'static [&'static str] = &[
@@ -78,7 +82,7 @@ impl Doubt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeadFault {
     /// The syntax or framing is invalid or ambiguous.
-    Malformed(Doubt),
+    Malformed(MalformedPart),
     /// Too many bytes or header lines.
     TooLarge,
 }
@@ -98,8 +102,10 @@ impl HeadScan {
     pub fn advance(&mut self, bytes: &[u8], bytes_max: usize) -> Result<Option<usize>, HeadFault> {
         if self.scanned == 0 {
             match bytes.first() {
-                Some(b'\r' | b'\n') => return Err(HeadFault::Malformed(Doubt::LineEnd)),
-                Some(b) if !is_token(*b) => return Err(HeadFault::Malformed(Doubt::RequestLine)),
+                Some(b'\r' | b'\n') => return Err(HeadFault::Malformed(MalformedPart::LineEnd)),
+                Some(b) if !is_token(*b) => {
+                    return Err(HeadFault::Malformed(MalformedPart::RequestLine));
+                }
                 _ => {}
             }
         }
@@ -109,7 +115,7 @@ impl HeadScan {
         for lf in memchr::memchr_iter(b'\n', &allowed[from..]) {
             let lf = from + lf;
             if lf == self.line_start || bytes[lf - 1] != b'\r' {
-                return Err(HeadFault::Malformed(Doubt::LineEnd));
+                return Err(HeadFault::Malformed(MalformedPart::LineEnd));
             }
             if lf == self.line_start + 1 {
                 return Ok(Some(lf + 1));
@@ -287,27 +293,28 @@ pub fn parse(head: &[u8], headers_max: usize) -> Result<ParsedHead, HeadFault> {
     let mut request = httparse::Request::new(&mut []);
     match request.parse_with_uninit_headers(head, lines) {
         Ok(httparse::Status::Complete(n)) if n == head.len() => {}
-        Ok(_) => return Err(HeadFault::Malformed(Doubt::LineEnd)),
+        Ok(_) => return Err(HeadFault::Malformed(MalformedPart::LineEnd)),
         Err(error) => {
             use httparse::Error;
             return Err(HeadFault::Malformed(match error {
                 Error::TooManyHeaders => return Err(HeadFault::TooLarge),
-                Error::HeaderName | Error::HeaderValue => Doubt::Header,
-                Error::NewLine => Doubt::LineEnd,
-                Error::Status | Error::Token | Error::Version => Doubt::RequestLine,
+                Error::HeaderName | Error::HeaderValue => MalformedPart::Header,
+                Error::NewLine => MalformedPart::LineEnd,
+                Error::Status | Error::Token | Error::Version => MalformedPart::RequestLine,
             }));
         }
     }
     let (Some(method), Some(path), Some(minor)) = (request.method, request.path, request.version)
     else {
-        return Err(HeadFault::Malformed(Doubt::RequestLine));
+        return Err(HeadFault::Malformed(MalformedPart::RequestLine));
     };
     let version = if minor == 0 {
         Version::Http10
     } else {
         Version::Http11
     };
-    let target = origin_form(path.as_bytes()).ok_or(HeadFault::Malformed(Doubt::RequestLine))?;
+    let target =
+        origin_form(path.as_bytes()).ok_or(HeadFault::Malformed(MalformedPart::RequestLine))?;
     let mut headers = SmallVec::with_capacity(request.headers.len());
     let mut framing = Framing::default();
     for line in request.headers.iter() {
@@ -321,7 +328,7 @@ pub fn parse(head: &[u8], headers_max: usize) -> Result<ParsedHead, HeadFault> {
     // An HTTP/1.0 body without a length ends with the connection. Refuse it rather than treat it as empty.
     let has_body = matches!(method, "POST" | "PUT" | "PATCH");
     if version == Version::Http10 && has_body && framing.length.is_none() {
-        return Err(HeadFault::Malformed(Doubt::ContentLength));
+        return Err(HeadFault::Malformed(MalformedPart::ContentLength));
     }
     Ok(ParsedHead {
         method: Span::within(head, method.as_bytes()),
@@ -385,7 +392,7 @@ impl Framing {
             4 if is("host") => {
                 self.hosts += 1;
                 if !value.iter().all(|b| is_host_byte(*b)) {
-                    return Err(HeadFault::Malformed(Doubt::Host));
+                    return Err(HeadFault::Malformed(MalformedPart::Host));
                 }
             }
             6 if is("expect") => {
@@ -394,12 +401,12 @@ impl Framing {
             10 if is("connection") => {
                 self.connection_bytes += value.len();
                 if self.connection_bytes > CONNECTION_BYTES_MAX {
-                    return Err(HeadFault::Malformed(Doubt::Header));
+                    return Err(HeadFault::Malformed(MalformedPart::Header));
                 }
                 for token in value.split(|b| *b == b',') {
                     self.connection_names += 1;
                     if self.connection_names > CONNECTION_NAMES_MAX {
-                        return Err(HeadFault::Malformed(Doubt::Header));
+                        return Err(HeadFault::Malformed(MalformedPart::Header));
                     }
                     let token = token.trim_ascii();
                     self.close |= token.eq_ignore_ascii_case(b"close");
@@ -407,15 +414,16 @@ impl Framing {
                 }
             }
             14 if is("content-length") => {
-                let length = decimal(value).ok_or(HeadFault::Malformed(Doubt::ContentLength))?;
+                let length =
+                    decimal(value).ok_or(HeadFault::Malformed(MalformedPart::ContentLength))?;
                 if self.length.replace(length).is_some() {
-                    return Err(HeadFault::Malformed(Doubt::ContentLength));
+                    return Err(HeadFault::Malformed(MalformedPart::ContentLength));
                 }
             }
             17 if is("transfer-encoding") => {
                 let once = !std::mem::replace(&mut self.chunked, true);
                 if !once || version == Version::Http10 || !value.eq_ignore_ascii_case(b"chunked") {
-                    return Err(HeadFault::Malformed(Doubt::TransferEncoding));
+                    return Err(HeadFault::Malformed(MalformedPart::TransferEncoding));
                 }
             }
             _ => {}
@@ -426,8 +434,8 @@ impl Framing {
     fn decide(&self, version: Version) -> Result<BodyFraming, HeadFault> {
         let host_ok = self.hosts == 1 || (self.hosts == 0 && version == Version::Http10);
         match (host_ok, self.length, self.chunked) {
-            (false, ..) => Err(HeadFault::Malformed(Doubt::Host)),
-            (true, Some(_), true) => Err(HeadFault::Malformed(Doubt::TransferEncoding)),
+            (false, ..) => Err(HeadFault::Malformed(MalformedPart::Host)),
+            (true, Some(_), true) => Err(HeadFault::Malformed(MalformedPart::TransferEncoding)),
             (true, None, true) => Ok(BodyFraming::Chunked),
             (true, length, false) => Ok(BodyFraming::Length(length.unwrap_or(0))),
         }

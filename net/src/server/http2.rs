@@ -24,10 +24,10 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{http, rt};
 
-use super::account::{Activity, Held, Layer, Resource};
-use super::core::{Entry, Phase, Signal};
-use super::head::{self, BodyFraming, Doubt, Head, HeadFault, ParsedHead};
+use super::account::{Activity, Layer, Resource, ResourceGuard};
+use super::head::{self, BodyFraming, Head, HeadFault, MalformedPart, ParsedHead};
 use super::request::HeadLimit;
+use super::state::{Entry, Phase, Signal};
 use super::{Handler, HeadDecision, Refusal, Request, Response};
 use crate::hyper_io::HyperIo;
 
@@ -221,7 +221,7 @@ impl<H> Drop for HandledStream<'_, H> {
 struct NewStream<H> {
     open: OpenStream<H>,
     /// Shared with the handler's task, which can outlast the stream.
-    held: Rc<Held>,
+    held: Rc<ResourceGuard>,
     head: Option<Bytes>,
     body: Incoming,
     is_head_method: bool,
@@ -239,7 +239,7 @@ impl<H: Handler> NewStream<H> {
         let is_head_method = parts.method == http::Method::HEAD;
         let head = head_bytes(&parts);
         streams.entry.held.note_buffered(RESPONSE_BYTES);
-        let held = Held::stream(&streams.entry.held);
+        let held = ResourceGuard::stream(&streams.entry.held);
         held.begin(Activity::Transfer);
         held.request(
             Resource::Overhead,
@@ -268,7 +268,7 @@ fn refuse<H: Handler>(streams: &Streams<H>, refusal: Refusal) -> Response {
 async fn answer<H: Handler>(mut stream: NewStream<H>) -> http::Response<Full<Bytes>> {
     let streams = &stream.open.0;
     let outcome = exchange(streams, stream.head.take(), &mut stream.body, &stream.held).await;
-    stream.held.release_body();
+    stream.held.free_body();
     // NOTE: responding before the body has ended resets the stream, and some clients (curl 7.88) then
     // report an error in place of the status. A client that sent `Expect` waits for an early response.
     if !stream.body.is_end_stream()
@@ -288,10 +288,10 @@ async fn exchange<H: Handler>(
     streams: &Rc<Streams<H>>,
     head: Option<Bytes>,
     body: &mut Incoming,
-    held: &Rc<Held>,
+    held: &Rc<ResourceGuard>,
 ) -> Result<Response, Refusal> {
     let core = streams.entry.core();
-    let head = head.ok_or(Refusal::Malformed(Doubt::Header))?;
+    let head = head.ok_or(Refusal::Malformed(MalformedPart::Header))?;
     let report = |refusal| core.report_unreadable(&*streams.handler, &head, streams.peer, refusal);
     let too_large = |limit| {
         report(Refusal::HeadTooLarge);
@@ -303,9 +303,9 @@ async fn exchange<H: Handler>(
     }
     let mut parsed = match head::parse(&head, core.limits.headers_max) {
         Ok(parsed) => parsed,
-        Err(HeadFault::Malformed(doubt)) => {
-            report(Refusal::Malformed(doubt));
-            return Err(Refusal::Malformed(doubt));
+        Err(HeadFault::Malformed(part)) => {
+            report(Refusal::Malformed(part));
+            return Err(Refusal::Malformed(part));
         }
         Err(HeadFault::TooLarge) => return too_large(HeadLimit::Headers(core.limits.headers_max)),
     };
@@ -366,7 +366,7 @@ async fn handle<H: Handler>(
     streams: &Rc<Streams<H>>,
     request: Request,
     admitted: H::Admitted,
-    held: Rc<Held>,
+    held: Rc<ResourceGuard>,
 ) -> Option<Response> {
     let _handled = HandledStream::new(streams);
     held.begin(Activity::Handling);
@@ -393,7 +393,7 @@ async fn collect<H>(
     body: &mut Incoming,
     parsed: &ParsedHead,
     bytes_max: u64,
-    held: &Held,
+    held: &ResourceGuard,
 ) -> Result<Bytes, Refusal> {
     let too_large = Refusal::BodyTooLarge { limit: bytes_max };
     if let BodyFraming::Length(length) = parsed.body

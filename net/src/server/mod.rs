@@ -14,7 +14,6 @@ mod buffers;
 pub mod chunked;
 mod clock;
 mod connection;
-mod core;
 mod gauges;
 pub(crate) mod group;
 pub mod head;
@@ -23,13 +22,16 @@ mod limits;
 pub mod proxy;
 pub(crate) mod request;
 mod response;
+mod state;
 mod table;
 mod transport;
 
 pub use accept::{ManualClock, Server, StopReport, serve_stream};
 pub use gauges::{Counter, Gauges};
 pub use group::ServerGroup;
-pub use head::{Doubt, Head, Version};
+#[doc(hidden)]
+pub use head::Doubt;
+pub use head::{Head, MalformedPart, Version};
 pub use limits::{Limits, LimitsError};
 pub use request::{Handler, HeadDecision, Refusal, Request};
 pub use response::{Body, HeaderValue, InlineBody, Response};

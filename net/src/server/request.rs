@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 
 use super::Response;
-use super::head::{self, Doubt, Head, ParsedHead};
+use super::head::{self, Head, MalformedPart, ParsedHead};
 
 /// A complete request. The head and body are slices of the receive buffer, not copies.
 pub struct Request {
@@ -63,7 +63,7 @@ pub enum HeadDecision<A> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// 400: the syntax or framing is invalid or ambiguous. The connection closes.
-    Malformed(Doubt),
+    Malformed(MalformedPart),
     /// 431: the head has too many lines or bytes. The connection closes.
     HeadTooLarge,
     /// 413: the body is over this limit. The connection closes.

@@ -11,9 +11,9 @@ use ankusa_ring::TcpStream;
 use futures_lite::AsyncReadExt;
 
 use super::account::{Layer, Metered};
-use super::core::{Entry, Phase};
 use super::proxy::{self, HeaderError, Parsed, TrustedProxies};
 use super::request::Unserved;
+use super::state::{Entry, Phase};
 use super::{Handler, connection, http2};
 use crate::paced::Paced;
 use crate::tls::{ALPN_HTTP2, CurrentIdentity};

@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ankusa_net::server::{Doubt, Response};
+use ankusa_net::server::{MalformedPart, Response};
 use ankusa_wal::{Disk, HookId, Host, TaskClass};
 
 use super::acceptor::Acceptor;
@@ -62,7 +62,7 @@ pub trait Observer {
     /// metric label.
     fn refused(&self, reason: &'static str);
     /// A request was refused as malformed. `doubt` names the invalid part.
-    fn malformed(&self, doubt: Doubt);
+    fn malformed(&self, doubt: MalformedPart);
     /// A duplicate's body differed from that of the original hook.
     fn mismatched(&self);
     /// The details of a call to [`Observer::mismatched`]. Not offered to other crates.

@@ -4,7 +4,7 @@
 //! hold integers, and a family's scale converts them to the unit in its name. For example, seconds are stored
 //! as microseconds or milliseconds. Pure.
 
-use ankusa_net::server::Doubt;
+use ankusa_net::server::MalformedPart;
 
 use super::histogram::BUCKETS_COUNT;
 
@@ -237,7 +237,7 @@ families! {
         "Time from receiving the complete request to the response.";
     IngestRefused "ankusa_ingest_refused_total" Counter, [Words("reason", RefusedReason::WORDS)], false,
         "Requests rejected before a source processed them, by reason.";
-    IngestMalformed "ankusa_ingest_malformed_total" Counter, [Words("reason", Doubt::WORDS)], false,
+    IngestMalformed "ankusa_ingest_malformed_total" Counter, [Words("reason", MalformedPart::WORDS)], false,
         "Malformed HTTP requests, by reason.";
     IngestBodyBytes "ankusa_ingest_body_bytes" GaugeSum(Whole), [], false,
         "Bytes of request bodies held in memory.";

@@ -32,7 +32,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use ankusa_net::server::Doubt;
+use ankusa_net::server::MalformedPart;
 
 pub use families::{
     BackupResult, DeliveryResult, Half, IngestOutcome, IntakeClass, IntakeRefusal, Metric,
@@ -313,7 +313,7 @@ impl CoreMetrics {
     }
 
     /// Counts a request refused as malformed.
-    pub fn malformed(&self, doubt: Doubt) {
+    pub fn malformed(&self, doubt: MalformedPart) {
         self.add_at(Metric::IngestMalformed, doubt as usize, 1);
     }
 

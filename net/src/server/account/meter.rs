@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use futures_lite::io::{AsyncRead, AsyncWrite};
 
 use super::turns::Turn;
-use super::{Hold, Resource};
+use super::{Resource, ResourceUse};
 
 /// The memory that one protocol adds to a connection.
 pub(in crate::server) struct Layer {
@@ -48,7 +48,7 @@ pub(super) struct Meter {
     is_silent: Cell<bool>,
 }
 
-impl Hold {
+impl ResourceUse {
     pub(in crate::server) fn add_layer(&self, layer: &Layer) {
         (self.meter.growth_left).update(|left| left + layer.buffer_bytes_max);
         self.request(Resource::Overhead, layer.fixed_bytes);
@@ -88,11 +88,11 @@ impl Hold {
 /// The socket of a connection. Its task must end when the hold is dropped, because reads are then pending.
 pub(in crate::server) struct Metered<S> {
     stream: S,
-    hold: Rc<Hold>,
+    hold: Rc<ResourceUse>,
 }
 
 impl<S> Metered<S> {
-    pub(in crate::server) fn new(stream: S, hold: &Rc<Hold>) -> Metered<S> {
+    pub(in crate::server) fn new(stream: S, hold: &Rc<ResourceUse>) -> Metered<S> {
         hold.add_layer(&Layer::HTTP1);
         let hold = Rc::clone(hold);
         Metered { stream, hold }

@@ -6,9 +6,9 @@
 
 pub(crate) mod clients;
 mod grace;
-mod hold;
 mod meter;
 mod order;
+mod resource_use;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -26,10 +26,10 @@ use std::time::{Duration, Instant};
 use futures_lite::FutureExt;
 
 use grace::Grace;
-pub(super) use hold::{Held, Hold};
 pub(super) use meter::{Layer, Metered};
 pub(super) use order::Activity;
 use order::{Rank, Shortage};
+pub(super) use resource_use::{ResourceGuard, ResourceUse};
 use totals::Peer;
 pub(super) use totals::Totals;
 use turns::Turns;
@@ -79,7 +79,7 @@ pub(super) struct Account {
     limits: [u64; Resource::COUNT],
     gauges: Arc<Gauges>,
     observer: Observer,
-    holds: RefCell<Table<Rc<Hold>>>,
+    holds: RefCell<Table<Rc<ResourceUse>>>,
     turns: Turns,
     grace: RefCell<Grace>,
     now_ms: Cell<u64>,
@@ -149,7 +149,7 @@ impl Account {
         }
     }
 
-    fn count_drop(&self, hold: &Hold, resource: Resource) {
+    fn count_drop(&self, hold: &ResourceUse, resource: Resource) {
         let cause = match resource {
             Resource::Bodies => Unserved::BodyMemory,
             Resource::Overhead => Unserved::ConnectionMemory,
@@ -180,7 +180,7 @@ impl Account {
     /// The indexes of the connections that make room for a new one. If there are none, it must wait.
     pub(super) fn connections_to_close<'a>(
         &self,
-        connections: impl Iterator<Item = (usize, &'a Rc<Hold>)>,
+        connections: impl Iterator<Item = (usize, &'a Rc<ResourceUse>)>,
     ) -> Vec<usize> {
         let resource = Resource::Connections;
         let shortage = Shortage {
@@ -264,7 +264,7 @@ impl Account {
     /// Serves verified clients first, and then those that hold the least.
     fn grant(&self, resource: Resource) {
         let holds = self.holds.borrow();
-        let is_waiting = |hold: &&Rc<Hold>| hold.wants(resource) && !hold.is_dropped();
+        let is_waiting = |hold: &&Rc<ResourceUse>| hold.wants(resource) && !hold.is_dropped();
         let mut waiting = Vec::from_iter(holds.values().filter(is_waiting));
         waiting.sort_by_cached_key(|hold| {
             let client = (!hold.is_client_verified(), hold.client_amount(resource));

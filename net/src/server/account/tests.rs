@@ -47,15 +47,15 @@ impl Port {
         }
     }
 
-    fn upload(&self, core: usize, client: u8, resource: Resource, bytes: u64) -> Held {
-        let held = Held::connection(&self.cores[core], address(client));
+    fn upload(&self, core: usize, client: u8, resource: Resource, bytes: u64) -> ResourceGuard {
+        let held = ResourceGuard::connection(&self.cores[core], address(client));
         held.begin(Activity::Transfer);
         held.request(resource, bytes);
         held
     }
 
     fn verify(&self, client: u8) {
-        Held::connection(&self.cores[0], address(client)).set_verified(address(client));
+        ResourceGuard::connection(&self.cores[0], address(client)).set_verified(address(client));
     }
 
     fn advance(&self, ms: u64) {
@@ -63,7 +63,7 @@ impl Port {
     }
 
     /// Runs rounds and ends the dropped work. Returns its clients.
-    fn settle(&self, work: &mut Vec<Held>) -> Vec<IpAddr> {
+    fn settle(&self, work: &mut Vec<ResourceGuard>) -> Vec<IpAddr> {
         let mut dropped = Vec::new();
         for core in self.cores.iter().cycle().take(self.cores.len() * 8) {
             core.round();
@@ -122,7 +122,7 @@ fn a_request_in_the_handler_is_awaited_for_a_limited_time() {
     assert!(port.settle(&mut work).is_empty());
     port.advance(1);
     assert_eq!(port.settle(&mut work), [address(2)]);
-    work[0].release_body();
+    work[0].free_body();
     assert!(port.settle(&mut work).is_empty());
     assert!(!work[1].wants(Resource::Bodies));
 }
@@ -131,7 +131,7 @@ fn a_request_in_the_handler_is_awaited_for_a_limited_time() {
 fn uploads_at_the_connection_limit_are_dropped_only_if_their_client_stays_unverified() {
     for (is_verified, expected) in [(true, vec![]), (false, vec![1])] {
         let port = Port::new(1);
-        let mut work = vec![Held::connection(&port.cores[0], address(PROVIDER))];
+        let mut work = vec![ResourceGuard::connection(&port.cores[0], address(PROVIDER))];
         work.extend((0..7).map(|_| port.upload(0, 1, Resource::Bodies, 1)));
         port.verify(PROVIDER);
         let victims = || {
@@ -169,7 +169,7 @@ fn few_connections_of_an_unverified_client_read_in_one_pass() {
     let port = Port::with_overhead_limit(1, u64::MAX);
     port.verify(PROVIDER);
     for (client, readers) in [(1, [4, 8, 8]), (PROVIDER, [100; 3])] {
-        let holds = [(); 100].map(|()| Held::connection(&port.cores[0], address(client)));
+        let holds = [(); 100].map(|()| ResourceGuard::connection(&port.cores[0], address(client)));
         let mut sockets = holds.each_ref().map(|held| Metered::new(repeat(0), held));
         for expected in readers {
             let reads = sockets
@@ -185,7 +185,7 @@ fn few_connections_of_an_unverified_client_read_in_one_pass() {
 fn accepts_wait_for_a_long_queue_of_reads_within_the_budget() {
     let port = Port::with_overhead_limit(1, u64::MAX);
     let core = &port.cores[0];
-    let holds = [(); 40].map(|()| Held::connection(core, address(1)));
+    let holds = [(); 40].map(|()| ResourceGuard::connection(core, address(1)));
     holds.iter().for_each(|held| core.turns.enqueue(held));
     assert!(core.delays_accept());
     port.advance(3_000);

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 
-use super::Hold;
+use super::ResourceUse;
 
 /// The connections of a client that do not queue.
 pub(super) const FREE_CONNECTIONS: u64 = 4;
@@ -51,12 +51,12 @@ impl Turn {
 /// The queue of one core. It has at most one entry per connection.
 #[derive(Default)]
 pub(super) struct Turns {
-    queue: RefCell<VecDeque<Weak<Hold>>>,
+    queue: RefCell<VecDeque<Weak<ResourceUse>>>,
     runner: Cell<Option<Waker>>,
 }
 
 impl Turns {
-    pub(super) fn enqueue(&self, hold: &Rc<Hold>) {
+    pub(super) fn enqueue(&self, hold: &Rc<ResourceUse>) {
         if hold.is_client_verified() {
             return hold.turn.set(Turn::Free);
         }

@@ -14,9 +14,9 @@ use futures_lite::io::{AsyncRead, AsyncWrite};
 use super::{Connection, End, Stop};
 use crate::server::account::Resource;
 use crate::server::chunked::{ChunkDecoder, ChunkFault};
-use crate::server::core::{Phase, Signal};
-use crate::server::head::{self, BodyFraming, Doubt, HeadScan, ParsedHead};
+use crate::server::head::{self, BodyFraming, HeadScan, MalformedPart, ParsedHead};
 use crate::server::request::HeadLimit;
+use crate::server::state::{Phase, Signal};
 use crate::server::{Handler, Refusal};
 
 /// Size limit of one read of a large body.
@@ -103,7 +103,9 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         let total = usize::try_from(length)
             .ok()
             .and_then(|n| n.checked_add(head_len));
-        let total = total.ok_or(Stop::Refuse(Refusal::Malformed(Doubt::ContentLength)))?;
+        let total = total.ok_or(Stop::Refuse(Refusal::Malformed(
+            MalformedPart::ContentLength,
+        )))?;
         let is_here = self.buffer.len() >= total;
         if !(is_here && self.entry.held.try_take_whole_body(length)) {
             self.begin_body(client);
@@ -176,7 +178,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
             let fed = decoder.feed(&self.buffer, |run| body.extend_from_slice(run));
             let taken = fed.map_err(|fault| {
                 Stop::Refuse(match fault {
-                    ChunkFault::Malformed => Refusal::Malformed(Doubt::Chunk),
+                    ChunkFault::Malformed => Refusal::Malformed(MalformedPart::Chunk),
                     ChunkFault::TooLarge => Refusal::BodyTooLarge { limit: bytes_max },
                 })
             })?;

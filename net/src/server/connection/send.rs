@@ -9,8 +9,8 @@ use bytes::BytesMut;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 
 use super::{Connection, End};
-use crate::server::core::{Phase, Signal};
 use crate::server::response::{ConnectionHeader, Encoding};
+use crate::server::state::{Phase, Signal};
 use crate::server::{Handler, Response};
 
 impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
@@ -83,7 +83,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
     /// data would reset the connection, possibly before the client has read the response.
     pub(super) async fn linger(&mut self) {
         self.buffer = BytesMut::new();
-        self.entry.held.release_body();
+        self.entry.held.free_body();
         self.entry.enter(Phase::Draining);
         if poll_fn(|cx| self.poll_end(cx)).await.is_err() {
             return;

@@ -15,7 +15,7 @@ impl Handler for Nothing {
     }
 
     async fn handle(&self, _: Request, (): ()) -> Response {
-        self.refusal(Refusal::Malformed(crate::server::Doubt::Host))
+        self.refusal(Refusal::Malformed(crate::server::MalformedPart::Host))
     }
 
     fn refusal(&self, _: Refusal) -> Response {

@@ -34,64 +34,79 @@ fn framing(head: &str) -> Result<BodyFraming, HeadFault> {
             Ok(parsed.body)
         }
         Ok(None) => panic!("not ended: {head:?}"),
-        // Another test checks the specific `Doubt`.
+        // Another test checks the specific `MalformedPart`.
         Err(HeadFault::Malformed(_)) => BAD,
         Err(fault) => Err(fault),
     }
 }
 
-const BAD: Result<BodyFraming, HeadFault> = Err(HeadFault::Malformed(Doubt::Header));
+const BAD: Result<BodyFraming, HeadFault> = Err(HeadFault::Malformed(MalformedPart::Header));
 
 #[test]
 fn what_is_in_doubt_has_a_word() {
     let line = "POST /x HTTP/1.1\r\n";
     let rows = [
-        ("\x16\x03\x01".to_string(), Doubt::RequestLine),
+        ("\x16\x03\x01".to_string(), MalformedPart::RequestLine),
         (
             "POST /x HTTP/1.2\r\nHost: a\r\n\r\n".into(),
-            Doubt::RequestLine,
+            MalformedPart::RequestLine,
         ),
         (
             "POST x HTTP/1.1\r\nHost: a\r\n\r\n".into(),
-            Doubt::RequestLine,
+            MalformedPart::RequestLine,
         ),
-        ("hello\r\n\r\n".into(), Doubt::RequestLine),
-        ("POST /x HTTP/1.1\nHost: a\r\n\r\n".into(), Doubt::LineEnd),
-        ("\r\n".into(), Doubt::LineEnd),
-        (format!("{line}Host: a\r\nX : y\r\n\r\n"), Doubt::Header),
-        (format!("{line}Host: a\r\nX: \0\r\n\r\n"), Doubt::Header),
+        ("hello\r\n\r\n".into(), MalformedPart::RequestLine),
+        (
+            "POST /x HTTP/1.1\nHost: a\r\n\r\n".into(),
+            MalformedPart::LineEnd,
+        ),
+        ("\r\n".into(), MalformedPart::LineEnd),
+        (
+            format!("{line}Host: a\r\nX : y\r\n\r\n"),
+            MalformedPart::Header,
+        ),
+        (
+            format!("{line}Host: a\r\nX: \0\r\n\r\n"),
+            MalformedPart::Header,
+        ),
         (
             format!("{line}Host: a\r\nX: y\r\n z\r\n\r\n"),
-            Doubt::Header,
+            MalformedPart::Header,
         ),
-        (format!("{line}\r\n"), Doubt::Host),
-        (format!("{line}Host: a\r\nHost: a\r\n\r\n"), Doubt::Host),
-        (format!("{line}Host: a b\r\n\r\n"), Doubt::Host),
+        (format!("{line}\r\n"), MalformedPart::Host),
+        (
+            format!("{line}Host: a\r\nHost: a\r\n\r\n"),
+            MalformedPart::Host,
+        ),
+        (format!("{line}Host: a b\r\n\r\n"), MalformedPart::Host),
         (
             format!("{line}Host: a\r\nContent-Length: +1\r\n\r\n"),
-            Doubt::ContentLength,
+            MalformedPart::ContentLength,
         ),
-        ("POST /x HTTP/1.0\r\n\r\n".into(), Doubt::ContentLength),
+        (
+            "POST /x HTTP/1.0\r\n\r\n".into(),
+            MalformedPart::ContentLength,
+        ),
         (
             format!("{line}Host: a\r\nContent-Length: 1\r\nContent-Length: 1\r\n\r\n"),
-            Doubt::ContentLength,
+            MalformedPart::ContentLength,
         ),
         (
             format!("{line}Host: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n"),
-            Doubt::TransferEncoding,
+            MalformedPart::TransferEncoding,
         ),
         (
             format!("{line}Host: a\r\nTransfer-Encoding: gzip\r\n\r\n"),
-            Doubt::TransferEncoding,
+            MalformedPart::TransferEncoding,
         ),
     ];
-    for (head, doubt) in rows {
-        let expected = Err(HeadFault::Malformed(doubt));
+    for (head, part) in rows {
+        let expected = Err(HeadFault::Malformed(part));
         assert_eq!(read(head.as_bytes()), expected, "{head:?}");
         assert_eq!(read_bytewise(head.as_bytes()), expected, "{head:?}");
     }
-    for (i, doubt) in Doubt::ALL.iter().enumerate() {
-        assert_eq!((*doubt as usize, doubt.word()), (i, Doubt::WORDS[i]));
+    for (i, part) in MalformedPart::ALL.iter().enumerate() {
+        assert_eq!((*part as usize, part.word()), (i, MalformedPart::WORDS[i]));
     }
 }
 
@@ -296,7 +311,7 @@ fn a_bare_lf_is_refused_as_soon_as_it_comes() {
     // What cannot be the start of a request is refused at its first byte.
     assert_eq!(
         read(b"\x16\x03\x01"),
-        Err(HeadFault::Malformed(Doubt::RequestLine))
+        Err(HeadFault::Malformed(MalformedPart::RequestLine))
     );
 }
 
@@ -415,7 +430,7 @@ fn connection_names_a_few_headers_at_most() {
         let expected = if is_taken {
             Ok(true)
         } else {
-            Err(HeadFault::Malformed(Doubt::Header))
+            Err(HeadFault::Malformed(MalformedPart::Header))
         };
         assert_eq!(end, expected, "{:.80}", lines);
     };

@@ -51,11 +51,11 @@ fn serve(queued: &[Vec<Request>], is_provider_verified: bool) -> u64 {
         Box::new(|_, _, _| {}),
     );
     if is_provider_verified {
-        Held::connection(&account, address(PROVIDER)).set_verified(address(PROVIDER));
+        ResourceGuard::connection(&account, address(PROVIDER)).set_verified(address(PROVIDER));
     }
     let mut queue = VecDeque::from(queued.concat());
     let mut hooks_left = queue.iter().filter(|request| request.is_hook).count();
-    let mut open: Vec<(Held, Request)> = Vec::new();
+    let mut open: Vec<(ResourceGuard, Request)> = Vec::new();
     while hooks_left > 0 {
         while let Some(&request) = queue.front() {
             if open.len() == CONNECTIONS {
@@ -67,7 +67,7 @@ fn serve(queued: &[Vec<Request>], is_provider_verified: bool) -> u64 {
                 held.drop_for(Resource::Connections);
                 assert!(!victim.is_hook, "dropped at {} ms", account.now_ms.get());
             }
-            let held = Held::connection(&account, request.address);
+            let held = ResourceGuard::connection(&account, request.address);
             held.begin(request.activity);
             open.push((held, request));
             queue.pop_front();

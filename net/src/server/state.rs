@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 
-use super::account::{Account, Activity, Held, Hold, Resource};
+use super::account::{Account, Activity, Resource, ResourceGuard, ResourceUse};
 use super::buffers::Buffers;
 use super::clock::Clock;
 use super::group::Member;
@@ -33,7 +33,7 @@ const STOPPING_DRAIN_MS: u64 = 500;
 /// How long a stopping server waits for the rest of a request. A slower client has to retry.
 const STOPPING_RECEIVE_MS: u64 = 5_000;
 
-pub(super) struct Core {
+pub(super) struct ServerState {
     pub(super) limits: Limits,
     pub(super) transport: Transport,
     pub(super) member: Option<Arc<Member>>,
@@ -92,7 +92,7 @@ pub(super) struct Slot {
     signal: Cell<Signal>,
     /// While the connection is idle and keeps the state of a request: the time at which to free it.
     rest_at_ms: Cell<Option<u64>>,
-    hold: Rc<Hold>,
+    hold: Rc<ResourceUse>,
 }
 
 impl Slot {
@@ -144,8 +144,12 @@ impl Slot {
     }
 }
 
-impl Core {
-    pub(super) fn new(limits: Limits, transport: Transport, handler: Rc<impl Handler>) -> Core {
+impl ServerState {
+    pub(super) fn new(
+        limits: Limits,
+        transport: Transport,
+        handler: Rc<impl Handler>,
+    ) -> ServerState {
         let gauges = Arc::<Gauges>::default();
         let totals = transport
             .group
@@ -154,7 +158,7 @@ impl Core {
         let observer = Box::new(move |cause, client, is_verified| {
             handler.unserved(cause, client, is_verified)
         });
-        Core {
+        ServerState {
             account: Account::new(
                 totals.unwrap_or_default(),
                 &limits,
@@ -232,7 +236,7 @@ impl Core {
 
     /// Adds a connection to the table.
     pub(super) fn open(self: &Rc<Self>, peer: IpAddr) -> Entry {
-        let held = Held::connection(&self.account, peer);
+        let held = ResourceGuard::connection(&self.account, peer);
         let slot = Rc::new(Slot {
             opened_ms: self.clock.now_ms(),
             phase: Cell::new(Phase::Idle),
@@ -396,14 +400,14 @@ impl Core {
 
 /// A connection's entry in the table. Dropping it releases all that the connection holds.
 pub(super) struct Entry {
-    core: Rc<Core>,
+    core: Rc<ServerState>,
     pub(super) slot: Rc<Slot>,
     at: usize,
-    pub(super) held: Held,
+    pub(super) held: ResourceGuard,
 }
 
 impl Entry {
-    pub(super) fn core(&self) -> &Rc<Core> {
+    pub(super) fn core(&self) -> &Rc<ServerState> {
         &self.core
     }
 

@@ -19,10 +19,10 @@ use crate::server::request::Unserved;
 /// How often a connection renews the verified status of its client.
 const RENEWAL_MS: u64 = 60_000;
 
-pub(in crate::server) struct Hold {
+pub(in crate::server) struct ResourceUse {
     pub(super) account: Rc<Account>,
     /// For a stream, its connection.
-    connection: Option<Rc<Hold>>,
+    connection: Option<Rc<ResourceUse>>,
     pub(super) address: Cell<IpAddr>,
     pub(super) client: Cell<Client>,
     used: [Cell<u64>; Resource::COUNT],
@@ -47,23 +47,23 @@ pub(in crate::server) struct Hold {
     waker: RefCell<Option<Waker>>,
 }
 
-/// The owner of a [`Hold`]. Dropping it releases everything.
-pub(in crate::server) struct Held {
-    hold: Rc<Hold>,
+/// The owner of a [`ResourceUse`]. Dropping it releases everything.
+pub(in crate::server) struct ResourceGuard {
+    hold: Rc<ResourceUse>,
     index: usize,
 }
 
-impl Held {
-    pub(in crate::server) fn connection(account: &Rc<Account>, peer: IpAddr) -> Held {
-        let held = Held::new(account, peer, account.totals.clients.client(peer), None);
+impl ResourceGuard {
+    pub(in crate::server) fn connection(account: &Rc<Account>, peer: IpAddr) -> ResourceGuard {
+        let held = ResourceGuard::new(account, peer, account.totals.clients.client(peer), None);
         held.used[Resource::Connections as usize].set(1);
         (account.totals.clients).add(held.client.get(), Resource::Connections, 1);
         held.queue_if_many();
         held
     }
 
-    pub(in crate::server) fn stream(connection: &Rc<Hold>) -> Held {
-        Held::new(
+    pub(in crate::server) fn stream(connection: &Rc<ResourceUse>) -> ResourceGuard {
+        ResourceGuard::new(
             &connection.account,
             connection.address.get(),
             connection.client.get(),
@@ -75,9 +75,9 @@ impl Held {
         account: &Rc<Account>,
         address: IpAddr,
         client: Client,
-        connection: Option<Rc<Hold>>,
-    ) -> Held {
-        let hold = Rc::new(Hold {
+        connection: Option<Rc<ResourceUse>>,
+    ) -> ResourceGuard {
+        let hold = Rc::new(ResourceUse {
             account: Rc::clone(account),
             connection,
             address: Cell::new(address),
@@ -99,30 +99,30 @@ impl Held {
             waker: RefCell::new(None),
         });
         let index = account.holds.borrow_mut().insert(Rc::clone(&hold));
-        Held { hold, index }
+        ResourceGuard { hold, index }
     }
 }
 
-impl Deref for Held {
-    type Target = Rc<Hold>;
+impl Deref for ResourceGuard {
+    type Target = Rc<ResourceUse>;
 
     #[inline]
-    fn deref(&self) -> &Rc<Hold> {
+    fn deref(&self) -> &Rc<ResourceUse> {
         &self.hold
     }
 }
 
-impl Drop for Held {
+impl Drop for ResourceGuard {
     fn drop(&mut self) {
-        self.release_body();
-        self.release(Resource::Overhead);
-        self.release(Resource::Connections);
+        self.free_body();
+        self.free(Resource::Overhead);
+        self.free(Resource::Connections);
         self.waker.take();
         self.account.holds.borrow_mut().remove(self.index);
     }
 }
 
-impl Hold {
+impl ResourceUse {
     /// Stores the waker of the task. The task is always the same, so this rarely clones.
     #[inline]
     pub(in crate::server) fn park(&self, cx: &Context<'_>) {
@@ -154,7 +154,7 @@ impl Hold {
     }
 
     #[inline]
-    fn own_connection(&self) -> &Hold {
+    fn own_connection(&self) -> &ResourceUse {
         self.connection.as_deref().unwrap_or(self)
     }
 
@@ -194,7 +194,7 @@ impl Hold {
         let clients = &self.account.totals.clients;
         let now_ms = self.account.now_ms.get();
         self.dropped.set(None);
-        self.release(Resource::Overhead);
+        self.free(Resource::Overhead);
         if address != self.address.get() {
             clients.set_verified(clients.client(address), now_ms);
         }
@@ -290,10 +290,9 @@ impl Hold {
         let pool = totals.pool(resource);
         totals.clients.add(self.client.get(), resource, bytes);
         // Only a verified client may overtake those that wait.
-        let unclaimed = (self.account.limit(resource)).saturating_sub(pool.wanted.load(Relaxed));
+        let unwanted = (self.account.limit(resource)).saturating_sub(pool.wanted.load(Relaxed));
         let with_reserve = self.account.limit_with_reserve(resource);
-        if pool.take(bytes, unclaimed)
-            || self.is_client_verified() && pool.take(bytes, with_reserve)
+        if pool.take(bytes, unwanted) || self.is_client_verified() && pool.take(bytes, with_reserve)
         {
             return self.add_used(resource, bytes);
         }
@@ -367,17 +366,17 @@ impl Hold {
     }
 
     /// Releases the body. If that is why the work was dropped, it may now send its response in the usual way.
-    pub(in crate::server) fn release_body(&self) {
+    pub(in crate::server) fn free_body(&self) {
         self.account
             .give_back(Resource::Bodies, self.whole_body.take());
-        self.release(Resource::Bodies);
+        self.free(Resource::Bodies);
         if self.dropped.get() == Some(Resource::Bodies) {
             self.dropped.set(None);
         }
     }
 
     #[inline]
-    fn release(&self, resource: Resource) {
+    fn free(&self, resource: Resource) {
         if let amount @ 1.. = self.amount(resource) {
             (self.account.totals.clients).subtract(self.client.get(), resource, amount);
             self.stop_waiting(resource);

@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -55,7 +56,6 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
     peer: SocketAddr,
 ) {
     let core = Rc::clone(entry.core());
-    let slot = Rc::clone(&entry.slot);
     entry.held.add_layer(&Layer::HTTP2);
     let streams = Rc::new(Streams {
         entry,
@@ -89,33 +89,11 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
         .max_header_list_size(core.limits.head_bytes_max as u32)
         .max_send_buf_size(SEND_BYTES_MAX)
         .serve_connection(HyperIo::new(&mut stream), service);
-    let mut connection = Box::pin(connection);
-    let mut sent_goaway = false;
-    let end = poll_fn(|cx| {
-        if slot.signal() == Signal::Expired {
-            return Poll::Ready(None);
-        }
-        slot.park(cx);
-        streams.entry.held.set_read_budget(Some(READ_BYTES_MAX));
-        let polled = connection.as_mut().poll(cx).map(Some);
-        if slot.signal() == Signal::Dropped && streams.handling.get() == 0 {
-            return Poll::Ready(None);
-        }
-        let must_close =
-            streams.is_closing.get() || slot.signal() == Signal::Close || core.is_stopping();
-        if must_close && !sent_goaway && polled.is_pending() {
-            sent_goaway = true;
-            streams.is_closing.set(true);
-            connection.as_mut().graceful_shutdown();
-            if streams.open.get() == 0 {
-                streams.enter_without_streams();
-            }
-            cx.waker().wake_by_ref();
-        }
-        polled
-    })
-    .await;
-    drop(connection);
+    let end = streams
+        .drive(Box::pin(connection), |connection| {
+            connection.graceful_shutdown()
+        })
+        .await;
     streams.entry.held.set_read_budget(None);
     let Some(end) = end else { return };
     if let Err(error) = end {
@@ -129,7 +107,7 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
         stream.close().await?;
         copy(stream.take(core.limits.drain_bytes_max), sink()).await
     };
-    slot.until_signal(linger).await;
+    streams.entry.slot.until_signal(linger).await;
 }
 
 /// State shared by the streams of a connection.
@@ -147,6 +125,42 @@ struct Streams<H> {
 }
 
 impl<H> Streams<H> {
+    /// Polls hyper's `connection` until it ends. Returns `None` if it has timed out or was dropped at a limit.
+    /// `send_goaway` tells the client to start no further stream, and lets the open ones finish.
+    async fn drive<C: Future>(
+        &self,
+        mut connection: Pin<Box<C>>,
+        send_goaway: impl Fn(Pin<&mut C>),
+    ) -> Option<C::Output> {
+        let slot = &self.entry.slot;
+        let mut has_sent_goaway = false;
+        poll_fn(|cx| {
+            if slot.signal() == Signal::Expired {
+                return Poll::Ready(None);
+            }
+            slot.park(cx);
+            self.entry.held.set_read_budget(Some(READ_BYTES_MAX));
+            let polled = connection.as_mut().poll(cx).map(Some);
+            if slot.signal() == Signal::Dropped && self.handling.get() == 0 {
+                return Poll::Ready(None);
+            }
+            let must_close = self.is_closing.get()
+                || slot.signal() == Signal::Close
+                || self.entry.core().is_stopping();
+            if must_close && !has_sent_goaway && polled.is_pending() {
+                has_sent_goaway = true;
+                self.is_closing.set(true);
+                send_goaway(connection.as_mut());
+                if self.open.get() == 0 {
+                    self.enter_without_streams();
+                }
+                cx.waker().wake_by_ref();
+            }
+            polled
+        })
+        .await
+    }
+
     fn enter_without_streams(&self) {
         if !self.is_closing.get() {
             return self.entry.enter(Phase::Idle);
@@ -284,6 +298,7 @@ async fn answer<H: Handler>(mut stream: NewStream<H>) -> http::Response<Full<Byt
     response.into_http2(stream.is_head_method)
 }
 
+/// Serves one stream: parses its head, lets the handler admit it, receives its body, and runs the handler.
 async fn exchange<H: Handler>(
     streams: &Rc<Streams<H>>,
     head: Option<Bytes>,
@@ -326,28 +341,13 @@ async fn exchange<H: Handler>(
         }
     };
     core.gauges.bytes_in.add(head.len() as u64);
-    let dropped = async {
-        held.until_dropped().await;
-        Err(Refusal::Overload)
-    };
-    let late = async {
-        streams.body_timeout(core.limits.body_ms).await;
-        Err(Refusal::Timeout)
-    };
-    let body = if body.is_end_stream() {
-        Bytes::new()
-    } else {
-        collect(streams, body, &parsed, bytes_max, held)
-            .or(dropped)
-            .or(late)
-            .await
-            .inspect_err(|refusal| {
-                report(*refusal);
-                if let Refusal::BodyTooLarge { limit } = refusal {
-                    streams.handler.body_too_large(&admitted, *limit);
-                }
-            })?
-    };
+    let body = receive_body(streams, body, &parsed, bytes_max, held).await;
+    let body = body.inspect_err(|refusal| {
+        report(*refusal);
+        if let Refusal::BodyTooLarge { limit } = refusal {
+            streams.handler.body_too_large(&admitted, *limit);
+        }
+    })?;
     let bytes = streams.handler.verification_bytes(&admitted, &body);
     held.take(Resource::Overhead, bytes).await?;
     let request = Request {
@@ -386,6 +386,33 @@ async fn handle<H: Handler>(
         response
     });
     ankusa_ring::run_detached(task).await
+}
+
+/// Receives a whole body, unless it times out or is dropped at the limit on memory.
+async fn receive_body<H>(
+    streams: &Streams<H>,
+    body: &mut Incoming,
+    parsed: &ParsedHead,
+    bytes_max: u64,
+    held: &ResourceGuard,
+) -> Result<Bytes, Refusal> {
+    if body.is_end_stream() {
+        return Ok(Bytes::new());
+    }
+    let dropped = async {
+        held.until_dropped().await;
+        Err(Refusal::Overload)
+    };
+    let late = async {
+        streams
+            .body_timeout(streams.entry.core().limits.body_ms)
+            .await;
+        Err(Refusal::Timeout)
+    };
+    collect(streams, body, parsed, bytes_max, held)
+        .or(dropped)
+        .or(late)
+        .await
 }
 
 async fn collect<H>(

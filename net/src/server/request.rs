@@ -1,4 +1,8 @@
-//! The handler trait and the request that it receives.
+//! The interface between the server and its user: the [`Handler`] trait, the request that it receives, and the reasons for
+//! which the server refuses a request by itself.
+//!
+//! The handler sees the head first and decides whether the body is read, so a refused request takes no memory for its body.
+//! All calls run on the connection's core.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,13 @@
-//! What one connection or HTTP/2 stream holds in the account.
+//! The memory and the connection count that one connection or HTTP/2 stream uses, and what it waits for.
+//!
+//! Anyone can open a connection, so these amounts are counted before a request is verified. Each amount is counted three
+//! times: here, in the total of the port, and for the client's address. The three must change together, and dropping the
+//! [`ResourceGuard`] gives everything back.
+//!
+//! An amount is *used* if it fits its limit, and *wanted* while it waits for room. The account can *drop* the work to make
+//! room for others; the connection's task then refuses the request or closes.
+//!
+//! Runs on the connection's core.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -31,6 +40,7 @@ pub(in crate::server) struct ResourceUse {
     /// a hook two shared counters.
     whole_body: Cell<u64>,
     pub(super) activity: Cell<Activity>,
+    /// Rises with each change of activity on this core, and so shows which work has begun first.
     serial: Cell<u64>,
     opened_ms: u64,
     /// When it was opened or last idle.
@@ -47,7 +57,7 @@ pub(in crate::server) struct ResourceUse {
     waker: RefCell<Option<Waker>>,
 }
 
-/// The owner of a [`ResourceUse`]. Dropping it releases everything.
+/// The owner of a [`ResourceUse`]. Dropping it gives back all amounts.
 pub(in crate::server) struct ResourceGuard {
     hold: Rc<ResourceUse>,
     index: usize,
@@ -312,7 +322,8 @@ impl ResourceUse {
         }
     }
 
-    /// Overhead is counted after it has been allocated, so what waits for it needs a limit too.
+    /// Whether the work may wait for room instead of being dropped. A body waits before it is read, but overhead is
+    /// counted after it has been allocated. Waiting overhead therefore takes real memory, and needs its own limit.
     fn may_wait(&self, resource: Resource) -> bool {
         let limit = self.account.limit(resource);
         let excess = (self.account.totals.pool(resource).demand()).saturating_sub(limit);
@@ -365,7 +376,8 @@ impl ResourceUse {
         }
     }
 
-    /// Releases the body. If that is why the work was dropped, it may now send its response in the usual way.
+    /// Gives back the memory of the body. Work that was dropped for the size of its body is then no longer dropped,
+    /// so that it can send its refusal.
     pub(in crate::server) fn free_body(&self) {
         self.account
             .give_back(Resource::Bodies, self.whole_body.take());

@@ -1,4 +1,7 @@
-//! The part of the account that the servers of one port share. It consists of atomic counters.
+//! The amounts that the servers of one port use and wait for together, and the handles with which they wake each other.
+//!
+//! The limits belong to the port, so that one busy core can use all of them. Every core reads and writes these counters,
+//! so they are atomic.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

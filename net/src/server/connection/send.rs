@@ -1,4 +1,7 @@
-//! Writes responses and closes the connection.
+//! Writes the responses of an HTTP/1.1 connection, and closes it.
+//!
+//! A socket that is closed with unread data sends a reset, and the client can then lose the response. After a refusal, the
+//! connection therefore reads and discards a limited amount before it closes. Runs on the connection's core.
 
 use std::future::poll_fn;
 use std::io;

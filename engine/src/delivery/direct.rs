@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use super::dispatch::driver::LastFailure;
 use super::dispatch::{AttemptCause, AttemptOutcome, Limits, Parsed, Plan, Report, SinkTable};
 use crate::commit::group::driver::NotTaken;
-use crate::commit::group::{Item, Remains, Verdict};
+use crate::commit::group::{Item, StoredState, Verdict};
 use crate::config::Config;
 use crate::ingest::DirectDelivery;
 use crate::log_limited;
@@ -219,7 +219,7 @@ impl DirectDelivery for Direct {
             let confirmed = join_all(attempts).await;
             direct.in_flight.borrow_mut().give(load);
             if confirmed.contains(&false) {
-                item.settle(NO_SEQ, Verdict::StoreUnavailable, Remains::Nothing);
+                item.settle(NO_SEQ, Verdict::StoreUnavailable, StoredState::Nothing);
             } else {
                 if let Some(filters) = &source.filters
                     && let Ok(stored) = Envelope::parse(&hook)
@@ -231,7 +231,7 @@ impl DirectDelivery for Direct {
                         direct.host.wall_ms(),
                     );
                 }
-                item.settle(NO_SEQ, Verdict::Committed, Remains::Complete);
+                item.settle(NO_SEQ, Verdict::Committed, StoredState::Complete);
             }
         };
         self.host.spawn(TaskClass::Ingest, Box::pin(task));

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::{FutureExt, Shared};
 
 use super::refusals::LOG_INTERVAL;
-use super::screen::Failure;
+use super::screen::Rejection;
 use super::verify::Reason;
 use crate::config::scheme::AWS_REGION;
 use crate::syntax::PublicKey;
@@ -69,13 +69,13 @@ impl Certificates {
         allowed: &[String],
         client: IpAddr,
         now_s: u64,
-    ) -> Result<PublicKey, Failure> {
+    ) -> Result<PublicKey, Rejection> {
         let url = check_url(url, allowed, is_file_name)?;
         let now_s = i64::try_from(now_s).unwrap_or(i64::MAX);
         let download = self
             .download(url, client_network(client), now_s)
-            .ok_or(Failure::Unavailable)?;
-        let certificate = download.await.ok_or(Failure::Unavailable)?;
+            .ok_or(Rejection::Unavailable)?;
+        let certificate = download.await.ok_or(Rejection::Unavailable)?;
         if !certificate.validity.contains(&now_s) {
             crate::log_limited!(
                 warn,
@@ -89,12 +89,12 @@ impl Certificates {
     }
 
     /// Confirms a subscription by requesting `url`, which comes from a verified request.
-    pub(super) async fn confirm(&self, url: &[u8], allowed: &[String]) -> Result<(), Failure> {
+    pub(super) async fn confirm(&self, url: &[u8], allowed: &[String]) -> Result<(), Rejection> {
         let url = check_url(url, allowed, |_| true)?;
-        let fetch = self.fetch.get().ok_or(Failure::Unavailable)?;
+        let fetch = self.fetch.get().ok_or(Rejection::Unavailable)?;
         fetch(url).await.map(drop).map_err(|error| {
             crate::log_limited!(warn, LOG_INTERVAL, %error, "cannot confirm the subscription with the provider; responding with 503");
-            Failure::Unavailable
+            Rejection::Unavailable
         })
     }
 

@@ -8,7 +8,7 @@ use aws_lc_rs::hmac;
 use super::answers;
 use super::endpoint::Endpoint;
 use super::fields::Fields;
-use super::screen::Failure;
+use super::screen::Rejection;
 use super::verify::custom::match_token;
 use crate::config::endpoint::{Condition, Handshake};
 use crate::config::{Secret, VerifyConfig};
@@ -51,7 +51,7 @@ pub(super) async fn respond(
     endpoint: &Endpoint,
     fields: &Fields<'_>,
     secret: Option<&Secret>,
-) -> Result<Response, Failure> {
+) -> Result<Response, Rejection> {
     if let Some((field, tokens)) = &handshake.token {
         match_token(tokens, field, &fields.require(field)?)?;
     }

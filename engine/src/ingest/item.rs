@@ -16,9 +16,9 @@ use super::sources::Source;
 use super::tags::Tags;
 use crate::commit::dual::shard_log;
 use crate::commit::group::driver::LogHalf;
-use crate::commit::group::{Item, Remains, Verdict};
+use crate::commit::group::{Item, StoredState, Verdict};
 use crate::dedupe::DedupeKey;
-use crate::dedupe::claims::{Claim, ClaimStore, Held, Hold, KeyHash};
+use crate::dedupe::claims::{Attached, CarriedClaim, Claim, ClaimStore, KeyHash};
 use crate::routing::Skipped;
 use crate::syntax::{CREDENTIAL, DECISION_MARK, TEST_MARK, same_name};
 
@@ -49,7 +49,7 @@ pub struct IngestItem {
     pub(super) verification: Verification,
     pub(super) is_kept_in_outage: bool,
     /// It comes from the quarantine.
-    pub(super) is_released: bool,
+    pub(super) is_from_quarantine: bool,
     pub(super) claim: Option<Claim>,
     pub(super) claims: Rc<dyn ClaimStore>,
     /// The intake log half of the shard's commit, in `dual` mode.
@@ -103,15 +103,15 @@ impl IngestItem {
         let expiry_s = self.expiry_s(self.now_s());
         let hold = match &self.log {
             Some(log) => {
-                let held = Held { claim, expiry_s };
+                let held = CarriedClaim { claim, expiry_s };
                 shard_log::settle_carried(log.as_ref(), self.id, held, has_half)
             }
             // Records are carried only if there is an intake log.
-            None => Hold::Held,
+            None => Attached::Held,
         };
         if mutations::is("release_on_half_failure") {
             self.claims.release(claim);
-        } else if hold == Hold::Completed {
+        } else if hold == Attached::Completed {
             self.promote(claim);
         }
     }
@@ -286,7 +286,7 @@ impl Item for IngestItem {
     }
 
     fn is_background(&self) -> bool {
-        self.is_released
+        self.is_from_quarantine
     }
 
     fn prefetch(&self) {
@@ -295,14 +295,14 @@ impl Item for IngestItem {
         }
     }
 
-    fn settle(&self, seq: Seq, verdict: Verdict, remains: Remains) {
+    fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState) {
         self.seq.set(seq);
         if let Some(claim) = self.claim {
-            match remains {
-                Remains::Complete => self.promote(claim),
-                Remains::Nothing => self.claims.release(claim),
-                Remains::Undone => {}
-                Remains::Carried { local, log } => self.hold(claim, local || log),
+            match stored {
+                StoredState::Complete => self.promote(claim),
+                StoredState::Nothing => self.claims.release(claim),
+                StoredState::Undone => {}
+                StoredState::Carried { local, log } => self.hold(claim, local || log),
             }
         }
         self.respond(verdict);

@@ -41,15 +41,15 @@ pub enum Screening {
 
 /// Why a request was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum Rejection {
     Invalid(Reason),
     /// A request to the provider failed, so the request may well be valid.
     Unavailable,
 }
 
-impl From<Reason> for Failure {
-    fn from(reason: Reason) -> Failure {
-        Failure::Invalid(reason)
+impl From<Reason> for Rejection {
+    fn from(reason: Reason) -> Rejection {
+        Rejection::Invalid(reason)
     }
 }
 
@@ -90,7 +90,7 @@ impl Source {
             return Box::pin(self.screen_fields(request, now_s, host, hasher)).await;
         }
         let result = self.verify_headers(request, now_s, host, hasher).await;
-        self.conclude(request, result.map_err(Failure::Invalid))
+        self.conclude(request, result.map_err(Rejection::Invalid))
     }
 
     /// Why a request gets 401 whatever its body is, if the body can be large. A small one costs less than a second
@@ -182,13 +182,13 @@ impl Source {
                 Screening::Respond(Box::new(response))
             }
             // Also under `accept_flag`: a handshake is not a hook.
-            Err(Failure::Invalid(reason)) => Screening::Reject(reason),
-            Err(Failure::Unavailable) => Screening::Unavailable,
+            Err(Rejection::Invalid(reason)) => Screening::Reject(reason),
+            Err(Rejection::Unavailable) => Screening::Unavailable,
         }
     }
 
     /// Applies `on_verify_failure`, and answers the endpoint checks of `verify.type: slack`.
-    fn conclude(&self, request: &Request, result: Result<Verified, Failure>) -> Screening {
+    fn conclude(&self, request: &Request, result: Result<Verified, Rejection>) -> Screening {
         if self.answers_challenge && is_ssl_check(&request.body) {
             return Screening::Respond(Box::new(answers::challenge(Vec::new())));
         }
@@ -201,8 +201,8 @@ impl Source {
                 Some(Some(text)) => Screening::Respond(Box::new(answers::challenge(text))),
                 _ => Screening::Store(Verification::Verified),
             },
-            Err(Failure::Invalid(reason)) => self.on_failure(reason),
-            Err(Failure::Unavailable) => Screening::Unavailable,
+            Err(Rejection::Invalid(reason)) => self.on_failure(reason),
+            Err(Rejection::Unavailable) => Screening::Unavailable,
         }
     }
 

@@ -19,7 +19,7 @@ use ankusa_wal::sim::{SimHost, SimWorld};
 use ankusa_wal::{Envelope, HookId, SinkName, Verification};
 
 use super::*;
-use crate::commit::group::{Item, Remains, Verdict};
+use crate::commit::group::{Item, StoredState, Verdict};
 use crate::delivery::dispatch::{Attempt, Plan, RetryPolicy, Target};
 use crate::platform::metrics::{MetricsConfig, Registry};
 use fixture::{Given, OneSink};
@@ -71,7 +71,7 @@ struct Post {
     id: HookId,
     sink: SinkNo,
     body: Vec<u8>,
-    settled: Cell<Option<(Seq, Verdict, Remains)>>,
+    settled: Cell<Option<(Seq, Verdict, StoredState)>>,
     cut: Cell<bool>,
 }
 
@@ -82,7 +82,7 @@ impl Item for Post {
     fn record_bytes(&self) -> usize {
         500 + self.body.len()
     }
-    fn settle(&self, seq: Seq, verdict: Verdict, remains: Remains) {
+    fn settle(&self, seq: Seq, verdict: Verdict, remains: StoredState) {
         assert!(
             self.settled
                 .replace(Some((seq, verdict, remains)))
@@ -194,7 +194,7 @@ fn a_failed_fsync_is_fenced_nothing_is_acked_its_hooks_are_undone_and_the_retry_
     let post = rig.post(1);
     rig.run_ms(20);
     assert_eq!(rig.verdict(&post), Some(Verdict::StoreUnavailable));
-    assert_eq!(post.settled.get().unwrap().2, Remains::Undone);
+    assert_eq!(post.settled.get().unwrap().2, StoredState::Undone);
     assert!(!rig.is_live(1));
     rig.run_ms(2_000);
     assert!(
@@ -259,7 +259,7 @@ fn a_fenced_hook_keeps_its_claim_until_the_cut_is_durable() {
     );
     let post = rig.post(1);
     rig.run_ms(3_000);
-    assert_eq!(post.settled.get().unwrap().2, Remains::Undone);
+    assert_eq!(post.settled.get().unwrap().2, StoredState::Undone);
     assert!(rig.shard.store.is_fenced());
     assert!(is_found_by_a_start(&rig, 1, &CrashMode::EVERYTHING));
     assert!(!post.cut.get(), "so nobody else may store its key");

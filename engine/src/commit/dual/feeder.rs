@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::pending::Kept;
 use super::shard_log::RepublishState;
 use super::work::Work;
-use crate::dedupe::claims::{Claim, Held, KeyHash};
+use crate::dedupe::claims::{CarriedClaim, Claim, KeyHash};
 use crate::dedupe::dedupe_hash;
 
 /// The maximum number of queued hooks that are not yet confirmed.
@@ -262,7 +262,7 @@ impl<'a, D: Disk> Feed<'a, D> {
     }
 
     /// Reconstructs the hook's dedupe claim from its envelope.
-    fn held(&self, id: HookId, envelope: &[u8]) -> Option<Held> {
+    fn held(&self, id: HookId, envelope: &[u8]) -> Option<CarriedClaim> {
         let read = Envelope::parse(envelope).ok()?;
         let hash_key = &self.work.hash_key;
         let hash = dedupe_hash(hash_key, read.tenant, read.source, read.dedupe_key?);
@@ -271,7 +271,7 @@ impl<'a, D: Disk> Feed<'a, D> {
         // lifetime.
         let now_s = (self.work.host.steady_ms() / 1000) as u32;
         let received_s = now_s.min((read.received_at_ms / 1000) as u32);
-        Some(Held {
+        Some(CarriedClaim {
             claim: Claim { key, id },
             expiry_s: received_s.saturating_add(read.dedupe_ttl_s),
         })

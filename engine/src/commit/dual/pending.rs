@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use ankusa_wal::{HookId, LogOffset, Seq, mutations};
 
 use self::entry::{Evidence, RetryMode};
-use crate::dedupe::claims::{Held, Hold};
+use crate::dedupe::claims::{Attached, CarriedClaim};
 
 /// The retry interval for a permanently rejected record.
 pub const REFUSED_AGAIN_US: u64 = 60_000_000;
@@ -71,7 +71,7 @@ pub enum Refused {
     RetryAlone,
     /// It was rejected alone and is stuck. Holds the fleet claim to release, unless it was already
     /// stuck.
-    Stuck(Option<Held>),
+    Stuck(Option<CarriedClaim>),
     /// It timed out repeatedly while others were confirmed. It keeps its fleet claim until its
     /// deadline.
     Unanswered,
@@ -176,14 +176,14 @@ impl PendingSet {
     }
 
     /// Attaches a claim to a carried hook. Returns `Completed` if the hook is not in the set.
-    pub fn hold(&mut self, id: HookId, held: Held) -> Hold {
+    pub fn hold(&mut self, id: HookId, held: CarriedClaim) -> Attached {
         let entry = self.by_id.get(&id).and_then(|s| self.entries.get_mut(s));
         match entry {
             Some(entry) => {
                 entry.held = Some(held);
-                Hold::Held
+                Attached::Held
             }
-            None => Hold::Completed,
+            None => Attached::Completed,
         }
     }
 
@@ -304,7 +304,7 @@ impl PendingSet {
     }
 
     /// Marks the record as stuck. Returns the fleet claim to release, unless it was already stuck.
-    pub fn stick(&mut self, seq: Seq) -> Option<Held> {
+    pub fn stick(&mut self, seq: Seq) -> Option<CarriedClaim> {
         let entry = self.entries.get_mut(&seq)?;
         self.hopeful.remove(&(entry.kept.first_us, seq));
         if std::mem::replace(&mut entry.stuck, true) {
@@ -319,7 +319,12 @@ impl PendingSet {
 
     /// Marks up to `most` entries that are past the deadline as stuck. Returns the fleet claims to
     /// release, and whether more entries may be overdue.
-    pub fn expire(&mut self, now_us: u64, deadline_us: u64, most: usize) -> (Vec<Held>, bool) {
+    pub fn expire(
+        &mut self,
+        now_us: u64,
+        deadline_us: u64,
+        most: usize,
+    ) -> (Vec<CarriedClaim>, bool) {
         let mut released = Vec::new();
         for _ in 0..most {
             let first = self.hopeful.first().copied();
@@ -471,7 +476,7 @@ impl PendingSet {
 
     /// The claims to renew among `most` entries starting at `from`, and the seq at which to
     /// continue. Stuck entries are skipped, because their fleet claims were released.
-    pub fn held(&self, from: Seq, most: usize) -> (Vec<Held>, Option<Seq>) {
+    pub fn held(&self, from: Seq, most: usize) -> (Vec<CarriedClaim>, Option<Seq>) {
         let mut entries = self.entries.range(from..);
         let some = entries.by_ref().take(most);
         let held = some.filter(|(_, e)| !e.stuck).filter_map(|(_, e)| e.held);

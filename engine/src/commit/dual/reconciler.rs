@@ -16,7 +16,7 @@ use ankusa_intake::{Class, PermanentAbout};
 use ankusa_wal::{LogOffset, Seq};
 
 use super::pending::{FailureCause, PendingSet, Refused};
-use crate::dedupe::claims::Held;
+use crate::dedupe::claims::CarriedClaim;
 
 /// The maximum number of records in one republish or one local write.
 pub const BATCH_RECORDS_MAX: usize = 256;
@@ -76,9 +76,9 @@ pub struct Actions {
     /// Records to write locally, in one group.
     pub complete_local: Vec<Seq>,
     /// Fleet claims to release: their records are stuck.
-    pub release: Vec<Held>,
+    pub release: Vec<CarriedClaim>,
     /// Held claims to renew.
-    pub renew: Vec<Held>,
+    pub renew: Vec<CarriedClaim>,
     /// More work is due. Yield, then decide again.
     pub more: bool,
 }

@@ -31,7 +31,7 @@ use super::pending::{Entry, Kept, PendingSet, Progress};
 use super::reconciler::{Actions, Reconciler, Stuck};
 use crate::commit::group::driver::{LogAnswer, LogHalf};
 use crate::commit::group::log_half::name_sinks;
-use crate::dedupe::claims::{Held, Hold};
+use crate::dedupe::claims::{Attached, CarriedClaim};
 use crate::platform::metrics::Half;
 
 /// The memory overhead charged per carried record, for its entry and its index nodes.
@@ -400,17 +400,17 @@ impl ShardLog {
         };
         self.promote(entry.claim());
         mutations::point("dual.completed");
-        self.free_place(&entry);
+        self.free_pending_share(&entry);
     }
 
     /// Returns the entry's share of the pending limits, if it has one.
-    fn free_place(&self, entry: &Entry) {
+    fn free_pending_share(&self, entry: &Entry) {
         if entry.kept.quota_bytes > 0 {
             self.core.free(1, entry.kept.quota_bytes);
         }
     }
 
-    fn promote(&self, held: Option<Held>) {
+    fn promote(&self, held: Option<CarriedClaim>) {
         if let Some(held) = held {
             let now_s = (self.core.host().steady_ms() / 1000) as u32;
             // This has no effect if another hook has taken the key meanwhile.
@@ -420,7 +420,7 @@ impl ShardLog {
 
     /// Releases the fleet claims of hooks that have become stuck. This node keeps their keys and
     /// answers retries with `intake_pending`: a second hook would only get stuck as well.
-    pub(super) fn release_fleet(&self, claims: &[Held]) {
+    pub(super) fn release_fleet(&self, claims: &[CarriedClaim]) {
         for held in claims {
             // The key of a hook that the log confirmed and then lost is still promoted.
             self.core.claims().carry(held.claim);
@@ -438,7 +438,7 @@ impl ShardLog {
         &self,
         seq: Seq,
         mut kept: Kept,
-        held: Option<Held>,
+        held: Option<CarriedClaim>,
         even_without_room: bool,
     ) -> bool {
         if self.pending.borrow().get(seq).is_some() {
@@ -493,7 +493,7 @@ impl ShardLog {
     }
 
     /// Renews claims that carried records hold.
-    pub(super) fn renew(&self, claims: &[Held]) {
+    pub(super) fn renew(&self, claims: &[CarriedClaim]) {
         for held in claims {
             self.core.claims().renew(held.claim);
         }
@@ -510,9 +510,14 @@ impl ShardLog {
 }
 
 /// Attaches an incomplete hook's claim to its carried record. `half` is true if one half succeeded.
-pub(crate) fn settle_carried(log: &dyn LogHalf, id: HookId, held: Held, half: bool) -> Hold {
+pub(crate) fn settle_carried(
+    log: &dyn LogHalf,
+    id: HookId,
+    held: CarriedClaim,
+    half: bool,
+) -> Attached {
     if half && mutations::is("promote_on_one_half") {
-        return Hold::Completed;
+        return Attached::Completed;
     }
     log.hold(id, held)
 }

@@ -20,7 +20,7 @@ pub enum Verdict {
 
 /// The state of a record when it is settled, which determines what happens to its claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remains {
+pub enum StoredState {
     /// Every half succeeded.
     Complete,
     /// The hook is stored nowhere. The claim is released, so that a retry can store it.
@@ -70,12 +70,12 @@ pub trait Item {
     fn prefetch(&self) {}
 
     /// Reports the result, exactly once. Must wake the request and must not block.
-    fn settle(&self, seq: Seq, verdict: Verdict, remains: Remains);
+    fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState);
 
     /// Renews the hook's claim. Called every few seconds while the commit is open.
     fn renew(&self) {}
 
-    /// Called once after [`Remains::Undone`], when the rollback is durable and the hook cannot
+    /// Called once after [`StoredState::Undone`], when the rollback is durable and the hook cannot
     /// reappear.
     fn cut(&self);
 

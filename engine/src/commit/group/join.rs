@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use ankusa_wal::{LogOffset, Lsn, Seq, mutations};
 
-use super::{Carried, Carry, Item, QueueLimits, Remains, Verdict};
+use super::{Carried, Carry, Item, QueueLimits, StoredState, Verdict};
 
 /// One half of a record's commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,11 +97,11 @@ pub(super) fn join(
         return None;
     }
     let item = entry.item.take()?;
-    let (verdict, remains) = decide(local, entry.log);
-    match remains {
+    let (verdict, stored) = decide(local, entry.log);
+    match stored {
         // IMPORTANT: carry before settling, because `settle` attaches the claim to the carried
         // record.
-        Remains::Carried { local, log } => carry(&Carried {
+        StoredState::Carried { local, log } => carry(&Carried {
             item: item.as_ref(),
             seq: entry.seq,
             local,
@@ -110,24 +110,24 @@ pub(super) fn join(
             floor,
             bytes: entry.bytes,
         }),
-        Remains::Complete | Remains::Undone | Remains::Nothing => {
+        StoredState::Complete | StoredState::Undone | StoredState::Nothing => {
             free(freed, entry.log != Half::Absent, entry.bytes);
         }
     }
-    item.settle(entry.seq, verdict, remains);
+    item.settle(entry.seq, verdict, stored);
     Some(item)
 }
 
 /// Maps the outcomes of the halves to a result: four cases with a log half and two without.
-pub(super) fn decide(local: Half, log: Half) -> (Verdict, Remains) {
-    let carried = |local, log| Remains::Carried { local, log };
+pub(super) fn decide(local: Half, log: Half) -> (Verdict, StoredState) {
+    let carried = |local, log| StoredState::Carried { local, log };
     match (local, log) {
-        (Half::Done, Half::Done | Half::Absent) => (Verdict::Committed, Remains::Complete),
+        (Half::Done, Half::Done | Half::Absent) => (Verdict::Committed, StoredState::Complete),
         (Half::Done, _) => (Verdict::IntakeUnavailable, carried(true, false)),
-        (_, Half::Absent) => (Verdict::StoreUnavailable, Remains::Undone),
+        (_, Half::Absent) => (Verdict::StoreUnavailable, StoredState::Undone),
         (_, Half::Done) => (Verdict::StoreUnavailable, carried(false, true)),
         (_, _) if mutations::is("assume_failed_absent") => {
-            (Verdict::StoreUnavailable, Remains::Nothing)
+            (Verdict::StoreUnavailable, StoredState::Nothing)
         }
         (_, _) => (Verdict::StoreUnavailable, carried(false, false)),
     }

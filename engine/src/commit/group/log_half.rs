@@ -11,7 +11,7 @@ use ankusa_intake::{Class, Failure, PermanentAbout};
 use ankusa_wal::{HookId, LogOffset, Record, Seq, SinkNo, State};
 
 use super::{Carried, InFlight, LogOutcome, Open};
-use crate::dedupe::claims::{Held, Hold};
+use crate::dedupe::claims::{Attached, CarriedClaim};
 use crate::platform::metrics::IntakeRefusal;
 
 /// The log half of a shard's commit in `dual` mode.
@@ -71,7 +71,7 @@ pub trait LogHalf {
     fn carry(&self, carried: &Carried<'_>);
 
     /// Attaches a carried hook's claim to its record, to be promoted when both halves are complete.
-    fn hold(&self, id: HookId, held: Held) -> Hold;
+    fn hold(&self, id: HookId, held: CarriedClaim) -> Attached;
 
     /// The watermark and offset records to write with the next group, where they have advanced.
     /// `open` gives the bounds from the groups in flight.

@@ -39,7 +39,10 @@ use std::rc::Rc;
 use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, mutations};
 
 use crate::platform::budget::{Amount, Lease};
-pub use item::{Carried, Carry, InFlight, Item, LogOutcome, Open, Remains, Verdict};
+/// The released name of [`StoredState`].
+#[doc(hidden)]
+pub use item::StoredState as Remains;
+pub use item::{Carried, Carry, InFlight, Item, LogOutcome, Open, StoredState, Verdict};
 use join::{BUILDING, Entry, Group, Half, abandon_if_late, free, join};
 
 /// The limits of one shard's commit queue.
@@ -326,7 +329,7 @@ impl Committer {
                 group.unsettled -= usize::from(joined.is_some());
             } else if let Some(item) = entry.item.take() {
                 free(&mut self.freed, entry.log != Half::Absent, entry.bytes);
-                item.settle(Seq(0), Verdict::StoreUnavailable, Remains::Nothing);
+                item.settle(Seq(0), Verdict::StoreUnavailable, StoredState::Nothing);
                 group.unsettled -= 1;
             }
         }
@@ -342,7 +345,7 @@ impl Committer {
         };
         for entry in &mut group.entries {
             if let Some(item) = entry.item.take() {
-                item.settle(entry.seq, Verdict::Committed, Remains::Complete);
+                item.settle(entry.seq, Verdict::Committed, StoredState::Complete);
                 group.unsettled -= 1;
             }
         }
@@ -494,7 +497,7 @@ impl Committer {
                     free(freed, waiting.logged, waiting.bytes);
                     waiting
                         .item
-                        .settle(Seq(0), Verdict::Overload, Remains::Nothing);
+                        .settle(Seq(0), Verdict::Overload, StoredState::Nothing);
                 }
                 !late
             });
@@ -534,7 +537,7 @@ impl Committer {
         self.limited = Amount::default();
         for waiting in self.waiting.drain(..) {
             free(&mut self.freed, waiting.logged, waiting.bytes);
-            waiting.item.settle(Seq(0), verdict, Remains::Nothing);
+            waiting.item.settle(Seq(0), verdict, StoredState::Nothing);
         }
     }
 

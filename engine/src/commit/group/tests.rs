@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 struct Probe {
     bytes: usize,
     is_background: bool,
-    settled: RefCell<Vec<(Seq, Verdict, Remains)>>,
+    settled: RefCell<Vec<(Seq, Verdict, StoredState)>>,
     abandoned: RefCell<u32>,
     cuts: Cell<u32>,
 }
@@ -23,8 +23,8 @@ impl Item for Probe {
     fn is_background(&self) -> bool {
         self.is_background
     }
-    fn settle(&self, seq: Seq, verdict: Verdict, remains: Remains) {
-        self.settled.borrow_mut().push((seq, verdict, remains));
+    fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState) {
+        self.settled.borrow_mut().push((seq, verdict, stored));
     }
     fn cut(&self) {
         self.cuts.set(self.cuts.get() + 1);
@@ -113,7 +113,7 @@ fn a_group_in_disk_mode_is_settled_by_its_local_half_alone() {
     assert_eq!(durable, [Seq(7)]);
     assert_eq!(
         *p.settled.borrow(),
-        [(Seq(7), Verdict::Committed, Remains::Complete)]
+        [(Seq(7), Verdict::Committed, StoredState::Complete)]
     );
     assert_eq!(c.inflight(), 0);
 }
@@ -132,7 +132,7 @@ fn a_fenced_group_in_disk_mode_leaves_nothing_and_is_not_delivered() {
     );
     assert_eq!(
         *p.settled.borrow(),
-        [(Seq(7), Verdict::StoreUnavailable, Remains::Undone)]
+        [(Seq(7), Verdict::StoreUnavailable, StoredState::Undone)]
     );
     assert_eq!(p.cuts.get(), 0, "the cut is not durable yet");
     c.cut();
@@ -147,13 +147,13 @@ fn the_four_outcomes_in_both_orders() {
             Outcome::Durable,
             true,
             Verdict::Committed,
-            Remains::Complete,
+            StoredState::Complete,
         ),
         (
             Outcome::Durable,
             false,
             Verdict::IntakeUnavailable,
-            Remains::Carried {
+            StoredState::Carried {
                 local: true,
                 log: false,
             },
@@ -162,7 +162,7 @@ fn the_four_outcomes_in_both_orders() {
             Outcome::Fenced,
             true,
             Verdict::StoreUnavailable,
-            Remains::Carried {
+            StoredState::Carried {
                 local: false,
                 log: true,
             },
@@ -171,13 +171,13 @@ fn the_four_outcomes_in_both_orders() {
             Outcome::Fenced,
             false,
             Verdict::StoreUnavailable,
-            Remains::Carried {
+            StoredState::Carried {
                 local: false,
                 log: false,
             },
         ),
     ];
-    for (local, log, verdict, remains) in table {
+    for (local, log, verdict, stored) in table {
         for local_first in [true, false] {
             let mut c = committer();
             let p = probe(10);
@@ -192,7 +192,7 @@ fn the_four_outcomes_in_both_orders() {
                 assert!(p.settled.borrow().is_empty(), "one half is not enough");
                 c.local(Lsn(1), local, &mut ignore, &mut carry);
             }
-            assert_eq!(*p.settled.borrow(), [(Seq(7), verdict, remains)]);
+            assert_eq!(*p.settled.borrow(), [(Seq(7), verdict, stored)]);
             c.log(Seq(7), answer(!log), &mut carry);
             assert_eq!(
                 p.settled.borrow().len(),
@@ -294,7 +294,7 @@ fn what_waits_past_the_deadline_is_overload_and_what_is_in_flight_goes_on() {
     c.expire(150);
     assert_eq!(
         *b.settled.borrow(),
-        [(Seq(0), Verdict::Overload, Remains::Nothing)]
+        [(Seq(0), Verdict::Overload, StoredState::Nothing)]
     );
     assert_eq!(*a.abandoned.borrow(), 1, "told once");
     c.local(Lsn(1), Outcome::Durable, &mut ignore, &mut carry);
@@ -331,7 +331,7 @@ fn a_deadline_counts_from_the_whole_request_also_in_the_queue_and_in_flight() {
     assert_eq!(*flying.abandoned.borrow(), 1, "in flight");
     assert_eq!(
         *queued.settled.borrow(),
-        [(Seq(0), Verdict::Overload, Remains::Nothing)]
+        [(Seq(0), Verdict::Overload, StoredState::Nothing)]
     );
     assert!(fresh.settled.borrow().is_empty());
     assert_eq!((c.waiting(), c.waiting_bytes()), (1, 1));
@@ -459,7 +459,7 @@ fn of_an_overtaken_group_what_was_published_is_carried_and_the_rest_was_never_is
             c.log(Seq(2), answer(confirmed), carry);
         }
         c.overtaken(carry);
-        let nowhere = (Seq(0), Verdict::StoreUnavailable, Remains::Nothing);
+        let nowhere = (Seq(0), Verdict::StoreUnavailable, StoredState::Nothing);
         assert_eq!(*hooks[2].settled.borrow(), [nowhere]);
         if !is_early {
             assert!(

@@ -8,7 +8,7 @@
 //! Pure; the caller passes the time. Each core has one [`Claims`] for the keys that hash to it, and receives
 //! requests from itself or over the mesh. The durable rows are in the shards' stores, not here.
 
-mod held;
+mod carried;
 mod loader;
 mod router;
 pub mod store;
@@ -21,7 +21,10 @@ use std::collections::{HashMap, VecDeque};
 
 use ankusa_wal::HookId;
 
-pub use held::{Held, Hold};
+pub use carried::{Attached, CarriedClaim};
+/// The released names.
+#[doc(hidden)]
+pub use carried::{Attached as Hold, CarriedClaim as Held};
 pub(crate) use loader::StoredKey;
 pub use router::{Claim, ClaimMessage, ClaimRouter, Claimed};
 pub use store::ClaimStore;

@@ -87,7 +87,7 @@ pub struct ClaimRouter {
     core: u16,
     pub(super) cores: usize,
     claims: RefCell<Claims>,
-    questions: RefCell<HashMap<u64, Rc<PendingRequest>, foldhash::fast::RandomState>>,
+    requests: RefCell<HashMap<u64, Rc<PendingRequest>, foldhash::fast::RandomState>>,
     next_number: Cell<u64>,
     rows_done: RefCell<Vec<bool>>,
     /// The task in [`ClaimRouter::wait_for_all_rows`].
@@ -117,7 +117,7 @@ impl ClaimRouter {
             core,
             cores,
             claims: RefCell::new(Claims::new(keys_max)),
-            questions: RefCell::default(),
+            requests: RefCell::default(),
             next_number: Cell::new(0),
             rows_done: RefCell::new(vec![false; cores]),
             rows_waker: Cell::new(None),
@@ -201,30 +201,30 @@ impl ClaimRouter {
     }
 
     async fn wait(&self, ticket: Ticket, key: KeyHash, id: HookId, now_us: u64) -> Claimed {
-        let question = Rc::new(PendingRequest {
+        let request = Rc::new(PendingRequest {
             key,
             requested_us: now_us,
             answer: Cell::new(None),
             timed_out: Cell::new(false),
             waker: RefCell::new(None),
         });
-        self.questions
+        self.requests
             .borrow_mut()
-            .insert(ticket.number, Rc::clone(&question));
-        let _forget = Forget {
+            .insert(ticket.number, Rc::clone(&request));
+        let _cancel = CancelOnDrop {
             router: self,
             ticket,
             claim: Claim { key, id },
-            question: Rc::clone(&question),
+            request: Rc::clone(&request),
         };
         poll_fn(|cx| {
-            if let Some(answer) = question.answer.take() {
+            if let Some(answer) = request.answer.take() {
                 return Poll::Ready(claimed(answer, key, id));
             }
-            if question.timed_out.get() {
+            if request.timed_out.get() {
                 return Poll::Ready(Claimed::TimedOut);
             }
-            *question.waker.borrow_mut() = Some(cx.waker().clone());
+            *request.waker.borrow_mut() = Some(cx.waker().clone());
             Poll::Pending
         })
         .await
@@ -347,11 +347,11 @@ impl ClaimRouter {
     }
 
     fn answer(&self, key: KeyHash, reply: Reply) {
-        let question = self.questions.borrow_mut().remove(&reply.to.number);
-        match question {
-            Some(question) => {
-                question.answer.set(Some(reply.answer));
-                if let Some(waker) = question.waker.borrow_mut().take() {
+        let request = self.requests.borrow_mut().remove(&reply.to.number);
+        match request {
+            Some(request) => {
+                request.answer.set(Some(reply.answer));
+                if let Some(waker) = request.waker.borrow_mut().take() {
                     waker.wake();
                 }
             }
@@ -363,7 +363,7 @@ impl ClaimRouter {
     /// Times out overdue requests and removes expired rows. Called on every sweep.
     pub fn sweep(&self, now_s: u32, now_us: u64) {
         let mut late: Vec<(u64, Rc<PendingRequest>)> = self
-            .questions
+            .requests
             .borrow()
             .iter()
             .filter(|(_, q)| now_us.saturating_sub(q.requested_us) >= self.deadline_us)
@@ -371,9 +371,9 @@ impl ClaimRouter {
             .collect();
         // Wake each tenant's requests in the order in which they were made.
         late.sort_unstable_by_key(|(number, _)| *number);
-        for (_, question) in late {
-            question.timed_out.set(true);
-            if let Some(waker) = question.waker.borrow_mut().take() {
+        for (_, request) in late {
+            request.timed_out.set(true);
+            if let Some(waker) = request.waker.borrow_mut().take() {
                 waker.wake();
             }
         }
@@ -406,30 +406,30 @@ impl ClaimRouter {
         self.claims.borrow().rows.oldest_and_evicted()
     }
 
-    fn forget(&self, ticket: Ticket, key: KeyHash) {
-        let open = self.questions.borrow_mut().remove(&ticket.number);
-        if let Some(question) = open {
-            debug_assert_eq!(question.key, key);
+    fn cancel(&self, ticket: Ticket, key: KeyHash) {
+        let open = self.requests.borrow_mut().remove(&ticket.number);
+        if let Some(request) = open {
+            debug_assert_eq!(request.key, key);
             self.settle(key, 0, ClaimMessage::Cancel(key, ticket));
         }
     }
 }
 
 /// Cancels a claim request when its future completes or is dropped.
-struct Forget<'a> {
+struct CancelOnDrop<'a> {
     router: &'a ClaimRouter,
     ticket: Ticket,
     claim: Claim,
-    question: Rc<PendingRequest>,
+    request: Rc<PendingRequest>,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        if self.question.answer.get() == Some(Answer::Granted) {
+        if self.request.answer.get() == Some(Answer::Granted) {
             // The grant arrived, but the future was dropped before it could return it.
             self.router.release(self.claim);
         } else {
-            self.router.forget(self.ticket, self.claim.key);
+            self.router.cancel(self.ticket, self.claim.key);
         }
     }
 }

@@ -129,7 +129,7 @@ impl ClaimStore for ClaimRouter {
 
     fn claim_fleet<'a>(&'a self, claim: Claim, key: FleetKey<'a>) -> Option<FleetAsked<'a>> {
         let fleet = self.fleet.get()?;
-        let release = ReleaseOnDrop(self, claim);
+        let release = FreeOnDrop(self, claim);
         Some(Box::pin(async move {
             let answer = fleet.claim(claim.id, key).await;
             if answer == FleetAnswer::Granted {
@@ -179,9 +179,9 @@ impl ClaimStore for ClaimRouter {
     }
 }
 
-pub(crate) struct ReleaseOnDrop<'a>(pub(crate) &'a dyn ClaimStore, pub(crate) Claim);
+pub(crate) struct FreeOnDrop<'a>(pub(crate) &'a dyn ClaimStore, pub(crate) Claim);
 
-impl Drop for ReleaseOnDrop<'_> {
+impl Drop for FreeOnDrop<'_> {
     fn drop(&mut self) {
         self.0.release(self.1);
     }

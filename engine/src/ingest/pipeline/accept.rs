@@ -26,7 +26,7 @@ use crate::platform::element_id;
 use crate::routing::Decision;
 use crate::syntax::{Lookup, TEST_AGENT};
 
-const RELEASED_TTL_S: u32 = 72 * 3600;
+const QUARANTINE_KEY_TTL_S: u32 = 72 * 3600;
 
 /// A verified request, or an element of one.
 pub(in crate::ingest) struct NewHook {
@@ -34,7 +34,7 @@ pub(in crate::ingest) struct NewHook {
     pub(in crate::ingest) source: Rc<Source>,
     pub(in crate::ingest) id: HookId,
     /// A hook from quarantine, or an element of one, must have the same id in every release.
-    pub(in crate::ingest) is_released: bool,
+    pub(in crate::ingest) is_from_quarantine: bool,
     pub(in crate::ingest) received_at_ms: u64,
     pub(in crate::ingest) verification: Verification,
     /// The start of the request's deadline.
@@ -49,7 +49,7 @@ impl NewHook {
     pub(super) fn is_kept_in_outage(&self) -> bool {
         self.source.endpoint.config.options.keeps_in_outage
             && self.verification != Verification::Flagged
-            && !self.is_released
+            && !self.is_from_quarantine
             && self.source.test.is_none()
             && !self.is_decision()
     }
@@ -92,7 +92,7 @@ impl<D: Disk> Ingest<D> {
         hook: &mut NewHook,
     ) -> (Option<Outcome>, Response) {
         let committed = match self.submit(hook).await {
-            Ok(submitted) => self.confirm(submitted).await,
+            Ok(submitted) => self.await_commit(submitted).await,
             Err(not_stored) => Err(not_stored),
         };
         match committed {
@@ -131,7 +131,7 @@ impl<D: Disk> Ingest<D> {
             false => self
                 .dedupe(hook)
                 .await
-                .or_else(|| self.dedupe_released(hook)),
+                .or_else(|| self.quarantine_key(hook)),
         };
         let claim = match &dedupe {
             None => None,
@@ -173,7 +173,7 @@ impl<D: Disk> Ingest<D> {
             received_at_ms: hook.received_at_ms,
             source: Rc::clone(&hook.source),
             is_kept_in_outage: hook.is_kept_in_outage(),
-            is_released: hook.is_released,
+            is_from_quarantine: hook.is_from_quarantine,
             tags: hook.tags.take(),
             skipped: decision.as_ref().map(Decision::skipped).unwrap_or_default(),
             dedupe,
@@ -209,7 +209,7 @@ impl<D: Disk> Ingest<D> {
         if let Some(key) = &hook.source.signature_key
             && let Some(keys) = self.services.hashed_keys.as_ref()
             && hook.verification == Verification::Verified
-            && !hook.is_released
+            && !hook.is_from_quarantine
             && hook.source.test.is_none()
             && hook.source.split().is_none()
         {
@@ -218,7 +218,7 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// Waits for the commit, and records the hook.
-    pub(super) async fn confirm(&self, submitted: Submitted) -> Result<HookId, NotStored> {
+    pub(super) async fn await_commit(&self, submitted: Submitted) -> Result<HookId, NotStored> {
         let (item, decision) = (&submitted.item, &submitted.decision);
         match item.verdict().await {
             Verdict::Committed => {
@@ -373,10 +373,14 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// An interrupted release of a batch starts again at its first element, and would repeat those without keys.
-    fn dedupe_released(&self, hook: &NewHook) -> Option<Dedupe> {
-        let tags = hook.tags.as_ref().filter(|_| hook.is_released)?;
+    fn quarantine_key(&self, hook: &NewHook) -> Option<Dedupe> {
+        let tags = hook.tags.as_ref().filter(|_| hook.is_from_quarantine)?;
         let element = tags.element.as_ref().or(tags.rest.as_deref())?;
-        Some(self.hashed(&hook.source, element.key_of_position()?, RELEASED_TTL_S))
+        Some(self.hashed(
+            &hook.source,
+            element.key_of_position()?,
+            QUARANTINE_KEY_TTL_S,
+        ))
     }
 
     pub(super) fn hashed(&self, source: &Source, key: DedupeKey, ttl_s: u32) -> Dedupe {

@@ -25,17 +25,17 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(1);
 pub(in crate::ingest) struct Admission {
     /// The number of elements and their approximate size.
     size: Amount,
-    is_released: bool,
+    is_from_quarantine: bool,
     result: Cell<Option<Result<(), NotStored>>>,
     /// Counts the elements that are not queued yet in the tenant's backlog.
     rest: RefCell<Option<Lease>>,
 }
 
 impl Admission {
-    pub(super) fn new(size: Amount, is_released: bool) -> Rc<Admission> {
+    pub(super) fn new(size: Amount, is_from_quarantine: bool) -> Rc<Admission> {
         Rc::new(Admission {
             size,
-            is_released,
+            is_from_quarantine,
             result: Cell::new(None),
             rest: RefCell::new(None),
         })
@@ -62,7 +62,7 @@ impl<D: Disk> Ingest<D> {
         let since_us = self.host.mono_us();
         let Some(decided) = batch.result.get() else {
             // A release continues where it has stopped, so it need not fit at once.
-            let has_room = batch.is_released
+            let has_room = batch.is_from_quarantine
                 || self
                     .commit
                     .wal()

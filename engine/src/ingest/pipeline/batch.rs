@@ -84,7 +84,7 @@ struct Template<'a> {
 
 impl<'a> Template<'a> {
     fn new(request: &'a NewHook, rule: &'a Split, batch: Batch) -> (Template<'a>, Vec<Piece>) {
-        let admission = Admission::new(batch.size(), request.is_released);
+        let admission = Admission::new(batch.size(), request.is_from_quarantine);
         let Batch { head, pieces } = batch;
         let head_of_rest = pieces
             .last()
@@ -110,7 +110,7 @@ impl<'a> Template<'a> {
         NewHook {
             request: ankusa_net::internal::with_body(head, element.body().clone()),
             source: Rc::clone(&request.source),
-            id: match request.is_released && mutations::is("release_mints_element_ids") {
+            id: match request.is_from_quarantine && mutations::is("release_mints_element_ids") {
                 true => {
                     let random = fingerprint::random_bits(host, element.body()).await;
                     Minter::new(0).mint(request.received_at_ms, random)
@@ -218,13 +218,13 @@ impl<D: Disk> Ingest<D> {
             let next = elements.by_ref().take(size);
             let window = self.submit_window(&template, next, is_wanted).await;
             let has_refusal = window.iter().any(|result| template.is_ended_by(result));
-            self.confirm_all(std::mem::replace(&mut written, window), &mut tally)
+            self.await_commits(std::mem::replace(&mut written, window), &mut tally)
                 .await;
             if has_refusal {
                 break;
             }
         }
-        self.confirm_all(written, &mut tally).await;
+        self.await_commits(written, &mut tally).await;
         if let Some(failure) = tally.failure {
             return self.answer(hook, failure);
         }
@@ -269,7 +269,7 @@ impl<D: Disk> Ingest<D> {
 
     /// Completes at the deadline of a request that can wait for the memory to decompress its body.
     async fn until_wait_is_late(&self, hook: &NewHook) {
-        if hook.is_released || !is_gzip(&hook.request.body) {
+        if hook.is_from_quarantine || !is_gzip(&hook.request.body) {
             return std::future::pending().await;
         }
         let waited = Duration::from_micros(self.host.mono_us().saturating_sub(hook.started_us));
@@ -310,7 +310,7 @@ impl<D: Disk> Ingest<D> {
         (outcome, response)
     }
 
-    async fn confirm_all(&self, window: Vec<Result<Submitted, NotStored>>, tally: &mut Tally) {
+    async fn await_commits(&self, window: Vec<Result<Submitted, NotStored>>, tally: &mut Tally) {
         for submitted in window {
             if let Ok(Submitted { item, .. }) = &submitted
                 && let Some(flaw) = item
@@ -322,7 +322,7 @@ impl<D: Disk> Ingest<D> {
                 rule.rests
                     .add_example(self.host.wall_ms(), flaw.of_hook(item.id));
             }
-            let id = match async { self.confirm(submitted?).await }.await {
+            let id = match async { self.await_commit(submitted?).await }.await {
                 Ok(id) => {
                     self.count(AddedMetric::BatchElements, 1);
                     id
@@ -368,14 +368,14 @@ impl<D: Disk> Ingest<D> {
                     rule.failures.add(self.host.wall_ms(), &error);
                 }
             }
-            if !hook.is_released {
+            if !hook.is_from_quarantine {
                 hook.id = tags.group.mark(hook.id);
             }
         }
         // A released hook keeps its id, although a new `split` can give it another body.
         if let Some((scans, found)) = self.services.body_scans.as_ref().zip(route.found)
             && hook.source.archive
-            && !hook.is_released
+            && !hook.is_from_quarantine
         {
             scans.insert(hook.id, config, found);
         }

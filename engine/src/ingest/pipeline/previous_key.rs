@@ -10,7 +10,7 @@ use super::accept::{NewHook, NotStored};
 use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::KeyPlan;
 use crate::dedupe::claims::Claim;
-use crate::dedupe::claims::store::ReleaseOnDrop;
+use crate::dedupe::claims::store::FreeOnDrop;
 use crate::ingest::fingerprint;
 use crate::syntax::Lookup;
 
@@ -23,7 +23,7 @@ impl<D: Disk> Ingest<D> {
         previous: &PreviousKey<KeyPlan>,
         claim: Option<Claim>,
     ) -> Result<(), NotStored> {
-        let release = claim.map(|claim| ReleaseOnDrop(&*self.claims, claim));
+        let release = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
         let head = hook.request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
         let key =

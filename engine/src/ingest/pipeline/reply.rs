@@ -260,7 +260,7 @@ impl<D: Disk> Ingest<D> {
                 result: None,
             })
         });
-        match self.confirm(submitted).await {
+        match self.await_commit(submitted).await {
             Ok(id) => {
                 *answer = match is_decision {
                     true => Some(Answer::Decision(pending)),

@@ -176,7 +176,7 @@ impl<D: Disk> Ingest<D> {
             request: take_request(request),
             source: Rc::clone(&source),
             id,
-            is_released: false,
+            is_from_quarantine: false,
             received_at_ms,
             verification,
             started_us,

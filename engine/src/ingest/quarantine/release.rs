@@ -85,7 +85,7 @@ impl<D: Disk> Ingest<D> {
             request,
             source: std::rc::Rc::clone(&source),
             id,
-            is_released: true,
+            is_from_quarantine: true,
             received_at_ms,
             verification,
             started_us: host.mono_us(),

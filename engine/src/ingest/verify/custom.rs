@@ -24,7 +24,7 @@ use crate::config::scheme::{Proof, Scheme, SchemeKeys};
 use crate::config::{CustomVerify, HmacHash, Secret, SignatureEncoding};
 use crate::ingest::endpoint::Endpoint;
 use crate::ingest::fields::{Fields, Text, replace, scalar, split};
-use crate::ingest::screen::Failure;
+use crate::ingest::screen::Rejection;
 use crate::platform::hasher::{self, Digests, Hasher};
 use crate::routing::yield_if_due;
 use crate::syntax::template::{Field, Part, listed_headers};
@@ -44,7 +44,7 @@ pub(in crate::ingest) async fn verify(
     now_s: u64,
     host: Option<&dyn Host>,
     hasher: Option<&Rc<Hasher>>,
-) -> Result<Verified, Failure> {
+) -> Result<Verified, Rejection> {
     if let Proof::Jwt(jwt) = &config.proof {
         return super::jwt::verify(jwt, endpoint, fields, now_s, host).await;
     }
@@ -102,7 +102,7 @@ struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    async fn verify(&self) -> Result<Verified, Failure> {
+    async fn verify(&self) -> Result<Verified, Rejection> {
         if let Proof::Token(from) = &self.config.proof {
             let secret_index = match_token(&self.config.secrets, from, &self.require(from)?)?;
             return Ok(Verified {
@@ -115,16 +115,17 @@ impl<'a> Scope<'a> {
         let mut reason = Reason::MissingSignature;
         for scheme in self.config.schemes() {
             match self.verify_scheme(scheme).await {
-                Err(Failure::Invalid(Reason::MissingSignature)) => {}
-                Err(Failure::Invalid(Reason::BadScheme)) if reason != Reason::MissingSignature => {}
-                Err(Failure::Invalid(other)) => reason = other,
+                Err(Rejection::Invalid(Reason::MissingSignature)) => {}
+                Err(Rejection::Invalid(Reason::BadScheme))
+                    if reason != Reason::MissingSignature => {}
+                Err(Rejection::Invalid(other)) => reason = other,
                 result => return result,
             }
         }
         Err(reason.into())
     }
 
-    async fn verify_scheme(&self, scheme: &'a Scheme) -> Result<Verified, Failure> {
+    async fn verify_scheme(&self, scheme: &'a Scheme) -> Result<Verified, Rejection> {
         let values = scheme
             .signature_from
             .iter()

@@ -16,7 +16,7 @@ use crate::ingest::Fetch;
 use crate::ingest::endpoint::Endpoint;
 use crate::ingest::fields::{Fields, replace, scalar};
 use crate::ingest::refusals::LOG_INTERVAL;
-use crate::ingest::screen::Failure;
+use crate::ingest::screen::Rejection;
 use crate::routing::yield_if_due;
 use crate::syntax::jwks::SigningKey;
 use crate::syntax::{Lookup, decode_base64};
@@ -35,7 +35,7 @@ pub(super) async fn verify(
     fields: &Fields<'_>,
     now_s: u64,
     host: Option<&dyn Host>,
-) -> Result<Verified, Failure> {
+) -> Result<Verified, Rejection> {
     let (token, bytes_max) = match config.is_body {
         true => (fields.body.trim_ascii(), BODY_TOKEN_BYTES_MAX),
         false => {
@@ -80,8 +80,8 @@ pub(crate) async fn bearer_claims(
     let (token, now_s) = ((token, TOKEN_BYTES_MAX), host.wall_ms() / 1000);
     match read_claims(config, token, (key_set, Some(fetch)), now_s, Some(host)).await {
         Ok(claims) => Some(Ok(claims)),
-        Err(Failure::Invalid(reason)) => Some(Err(reason)),
-        Err(Failure::Unavailable) => None,
+        Err(Rejection::Invalid(reason)) => Some(Err(reason)),
+        Err(Rejection::Unavailable) => None,
     }
 }
 
@@ -92,7 +92,7 @@ async fn read_claims(
     (key_set, fetch): (&KeySet, Option<&Fetch>),
     now_s: u64,
     host: Option<&dyn Host>,
-) -> Result<Value, Failure> {
+) -> Result<Value, Rejection> {
     let header = (token.len() <= bytes_max).then(|| jsonwebtoken::decode_header(token).ok());
     let header = header.flatten().ok_or(Reason::MalformedSignature)?;
     if !config.algorithms.contains(&header.alg) {
@@ -104,7 +104,7 @@ async fn read_claims(
         JwtKeys::Url(url) => {
             // `now_s` is in the past for a quarantined hook.
             let clock_s = host.map_or(now_s, |host| host.mono_us() / 1_000_000);
-            let fetch = fetch.ok_or(Failure::Unavailable)?;
+            let fetch = fetch.ok_or(Rejection::Unavailable)?;
             key_set
                 .with_keys(clock_s, || fetch(url.expose_str()), decode)
                 .await?

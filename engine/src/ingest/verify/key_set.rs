@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::{FutureExt, Shared};
 
 use crate::ingest::refusals::LOG_INTERVAL;
-use crate::ingest::screen::Failure;
+use crate::ingest::screen::Rejection;
 use crate::syntax::jwks::{self, SigningKey};
 
 /// The shortest time between two downloads.
@@ -52,7 +52,7 @@ impl KeySet {
         now_s: u64,
         fetch: impl FnOnce() -> LocalFuture<Result<Bytes, Box<dyn Error>>>,
         decode: impl Fn(&[SigningKey]) -> Option<T>,
-    ) -> Result<Option<T>, Failure> {
+    ) -> Result<Option<T>, Rejection> {
         let cached = self.cached.borrow().clone();
         let cached = cached.map(|(at_s, keys)| (now_s.saturating_sub(at_s), keys));
         let is_fresh = cached.as_ref().is_some_and(|(age_s, _)| *age_s < REFRESH_S);
@@ -64,7 +64,7 @@ impl KeySet {
             return Ok(known);
         }
         let (began_s, download) = match recent {
-            Some((_, download)) if download.peek().is_some() => return Err(Failure::Unavailable),
+            Some((_, download)) if download.peek().is_some() => return Err(Rejection::Unavailable),
             Some(running) => running,
             None => {
                 let download = read(fetch()).boxed_local().shared();
@@ -73,7 +73,7 @@ impl KeySet {
             }
         };
         let Some(keys) = download.await else {
-            return known.map(Some).ok_or(Failure::Unavailable);
+            return known.map(Some).ok_or(Rejection::Unavailable);
         };
         self.cached.replace(Some((began_s, Rc::clone(&keys))));
         Ok(decode(&keys))

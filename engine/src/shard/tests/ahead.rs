@@ -65,7 +65,7 @@ fn a_fence_refuses_the_hooks_of_a_group_built_ahead_and_leaves_nothing_of_them()
         let (_, verdict, remains) = post.settled.get().unwrap();
         assert_eq!(
             (verdict, remains),
-            (Verdict::StoreUnavailable, Remains::Nothing)
+            (Verdict::StoreUnavailable, StoredState::Nothing)
         );
     }
     assert!(!(3..8).any(|n| rig.is_live(n)));

@@ -5,7 +5,7 @@
 use ankusa_wal::{HookExtra, HookId, LogOffset, SinkNo};
 use bytes::Bytes;
 
-use crate::dedupe::claims::Held;
+use crate::dedupe::claims::CarriedClaim;
 
 /// Which halves of a record are done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +130,7 @@ pub struct Entry {
     /// A republish or local write of the record is in progress.
     pub(super) busy: bool,
     pub(super) stuck: bool,
-    pub(super) held: Option<Held>,
+    pub(super) held: Option<CarriedClaim>,
 }
 
 impl Entry {
@@ -155,7 +155,7 @@ impl Entry {
     }
 
     /// The claim to promote when both halves are complete.
-    pub fn claim(&self) -> Option<Held> {
+    pub fn claim(&self) -> Option<CarriedClaim> {
         self.held
     }
 }

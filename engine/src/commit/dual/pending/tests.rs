@@ -21,8 +21,8 @@ fn kept(n: u8) -> Kept {
     }
 }
 
-fn held(n: u8) -> Held {
-    Held {
+fn held(n: u8) -> CarriedClaim {
+    CarriedClaim {
         claim: Claim {
             key: KeyHash([n; 16]),
             id: HookId([n; 16]),
@@ -34,7 +34,7 @@ fn held(n: u8) -> Held {
 fn set_of(n: u8, local: bool, log: bool) -> PendingSet {
     let mut set = PendingSet::default();
     assert!(set.carry(Seq(u64::from(n)), kept(n), local, log));
-    assert_eq!(set.hold(HookId([n; 16]), held(n)), Hold::Held);
+    assert_eq!(set.hold(HookId([n; 16]), held(n)), Attached::Held);
     set
 }
 
@@ -154,7 +154,7 @@ fn the_three_indexes_find_it_until_it_is_complete() {
     assert!(set.get(Seq(2)).is_some());
     set.confirmed(Seq(1));
     assert!(set.by_id(id).is_none() && set.by_key(&[1; 16]).is_none());
-    assert_eq!(set.hold(id, held(1)), Hold::Completed);
+    assert_eq!(set.hold(id, held(1)), Attached::Completed);
     assert_eq!(set.oldest_us(), Some(2_000));
 }
 

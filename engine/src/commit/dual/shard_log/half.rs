@@ -16,7 +16,7 @@ use super::super::pending::Kept;
 use super::{ENTRY_BYTES, ShardLog};
 use crate::commit::group::driver::{Admitted, LogAnswer, LogHalf};
 use crate::commit::group::{Carried, InFlight, Open};
-use crate::dedupe::claims::{Held, Hold};
+use crate::dedupe::claims::{Attached, CarriedClaim};
 use crate::platform::metrics::IntakeRefusal;
 
 impl LogHalf for ShardLog {
@@ -144,9 +144,9 @@ impl LogHalf for ShardLog {
         self.wake_work();
     }
 
-    fn hold(&self, id: HookId, held: Held) -> Hold {
+    fn hold(&self, id: HookId, held: CarriedClaim) -> Attached {
         let hold = self.pending.borrow_mut().hold(id, held);
-        if hold == Hold::Held {
+        if hold == Attached::Held {
             self.core.claims().carry(held.claim);
         }
         hold

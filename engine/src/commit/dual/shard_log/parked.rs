@@ -13,7 +13,7 @@ use ankusa_wal::Seq;
 
 use super::super::marks::NAMED_MAX;
 use super::super::pending::{Done, Entry, REFUSED_AGAIN_US};
-use super::{Halves, Held, ShardLog};
+use super::{CarriedClaim, Halves, ShardLog};
 
 /// The hooks of one shard that are parked.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) struct Refused {
     /// The start time of its original pending entry.
     pub(super) since_us: u64,
     /// The claim that this node still holds for the hook.
-    held: Option<Held>,
+    held: Option<CarriedClaim>,
 }
 
 /// The state of a hook that the feeder queued for a republish.
@@ -160,7 +160,7 @@ impl ShardLog {
         let mut pending = self.pending.borrow_mut();
         if let Some(entry) = pending.park(seq) {
             drop(pending);
-            self.free_place(&entry);
+            self.free_pending_share(&entry);
             if !entry.is_stuck() {
                 self.release_fleet(entry.claim().as_slice());
             }

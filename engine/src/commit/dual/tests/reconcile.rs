@@ -9,7 +9,7 @@ use ankusa_wal::{HookExtra, HookId, Outcome, Seq};
 use super::rig::{self, Rig, UNAVAILABLE, rig, rig_with, settings};
 use super::script::Mode;
 use crate::commit::group::driver::LogHalf;
-use crate::dedupe::claims::{Claim, Held, Hold, KeyHash};
+use crate::dedupe::claims::{Attached, CarriedClaim, Claim, KeyHash};
 
 #[test]
 fn completes_the_log_half_after_the_log_returns() {
@@ -271,7 +271,7 @@ fn a_throttled_log_is_left_alone_for_as_long_as_it_asks() {
 #[test]
 fn hold_returns_completed_when_the_reconciler_won_the_race() {
     let rig = rig().serve();
-    let held = |id| Held {
+    let held = |id| CarriedClaim {
         claim: Claim {
             key: KeyHash([1; 16]),
             id,
@@ -281,12 +281,12 @@ fn hold_returns_completed_when_the_reconciler_won_the_race() {
     rig.log_down();
     rig.posted("a");
     let id = rig.delivered_after(1)[0];
-    assert_eq!(rig.log().hold(id, held(id)), Hold::Held);
+    assert_eq!(rig.log().hold(id, held(id)), Attached::Held);
     rig.log_up();
     rig.run_ms(2_000);
-    assert_eq!(rig.log().hold(id, held(id)), Hold::Completed);
+    assert_eq!(rig.log().hold(id, held(id)), Attached::Completed);
     let never = HookId([9; 16]);
-    assert_eq!(rig.log().hold(never, held(never)), Hold::Completed);
+    assert_eq!(rig.log().hold(never, held(never)), Attached::Completed);
 }
 
 #[test]

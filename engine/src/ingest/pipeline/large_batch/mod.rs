@@ -157,7 +157,7 @@ impl<D: Disk> Ingest<D> {
         let shared = &large.shared;
         let mut body = Lease::new(Arc::clone(&shared.bodies));
         // No provider waits for a hook from quarantine, and its body is not in the pool.
-        let is_awaited = !hook.is_released;
+        let is_awaited = !hook.is_from_quarantine;
         let size = Amount::new(1, hook.request.body.len() as u64);
         if is_awaited && !(fits(&shared.bodies, size) && body.take(size)) {
             return Err(Shortage::Queue.into());

@@ -4,7 +4,7 @@ use crate::dedupe::claims::Claim;
 
 /// A claim that a carried record keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct CarriedClaim {
     /// The claim.
     pub claim: Claim,
     /// When the key expires once it is promoted, in Unix seconds.
@@ -13,7 +13,7 @@ pub struct Held {
 
 /// The result of attaching a claim to a carried record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
+pub enum Attached {
     /// The claim is kept, renewed and settled with its record.
     Held,
     /// The record is already complete, so the caller must promote the claim now.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ankusa_wal::{Disk, TaskClass};
 
-use super::turn::Inner;
+use super::task::CommitTask;
 
 const DELAY_US_PER_SHARD: u64 = 25_000;
 /// With the delay of all queued records, this makes one second.
@@ -25,7 +25,7 @@ pub(super) struct Deferred {
     has_timer: Cell<bool>,
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> CommitTask<D> {
     /// Defers the record that was just queued. Returns false if it must not wait.
     pub(super) fn defer(self: &Rc<Self>, shards: u32) -> bool {
         let deferred = &self.deferred;

@@ -1,6 +1,6 @@
 //! The interface of a shard's commit: submits hooks and internal groups, and waits for durability.
 //!
-//! `turn` does the work. Runs on the shard's core.
+//! `task` does the work. Runs on the shard's core.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -12,10 +12,10 @@ use ankusa_wal::internal::wait_until;
 use ankusa_wal::{Disk, GroupBuilder, Host, Outcome, Record, Refusal, Seq, Store, TaskClass};
 use futures_lite::FutureExt;
 
+use super::internal::Encode;
+pub use super::internal::Written;
 pub use super::log_half::{Admitted, LogAnswer, LogHalf, NotTaken};
-use super::own::Encode;
-pub use super::own::Written;
-use super::turn::{Inner, Linger, run, sweep};
+use super::task::{CommitTask, Linger, run, sweep};
 use super::usage::Usage;
 use super::{Committer, Item, QueueLimits};
 use crate::commit::rows::Upgrade;
@@ -54,14 +54,14 @@ pub struct GroupLimits {
 
 /// A handle to the commit of one shard. Clones share the same state.
 pub struct Commit<D: Disk> {
-    pub(super) inner: Rc<Inner<D>>,
+    pub(super) task: Rc<CommitTask<D>>,
     pub(in crate::commit) upgrade: Rc<OnceCell<Upgrade>>,
 }
 
 impl<D: Disk> Clone for Commit<D> {
     fn clone(&self) -> Self {
         Commit {
-            inner: Rc::clone(&self.inner),
+            task: Rc::clone(&self.task),
             upgrade: Rc::clone(&self.upgrade),
         }
     }
@@ -79,12 +79,12 @@ impl<D: Disk> Commit<D> {
     ) -> Commit<D> {
         Commit {
             upgrade: Rc::default(),
-            inner: Rc::new(Inner {
+            task: Rc::new(CommitTask {
                 store,
                 host,
                 committer: RefCell::new(Committer::new(queue)),
                 usage: RefCell::new(None),
-                own: RefCell::default(),
+                internal: RefCell::default(),
                 phase: RefCell::default(),
                 last_bytes: Cell::new(0),
                 group,
@@ -106,19 +106,19 @@ impl<D: Disk> Commit<D> {
 
     /// Starts the commit task and the deadline sweep.
     pub fn start(&self) {
-        let host = &self.inner.host;
-        host.spawn(TaskClass::Commit, Box::pin(run(Rc::clone(&self.inner))));
-        host.spawn(TaskClass::Commit, Box::pin(sweep(Rc::clone(&self.inner))));
+        let host = &self.task.host;
+        host.spawn(TaskClass::Commit, Box::pin(run(Rc::clone(&self.task))));
+        host.spawn(TaskClass::Commit, Box::pin(sweep(Rc::clone(&self.task))));
     }
 
     /// Checks whether the shard can accept a hook now. Call it before doing any work for a request.
     pub fn admit(&self) -> Result<(), Refusal> {
-        if self.inner.closing.get() {
+        if self.task.closing.get() {
             return Err(Refusal::Closed);
         }
-        self.inner.store.admit_queued()?;
+        self.task.store.admit_queued()?;
         let is_full = self
-            .inner
+            .task
             .usage
             .borrow_mut()
             .as_mut()
@@ -128,20 +128,20 @@ impl<D: Disk> Commit<D> {
 
     /// Whether the limit of live hooks allows this many more.
     pub(crate) fn has_room(&self, hooks: u64) -> bool {
-        let mut usage = self.inner.usage.borrow_mut();
+        let mut usage = self.task.usage.borrow_mut();
         usage.as_mut().is_none_or(|usage| usage.has_room(hooks))
     }
 
     /// Applies the queue limits and `live_max` to all commits with the same `budgets` together.
     pub(crate) fn share_limits(&self, budgets: &Arc<Budgets>, live_max: u64) {
-        let usage = Usage::new(budgets, &self.inner.committer.borrow(), live_max);
-        *self.inner.usage.borrow_mut() = Some(usage);
-        self.inner.update_usage();
+        let usage = Usage::new(budgets, &self.task.committer.borrow(), live_max);
+        *self.task.usage.borrow_mut() = Some(usage);
+        self.task.update_usage();
     }
 
     /// Keeps `reservation` until the hook that was just submitted is in the store or is rejected.
     pub(crate) fn hold_until_stored(&self, reservation: Lease) {
-        if let Some(last) = self.inner.committer.borrow_mut().waiting.back_mut() {
+        if let Some(last) = self.task.committer.borrow_mut().waiting.back_mut() {
             last.reservation = Some(reservation);
         }
     }
@@ -149,9 +149,9 @@ impl<D: Disk> Commit<D> {
     /// Queues a hook whose request was fully received at `since_us`. After `Ok` it is settled
     /// exactly once. After `Err` nothing was written, and it is never settled.
     pub fn submit(&self, item: Rc<dyn Item>, since_us: u64) -> Result<(), NotTaken> {
-        let inner = &self.inner;
+        let task = &self.task;
         let bytes = item.record_bytes();
-        let log = inner.log.as_ref().filter(|_| item.wants_log());
+        let log = task.log.as_ref().filter(|_| item.wants_log());
         let mut is_carried = false;
         let admitted = match log {
             None => None,
@@ -167,93 +167,92 @@ impl<D: Disk> Commit<D> {
                 Some((log, admitted.map_err(NotTaken::Intake)?))
             }
         };
-        let fits = inner
+        let fits = task
             .usage
             .borrow_mut()
             .as_mut()
             .is_none_or(|usage| usage.reserve(&*item, bytes));
         let offer = || {
-            inner
-                .committer
+            task.committer
                 .borrow_mut()
                 .offer_sized(item, bytes, since_us, admitted.is_some())
         };
         if !fits || offer().is_err() {
-            inner.update_usage();
+            task.update_usage();
             if let Some((log, admitted)) = admitted {
                 log.unadmit(bytes, admitted);
             }
             return Err(NotTaken::Queue);
         }
         if is_carried {
-            inner.committer.borrow_mut().skip_publish();
+            task.committer.borrow_mut().skip_publish();
         }
-        inner.wake();
+        task.wake();
         Ok(())
     }
 
     /// The log half, in `dual` mode.
     pub fn log(&self) -> Option<&Rc<dyn LogHalf>> {
-        self.inner.log.as_ref()
+        self.task.log.as_ref()
     }
 
     /// Reports that the log lost records, so that no hook is acknowledged on an earlier
     /// confirmation.
     pub fn log_went_back(&self) {
-        self.inner.committer.borrow_mut().log_went_back();
+        self.task.committer.borrow_mut().log_went_back();
     }
 
     /// Requests a write of the watermark and offset if they have advanced, with the next group or
     /// in a group of their own.
     pub fn write_marks(&self) {
-        self.inner.marks_due.set(true);
-        self.inner.wake();
+        self.task.marks_due.set(true);
+        self.task.wake();
     }
 
     /// Waits until the current watermark and offset are durable. Returns false after the timeout
     /// `within`.
     pub async fn settle_marks(&self, within: Duration) -> bool {
-        let inner = &self.inner;
+        let task = &self.task;
         let are_settled = || {
             // The marks can advance again while a write is in flight, and a fence rolls them back.
-            if inner.have_marks_moved() {
+            if task.have_marks_moved() {
                 self.write_marks();
                 return false;
             }
-            inner.store.durable_lsn() >= inner.store.applied_lsn()
+            task.store.durable_lsn() >= task.store.applied_lsn()
         };
-        wait_until(&inner.store, within, are_settled).await
+        wait_until(&task.store, within, are_settled).await
     }
 
     /// Makes a small group wait until none is in flight. On a disk with a volatile cache, an overlapping sync
     /// ends no sooner, and delays the earlier group. In `dual` mode, waiting would also delay the publish.
     pub(crate) fn serialize_small_groups(&self) {
-        self.inner.is_serial.set(self.inner.log.is_none());
+        self.task.is_serial.set(self.task.log.is_none());
     }
 
     /// For a log that writes only a few times per second. Hooks wait for it anyway, so they can share a sync.
     pub(crate) fn space_small_groups(&self) {
-        self.inner.spacing.replace(Some(Default::default()));
+        self.task.spacing.replace(Some(Default::default()));
     }
 
     /// Says whether received requests wait for a later turn. While they do, call it in every turn.
     pub(crate) fn expect_more(&self, has_more: bool) {
-        self.inner.expects_more.set(has_more);
-        if self.inner.gathering_since_us.get().is_some() {
-            self.inner.wake();
+        self.task.expects_more.set(has_more);
+        if self.task.gathering_since_us.get().is_some() {
+            self.task.wake();
         }
     }
 
     /// Tells the driver that records were put in the store's queue.
     pub fn nudge(&self) {
-        if self.inner.linger.get() != Linger::Running {
-            self.inner.wake();
+        if self.task.linger.get() != Linger::Running {
+            self.task.wake();
         }
     }
 
     /// Like [`Commit::nudge`], for one record that can wait for the next hook. The node has `shards` shards.
     pub(crate) fn defer(&self, shards: u32) {
-        if !self.inner.defer(shards) {
+        if !self.task.defer(shards) {
             self.nudge();
         }
     }
@@ -295,16 +294,16 @@ impl<D: Disk> Commit<D> {
 
     fn push(&self, has_hooks: bool, bytes: usize, first: usize, encode: Encode<D>) -> Written {
         let written = {
-            let mut own = self.inner.own.borrow_mut();
-            own.push(has_hooks, bytes, first, encode)
+            let mut internal = self.task.internal.borrow_mut();
+            internal.push(has_hooks, bytes, first, encode)
         };
-        self.inner.wake();
+        self.task.wake();
         written
     }
 
     /// The number of queued hooks, their total size, and the number of groups in flight.
     pub fn depth(&self) -> (usize, usize, usize) {
-        let committer = self.inner.committer.borrow();
+        let committer = self.task.committer.borrow();
         (
             committer.waiting(),
             committer.waiting_bytes(),
@@ -313,45 +312,45 @@ impl<D: Disk> Commit<D> {
     }
 
     pub(crate) fn host(&self) -> &Rc<dyn Host> {
-        &self.inner.host
+        &self.task.host
     }
 
     /// The store that this commit writes to.
     pub fn store(&self) -> &Store<D> {
-        &self.inner.store
+        &self.task.store
     }
 
     /// Tests the disk by writing and syncing a no-op record. Returns false if the store is fenced
     /// meanwhile or the timeout `within` expires.
     pub async fn probe(&self, within: Duration) -> bool {
-        let inner = &self.inner;
-        let fences = inner.store.stats().fences;
-        let applied = inner.store.applied_lsn();
-        let next = inner.store.state().next_seq();
-        inner.store.enqueue(Record::NextSeq(next));
-        inner.linger.set(Linger::Over);
-        inner.wake();
-        let was_fenced = || inner.store.stats().fences != fences;
-        let has_ended = || inner.store.durable_lsn() > applied || was_fenced();
-        wait_until(&inner.store, within, has_ended).await && !was_fenced()
+        let task = &self.task;
+        let fences = task.store.stats().fences;
+        let applied = task.store.applied_lsn();
+        let next = task.store.state().next_seq();
+        task.store.enqueue(Record::NextSeq(next));
+        task.linger.set(Linger::Over);
+        task.wake();
+        let was_fenced = || task.store.stats().fences != fences;
+        let has_ended = || task.store.durable_lsn() > applied || was_fenced();
+        wait_until(&task.store, within, has_ended).await && !was_fenced()
     }
 
     /// Waits until all sink names assigned so far are durable. Returns false after the timeout
     /// `within`. It does not wait for later writes, so it also completes under load.
     pub async fn flush(&self, within: Duration) -> bool {
-        let store = &self.inner.store;
-        let is_open = self.inner.is_building() || store.durable_lsn() < store.applied_lsn();
+        let store = &self.task.store;
+        let is_open = self.task.is_building() || store.durable_lsn() < store.applied_lsn();
         if !is_open && !store.has_names_queued() {
             return true;
         }
         let written = async {
             while self.write_names().await == Outcome::Fenced || store.has_names_queued() {
-                self.inner.host.sleep(Duration::from_millis(1)).await;
+                self.task.host.sleep(Duration::from_millis(1)).await;
             }
             true
         };
         let late = async {
-            self.inner.host.sleep(within).await;
+            self.task.host.sleep(within).await;
             false
         };
         written.or(late).await
@@ -359,8 +358,8 @@ impl<D: Disk> Commit<D> {
 
     /// Waits until the records that are queued now are durable. Returns false if the store is closed first.
     pub(crate) async fn sync_queued(&self) -> bool {
-        let store = &self.inner.store;
-        let is_writing = self.inner.is_building() || store.durable_lsn() < store.applied_lsn();
+        let store = &self.task.store;
+        let is_writing = self.task.is_building() || store.durable_lsn() < store.applied_lsn();
         let mut is_synced = store.queued() == 0 && !is_writing && !store.is_fenced();
         while !is_synced {
             if self.admit() == Err(Refusal::Closed) {
@@ -378,7 +377,7 @@ impl<D: Disk> Commit<D> {
             });
             match written.await {
                 Outcome::Durable => is_synced = has_all.get(),
-                Outcome::Fenced => self.inner.host.sleep(Duration::from_millis(10)).await,
+                Outcome::Fenced => self.task.host.sleep(Duration::from_millis(10)).await,
             }
         }
         true
@@ -387,7 +386,7 @@ impl<D: Disk> Commit<D> {
     /// Writes a no-op record. Queued sink names go into the same group, and that group settles
     /// after any earlier group that holds names.
     fn write_names(&self) -> Written {
-        let store = self.inner.store.clone();
+        let store = self.task.store.clone();
         let bytes = record_len(&Record::NextSeq(Seq(0)));
         self.write_group(bytes, bytes, move |group| {
             if group.fits(bytes) {
@@ -398,19 +397,22 @@ impl<D: Disk> Commit<D> {
 
     /// Stops admitting hooks and waits until nothing is queued or in flight. Leaves the store open.
     pub async fn drain(&self) {
-        self.inner.closing.set(true);
-        self.inner.wake();
+        self.task.closing.set(true);
+        self.task.wake();
         loop {
             let idle = {
-                let committer = self.inner.committer.borrow();
-                let own = self.inner.own.borrow();
-                let is_built = self.inner.is_building();
-                committer.waiting() == 0 && committer.inflight() == 0 && own.is_idle() && !is_built
+                let committer = self.task.committer.borrow();
+                let internal = self.task.internal.borrow();
+                let is_built = self.task.is_building();
+                committer.waiting() == 0
+                    && committer.inflight() == 0
+                    && internal.is_idle()
+                    && !is_built
             };
             if idle {
                 return;
             }
-            self.inner.host.sleep(Duration::from_millis(1)).await;
+            self.task.host.sleep(Duration::from_millis(1)).await;
         }
     }
 }

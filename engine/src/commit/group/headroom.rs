@@ -12,7 +12,7 @@ use crate::platform::budget::{Budgets, Resource};
 impl<D: Disk> Commit<D> {
     /// `None` if the shard is not part of a node.
     fn budgets(&self) -> Option<Arc<Budgets>> {
-        self.inner
+        self.task
             .usage
             .borrow()
             .as_ref()

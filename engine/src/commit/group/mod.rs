@@ -17,20 +17,20 @@
 //! the publish. If a fence invalidates such a group, the published hooks are carried like any other
 //! record without a local half. The others exist nowhere and are rejected.
 //!
-//! This file does no I/O. [`driver`] and `turn` carry out its decisions on a shard core.
+//! This file does no I/O. [`driver`] and `task` carry out its decisions on a shard core.
 
 mod build;
 mod deferred;
 pub mod driver;
 mod headroom;
+mod internal;
 mod item;
 mod join;
 pub(crate) mod log_half;
-mod own;
 mod spacing;
+mod task;
 #[cfg(test)]
 mod tests;
-mod turn;
 mod usage;
 
 use std::collections::VecDeque;
@@ -333,7 +333,7 @@ impl Committer {
                 group.unsettled -= 1;
             }
         }
-        self.let_go(at);
+        self.remove_if_settled(at);
     }
 
     /// Acknowledges the group that is being built before it is written. This deliberate bug lets
@@ -394,7 +394,7 @@ impl Committer {
                 }
             }
         }
-        self.let_go(at);
+        self.remove_if_settled(at);
     }
 
     /// Tells rolled-back hooks that their rollback is durable. Call only while the store is not
@@ -433,7 +433,7 @@ impl Committer {
         if join(entry, group.local, group.floor, &mut self.freed, carry).is_some() {
             group.unsettled -= 1;
         }
-        self.let_go(at);
+        self.remove_if_settled(at);
         Some(in_flight)
     }
 
@@ -544,7 +544,7 @@ impl Committer {
     /// Removes a group once its local half has an outcome and all its records are settled. Groups
     /// leave out of order, so that one missing confirmation does not keep all later groups in
     /// memory.
-    fn let_go(&mut self, at: usize) {
+    fn remove_if_settled(&mut self, at: usize) {
         let group = &self.groups[at];
         if group.local != Half::Open
             && group.unsettled == 0

@@ -322,13 +322,13 @@ fn a_record_that_does_not_fit_stays_for_the_next_group() {
 fn a_deadline_counts_from_the_whole_request_also_in_the_queue_and_in_flight() {
     let mut c = committer();
     // Two hooks have already used 90 of their 100 microseconds elsewhere. `fresh` has not.
-    let (flying, queued, fresh) = (probe(1), probe(1), probe(1));
-    c.offer(flying.clone(), 10, false).ok().unwrap();
+    let (in_flight, queued, fresh) = (probe(1), probe(1), probe(1));
+    c.offer(in_flight.clone(), 10, false).ok().unwrap();
     start(&mut c, 1, &[1]);
     c.offer(fresh.clone(), 100, false).ok().unwrap();
     c.offer(queued.clone(), 10, false).ok().unwrap();
     c.expire(110);
-    assert_eq!(*flying.abandoned.borrow(), 1, "in flight");
+    assert_eq!(*in_flight.abandoned.borrow(), 1, "in flight");
     assert_eq!(
         *queued.settled.borrow(),
         [(Seq(0), Verdict::Overload, StoredState::Nothing)]
@@ -361,15 +361,15 @@ fn what_is_carried_is_told_before_its_item_is_settled_with_what_both_halves_need
         let p = probe(10);
         c.offer(p.clone(), 3, true).ok().unwrap();
         start(&mut c, 2, &[7]);
-        let mut told = Vec::new();
+        let mut completion = Vec::new();
         c.log(Seq(7), answer(log), &mut carry);
         let unsettled = p.clone();
         c.local(Lsn(2), local, &mut ignore, &mut |c| {
             assert!(unsettled.settled.borrow().is_empty());
-            told.push((c.seq, c.local, c.log, c.since_us, c.floor, c.bytes));
+            completion.push((c.seq, c.local, c.log, c.since_us, c.floor, c.bytes));
         });
         let durable = local == Outcome::Durable;
-        assert_eq!(told, [(Seq(7), durable, log, 3, LogOffset(20), 10)]);
+        assert_eq!(completion, [(Seq(7), durable, log, 3, LogOffset(20), 10)]);
         assert_eq!(c.take_freed(), (0, 0), "it still counts");
     }
 }

@@ -24,22 +24,22 @@ pub(super) struct Waiting<D: Disk> {
     pub(super) bytes: usize,
     pub(super) first_bytes: usize,
     encode: Encode<D>,
-    told: Rc<Told>,
+    completion: Rc<Completion>,
 }
 
-struct Flying {
+struct InFlightGroup {
     lsn: Lsn,
     hooks: Vec<Seq>,
-    told: Rc<Told>,
+    completion: Rc<Completion>,
 }
 
 #[derive(Default)]
-struct Told {
+struct Completion {
     outcome: Cell<Option<Outcome>>,
     waker: RefCell<Option<Waker>>,
 }
 
-impl Told {
+impl Completion {
     fn complete(&self, outcome: Outcome) {
         self.outcome.set(Some(outcome));
         if let Some(waker) = self.waker.borrow_mut().take() {
@@ -52,7 +52,7 @@ impl Told {
 ///
 /// # Cancel safety
 /// Dropping the future does not cancel the write.
-pub struct Written(Rc<Told>);
+pub struct Written(Rc<Completion>);
 
 impl Future for Written {
     type Output = Outcome;
@@ -70,25 +70,25 @@ impl Future for Written {
 
 /// The internal groups that are queued or in flight. The number of callers bounds them, because
 /// each caller awaits one group before it submits the next.
-pub(super) struct OwnGroups<D: Disk> {
+pub(super) struct InternalGroups<D: Disk> {
     waiting: VecDeque<Waiting<D>>,
-    flying: VecDeque<Flying>,
+    in_flight: VecDeque<InFlightGroup>,
     was_last: bool,
     are_hooks_held: bool,
 }
 
-impl<D: Disk> Default for OwnGroups<D> {
+impl<D: Disk> Default for InternalGroups<D> {
     fn default() -> Self {
-        OwnGroups {
+        InternalGroups {
             waiting: VecDeque::new(),
-            flying: VecDeque::new(),
+            in_flight: VecDeque::new(),
             was_last: false,
             are_hooks_held: false,
         }
     }
 }
 
-impl<D: Disk> OwnGroups<D> {
+impl<D: Disk> InternalGroups<D> {
     pub(super) fn push(
         &mut self,
         has_hooks: bool,
@@ -96,19 +96,19 @@ impl<D: Disk> OwnGroups<D> {
         first_bytes: usize,
         encode: Encode<D>,
     ) -> Written {
-        let told = Rc::new(Told::default());
+        let completion = Rc::new(Completion::default());
         self.waiting.push_back(Waiting {
             has_hooks,
             bytes,
             first_bytes,
             encode,
-            told: Rc::clone(&told),
+            completion: Rc::clone(&completion),
         });
-        Written(told)
+        Written(completion)
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.flying.is_empty()
+        self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
     /// Whether an internal group goes next. `others` is true if hooks or queued records also wait.
@@ -135,7 +135,7 @@ impl<D: Disk> OwnGroups<D> {
     }
 
     /// Records that the queue of hooks has had its turn.
-    pub(super) fn others_went(&mut self) {
+    pub(super) fn queue_had_turn(&mut self) {
         self.was_last = false;
     }
 
@@ -151,10 +151,10 @@ impl<D: Disk> OwnGroups<D> {
     }
 
     pub(super) fn started(&mut self, lsn: Lsn, ticket: Ticket) {
-        self.flying.push_back(Flying {
+        self.in_flight.push_back(InFlightGroup {
             lsn,
             hooks: ticket.hooks,
-            told: ticket.told,
+            completion: ticket.completion,
         });
     }
 
@@ -166,14 +166,14 @@ impl<D: Disk> OwnGroups<D> {
         outcome: Outcome,
         durable: &mut dyn FnMut(Seq),
     ) -> bool {
-        if self.flying.front().is_none_or(|first| first.lsn != lsn) {
+        if self.in_flight.front().is_none_or(|first| first.lsn != lsn) {
             return false;
         }
-        if let Some(done) = self.flying.pop_front() {
+        if let Some(done) = self.in_flight.pop_front() {
             if outcome == Outcome::Durable {
                 done.hooks.into_iter().for_each(durable);
             }
-            done.told.complete(outcome);
+            done.completion.complete(outcome);
         }
         true
     }
@@ -181,7 +181,7 @@ impl<D: Disk> OwnGroups<D> {
     /// Fails all queued groups because the store is fenced or closed. None of them was applied.
     pub(super) fn refuse_waiting(&mut self) {
         for waiting in self.waiting.drain(..) {
-            waiting.told.complete(Outcome::Fenced);
+            waiting.completion.complete(Outcome::Fenced);
         }
     }
 
@@ -189,7 +189,7 @@ impl<D: Disk> OwnGroups<D> {
     pub(super) fn refuse_hooks(&mut self) {
         self.waiting.retain(|waiting| {
             if waiting.has_hooks {
-                waiting.told.complete(Outcome::Fenced);
+                waiting.completion.complete(Outcome::Fenced);
             }
             !waiting.has_hooks
         });
@@ -199,13 +199,13 @@ impl<D: Disk> OwnGroups<D> {
 /// The hooks of an encoded group, and the handle that notifies its caller.
 pub(super) struct Ticket {
     hooks: Vec<Seq>,
-    told: Rc<Told>,
+    completion: Rc<Completion>,
 }
 
 impl Ticket {
     /// Reports an empty group as durable without a write.
-    pub(super) fn nothing(self) {
-        self.told.complete(Outcome::Durable);
+    pub(super) fn complete_empty(self) {
+        self.completion.complete(Outcome::Durable);
     }
 }
 
@@ -215,7 +215,7 @@ impl<D: Disk> Waiting<D> {
         (self.encode)(builder);
         Ticket {
             hooks: builder.hooks(0).map(|(seq, _)| seq).collect(),
-            told: self.told,
+            completion: self.completion,
         }
     }
 }

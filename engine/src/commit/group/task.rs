@@ -16,8 +16,8 @@ use ankusa_wal::{Disk, HookRoom, Host, Lsn, Record, Refusal, Seq, Store, TaskCla
 use super::build::{Build, Marks};
 use super::deferred::Deferred;
 use super::driver::{GroupLimits, Listener};
+use super::internal::InternalGroups;
 use super::log_half::LogHalf;
-use super::own::OwnGroups;
 use super::spacing::Spacing;
 use super::usage::Usage;
 use super::{Carried, Committer, Verdict};
@@ -98,13 +98,13 @@ pub(super) enum Linger {
 }
 
 /// The state shared by a shard's commit task and its handles.
-pub(super) struct Inner<D: Disk> {
+pub(super) struct CommitTask<D: Disk> {
     pub(super) store: Store<D>,
     pub(super) host: Rc<dyn Host>,
     pub(super) committer: RefCell<Committer>,
     /// `None` if the shard does not share limits with others.
     pub(super) usage: RefCell<Option<Usage>>,
-    pub(super) own: RefCell<OwnGroups<D>>,
+    pub(super) internal: RefCell<InternalGroups<D>>,
     pub(super) phase: RefCell<Phase<D>>,
     /// The size of the previous group of hooks, used as the size estimate for a group built ahead.
     pub(super) last_bytes: Cell<usize>,
@@ -128,8 +128,8 @@ pub(super) struct Inner<D: Disk> {
     pub(super) gathering_since_us: Cell<Option<u64>>,
 }
 
-pub(super) async fn run<D: Disk>(inner: Rc<Inner<D>>) {
-    poll_fn(|cx| inner.poll(cx)).await
+pub(super) async fn run<D: Disk>(task: Rc<CommitTask<D>>) {
+    poll_fn(|cx| task.poll(cx)).await
 }
 
 /// An upper bound on the encoded size of a watermark or offset record.
@@ -140,36 +140,36 @@ fn mark_bytes(mark: &Record) -> usize {
     }
 }
 
-pub(super) async fn sweep<D: Disk>(inner: Rc<Inner<D>>) {
+pub(super) async fn sweep<D: Disk>(task: Rc<CommitTask<D>>) {
     let (mut sweeps, mut held_for) = (0, 0);
     loop {
-        next_tick(&*inner.host, SWEEP).await;
-        let now_us = inner.host.mono_us();
-        let mut committer = inner.committer.borrow_mut();
+        next_tick(&*task.host, SWEEP).await;
+        let now_us = task.host.mono_us();
+        let mut committer = task.committer.borrow_mut();
         committer.expire(now_us);
         sweeps += 1;
         if sweeps >= SWEEPS_TO_RENEW {
             sweeps = 0;
             committer.renew();
         }
-        if !inner.store.is_fenced() {
+        if !task.store.is_fenced() {
             committer.cut();
         }
         drop(committer);
-        inner.release_capacity();
-        let hooks = inner.own.borrow().hooks_bytes();
-        let room = hooks.map(|bytes| inner.store.room_for_hooks(bytes));
+        task.return_capacity();
+        let hooks = task.internal.borrow().hooks_bytes();
+        let room = hooks.map(|bytes| task.store.room_for_hooks(bytes));
         held_for = match room {
             None | Some(HookRoom::Free) => 0,
             Some(HookRoom::Kept | HookRoom::None) => held_for + 1,
         };
         if hooks.is_some() {
             // No other event wakes the commit task when space becomes free.
-            inner.wake();
+            task.wake();
         }
         if held_for % SWEEPS_BETWEEN_WARNINGS == SWEEPS_HELD {
             tracing::warn!(
-                shard = %inner.store.shard(),
+                shard = %task.store.shard(),
                 "the store is full: hooks from the intake log wait until deliveries free space \
                  or you add some"
             );
@@ -177,7 +177,7 @@ pub(super) async fn sweep<D: Disk>(inner: Rc<Inner<D>>) {
     }
 }
 
-impl<D: Disk> Inner<D> {
+impl<D: Disk> CommitTask<D> {
     pub(super) fn wake(&self) {
         if let Some(waker) = self.waker.borrow_mut().take() {
             waker.wake();
@@ -193,20 +193,20 @@ impl<D: Disk> Inner<D> {
             let mut committer = self.committer.borrow_mut();
             committer.refuse_waiting(Verdict::StoreUnavailable);
             drop(committer);
-            self.own.borrow_mut().refuse_waiting();
+            self.internal.borrow_mut().refuse_waiting();
         } else {
             self.committer.borrow_mut().cut();
         }
         let may_begin = self.continue_phase(cx);
-        self.release_capacity();
+        self.return_capacity();
         if !may_begin || self.is_gathering() {
             return Poll::Pending;
         }
         self.hold_hooks();
         let others = self.wants_group();
-        let is_own = self.own.borrow().is_due(others);
-        if is_own || (others && !self.awaits_previous() && !self.is_too_early(cx)) {
-            self.begin(is_own, cx);
+        let is_internal = self.internal.borrow().is_due(others);
+        if is_internal || (others && !self.awaits_previous() && !self.is_too_early(cx)) {
+            self.begin(is_internal, cx);
         } else if !others {
             self.linger();
         }
@@ -290,8 +290,8 @@ impl<D: Disk> Inner<D> {
     /// the remaining space. During shutdown they are rejected instead: their hooks remain in the
     /// intake log or wherever else they came from.
     fn hold_hooks(&self) {
-        let mut own = self.own.borrow_mut();
-        let Some(bytes) = own.hooks_bytes() else {
+        let mut internal = self.internal.borrow_mut();
+        let Some(bytes) = internal.hooks_bytes() else {
             return;
         };
         let are_held = match self.store.room_for_hooks(bytes) {
@@ -299,9 +299,9 @@ impl<D: Disk> Inner<D> {
             HookRoom::Kept => self.store.queued() > 0 || self.listener.makes_room(),
             HookRoom::None => true,
         };
-        own.hold_hooks(are_held);
+        internal.hold_hooks(are_held);
         if are_held && self.closing.get() {
-            own.refuse_hooks();
+            internal.refuse_hooks();
         }
     }
 
@@ -322,11 +322,11 @@ impl<D: Disk> Inner<D> {
             }
             drop(started);
             // Internal groups are reported to the committer too, which only checks their LSN order.
-            let mut own = self.own.borrow_mut();
-            own.settled(settled.lsn, settled.outcome, &mut |seq| {
+            let mut internal = self.internal.borrow_mut();
+            internal.settled(settled.lsn, settled.outcome, &mut |seq| {
                 self.listener.durable(seq)
             });
-            drop(own);
+            drop(internal);
             self.committer.borrow_mut().local(
                 settled.lsn,
                 settled.outcome,
@@ -379,7 +379,7 @@ impl<D: Disk> Inner<D> {
     }
 
     /// Returns freed capacity to the node's budgets, including that of the intake log.
-    fn release_capacity(&self) {
+    fn return_capacity(&self) {
         self.update_usage();
         if let Some(log) = &self.log {
             let (records, bytes) = self.committer.borrow_mut().take_freed();
@@ -421,28 +421,28 @@ impl<D: Disk> Inner<D> {
             return;
         }
         self.linger.set(Linger::Running);
-        let inner = Rc::clone(self);
+        let task = Rc::clone(self);
         let sleep = self.host.sleep(QUEUED_LINGER);
         self.host.spawn(
             TaskClass::Commit,
             Box::pin(async move {
                 sleep.await;
-                inner.linger.set(Linger::Over);
-                inner.wake();
+                task.linger.set(Linger::Over);
+                task.wake();
             }),
         );
     }
 
-    /// Begins the next group: an internal group if `is_own`, otherwise a group of queued hooks.
-    fn begin(&self, is_own: bool, cx: &mut Context<'_>) {
+    /// Begins the next group: an internal group if `is_internal`, otherwise a group of queued hooks.
+    fn begin(&self, is_internal: bool, cx: &mut Context<'_>) {
         // Reset the requested size, because the group that last asked for space may be gone.
-        let next = self.own.borrow().next_bytes().filter(|_| is_own);
+        let next = self.internal.borrow().next_bytes().filter(|_| is_internal);
         if next.is_some() || self.committer.borrow().waiting() == 0 {
             self.store.want(next.map_or(0, |(bytes, _)| bytes));
         }
         let is_ready = self.store.poll_ready(cx).is_ready();
-        let begun = match (is_ready, is_own) {
-            (true, true) => self.start_own(),
+        let begun = match (is_ready, is_internal) {
+            (true, true) => self.start_internal(),
             (true, false) => self.begin_group(false),
             (false, true) => return,
             // If this fails, `poll_ready` above has registered a wakeup for when there is room.
@@ -450,7 +450,7 @@ impl<D: Disk> Inner<D> {
             (false, false) => return,
         };
         match begun {
-            Begun::Started if is_own => cx.waker().wake_by_ref(),
+            Begun::Started if is_internal => cx.waker().wake_by_ref(),
             Begun::Started => {
                 self.continue_phase(cx);
             }
@@ -459,9 +459,9 @@ impl<D: Disk> Inner<D> {
             Begun::NoRoom if self.store.poll_ready(cx).is_ready() => cx.waker().wake_by_ref(),
             Begun::NoRoom => {}
             Begun::Nothing => {
-                let mut own = self.own.borrow_mut();
-                own.others_went();
-                if own.is_due(false) {
+                let mut internal = self.internal.borrow_mut();
+                internal.queue_had_turn();
+                if internal.is_due(false) {
                     // An internal group was waiting for its turn, and no other event would wake
                     // this task.
                     cx.waker().wake_by_ref();
@@ -470,29 +470,29 @@ impl<D: Disk> Inner<D> {
         }
     }
 
-    fn start_own(&self) -> Begun {
-        let Some((bytes, first)) = self.own.borrow().next_bytes() else {
+    fn start_internal(&self) -> Begun {
+        let Some((bytes, first)) = self.internal.borrow().next_bytes() else {
             return Begun::Nothing;
         };
         let Some(mut builder) = self.store.try_begin_with(bytes, first) else {
             if self.store.admit() == Err(Refusal::Closed) {
-                self.own.borrow_mut().refuse_waiting();
+                self.internal.borrow_mut().refuse_waiting();
             }
             return Begun::NoRoom;
         };
-        let Some(waiting) = self.own.borrow_mut().take() else {
+        let Some(waiting) = self.internal.borrow_mut().take() else {
             return Begun::Nothing;
         };
         let ticket = waiting.encode(&mut builder);
         let (records, bytes) = (builder.records(), builder.bytes());
         if records == 0 {
-            ticket.nothing();
+            ticket.complete_empty();
             return Begun::Started;
         }
         self.end_linger();
         let now_us = self.host.mono_us();
         let lsn = self.store.submit(builder);
-        self.own.borrow_mut().started(lsn, ticket);
+        self.internal.borrow_mut().started(lsn, ticket);
         self.started.borrow_mut().push_back((lsn, now_us));
         self.listener.group_started(records, bytes);
         Begun::Started
@@ -549,7 +549,7 @@ impl<D: Disk> Inner<D> {
     fn continue_group(&self, mut build: Build<D>, cx: &mut Context<'_>) {
         let may_go = self.store.poll_submit(&build.builder, cx);
         if may_go == Poll::Ready(false) {
-            self.give_up(build);
+            self.discard_group(build);
             cx.waker().wake_by_ref();
             return;
         }
@@ -579,7 +579,7 @@ impl<D: Disk> Inner<D> {
     /// Discards a group that a fence invalidated before it was submitted. Its queued records return
     /// to the store's queue. Hooks that were already published are carried, and the others are
     /// rejected.
-    fn give_up(&self, build: Build<D>) {
+    fn discard_group(&self, build: Build<D>) {
         if build.marks.is_due {
             self.marks_due.set(true);
         }
@@ -614,7 +614,7 @@ impl<D: Disk> Inner<D> {
         self.update_usage();
         self.started.borrow_mut().push_back((lsn, now_us));
         self.listener.group_started(records, bytes);
-        self.own.borrow_mut().others_went();
+        self.internal.borrow_mut().queue_had_turn();
     }
 
     /// Publishes the hooks added to the group since the last call, with the same bytes as the local

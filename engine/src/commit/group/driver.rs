@@ -2,7 +2,7 @@
 //!
 //! `task` does the work. Runs on the shard's core.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use futures_lite::FutureExt;
 use super::internal::Encode;
 pub use super::internal::Written;
 pub use super::log_half::{Admitted, LogAnswer, LogHalf, NotTaken};
-use super::task::{CommitTask, Linger, run, sweep};
+use super::task::{CommitTask, run, sweep};
 use super::usage::Usage;
 use super::{Committer, Item, QueueLimits};
 use crate::commit::rows::Upgrade;
@@ -77,30 +77,10 @@ impl<D: Disk> Commit<D> {
         log: Option<Rc<dyn LogHalf>>,
         listener: Rc<dyn Listener>,
     ) -> Commit<D> {
+        let task = CommitTask::new(store, host, Committer::new(queue), group, log, listener);
         Commit {
+            task: Rc::new(task),
             upgrade: Rc::default(),
-            task: Rc::new(CommitTask {
-                store,
-                host,
-                committer: RefCell::new(Committer::new(queue)),
-                usage: RefCell::new(None),
-                internal: RefCell::default(),
-                phase: RefCell::default(),
-                last_bytes: Cell::new(0),
-                group,
-                log,
-                listener,
-                waker: RefCell::new(None),
-                started: RefCell::default(),
-                linger: Cell::new(Linger::Off),
-                is_serial: Cell::new(false),
-                spacing: RefCell::new(None),
-                deferred: Default::default(),
-                closing: Cell::new(false),
-                marks_due: Cell::new(false),
-                expects_more: Cell::new(false),
-                gathering_since_us: Cell::new(None),
-            }),
         }
     }
 
@@ -113,7 +93,7 @@ impl<D: Disk> Commit<D> {
 
     /// Checks whether the shard can accept a hook now. Call it before doing any work for a request.
     pub fn admit(&self) -> Result<(), Refusal> {
-        if self.task.closing.get() {
+        if self.task.is_closing() {
             return Err(Refusal::Closed);
         }
         self.task.store.admit_queued()?;
@@ -141,9 +121,7 @@ impl<D: Disk> Commit<D> {
 
     /// Keeps `reservation` until the hook that was just submitted is in the store or is rejected.
     pub(crate) fn hold_until_stored(&self, reservation: Lease) {
-        if let Some(last) = self.task.committer.borrow_mut().waiting.back_mut() {
-            last.reservation = Some(reservation);
-        }
+        self.task.committer.borrow_mut().attach(reservation);
     }
 
     /// Queues a hook whose request was fully received at `since_us`. After `Ok` it is settled
@@ -205,8 +183,7 @@ impl<D: Disk> Commit<D> {
     /// Requests a write of the watermark and offset if they have advanced, with the next group or
     /// in a group of their own.
     pub fn write_marks(&self) {
-        self.task.marks_due.set(true);
-        self.task.wake();
+        self.task.request_marks();
     }
 
     /// Waits until the current watermark and offset are durable. Returns false after the timeout
@@ -227,25 +204,27 @@ impl<D: Disk> Commit<D> {
     /// Makes a small group wait until none is in flight. On a disk with a volatile cache, an overlapping sync
     /// ends no sooner, and delays the earlier group. In `dual` mode, waiting would also delay the publish.
     pub(crate) fn serialize_small_groups(&self) {
-        self.task.is_serial.set(self.task.log.is_none());
+        self.task
+            .timing
+            .borrow_mut()
+            .set_serial(self.task.log.is_none());
     }
 
     /// For a log that writes only a few times per second. Hooks wait for it anyway, so they can share a sync.
     pub(crate) fn space_small_groups(&self) {
-        self.task.spacing.replace(Some(Default::default()));
+        self.task.timing.borrow_mut().enable_spacing();
     }
 
     /// Says whether received requests wait for a later turn. While they do, call it in every turn.
     pub(crate) fn expect_more(&self, has_more: bool) {
-        self.task.expects_more.set(has_more);
-        if self.task.gathering_since_us.get().is_some() {
+        if self.task.timing.borrow_mut().expect_more(has_more) {
             self.task.wake();
         }
     }
 
     /// Tells the driver that records were put in the store's queue.
     pub fn nudge(&self) {
-        if self.task.linger.get() != Linger::Running {
+        if !self.task.timing.borrow().is_lingering() {
             self.task.wake();
         }
     }
@@ -328,8 +307,7 @@ impl<D: Disk> Commit<D> {
         let applied = task.store.applied_lsn();
         let next = task.store.state().next_seq();
         task.store.enqueue(Record::NextSeq(next));
-        task.linger.set(Linger::Over);
-        task.wake();
+        task.stop_lingering();
         let was_fenced = || task.store.stats().fences != fences;
         let has_ended = || task.store.durable_lsn() > applied || was_fenced();
         wait_until(&task.store, within, has_ended).await && !was_fenced()
@@ -397,8 +375,7 @@ impl<D: Disk> Commit<D> {
 
     /// Stops admitting hooks and waits until nothing is queued or in flight. Leaves the store open.
     pub async fn drain(&self) {
-        self.task.closing.set(true);
-        self.task.wake();
+        self.task.close();
         loop {
             let idle = {
                 let committer = self.task.committer.borrow();

@@ -15,14 +15,16 @@ use std::task::{Context, Poll, Waker};
 
 use ankusa_wal::{Disk, GroupBuilder, Lsn, Outcome, Seq};
 
+use super::timing::Internal;
+
 pub(super) type Encode<D> = Box<dyn FnOnce(&mut GroupBuilder<D>)>;
 
 /// An internal group that has not been encoded yet.
 pub(super) struct Waiting<D: Disk> {
-    /// A group with hooks is deferred while the remaining space is needed for delivery results.
+    /// A group with hooks is held back while the remaining space is needed for delivery results.
     has_hooks: bool,
-    pub(super) bytes: usize,
-    pub(super) first_bytes: usize,
+    bytes: usize,
+    first_bytes: usize,
     encode: Encode<D>,
     completion: Rc<Completion>,
 }
@@ -73,6 +75,7 @@ impl Future for Written {
 pub(super) struct InternalGroups<D: Disk> {
     waiting: VecDeque<Waiting<D>>,
     in_flight: VecDeque<InFlightGroup>,
+    /// The last group that began was an internal one.
     was_last: bool,
     are_hooks_held: bool,
 }
@@ -111,10 +114,12 @@ impl<D: Disk> InternalGroups<D> {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Whether an internal group goes next. `others` is true if hooks or queued records also wait.
-    pub(super) fn is_due(&self, others: bool) -> bool {
-        let is_others_turn = others && self.was_last;
-        self.next().is_some() && !is_others_turn
+    pub(super) fn turn(&self) -> Internal {
+        match self.next() {
+            None => Internal::None,
+            Some(_) if self.was_last => Internal::AfterOthers,
+            Some(_) => Internal::HasTurn,
+        }
     }
 
     /// The planned size of the first queued internal group that has hooks.
@@ -123,12 +128,12 @@ impl<D: Disk> InternalGroups<D> {
         hooks.next().map(|w| w.bytes)
     }
 
-    /// Sets whether internal groups with hooks are deferred, so that other groups pass them.
+    /// Sets whether internal groups with hooks are held back, so that other groups pass them.
     pub(super) fn hold_hooks(&mut self, are_held: bool) {
         self.are_hooks_held = are_held;
     }
 
-    /// The index of the first queued group that is not deferred.
+    /// The index of the first queued group that is not held back.
     fn next(&self) -> Option<usize> {
         let is_held = |w: &Waiting<D>| w.has_hooks && self.are_hooks_held;
         self.waiting.iter().position(|w| !is_held(w))

@@ -20,9 +20,9 @@
 //! This file does no I/O. [`driver`] and `task` carry out its decisions on a shard core.
 
 mod build;
-mod deferred;
 pub mod driver;
 mod headroom;
+mod in_flight;
 mod internal;
 mod item;
 mod join;
@@ -31,6 +31,7 @@ mod spacing;
 mod task;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod usage;
 
 use std::collections::VecDeque;
@@ -161,6 +162,13 @@ impl Committer {
                 "a carried hook counts against the pending limits"
             );
             last.skips_publish = true;
+        }
+    }
+
+    /// Lets the hook that was just queued keep `reservation` until the store counts the hook.
+    fn attach(&mut self, reservation: Lease) {
+        if let Some(last) = self.waiting.back_mut() {
+            last.reservation = Some(reservation);
         }
     }
 

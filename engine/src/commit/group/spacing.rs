@@ -1,4 +1,7 @@
-//! Keeps a least interval between small groups of hooks. The first group after a pause never waits.
+//! Keeps a minimum interval between small groups of hooks, so that they share a sync.
+//!
+//! The log in a bucket writes about ten times per second, and a hook waits for it anyway. Syncing the disk for each hook
+//! meanwhile would only wear it. The first group after a pause never waits. Runs in the commit task.
 
 use std::task::Context;
 use std::time::Duration;

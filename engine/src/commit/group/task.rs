@@ -1,33 +1,38 @@
-//! The commit task of a shard. It builds groups from the [`Committer`]'s queue, submits them to the
-//! store and the intake log, and passes the results back.
+//! The commit task of a shard. It builds groups from the [`Committer`]'s queue, submits them to the store and the intake
+//! log, and passes the results back.
 //!
-//! There is one task per shard, on the shard's core. Each poll of the task is one *turn*.
+//! There is one task per shard, on the shard's core, so one group is built at a time. Each poll is one *turn*:
+//!
+//! 1. Report the results that the store and the intake log have for earlier groups.
+//! 2. Continue the current [`Phase`], for example by adding hooks to the group that is being built.
+//! 3. If no group is being built, ask [`super::timing`] whether one begins.
+//!
+//! The watermark and the offset are computed in the same step that submits their group, with no yield in between.
+//! Suppose that they were computed earlier:
+//!
+//! 1. A group is begun, and its watermark says that the log has all hooks up to seq 900.
+//! 2. The task yields, and the node learns that the log has lost its records.
+//! 3. The group is written. A restart would now trust the watermark, and not publish those hooks again.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::{Disk, HookRoom, Host, Lsn, Record, Refusal, Seq, Store, TaskClass, mutations};
+use ankusa_wal::{Disk, HookRoom, Host, Record, Refusal, Seq, Store, TaskClass, mutations};
 
 use super::build::{Build, Marks};
-use super::deferred::Deferred;
 use super::driver::{GroupLimits, Listener};
+use super::in_flight::InFlightGroups;
 use super::internal::InternalGroups;
 use super::log_half::LogHalf;
-use super::spacing::Spacing;
+use super::timing::{self, Deferral, GroupAction, GroupTiming, Internal, QueuedWork};
 use super::usage::Usage;
 use super::{Carried, Committer, Verdict};
 use crate::commit::group::log_half::name_sinks;
 use crate::platform::runtime::next_tick;
-
-/// Records that no request waits for, such as delivery results, get a group of their own after this
-/// delay, or as soon as [`QUEUED_RECORDS`] of them are queued. For a [`Deferred`] record, it begins later.
-const QUEUED_LINGER: Duration = Duration::from_millis(10);
-const QUEUED_RECORDS: usize = 1024;
 
 /// The maximum number of publish results handled before yielding. Each may require copying its
 /// record.
@@ -41,13 +46,6 @@ const AHEAD_BYTES: usize = 16 << 10;
 /// submits I/O only when no task is running, so building another large group first would delay the
 /// write by tens of microseconds or more.
 const HAND_OVER_BYTES: usize = 64 << 10;
-
-/// From this size on, a write takes long enough that it should overlap the previous sync on any disk.
-const OVERLAP_BYTES: usize = 64 << 10;
-
-/// While more requests are known to follow, a smaller group waits for them, up to this time.
-const GATHER_HOOKS: usize = 96;
-const GATHER_US_MAX: u64 = 5_000;
 
 /// The interval between checks of request deadlines.
 const SWEEP: Duration = Duration::from_millis(100);
@@ -77,7 +75,7 @@ enum Begun {
     clippy::large_enum_variant,
     reason = "a box would be an allocation per group"
 )]
-pub(super) enum Phase<D: Disk> {
+enum Phase<D: Disk> {
     /// A group can be begun.
     #[default]
     Ready,
@@ -89,43 +87,27 @@ pub(super) enum Phase<D: Disk> {
     HandingOver(LocalFuture<()>),
 }
 
-/// The state of the delay after which the store's queued records get a group of their own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Linger {
-    Off,
-    Running,
-    Over,
-}
-
-/// The state shared by a shard's commit task and its handles.
+/// The state that a shard's commit task shares with its handles.
 pub(super) struct CommitTask<D: Disk> {
     pub(super) store: Store<D>,
     pub(super) host: Rc<dyn Host>,
+    pub(super) log: Option<Rc<dyn LogHalf>>,
     pub(super) committer: RefCell<Committer>,
     /// `None` if the shard does not share limits with others.
     pub(super) usage: RefCell<Option<Usage>>,
     pub(super) internal: RefCell<InternalGroups<D>>,
-    pub(super) phase: RefCell<Phase<D>>,
+    pub(super) timing: RefCell<GroupTiming>,
+    in_flight: RefCell<InFlightGroups>,
+    phase: RefCell<Phase<D>>,
     /// The size of the previous group of hooks, used as the size estimate for a group built ahead.
-    pub(super) last_bytes: Cell<usize>,
-    pub(super) group: GroupLimits,
-    pub(super) log: Option<Rc<dyn LogHalf>>,
-    pub(super) listener: Rc<dyn Listener>,
-    pub(super) waker: RefCell<Option<Waker>>,
-    pub(super) started: RefCell<VecDeque<(Lsn, u64)>>,
-    pub(super) linger: Cell<Linger>,
-    pub(super) deferred: Deferred,
-    /// Only a group that is full or has [`OVERLAP_BYTES`] starts while another is in flight.
-    pub(super) is_serial: Cell<bool>,
-    pub(super) spacing: RefCell<Option<Spacing>>,
-    /// No more hooks are admitted. This can be requested in any phase, like `marks_due`.
-    pub(super) closing: Cell<bool>,
+    last_bytes: Cell<usize>,
+    group: GroupLimits,
+    listener: Rc<dyn Listener>,
+    waker: RefCell<Option<Waker>>,
+    /// No more hooks are admitted. This is final.
+    closing: Cell<bool>,
     /// Write the watermark and offset even if there is nothing else to write.
-    pub(super) marks_due: Cell<bool>,
-    /// Received requests wait for a later turn.
-    pub(super) expects_more: Cell<bool>,
-    /// Since when a small group has waited for them.
-    pub(super) gathering_since_us: Cell<Option<u64>>,
+    marks_due: Cell<bool>,
 }
 
 pub(super) async fn run<D: Disk>(task: Rc<CommitTask<D>>) {
@@ -140,8 +122,10 @@ fn mark_bytes(mark: &Record) -> usize {
     }
 }
 
+/// Enforces the deadlines of requests and renews their claims. One sweep replaces a timer for each request.
 pub(super) async fn sweep<D: Disk>(task: Rc<CommitTask<D>>) {
-    let (mut sweeps, mut held_for) = (0, 0);
+    let mut sweeps = 0;
+    let mut held_for = 0;
     loop {
         next_tick(&*task.host, SWEEP).await;
         let now_us = task.host.mono_us();
@@ -178,6 +162,47 @@ pub(super) async fn sweep<D: Disk>(task: Rc<CommitTask<D>>) {
 }
 
 impl<D: Disk> CommitTask<D> {
+    pub(super) fn new(
+        store: Store<D>,
+        host: Rc<dyn Host>,
+        committer: Committer,
+        group: GroupLimits,
+        log: Option<Rc<dyn LogHalf>>,
+        listener: Rc<dyn Listener>,
+    ) -> CommitTask<D> {
+        CommitTask {
+            store,
+            host,
+            log,
+            committer: RefCell::new(committer),
+            usage: RefCell::new(None),
+            internal: RefCell::default(),
+            timing: RefCell::default(),
+            in_flight: RefCell::default(),
+            phase: RefCell::default(),
+            last_bytes: Cell::new(0),
+            group,
+            listener,
+            waker: RefCell::new(None),
+            closing: Cell::new(false),
+            marks_due: Cell::new(false),
+        }
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing.get()
+    }
+
+    pub(super) fn close(&self) {
+        self.closing.set(true);
+        self.wake();
+    }
+
+    pub(super) fn request_marks(&self) {
+        self.marks_due.set(true);
+        self.wake();
+    }
+
     pub(super) fn wake(&self) {
         if let Some(waker) = self.waker.borrow_mut().take() {
             waker.wake();
@@ -203,42 +228,38 @@ impl<D: Disk> CommitTask<D> {
             return Poll::Pending;
         }
         self.hold_hooks();
-        let others = self.wants_group();
-        let is_internal = self.internal.borrow().is_due(others);
-        if is_internal || (others && !self.awaits_previous() && !self.is_too_early(cx)) {
-            self.begin(is_internal, cx);
-        } else if !others {
-            self.linger();
+        let rules = self.timing.borrow().rules(self.group);
+        match timing::next_action(self.queued_work(), rules) {
+            GroupAction::BeginInternal => self.begin(true, cx),
+            GroupAction::BeginAfterInterval if self.is_within_interval(cx) => {}
+            GroupAction::Begin | GroupAction::BeginAfterInterval => self.begin(false, cx),
+            GroupAction::AwaitPrevious => {}
+            GroupAction::Linger => self.linger(),
         }
         Poll::Pending
     }
 
-    /// Whether the next group waits for the result of the previous one, which wakes this task.
-    fn awaits_previous(&self) -> bool {
-        self.is_serial.get()
-            && !self.started.borrow().is_empty()
-            && self.committer.borrow().waiting_bytes() < OVERLAP_BYTES
-            && self.committer.borrow().waiting() < self.group.records_max
-            && self.store.queued() < QUEUED_RECORDS
-    }
-
-    fn is_too_early(&self, cx: &mut Context<'_>) -> bool {
-        self.spacing.borrow_mut().as_mut().is_some_and(|spacing| {
-            let committer = self.committer.borrow();
-            // A full group must not wait, or the interval would limit the throughput.
-            (1..GATHER_HOOKS.min(self.group.records_max)).contains(&committer.waiting())
-                && committer.waiting_bytes() < self.group.bytes_max / 4
-                && spacing.must_wait(&*self.host, cx)
-        })
+    fn queued_work(&self) -> QueuedWork {
+        let committer = self.committer.borrow();
+        QueuedWork {
+            hooks: committer.waiting(),
+            hook_bytes: committer.waiting_bytes(),
+            records: self.store.queued(),
+            internal: self.internal.borrow().turn(),
+            groups_in_flight: self.in_flight.borrow().len(),
+            are_marks_due: self.marks_due.get(),
+            is_closing: self.closing.get(),
+        }
     }
 
     fn is_gathering(&self) -> bool {
-        let is_small = self.expects_more.get()
-            && (1..GATHER_HOOKS).contains(&self.committer.borrow().waiting());
-        let now_us = is_small.then(|| self.host.mono_us());
-        let since_us = now_us.map(|now_us| self.gathering_since_us.get().unwrap_or(now_us));
-        self.gathering_since_us.set(since_us);
-        now_us < since_us.map(|since_us| since_us + GATHER_US_MAX)
+        let hooks = self.committer.borrow().waiting();
+        let mut timing = self.timing.borrow_mut();
+        timing.is_gathering(hooks, || self.host.mono_us())
+    }
+
+    fn is_within_interval(&self, cx: &mut Context<'_>) -> bool {
+        self.timing.borrow_mut().is_within_interval(&*self.host, cx)
     }
 
     /// Does the work of the current phase. Returns true if a group can be begun in this turn.
@@ -278,17 +299,9 @@ impl<D: Disk> CommitTask<D> {
         matches!(*self.phase.borrow(), Phase::Building(_))
     }
 
-    /// Records that a group took the store's queued records.
-    fn end_linger(&self) {
-        self.deferred.count.set(0);
-        if self.linger.get() == Linger::Over {
-            self.linger.set(Linger::Off);
-        }
-    }
-
-    /// Defers internal groups with hooks if the store is full, or if pending delivery results need
-    /// the remaining space. During shutdown they are rejected instead: their hooks remain in the
-    /// intake log or wherever else they came from.
+    /// Holds back the internal groups that have hooks, if the store is full or the results of deliveries need the
+    /// remaining space. Only those results can free space. During a shutdown the groups fail instead. That loses
+    /// nothing, because their hooks are copies, for example of records in the intake log.
     fn hold_hooks(&self) {
         let mut internal = self.internal.borrow_mut();
         let Some(bytes) = internal.hooks_bytes() else {
@@ -309,18 +322,11 @@ impl<D: Disk> CommitTask<D> {
         while let Poll::Ready(settled) = self.store.poll_settled(cx) {
             mutations::point("commit.settled");
             let now_us = self.host.mono_us();
-            let mut started = self.started.borrow_mut();
-            while let Some((lsn, at_us)) = started.front().copied() {
-                if lsn > settled.lsn {
-                    break;
-                }
-                started.pop_front();
-                if lsn == settled.lsn {
-                    self.listener
-                        .group_settled(settled.outcome, now_us.saturating_sub(at_us));
-                }
+            let submitted_us = self.in_flight.borrow_mut().settled(settled.lsn);
+            if let Some(at_us) = submitted_us {
+                let took_us = now_us.saturating_sub(at_us);
+                self.listener.group_settled(settled.outcome, took_us);
             }
-            drop(started);
             // Internal groups are reported to the committer too, which only checks their LSN order.
             let mut internal = self.internal.borrow_mut();
             internal.settled(settled.lsn, settled.outcome, &mut |seq| {
@@ -396,7 +402,8 @@ impl<D: Disk> CommitTask<D> {
             return [None, None];
         };
         let mut committer = self.committer.borrow_mut();
-        let (open, taken) = (committer.open(), committer.taken_seqs());
+        let open = committer.open();
+        let taken = committer.taken_seqs();
         drop(committer);
         let next_seq = taken.map_or_else(|| self.store.next_seq(), |(first, _)| first);
         log.marks(&self.store.state(), open, next_seq)
@@ -406,36 +413,58 @@ impl<D: Disk> CommitTask<D> {
         self.marks().iter().any(Option::is_some)
     }
 
-    fn wants_group(&self) -> bool {
-        if self.committer.borrow().waiting() > 0 || self.marks_due.get() {
-            return true;
-        }
-        let queued = self.store.queued();
-        queued >= QUEUED_RECORDS
-            || (queued > 0 && (self.linger.get() == Linger::Over || self.closing.get()))
-    }
-
     /// Starts the timer after which queued records get a group of their own.
     fn linger(self: &Rc<Self>) {
-        if self.store.queued() <= self.deferred.count.get() || self.linger.get() != Linger::Off {
+        if !self
+            .timing
+            .borrow_mut()
+            .start_lingering(self.store.queued())
+        {
             return;
         }
-        self.linger.set(Linger::Running);
         let task = Rc::clone(self);
-        let sleep = self.host.sleep(QUEUED_LINGER);
-        self.host.spawn(
-            TaskClass::Commit,
-            Box::pin(async move {
-                sleep.await;
-                task.linger.set(Linger::Over);
-                task.wake();
-            }),
-        );
+        let sleep = self.host.sleep(timing::LINGER);
+        let timer = async move {
+            sleep.await;
+            task.stop_lingering();
+        };
+        self.host.spawn(TaskClass::Commit, Box::pin(timer));
+    }
+
+    /// Lets the queued records get a group at once.
+    pub(super) fn stop_lingering(&self) {
+        self.timing.borrow_mut().end_lingering();
+        self.wake();
+    }
+
+    /// Lets the record that was just queued wait for the next hook. Returns false if it must not wait.
+    pub(super) fn defer(self: &Rc<Self>, shards: u32) -> bool {
+        if self.closing.get() {
+            return false;
+        }
+        let now_us = || self.host.mono_us();
+        let deferral = self.timing.borrow_mut().defer(shards, now_us);
+        if deferral == Deferral::NeedsTimer {
+            let timer = Rc::clone(self).expire_deferred();
+            self.host.spawn(TaskClass::Commit, Box::pin(timer));
+        }
+        deferral != Deferral::Refused
+    }
+
+    async fn expire_deferred(self: Rc<Self>) {
+        let until_us = || self.timing.borrow().deferred_until_us();
+        while let left_us @ 1.. = until_us().saturating_sub(self.host.mono_us()) {
+            self.host.sleep(Duration::from_micros(left_us)).await;
+        }
+        if self.timing.borrow_mut().end_deferring() {
+            self.wake();
+        }
     }
 
     /// Begins the next group: an internal group if `is_internal`, otherwise a group of queued hooks.
     fn begin(&self, is_internal: bool, cx: &mut Context<'_>) {
-        // Reset the requested size, because the group that last asked for space may be gone.
+        // The store wakes this task when it has room for the size that was last requested. The group that requested
+        // it may be gone, so the size is set again.
         let next = self.internal.borrow().next_bytes().filter(|_| is_internal);
         if next.is_some() || self.committer.borrow().waiting() == 0 {
             self.store.want(next.map_or(0, |(bytes, _)| bytes));
@@ -461,7 +490,7 @@ impl<D: Disk> CommitTask<D> {
             Begun::Nothing => {
                 let mut internal = self.internal.borrow_mut();
                 internal.queue_had_turn();
-                if internal.is_due(false) {
+                if internal.turn() != Internal::None {
                     // An internal group was waiting for its turn, and no other event would wake
                     // this task.
                     cx.waker().wake_by_ref();
@@ -484,16 +513,17 @@ impl<D: Disk> CommitTask<D> {
             return Begun::Nothing;
         };
         let ticket = waiting.encode(&mut builder);
-        let (records, bytes) = (builder.records(), builder.bytes());
+        let records = builder.records();
+        let bytes = builder.bytes();
         if records == 0 {
             ticket.complete_empty();
             return Begun::Started;
         }
-        self.end_linger();
+        self.timing.borrow_mut().records_taken();
         let now_us = self.host.mono_us();
         let lsn = self.store.submit(builder);
         self.internal.borrow_mut().started(lsn, ticket);
-        self.started.borrow_mut().push_back((lsn, now_us));
+        self.in_flight.borrow_mut().submitted(lsn, now_us);
         self.listener.group_started(records, bytes);
         Begun::Started
     }
@@ -532,12 +562,10 @@ impl<D: Disk> CommitTask<D> {
             self.marks_due.set(marks.is_due);
             return Begun::NoRoom;
         };
-        self.end_linger();
+        self.timing.borrow_mut().records_taken();
         let now_us = self.host.mono_us();
-        if let Some(spacing) = self.spacing.borrow_mut().as_mut()
-            && committer.waiting() > 0
-        {
-            spacing.group_begun(now_us);
+        if committer.waiting() > 0 {
+            self.timing.borrow_mut().hooks_begun(now_us);
         }
         committer.begin(now_us);
         self.phase
@@ -590,15 +618,14 @@ impl<D: Disk> CommitTask<D> {
 
     fn submit_group(&self, build: Build<D>) {
         let mut builder = build.builder;
-        // IMPORTANT: compute the watermark and offset here, with no yield before the submit, and
-        // exclude this group's hooks. The log may have lost confirmed records while the group was
-        // being built.
+        // IMPORTANT: no yield between this and the submit. The module's header shows why.
         for mark in self.marks().into_iter().flatten() {
             if builder.fits(mark_bytes(&mark)) {
                 builder.record(mark);
             }
         }
-        let (records, bytes) = (builder.records(), builder.bytes());
+        let records = builder.records();
+        let bytes = builder.bytes();
         self.last_bytes.set(bytes);
         if bytes >= HAND_OVER_BYTES {
             // The executor fires timers when it submits I/O, so a zero sleep ends after the
@@ -612,7 +639,7 @@ impl<D: Disk> CommitTask<D> {
         mutations::point("commit.submitted");
         self.committer.borrow_mut().submitted(lsn);
         self.update_usage();
-        self.started.borrow_mut().push_back((lsn, now_us));
+        self.in_flight.borrow_mut().submitted(lsn, now_us);
         self.listener.group_started(records, bytes);
         self.internal.borrow_mut().queue_had_turn();
     }

@@ -63,9 +63,16 @@ pub struct CoreLog {
     /// The epoch in which this core's publisher is working.
     epoch: Cell<u64>,
     head_reported: Cell<u64>,
-    /// The breaker's change counter as this core last saw it, and when it first saw that value.
-    seen: Cell<(u32, u64)>,
+    seen: Cell<SeenBreaker>,
     stopped: Cell<bool>,
+}
+
+/// The breaker's state as this core last saw it. The clocks of two cores are not comparable, so each core times the
+/// state from when it first saw it.
+#[derive(Clone, Copy, Default)]
+struct SeenBreaker {
+    changes: u32,
+    since_us: u64,
 }
 
 impl CoreLog {
@@ -77,7 +84,7 @@ impl CoreLog {
             lease: Lease::default(),
             shards: RefCell::default(),
             head_reported: Cell::new(0),
-            seen: Cell::new((0, 0)),
+            seen: Cell::default(),
             stopped: Cell::new(false),
         })
     }
@@ -290,10 +297,13 @@ impl CoreLog {
     fn time_breaker(&self, now_us: u64) {
         let node = &self.parts.node;
         let breaker = node.breaker_value();
-        if self.seen.get().0 != breaker.changes {
-            self.seen.set((breaker.changes, now_us));
+        if self.seen.get().changes != breaker.changes {
+            self.seen.set(SeenBreaker {
+                changes: breaker.changes,
+                since_us: now_us,
+            });
         }
-        let since_us = now_us.saturating_sub(self.seen.get().1);
+        let since_us = now_us.saturating_sub(self.seen.get().since_us);
         let settings = node.settings();
         let is_over = match breaker.state {
             BreakerState::Open => since_us >= settings.probe_us && node.may_answer(),

@@ -65,6 +65,14 @@ pub struct ShardFacts {
     pub unreadable: u64,
 }
 
+/// Where a record's envelope lies in the buffer that the records of one publish share.
+#[derive(Clone, Copy)]
+struct Span {
+    seq: Seq,
+    from: usize,
+    to: usize,
+}
+
 /// The log half of one shard.
 pub struct ShardLog {
     id: ShardId,
@@ -81,7 +89,7 @@ pub struct ShardLog {
     flushed_us: Cell<u64>,
     flush_due: Cell<bool>,
     /// Scratch space for one publish call: each record's range in the shared buffer.
-    spans: RefCell<Vec<(Seq, usize, usize)>>,
+    spans: RefCell<Vec<Span>>,
     /// The watermark may advance, because every hook that may be missing from the log has been
     /// queued for a republish.
     watermark_on: Cell<bool>,

@@ -41,12 +41,28 @@ pub(super) struct NewBytes {
     pub(super) copied: Vec<u8>,
 }
 
+/// The first records of a group.
+#[derive(Clone, Copy)]
+struct Prefix {
+    records: usize,
+    bytes: usize,
+}
+
+impl Prefix {
+    fn all_of<D: Disk>(builder: &GroupBuilder<D>) -> Prefix {
+        Prefix {
+            records: builder.records(),
+            bytes: builder.bytes(),
+        }
+    }
+}
+
 /// A group that is being built.
 pub(super) struct Build<D: Disk> {
     pub(super) builder: GroupBuilder<D>,
     pub(super) marks: Marks,
-    /// The records and bytes of the group that have been published or need no publish.
-    published: (usize, usize),
+    /// The start of the group that has been published or needs no publish.
+    published: Prefix,
     /// The last hook is large and only partly encoded.
     is_stepping: bool,
     /// The part of the first unpublished hook that has been copied for the log.
@@ -56,7 +72,7 @@ pub(super) struct Build<D: Disk> {
 impl<D: Disk> Build<D> {
     pub(super) fn new(builder: GroupBuilder<D>, marks: Marks) -> Build<D> {
         Build {
-            published: (builder.records(), builder.bytes()),
+            published: Prefix::all_of(&builder),
             builder,
             marks,
             is_stepping: false,
@@ -118,16 +134,16 @@ impl<D: Disk> Build<D> {
     /// The envelopes of the hooks added since the last call. Returns `None` if there are none, or
     /// if the last one is only partly encoded.
     pub(super) fn take_new(&mut self) -> Option<(impl Iterator<Item = (Seq, &[u8])>, NewBytes)> {
-        let (records, bytes) = (self.builder.records(), self.builder.bytes());
-        if self.is_stepping || records == self.published.0 {
+        let all = Prefix::all_of(&self.builder);
+        if self.is_stepping || all.records == self.published.records {
             return None;
         }
-        let (from, before) = std::mem::replace(&mut self.published, (records, bytes));
+        let before = std::mem::replace(&mut self.published, all);
         let new = NewBytes {
-            most: bytes - before,
+            most: all.bytes - before.bytes,
             copied: std::mem::take(&mut self.copied),
         };
-        Some((self.builder.hooks(from), new))
+        Some((self.builder.hooks(before.records), new))
     }
 
     /// If the first unpublished hook is large, copies it for the log in steps. Returns false if the
@@ -136,14 +152,14 @@ impl<D: Disk> Build<D> {
         if self.is_stepping {
             return true;
         }
-        let Some((_, envelope)) = self.builder.hooks(self.published.0).next() else {
+        let Some((_, envelope)) = self.builder.hooks(self.published.records).next() else {
             return true;
         };
         if envelope.len() <= LARGE_BYTES {
             return true;
         }
         if self.copied.is_empty() {
-            let bytes = self.builder.bytes() - self.published.1;
+            let bytes = self.builder.bytes() - self.published.bytes;
             self.copied.reserve_exact(bytes);
         }
         while self.copied.len() < envelope.len() {

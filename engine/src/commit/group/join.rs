@@ -8,6 +8,7 @@ use std::rc::Rc;
 use ankusa_wal::{LogOffset, Lsn, Seq, mutations};
 
 use super::{Carried, Carry, Item, QueueLimits, StoredState, Verdict};
+use crate::platform::budget::Amount;
 
 /// One half of a record's commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,9 +78,11 @@ pub(super) fn abandon_if_late(
     }
 }
 
-pub(super) fn free(freed: &mut (u64, u64), logged: bool, bytes: usize) {
-    freed.0 += u64::from(logged);
-    freed.1 += if logged { bytes as u64 } else { 0 };
+/// Notes that a hook no longer counts against the pending limits. Only a `logged` hook did.
+pub(super) fn free(freed: &mut Amount, logged: bool, bytes: usize) {
+    if logged {
+        *freed = freed.plus(Amount::new(1, bytes as u64));
+    }
 }
 
 /// Settles the record if both halves have an outcome. Returns its item if this call settled it.
@@ -87,7 +90,7 @@ pub(super) fn join(
     entry: &mut Entry,
     local: Half,
     floor: LogOffset,
-    freed: &mut (u64, u64),
+    freed: &mut Amount,
     carry: Carry<'_>,
 ) -> Option<Rc<dyn Item>> {
     if mutations::is("ack_before_confirm") && local == Half::Done && entry.log == Half::Open {

@@ -86,7 +86,7 @@ pub struct Committer {
     last_local: Lsn,
     spare: Vec<Vec<Entry>>,
     /// Records and bytes that no longer count against the pending limits and are not yet returned.
-    freed: (u64, u64),
+    freed: Amount,
     /// Hooks rolled back by a fence whose new segment is not durable yet. Bounded by the hooks that
     /// were in flight.
     undone: Vec<Rc<dyn Item>>,
@@ -104,7 +104,7 @@ impl Committer {
             groups: VecDeque::new(),
             last_local: Lsn(0),
             spare: Vec::new(),
-            freed: (0, 0),
+            freed: Amount::default(),
             undone: Vec::new(),
         }
     }
@@ -485,7 +485,8 @@ impl Committer {
     /// The records and bytes that have stopped counting against the pending limits since the last
     /// call. Carried records still count, so they are not included.
     pub fn take_freed(&mut self) -> (u64, u64) {
-        std::mem::take(&mut self.freed)
+        let freed = std::mem::take(&mut self.freed);
+        (freed.count, freed.bytes)
     }
 
     /// Enforces request deadlines. Queued hooks that are late are rejected. Late hooks in a group

@@ -17,9 +17,15 @@ pub(super) struct Usage {
     pub(super) budgets: Arc<Budgets>,
     queue: Lease,
     live: Lease,
-    /// Leases of the tenants' backlogs, by the first sink of the hooks. Each has its tenant, because a
-    /// sink number can be reused.
-    backlogs: BTreeMap<SinkNo, (Box<[u8]>, Lease)>,
+    /// By the first sink of the hooks.
+    backlogs: BTreeMap<SinkNo, Backlog>,
+}
+
+/// The part of a tenant's backlog that is in this shard.
+struct Backlog {
+    /// A sink's number can be reused for another tenant, so this is compared on each change.
+    tenant: Box<[u8]>,
+    lease: Lease,
 }
 
 impl Usage {
@@ -80,13 +86,16 @@ impl Usage {
                 let budget = self
                     .budgets
                     .get(Resource::TenantBacklog(name.tenant.clone()));
-                (name.tenant.clone(), Lease::new(budget))
+                Backlog {
+                    tenant: name.tenant.clone(),
+                    lease: Lease::new(budget),
+                }
             };
             let entry = self.backlogs.entry(sink).or_insert_with(new);
-            if entry.0 != name.tenant {
+            if entry.tenant != name.tenant {
                 *entry = new();
             }
-            entry.1.set(Amount::new(backlog.hooks, backlog.bytes));
+            entry.lease.set(Amount::new(backlog.hooks, backlog.bytes));
         }
         // Last, so that a hook is never missing from its tenant's backlog.
         if building == 0 {

@@ -98,11 +98,14 @@ pub struct KeyTable {
     free: Vec<u32>,
     queues: Vec<Queue>,
     queue_of: BTreeMap<SourceTag, usize>,
-    /// The largest source's queue, and the number of evictions until it is chosen again.
-    largest: (usize, usize),
+    /// The queue of the largest source.
+    largest: usize,
+    /// The number of evictions until that queue is chosen again.
+    evictions_left: usize,
     /// Where the sweep continues: a queue, an index into its `order`, and a row.
     sweep_queue: usize,
-    sweep_at: (usize, usize),
+    sweep_chunk: usize,
+    sweep_row: usize,
     index: Index<Compact>,
     keys_max: usize,
     evicted_count: u64,
@@ -118,9 +121,11 @@ impl KeyTable {
             free: Vec::new(),
             queues: vec![Queue::default()],
             queue_of: [(SourceTag::UNKNOWN, UNKNOWN)].into(),
-            largest: (UNKNOWN, 0),
+            largest: UNKNOWN,
+            evictions_left: 0,
             sweep_queue: UNKNOWN,
-            sweep_at: (0, 0),
+            sweep_chunk: 0,
+            sweep_row: 0,
             index: Index::default(),
             keys_max: keys_max.clamp(1, u32::MAX as usize / 2),
             evicted_count: 0,
@@ -271,10 +276,10 @@ impl KeyTable {
         if index != self.sweep_queue {
             return;
         }
-        if at < self.sweep_at.0 {
-            self.sweep_at.0 -= 1;
-        } else if at == self.sweep_at.0 {
-            self.sweep_at.1 = 0;
+        if at < self.sweep_chunk {
+            self.sweep_chunk -= 1;
+        } else if at == self.sweep_chunk {
+            self.sweep_row = 0;
         }
     }
 
@@ -289,7 +294,7 @@ impl KeyTable {
 
     /// The queues are compared again after the largest has lost a sixteenth of its keys, or one chunk.
     fn largest_queue(&mut self) -> usize {
-        if self.largest.1 == 0 || self.queues[self.largest.0].keys == 0 {
+        if self.evictions_left == 0 || self.queues[self.largest].keys == 0 {
             let size = |queue: usize| self.queues[queue].keys;
             let known = Vec::from_iter(
                 self.queue_of
@@ -305,10 +310,11 @@ impl KeyTable {
                 .flatten()
                 .map(|(_, queue)| (size(*queue), *queue));
             let (keys, queue) = sizes.max().unwrap_or((0, UNKNOWN));
-            self.largest = (queue, (keys / 16).clamp(1, CHUNK_ROWS));
+            self.largest = queue;
+            self.evictions_left = (keys / 16).clamp(1, CHUNK_ROWS);
         }
-        self.largest.1 -= 1;
-        self.largest.0
+        self.evictions_left -= 1;
+        self.largest
     }
 
     /// Evicts the oldest key of the largest source, or an older one whose source is unknown.
@@ -330,17 +336,20 @@ impl KeyTable {
         let mut left = rows_max;
         while left > 0 {
             left -= 1;
-            let (at, offset) = self.sweep_at;
+            let at = self.sweep_chunk;
+            let offset = self.sweep_row;
             let Some(&number) = self.queues[self.sweep_queue].order.get(at) else {
-                (self.sweep_queue, self.sweep_at) =
-                    ((self.sweep_queue + 1) % self.queues.len(), (0, 0));
+                self.sweep_queue = (self.sweep_queue + 1) % self.queues.len();
+                self.sweep_chunk = 0;
+                self.sweep_row = 0;
                 if self.sweep_queue == 0 {
                     return;
                 }
                 continue;
             };
             let Some(rows @ [_, ..]) = self.chunks.0[number as usize].rows.get(offset..) else {
-                self.sweep_at = (at + 1, 0);
+                self.sweep_chunk = at + 1;
+                self.sweep_row = 0;
                 self.close_gaps(at);
                 continue;
             };
@@ -349,7 +358,7 @@ impl KeyTable {
                 .iter()
                 .position(|row| (1..=now_s).contains(&row.expiry_s));
             let last = expired.unwrap_or(rows.len() - 1);
-            self.sweep_at.1 += last + 1;
+            self.sweep_row += last + 1;
             left -= last;
             if expired.is_some() {
                 self.remove(KeyHash(rows[last].key));

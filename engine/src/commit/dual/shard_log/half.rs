@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::super::marks;
 use super::super::pending::Kept;
-use super::{ENTRY_BYTES, ShardLog};
+use super::{ENTRY_BYTES, ShardLog, Span};
 use crate::commit::group::driver::{Admitted, LogAnswer, LogHalf};
 use crate::commit::group::{Carried, InFlight, Open};
 use crate::dedupe::claims::{Attached, CarriedClaim};
@@ -64,7 +64,9 @@ impl LogHalf for ShardLog {
         let floor = self.core.node().head().unwrap_or_default();
         let mut spans = self.spans.borrow_mut();
         spans.clear();
-        let (mut buffer, mut from) = (copied, 0);
+        // `copied` may have the start of the first envelope, which was copied in steps because it is large.
+        let mut buffer = copied;
+        let mut from = 0;
         for (seq, envelope) in records {
             if buffer.capacity() == 0 {
                 buffer.reserve_exact(bytes);
@@ -72,14 +74,14 @@ impl LogHalf for ShardLog {
             let have = buffer.len() - from;
             buffer.extend_from_slice(&envelope[have.min(envelope.len())..]);
             let to = from + envelope.len();
-            spans.push((seq, from, to));
+            spans.push(Span { seq, from, to });
             from = to;
         }
         if spans.is_empty() {
             return floor;
         }
         let buffer = Bytes::from(buffer);
-        let mut records = spans.iter().map(|&(seq, from, to)| {
+        let mut records = spans.iter().map(|&Span { seq, from, to }| {
             let value = buffer.slice(from..to);
             let (id, tenant, source) = envelope::peek(&buffer[from..to]);
             self.outgoing(seq, id, incarnation, tenant, source, value)

@@ -266,77 +266,49 @@ impl ClaimRouter {
 
     /// Handles a message from any core, including this one.
     pub fn receive(&self, message: ClaimMessage, now_s: u32) {
-        let mut replies = Vec::new();
-        let mut claims = self.claims.borrow_mut();
-        if let Some(loader) = &mut *self.loader.borrow_mut() {
-            match message {
-                ClaimMessage::Row(key, id, expiry_s) => {
-                    return loader.push(&mut claims, (key, id, expiry_s), now_s);
-                }
-                ClaimMessage::RowsDone(_) => {}
-                _ => loader.flush(&mut claims),
-            }
+        if self.give_to_loader(message, now_s) {
+            return;
         }
+        let mut replies = Vec::new();
         let key = match message {
+            ClaimMessage::RowsDone(core) => return self.note_rows_done(core),
+            ClaimMessage::Answer(key, reply) => return self.answer(key, reply),
             ClaimMessage::Claim(key, id, ticket) => {
-                if let Some(answer) = claims.claim(key, id, ticket, now_s) {
-                    replies.push(Reply {
-                        to: ticket,
-                        id,
-                        answer,
-                    });
-                }
+                let answer = self.claims.borrow_mut().claim(key, id, ticket, now_s);
+                replies.extend(answer.map(|answer| Reply {
+                    to: ticket,
+                    id,
+                    answer,
+                }));
                 key
             }
             ClaimMessage::Cancel(key, ticket) => {
-                claims.cancel(key, ticket);
+                self.claims.borrow_mut().cancel(key, ticket);
                 key
             }
             ClaimMessage::Promote(key, id, expiry_s) => {
+                let mut claims = self.claims.borrow_mut();
                 claims.promote(key, id, expiry_s, now_s, &mut replies);
                 key
             }
             ClaimMessage::Release(key, id) => {
-                claims.release(key, id, &mut replies);
+                self.claims.borrow_mut().release(key, id, &mut replies);
                 key
             }
             ClaimMessage::GiveUp(key, id) => {
+                let mut claims = self.claims.borrow_mut();
                 claims.give_up(key, id, now_s, &mut replies);
                 key
             }
             ClaimMessage::Carry(key, id) => {
-                claims.carry(key, id, &mut replies);
+                self.claims.borrow_mut().carry(key, id, &mut replies);
                 key
             }
             ClaimMessage::Row(key, id, expiry_s) => {
-                claims.restore(key, id, expiry_s, now_s);
+                self.claims.borrow_mut().restore(key, id, expiry_s, now_s);
                 key
             }
-            ClaimMessage::RowsDone(core) => {
-                if let Some(done) = self.rows_done.borrow_mut().get_mut(usize::from(core)) {
-                    *done = true;
-                }
-                if self.has_all_rows()
-                    && let Some(mut loader) = self.loader.take()
-                {
-                    loader.sort(&mut claims);
-                    claims.rows.shrink();
-                }
-                drop(claims);
-                if self.has_all_rows()
-                    && let Some(waker) = self.rows_waker.take()
-                {
-                    waker.wake();
-                }
-                return;
-            }
-            ClaimMessage::Answer(key, reply) => {
-                drop(claims);
-                self.answer(key, reply);
-                return;
-            }
         };
-        drop(claims);
         for reply in replies {
             if reply.to.core == self.core {
                 self.answer(key, reply);
@@ -346,6 +318,44 @@ impl ClaimRouter {
         }
     }
 
+    /// During startup, stored keys are collected and indexed in batches. Returns true if the loader has taken
+    /// `message`. Any message about a claim must see the keys so far, so the batch is then indexed first.
+    #[inline]
+    fn give_to_loader(&self, message: ClaimMessage, now_s: u32) -> bool {
+        let Some(loader) = &mut *self.loader.borrow_mut() else {
+            return false;
+        };
+        let mut claims = self.claims.borrow_mut();
+        match message {
+            ClaimMessage::Row(key, id, expiry_s) => {
+                loader.push(&mut claims, (key, id, expiry_s), now_s);
+                return true;
+            }
+            ClaimMessage::RowsDone(_) => {}
+            _ => loader.flush(&mut claims),
+        }
+        false
+    }
+
+    /// `core` has sent all its stored keys. After the last core, the keys are indexed and claims may begin.
+    fn note_rows_done(&self, core: u16) {
+        if let Some(done) = self.rows_done.borrow_mut().get_mut(usize::from(core)) {
+            *done = true;
+        }
+        if !self.has_all_rows() {
+            return;
+        }
+        if let Some(mut loader) = self.loader.take() {
+            let mut claims = self.claims.borrow_mut();
+            loader.sort(&mut claims);
+            claims.rows.shrink();
+        }
+        if let Some(waker) = self.rows_waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Passes an answer to the request of this core that waits for it.
     fn answer(&self, key: KeyHash, reply: Reply) {
         let request = self.requests.borrow_mut().remove(&reply.to.number);
         match request {

@@ -10,11 +10,9 @@ use ankusa_wal::{Disk, HookId, Seq};
 
 use super::{Ingest, Outcome};
 use crate::commit::group::Verdict;
-use crate::config::dedupe_key::BODY_SHA256_KEY;
-use crate::config::previous_keys::PreviousKey;
-use crate::dedupe::claims::{Claimed, KeyHash};
+use crate::dedupe::claims::{Claim, Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
-use crate::dedupe::{DedupeKey, KeyPlan, dedupe_hash};
+use crate::dedupe::{DedupeKey, dedupe_hash};
 use crate::ingest::element::{Element, bodies_differ, key_of_whole};
 use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
@@ -45,6 +43,29 @@ pub(in crate::ingest) struct NewHook {
 }
 
 impl NewHook {
+    /// Takes a request from a provider.
+    #[inline]
+    pub(super) fn received(
+        request: &mut Request,
+        source: &Rc<Source>,
+        id: HookId,
+        received_at_ms: u64,
+        verification: Verification,
+        started_us: u64,
+    ) -> NewHook {
+        NewHook {
+            request: take_request(request),
+            source: Rc::clone(source),
+            id,
+            is_from_quarantine: false,
+            received_at_ms,
+            verification,
+            started_us,
+            tags: None,
+            was_kept: false,
+        }
+    }
+
     /// A flagged hook may come from anyone, and a release or a test can be repeated. A decision is of no use later.
     pub(super) fn is_kept_in_outage(&self) -> bool {
         self.source.endpoint.config.options.keeps_in_outage
@@ -54,6 +75,13 @@ impl NewHook {
             && !self.is_decision()
     }
 
+    /// A hook that failed verification gets no key, or a forged request could make the genuine one a duplicate. Nor
+    /// does a decision, because its sender needs the consumer's answer again when it repeats the request.
+    pub(super) fn is_keyless(&self) -> bool {
+        self.verification == Verification::Flagged || self.is_decision()
+    }
+
+    /// Whether the sender acts on the consumer's answer, as for a card authorization.
     pub(super) fn is_decision(&self) -> bool {
         self.tags.as_ref().is_some_and(|tags| tags.is_decision)
     }
@@ -122,75 +150,27 @@ impl<D: Disk> Ingest<D> {
         let decision = self.group_and_filter(hook, kept).await;
         self.note_signature(hook);
         let batch = hook.tags.as_mut().and_then(|tags| tags.admission.take());
-        let (source, id, started_us) = (&hook.source, hook.id, hook.started_us);
-        // A flagged hook gets no key. Otherwise a forged request could make the genuine one a duplicate.
-        // A repeated decision needs the handler's answer again.
-        let is_keyless = hook.verification == Verification::Flagged || hook.is_decision();
-        let dedupe = match is_keyless {
+        let dedupe = match hook.is_keyless() {
             true => None,
-            false => self
-                .dedupe(hook)
-                .await
-                .or_else(|| self.quarantine_key(hook)),
+            false => (self.dedupe_key(hook).await).or_else(|| self.quarantine_key(hook)),
         };
-        let claim = match &dedupe {
-            None => None,
-            Some(dedupe) => match self.claim(source, dedupe, id, started_us).await {
-                Err(NotStored::Duplicate(original)) => {
-                    return Err(self.duplicate(hook, dedupe, original));
-                }
-                Err(NotStored::Unavailable(Outcome::IntakePending)) if hook.is_kept_in_outage() => {
-                    return Err(NotStored::Kept(Outcome::IntakePending));
-                }
-                claim => Some(claim?),
-            },
-        };
-        if claim.is_some() {
+        let mut claim = None;
+        if let Some(dedupe) = &dedupe {
+            let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
+            let refused = |why| self.without_claim(hook, dedupe, why);
+            claim = Some(claimed.await.map_err(refused)?);
             urls::remember(hook);
         }
-        // The keys of earlier releases do not include the URL.
-        let may_have_previous_key = || {
-            !is_keyless
-                && hook.tags.as_ref().is_none_or(|tags| tags.rest.is_none())
-                && urls::scope(source, hook.request.head().target()).is_none()
-        };
-        if let Some(previous) = &source.previous_key
-            && may_have_previous_key()
-        {
-            Box::pin(self.check_previous_key(hook, previous, claim)).await?;
+        if hook.may_have_legacy_key() {
+            // Boxed, so that its state does not enlarge the future of every other request.
+            Box::pin(self.check_legacy_keys(hook, claim)).await?;
         }
-        if source.dedupe.is_some() && hook.single().is_some() && may_have_previous_key() {
-            let previous = PreviousKey {
-                key: KeyPlan::Headers([BODY_SHA256_KEY.into()].into()),
-                needs_same_body: false,
-            };
-            Box::pin(self.check_previous_key(hook, &previous, claim)).await?;
-        }
-        let item = Rc::new(IngestItem {
-            id,
-            kept,
-            request: take_request(&mut hook.request),
-            received_at_ms: hook.received_at_ms,
-            source: Rc::clone(&hook.source),
-            is_kept_in_outage: hook.is_kept_in_outage(),
-            is_from_quarantine: hook.is_from_quarantine,
-            tags: hook.tags.take(),
-            skipped: decision.as_ref().map(Decision::skipped).unwrap_or_default(),
-            dedupe,
-            verification: hook.verification,
-            claim,
-            claims: Rc::clone(&self.claims),
-            log: self.commit.log().cloned(),
-            host: Rc::clone(&self.host),
-            verdict: Cell::new(None),
-            seq: Cell::new(Seq(0)),
-            waker: RefCell::new(None),
-        });
+        let item = self.build_item(hook, kept, decision.as_ref(), dedupe, claim);
         let queued_us = self.host.mono_us();
         // After the claim, so that a duplicate is acknowledged even at the quota.
         let queued = match &batch {
             Some(batch) => self.enqueue_element(&item, batch).await,
-            None => self.enqueue(&item, started_us),
+            None => self.enqueue(&item, hook.started_us),
         };
         // Nothing was written, so free the key.
         if let Some(claim) = item.claim.filter(|_| queued.is_err()) {
@@ -201,6 +181,50 @@ impl<D: Disk> Ingest<D> {
             decision,
             queued_us,
             _reservation: queued?,
+        })
+    }
+
+    /// The result for a hook whose key could not be claimed.
+    fn without_claim(&self, hook: &NewHook, dedupe: &Dedupe, why: NotStored) -> NotStored {
+        match why {
+            NotStored::Duplicate(original) => self.duplicate(hook, dedupe, original),
+            // The key belongs to a carried hook, so the node has this event already.
+            NotStored::Unavailable(Outcome::IntakePending) if hook.is_kept_in_outage() => {
+                NotStored::Kept(Outcome::IntakePending)
+            }
+            other => other,
+        }
+    }
+
+    /// Moves the request into the allocation that the commit shares. From here on, that item settles the claim.
+    #[inline]
+    fn build_item(
+        &self,
+        hook: &mut NewHook,
+        kept: HeaderSet,
+        decision: Option<&Decision>,
+        dedupe: Option<Dedupe>,
+        claim: Option<Claim>,
+    ) -> Rc<IngestItem> {
+        Rc::new(IngestItem {
+            id: hook.id,
+            kept,
+            request: take_request(&mut hook.request),
+            received_at_ms: hook.received_at_ms,
+            source: Rc::clone(&hook.source),
+            is_kept_in_outage: hook.is_kept_in_outage(),
+            is_from_quarantine: hook.is_from_quarantine,
+            tags: hook.tags.take(),
+            skipped: decision.map(Decision::skipped).unwrap_or_default(),
+            dedupe,
+            verification: hook.verification,
+            claim,
+            claims: Rc::clone(&self.claims),
+            log: self.commit.log().cloned(),
+            host: Rc::clone(&self.host),
+            verdict: Cell::new(None),
+            seq: Cell::new(Seq(0)),
+            waker: RefCell::new(None),
         })
     }
 
@@ -252,12 +276,12 @@ impl<D: Disk> Ingest<D> {
         dedupe: &Dedupe,
         id: HookId,
         started_us: u64,
-    ) -> Result<crate::dedupe::claims::Claim, NotStored> {
+    ) -> Result<Claim, NotStored> {
         if (self.congested)() {
             return Err(NotStored::Unavailable(Outcome::Overload));
         }
         let now_s = (self.host.steady_ms() / 1000) as u32;
-        let wanted = crate::dedupe::claims::Claim {
+        let wanted = Claim {
             key: dedupe.hash,
             id,
         };
@@ -318,7 +342,8 @@ impl<D: Disk> Ingest<D> {
         NotStored::Duplicate(original)
     }
 
-    async fn dedupe(&self, hook: &NewHook) -> Option<Dedupe> {
+    /// Extracts the key that the source's `dedupe` names. `None` if the source has none, or the request lacks it.
+    async fn dedupe_key(&self, hook: &NewHook) -> Option<Dedupe> {
         let (request, source) = (&hook.request, &hook.source);
         let (plan, ttl_s) = source.dedupe.as_ref()?;
         let is_whole = source.split().is_some() && hook.element().is_none();

@@ -7,23 +7,60 @@ use ankusa_wal::Disk;
 
 use super::Ingest;
 use super::accept::{NewHook, NotStored};
+use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::KeyPlan;
 use crate::dedupe::claims::Claim;
 use crate::dedupe::claims::store::FreeOnDrop;
-use crate::ingest::fingerprint;
+use crate::ingest::{fingerprint, urls};
 use crate::syntax::Lookup;
 
+impl NewHook {
+    /// Whether an earlier release may have stored this event under another key. Those keys did not include the URL,
+    /// and no earlier release made a hook of invalid lines under them.
+    pub(super) fn may_have_legacy_key(&self) -> bool {
+        let source = &self.source;
+        (source.previous_key.is_some() || self.was_stored_whole())
+            && !self.is_keyless()
+            && self.tags.as_ref().is_none_or(|tags| tags.rest.is_none())
+            && urls::scope(source, self.request.head().target()).is_none()
+    }
+
+    /// Release 0.4.0 did not split a request that is a single object, and used the hash of its body as the key.
+    fn was_stored_whole(&self) -> bool {
+        self.source.dedupe.is_some() && self.single().is_some()
+    }
+}
+
 impl<D: Disk> Ingest<D> {
+    /// Calls [`Ingest::check_previous_key`] for each key that an earlier release may have used.
+    pub(super) async fn check_legacy_keys(
+        &self,
+        hook: &NewHook,
+        claim: Option<Claim>,
+    ) -> Result<(), NotStored> {
+        if let Some(previous) = &hook.source.previous_key {
+            self.check_previous_key(hook, previous, claim).await?;
+        }
+        if hook.was_stored_whole() {
+            let previous = PreviousKey {
+                key: KeyPlan::Headers([BODY_SHA256_KEY.into()].into()),
+                needs_same_body: false,
+            };
+            self.check_previous_key(hook, &previous, claim).await?;
+        }
+        Ok(())
+    }
+
     /// Fails if a hook holds the previous key, or if that is unknown. `claim` is for the current key. It is
     /// released unless the future completes with `Ok`.
-    pub(super) async fn check_previous_key(
+    async fn check_previous_key(
         &self,
         hook: &NewHook,
         previous: &PreviousKey<KeyPlan>,
         claim: Option<Claim>,
     ) -> Result<(), NotStored> {
-        let release = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
+        let guard = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
         let head = hook.request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
         let key =
@@ -45,7 +82,7 @@ impl<D: Disk> Ingest<D> {
                 Err(not_stored) => return Err(not_stored),
             }
         }
-        std::mem::forget(release);
+        std::mem::forget(guard);
         Ok(())
     }
 }

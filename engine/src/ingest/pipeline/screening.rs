@@ -2,18 +2,20 @@
 
 use std::rc::Rc;
 
-use ankusa_net::internal::{set_verified, take_request};
+use ankusa_net::internal::set_verified;
 use ankusa_net::server::{Request, Response};
-use ankusa_wal::Disk;
 use ankusa_wal::hook::Verification;
+use ankusa_wal::{Disk, HookId};
 
 use super::accept::NewHook;
 use super::refusal::{Kind, Refusal};
 use super::reply::Answer;
 use super::{Ingest, Outcome};
+use crate::ingest::limits::Limited;
 use crate::ingest::marks::Origin;
 use crate::ingest::screen::Screening;
 use crate::ingest::sources::Source;
+use crate::ingest::verify::Reason;
 use crate::ingest::{answers, fingerprint};
 use crate::platform::budget::Amount;
 use crate::syntax::{TEST_AGENT, hops};
@@ -27,11 +29,15 @@ fn if_stored(answer: (Option<Outcome>, Response), was_kept: bool) -> Decided {
         (None | Some(Outcome::Committed | Outcome::Duplicate | Outcome::Quarantined), _) => {
             Ok(answer)
         }
-        (Some(outcome), response) => Err(Kind::NotStored {
-            outcome,
-            response: Box::new(response),
-            was_kept,
-        }),
+        (Some(outcome), response) => Err(not_stored(outcome, response, was_kept)),
+    }
+}
+
+fn not_stored(outcome: Outcome, response: Response, was_kept: bool) -> Kind {
+    Kind::NotStored {
+        outcome,
+        response: Box::new(response),
+        was_kept,
     }
 }
 
@@ -92,7 +98,7 @@ impl<D: Disk> Ingest<D> {
         response
     }
 
-    /// Updates `origin`, and sets `reply` if the request is stored and only a sink may answer it.
+    /// Verifies the request and stores it. Updates `origin`, and sets `reply` if the request is stored and only a sink may answer it.
     async fn decide(
         &self,
         request: &mut Request,
@@ -101,11 +107,8 @@ impl<D: Disk> Ingest<D> {
         origin: &mut Origin,
         reply: &mut Option<Answer>,
     ) -> Decided {
-        let (ip, bytes) = (request.peer.ip(), request.body.len() as u64);
-        if request.head().content_length().is_none()
-            && let Err(limited) =
-                self.check(|l| l.charge_address(&source, ip, Amount::new(0, bytes)))
-        {
+        let ip = request.peer.ip();
+        if let Err(limited) = self.charge_chunked_body(request, &source) {
             *origin = source.origin_of(request);
             return Err(Kind::AddressLimit(limited));
         }
@@ -126,13 +129,9 @@ impl<D: Disk> Ingest<D> {
                 Verification::Flagged
             }
             Screening::Quarantine(reason) => {
-                let reason = self.report_failure(&source, ip, reason);
-                *origin = source.origin_of(request);
-                let is_stray = *origin == Origin::Stray;
                 // Boxed, so that its state does not enlarge the future of every other request.
-                let held =
-                    Box::pin(self.hold(request, &source, received_at_ms, reason, is_stray, reply));
-                return if_stored(held.await, false);
+                let held = self.quarantine(request, &source, received_at_ms, reason, origin, reply);
+                return if_stored(Box::pin(held).await, false);
             }
             Screening::Reject(reason) => {
                 *origin = source.origin_of(request);
@@ -144,45 +143,20 @@ impl<D: Disk> Ingest<D> {
             Screening::Respond(response) => return Ok((None, *response)),
             Screening::Unavailable => return Err(Kind::ProviderUnavailable),
         };
-        // After the verification, so that a stranger cannot raise the problem.
-        if hops::of(request.head().headers()) > hops::MAX {
-            return Err(Kind::DeliveryLoop);
-        }
-        if let Err(refusal) = self.commit.admit() {
-            let outcome = match refusal {
-                ankusa_wal::Refusal::Full => Outcome::StoreFull,
-                _ => Outcome::StoreUnavailable,
-            };
-            return if_stored(self.unavailable(outcome), false);
-        }
-        if let Err(limited) = self.check(|l| l.charge(&source, ip, bytes)) {
-            return if_stored(
-                (Some(Outcome::RateLimited), answers::limited(limited)),
-                false,
-            );
-        }
+        self.admit_verified(request, &source)?;
         let query = source.endpoint.query_as_body(request);
         let random = self
             .random_for(&source, query.as_deref().unwrap_or(&request.body))
             .await;
-        let (id, _holds_counter) = match &self.services.order {
-            Some(order) if source.is_ordered && !ankusa_wal::mutations::is("order_by_core_ids") => {
-                let (stamp, token) = order.mint(received_at_ms, (random >> 56) as u8);
-                (self.minter.with_stamp(stamp, random), Some(token))
-            }
-            _ => (self.minter.mint(received_at_ms, random), None),
-        };
-        let mut hook = NewHook {
-            request: take_request(request),
-            source: Rc::clone(&source),
+        let (id, _order_token) = self.mint_id(&source, received_at_ms, random);
+        let mut hook = NewHook::received(
+            request,
+            &source,
             id,
-            is_from_quarantine: false,
             received_at_ms,
             verification,
             started_us,
-            tags: None,
-            was_kept: false,
-        };
+        );
         let answer = match source.split() {
             // Boxed, so that its state does not enlarge the future of every other request.
             Some(rule) => Box::pin(self.accept_batch(&mut hook, rule, &mut |_| true)).await,
@@ -194,16 +168,65 @@ impl<D: Disk> Ingest<D> {
         if_stored(answer, hook.was_kept)
     }
 
+    /// A body without a `Content-Length` could not be charged to its client's address before it was read.
+    fn charge_chunked_body(&self, request: &Request, source: &Source) -> Result<(), Limited> {
+        if request.head().content_length().is_some() {
+            return Ok(());
+        }
+        let amount = Amount::new(0, request.body.len() as u64);
+        self.check(|limiter| limiter.charge_address(source, request.peer.ip(), amount))
+    }
+
+    /// The checks that follow the verification, so that a stranger can neither raise the problem of a delivery loop
+    /// nor use up the rate limits of the source and its tenant.
+    #[inline]
+    fn admit_verified(&self, request: &Request, source: &Source) -> Result<(), Kind> {
+        if hops::of(request.head().headers()) > hops::MAX {
+            return Err(Kind::DeliveryLoop);
+        }
+        if let Err(refusal) = self.commit.admit() {
+            let outcome = match refusal {
+                ankusa_wal::Refusal::Full => Outcome::StoreFull,
+                _ => Outcome::StoreUnavailable,
+            };
+            return Err(not_stored(outcome, self.unavailable(outcome).1, false));
+        }
+        let bytes = request.body.len() as u64;
+        self.check(|limiter| limiter.charge(source, request.peer.ip(), bytes))
+            .map_err(|limited| not_stored(Outcome::RateLimited, answers::limited(limited), false))
+    }
+
+    /// The ID of a new hook. For an ordered source it comes from the node's counter, so that the IDs of all cores
+    /// show the order of arrival. The caller keeps the token until the hook is committed or refused.
+    #[inline]
+    fn mint_id(
+        &self,
+        source: &Source,
+        received_at_ms: u64,
+        random: u64,
+    ) -> (HookId, Option<impl Sized + use<'_, D>>) {
+        match &self.services.order {
+            Some(order) if source.is_ordered && !ankusa_wal::mutations::is("order_by_core_ids") => {
+                let (stamp, token) = order.mint(received_at_ms, (random >> 56) as u8);
+                (self.minter.with_stamp(stamp, random), Some(token))
+            }
+            _ => (self.minter.mint(received_at_ms, random), None),
+        }
+    }
+
     /// Puts a request that failed verification in quarantine.
-    async fn hold(
+    async fn quarantine(
         &self,
         request: &Request,
         source: &Rc<Source>,
         received_at_ms: u64,
-        reason: &'static str,
-        is_stray: bool,
+        reason: Reason,
+        origin: &mut Origin,
         reply: &mut Option<Answer>,
     ) -> (Option<Outcome>, Response) {
+        let reason = self.report_failure(source, request.peer.ip(), reason);
+        *origin = source.origin_of(request);
+        let is_stray = *origin == Origin::Stray;
         let Some(quarantine) = &self.services.quarantine else {
             return self.unavailable(Outcome::StoreUnavailable);
         };

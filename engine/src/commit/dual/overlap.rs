@@ -1,5 +1,13 @@
-//! The limits that the commit path applies while another process may be using this node id.
-//! Core 0 sets them, and every core reads them.
+//! The limits that the commit path applies while another process may be using this node ID.
+//!
+//! That happens if a replacement has started while the old host still runs. Both then publish to the same partition. Two
+//! rules keep their hooks safe:
+//!
+//! - The process that no longer owns the ID is *superseded*, and acknowledges nothing further.
+//! - The owner's offsets stay below the other process's records until it has read them. An offset beyond them would make
+//!   every later recovery skip those hooks.
+//!
+//! Core 0 sets the limits, and every core reads them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -15,7 +15,7 @@
 //! | both pending | neither | write the local half, then republish |
 //!
 //! A *stuck* entry is past its deadline or permanently rejected by the log. Its fleet claim is
-//! released, but it is still counted and retried. A record that keeps timing out while the log
+//! freed, but it is still counted and retried. A record that keeps timing out while the log
 //! confirms others, usually because it is too large for the link, is treated as rejected. Otherwise
 //! it would block other records, the breaker and startup indefinitely.
 //!
@@ -69,7 +69,7 @@ pub enum Refused {
     No,
     /// Its batch was rejected, so it will be retried alone.
     RetryAlone,
-    /// It was rejected alone and is stuck. Holds the fleet claim to release, unless it was already
+    /// It was rejected alone and is stuck. Holds the fleet claim to free, unless it was already
     /// stuck.
     Stuck(Option<CarriedClaim>),
     /// It timed out repeatedly while others were confirmed. It keeps its fleet claim until its
@@ -303,7 +303,7 @@ impl PendingSet {
         self.enqueue(seq);
     }
 
-    /// Marks the record as stuck. Returns the fleet claim to release, unless it was already stuck.
+    /// Marks the record as stuck. Returns the fleet claim to free, unless it was already stuck.
     pub fn stick(&mut self, seq: Seq) -> Option<CarriedClaim> {
         let entry = self.entries.get_mut(&seq)?;
         self.hopeful.remove(&(entry.kept.first_us, seq));
@@ -318,7 +318,7 @@ impl PendingSet {
     }
 
     /// Marks up to `most` entries that are past the deadline as stuck. Returns the fleet claims to
-    /// release, and whether more entries may be overdue.
+    /// free, and whether more entries may be overdue.
     pub fn expire(
         &mut self,
         now_us: u64,
@@ -475,7 +475,7 @@ impl PendingSet {
     }
 
     /// The claims to renew among `most` entries starting at `from`, and the seq at which to
-    /// continue. Stuck entries are skipped, because their fleet claims were released.
+    /// continue. Stuck entries are skipped, because their fleet claims were freed.
     pub fn held(&self, from: Seq, most: usize) -> (Vec<CarriedClaim>, Option<Seq>) {
         let mut entries = self.entries.range(from..);
         let some = entries.by_ref().take(most);

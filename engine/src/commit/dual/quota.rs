@@ -1,4 +1,7 @@
-//! The node's budget for records that are not yet confirmed in both the WAL and the intake log.
+//! The node's budget for hooks that are not yet both durable in the WAL and confirmed by the intake log.
+//!
+//! Such hooks take memory, and pile up while the log is down. `intake.pending` limits their number and size for the whole
+//! node, and a hook that does not fit gets 503. Each core takes its share from counters that all cores use.
 
 use std::cell::{Cell, OnceCell};
 

@@ -75,7 +75,7 @@ pub struct Actions {
     pub republish: Vec<Seq>,
     /// Records to write locally, in one group.
     pub complete_local: Vec<Seq>,
-    /// Fleet claims to release: their records are stuck.
+    /// Fleet claims to free: their records are stuck.
     pub release: Vec<CarriedClaim>,
     /// Held claims to renew.
     pub renew: Vec<CarriedClaim>,

@@ -426,7 +426,7 @@ impl ShardLog {
         }
     }
 
-    /// Releases the fleet claims of hooks that have become stuck. This node keeps their keys and
+    /// Frees the fleet claims of hooks that have become stuck. This node keeps their keys and
     /// answers retries with `intake_pending`: a second hook would only get stuck as well.
     pub(super) fn release_fleet(&self, claims: &[CarriedClaim]) {
         for held in claims {
@@ -467,7 +467,7 @@ impl ShardLog {
             pending.hold(id, held);
         }
         if refused.is_some() {
-            // Its fleet claim is already released, and it must remain an exception of the
+            // Its fleet claim is already freed, and it must remain an exception of the
             // watermark.
             pending.stick(seq);
             pending.was_refused(seq);

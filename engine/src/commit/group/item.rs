@@ -23,7 +23,7 @@ pub enum Verdict {
 pub enum StoredState {
     /// Every half succeeded.
     Complete,
-    /// The hook is stored nowhere. The claim is released, so that a retry can store it.
+    /// The hook is stored nowhere. The claim is freed, so that a retry can store it.
     Nothing,
     /// A fence rolled its group back. If the write reached the disk, a restart would still find the
     /// hook until the next segment is durable, so the claim is held until [`Item::cut`].

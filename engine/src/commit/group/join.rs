@@ -1,7 +1,10 @@
-//! The state of a group in flight, and the rule that combines a record's two halves into its
-//! result.
+//! The state of a group in flight, and the rule that combines the two halves of a hook's commit into its result.
 //!
-//! No I/O. Only the [`super::Committer`] changes this state.
+//! The local half is the write to the WAL, and the log half is the publish to the intake log. They can end in either order.
+//! A hook is settled when both have ended, and is acknowledged only if both have succeeded. [`decide`] is the table of the
+//! four outcomes.
+//!
+//! Does no I/O. Only the [`super::Committer`] changes this state, on the shard's core.
 
 use std::rc::Rc;
 

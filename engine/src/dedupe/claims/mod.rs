@@ -1,7 +1,7 @@
 //! Dedupe claims: which hook holds a key, and how a retry with the same key is answered.
 //!
 //! A claim is *pending* during its hook's commit. It is then either *promoted*, so that retries get the
-//! hook's id until the key expires, or *released*, which frees the key. The caller must promote a claim only
+//! hook's id until the key expires, or *freed*, which makes the key available. The caller must promote a claim only
 //! after the hook is durable everywhere that the mode requires. This module guarantees that no two hooks hold
 //! one key at the same time.
 //!
@@ -99,7 +99,7 @@ pub struct Ticket {
 /// The answer to a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The hook now holds the key. The caller must commit it, then promote or release the claim.
+    /// The hook now holds the key. The caller must commit it, then promote or free the claim.
     Granted,
     /// The key is held by this fully committed hook.
     Duplicate(HookId),
@@ -235,7 +235,7 @@ impl Claims {
         true
     }
 
-    /// Releases the claim of the hook `id`, which was stored nowhere, and grants the key to the first waiter.
+    /// Frees the claim of the hook `id`, which was stored nowhere, and grants the key to the first waiter.
     /// Does nothing if `id` does not hold the key.
     pub fn release(&mut self, key: KeyHash, id: HookId, out: &mut Vec<Reply>) {
         let Some(pending) = self.pending.get_mut(&key) else {
@@ -270,7 +270,7 @@ impl Claims {
     }
 
     /// Marks the claim of `id` as carried: retries get [`Answer::Carried`] until it is promoted or
-    /// released. A promoted key becomes pending again, which happens when the hook was read from the
+    /// freed. A promoted key becomes pending again, which happens when the hook was read from the
     /// store at boot or the intake log lost it.
     pub fn carry(&mut self, key: KeyHash, id: HookId, out: &mut Vec<Reply>) {
         if self.rows.get(key, 0) == Some(id) {
@@ -297,7 +297,7 @@ impl Claims {
     }
 
     /// Removes a waiter whose request timed out. If a grant is already in transit, the requesting core must
-    /// release it on arrival.
+    /// free it on arrival.
     pub fn cancel(&mut self, key: KeyHash, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&key) {
             pending.waiters.retain(|w| w.ticket != ticket);

@@ -1,7 +1,14 @@
 //! Routes one core's claims: its own keys are handled directly, and other keys by a message to their owner.
 //!
-//! Every granted claim is settled exactly once: promoted, released or carried. If a grant arrives after its
-//! request has timed out, it is released here.
+//! Every granted claim is settled exactly once: promoted, freed or carried. If a grant arrives after its
+//! request has timed out, it is freed here.
+//!
+//! Suppose that core 2 asks core 5 for a key:
+//!
+//! 1. Core 5 grants the claim, and sends its answer.
+//! 2. The request times out on core 2, which forgets it and sends a cancellation. That has no effect on core 5,
+//!    because the request no longer waits there.
+//! 3. The answer arrives and finds no request. Core 2 frees the claim, or the key would stay pending for ever.
 //!
 //! Runs on a shard core. The caller supplies the send function and the time, so this module depends on
 //! neither the mesh nor a clock.
@@ -36,7 +43,7 @@ pub enum ClaimMessage {
     Cancel(KeyHash, Ticket),
     /// The hook is fully committed, and holds the key until this time in Unix seconds.
     Promote(KeyHash, HookId, u32),
-    /// The hook was stored nowhere, so its claim is released.
+    /// The hook was stored nowhere, so its claim is freed.
     Release(KeyHash, HookId),
     /// The hook is no longer known to be fully committed, so its key is freed.
     GiveUp(KeyHash, HookId),
@@ -142,7 +149,7 @@ impl ClaimRouter {
     ///
     /// # Cancel safety
     /// Dropping the future cancels the request. A grant that is in transit, or that arrived but was not yet
-    /// returned, is released.
+    /// returned, is freed.
     pub async fn claim(&self, key: KeyHash, id: HookId, now_s: u32, now_us: u64) -> Claimed {
         self.claim_as(SourceTag::UNKNOWN, key, id, now_s, now_us)
             .await
@@ -239,7 +246,7 @@ impl ClaimRouter {
         );
     }
 
-    /// Releases `claim`, whose hook was stored nowhere.
+    /// Frees `claim`, whose hook was stored nowhere.
     pub fn release(&self, claim: Claim) {
         self.settle(claim.key, 0, ClaimMessage::Release(claim.key, claim.id));
     }

@@ -17,7 +17,7 @@ pub type Asked<'a> = Pin<Box<dyn Future<Output = Claimed> + 'a>>;
 /// A fleet claim in progress.
 pub type FleetAsked<'a> = Pin<Box<dyn Future<Output = FleetAnswer> + 'a>>;
 
-/// Grants and settles claims. Every granted claim is settled once: promoted, released or given up.
+/// Grants and settles claims. Every granted claim is settled once: promoted, freed or given up.
 pub trait ClaimStore {
     /// Claims `key` for the hook `id`.
     ///
@@ -63,7 +63,7 @@ pub trait ClaimStore {
     /// Extends a granted claim to the fleet. Returns `None` under node scope.
     ///
     /// # Cancel safety
-    /// The claim is released unless the future completes with `Granted`.
+    /// The claim is freed unless the future completes with `Granted`.
     fn claim_fleet<'a>(&'a self, _claim: Claim, _key: FleetKey<'a>) -> Option<FleetAsked<'a>> {
         None
     }
@@ -78,7 +78,7 @@ pub trait ClaimStore {
     /// the hook's commit is in progress or its record is carried.
     fn renew(&self, claim: Claim);
 
-    /// Releases the claim of a hook that was stored nowhere. A waiting request may then get the key.
+    /// Frees the claim of a hook that was stored nowhere. A waiting request may then get the key.
     fn release(&self, claim: Claim);
 
     /// Marks the claim as carried, because one half of its commit is missing. Waiting and later requests get
@@ -93,7 +93,7 @@ pub trait ClaimStore {
     /// A key that another hook holds is left alone.
     fn give_up(&self, claim: Claim, now_s: u32);
 
-    /// Releases only the fleet-wide claim of a stuck hook, so that another node can accept a retry.
+    /// Frees only the fleet-wide claim of a stuck hook, so that another node can accept a retry.
     /// This node keeps its own claim, which is later promoted or given up. Does nothing by default.
     fn release_fleet(&self, _claim: Claim) {}
 }

@@ -1,4 +1,13 @@
-//! Deduplicates and commits a hook.
+//! Deduplicates and commits one hook: a verified request, an element of a batch, or a hook from quarantine.
+//!
+//! [`Ingest::submit`] extracts the dedupe key, claims it and queues the hook. [`Ingest::await_commit`] then waits for the
+//! result. They are separate so that a batch can queue many elements before it waits.
+//!
+//! Invariant: every claim that is granted here is settled exactly once. Until the hook is queued, this file must free the
+//! claim on each failure. After that, the [`IngestItem`] settles it, even if the request's task is dropped. A claim that
+//! stayed pending would make every retry of the event wait and get 503.
+//!
+//! Runs on the request's core.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -31,7 +40,8 @@ pub(in crate::ingest) struct NewHook {
     pub(in crate::ingest) request: Request,
     pub(in crate::ingest) source: Rc<Source>,
     pub(in crate::ingest) id: HookId,
-    /// A hook from quarantine, or an element of one, must have the same id in every release.
+    /// Releasing a hook from quarantine can be interrupted and repeated. Such a hook, and each of its elements, must
+    /// therefore get the same ID each time.
     pub(in crate::ingest) is_from_quarantine: bool,
     pub(in crate::ingest) received_at_ms: u64,
     pub(in crate::ingest) verification: Verification,
@@ -66,7 +76,13 @@ impl NewHook {
         }
     }
 
-    /// A flagged hook may come from anyone, and a release or a test can be repeated. A decision is of no use later.
+    /// Whether to store this hook while the intake log is down.
+    ///
+    /// The provider then gets 503. Some never retry, so `on_intake_down: keep` stores their hooks anyway. It excludes:
+    ///
+    /// - a hook that failed verification, because anyone could have sent it;
+    /// - a test hook or one from quarantine, because the operator can repeat it;
+    /// - a decision, because its sender has stopped waiting by the time it could be delivered.
     pub(super) fn is_kept_in_outage(&self) -> bool {
         self.source.endpoint.config.options.keeps_in_outage
             && self.verification != Verification::Flagged
@@ -104,8 +120,10 @@ pub(super) struct Submitted {
     _reservation: Option<Lease>,
 }
 
+/// Why a request has not become a new committed hook.
 #[derive(Clone, Copy)]
 pub(super) enum NotStored {
+    /// This hook has the same dedupe key. The request is acknowledged.
     Duplicate(HookId),
     Unavailable(Outcome),
     /// Under `on_intake_down: keep`, the node has the hook and will complete its commit.
@@ -114,7 +132,7 @@ pub(super) enum NotStored {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Commits a new or released hook, and takes its request and tags.
+    /// Commits a hook, and takes its request and tags.
     pub(in crate::ingest) async fn accept(
         &self,
         hook: &mut NewHook,
@@ -228,7 +246,8 @@ impl<D: Disk> Ingest<D> {
         })
     }
 
-    /// Lets a delivery reuse a signature that was just verified for exactly this body.
+    /// A sink that signs as the provider would compute the signature that was just verified. This notes that the
+    /// stored signature is right for this body and key, so that the delivery need not hash the body again.
     fn note_signature(&self, hook: &NewHook) {
         if let Some(key) = &hook.source.signature_key
             && let Some(keys) = self.services.hashed_keys.as_ref()
@@ -353,7 +372,8 @@ impl<D: Disk> Ingest<D> {
         let headers = |name: &str| Lookup::of(name, head.headers());
         let query = source.endpoint.query_as_body(request);
         let body = query.as_deref().unwrap_or(&request.body);
-        // The elements of a request would wait for one batch each.
+        // The hasher collects the bodies of one turn. The elements of a request follow each other, so each would
+        // wait for a turn of its own.
         let hasher = (self.services.hasher.as_ref()).filter(|_| hook.element().is_none());
         let mut key = plan
             .extract_with(headers, body, hasher, || {
@@ -378,7 +398,7 @@ impl<D: Disk> Ingest<D> {
             key = element.key(key, rule, &*self.host).await;
         }
         let counts = &source.endpoint.config.options.key_counts;
-        // A test hook is made to have the key.
+        // `ankusa send` always puts the key into its test hook, which says nothing about the real sender.
         if (key.is_err() || !counts.is_healthy()) && !is_whole && source.test.is_none() {
             match &key {
                 Ok(_) if head.header("user-agent") == Some(TEST_AGENT.as_bytes()) => {}
@@ -397,7 +417,8 @@ impl<D: Disk> Ingest<D> {
         Some(self.hashed(source, key, *ttl_s))
     }
 
-    /// An interrupted release of a batch starts again at its first element, and would repeat those without keys.
+    /// The key of an element from quarantine that has no key of its own. If the job is interrupted, it starts again
+    /// at the first element of the batch. A key that names the position keeps it from storing the element twice.
     fn quarantine_key(&self, hook: &NewHook) -> Option<Dedupe> {
         let tags = hook.tags.as_ref().filter(|_| hook.is_from_quarantine)?;
         let element = tags.element.as_ref().or(tags.rest.as_deref())?;

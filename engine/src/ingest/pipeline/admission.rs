@@ -61,7 +61,7 @@ impl<D: Disk> Ingest<D> {
     pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
         let since_us = self.host.mono_us();
         let Some(decided) = batch.result.get() else {
-            // A release continues where it has stopped, so it need not fit at once.
+            // A batch from quarantine continues where it has stopped, so it need not fit at once.
             let has_room = batch.is_from_quarantine
                 || self
                     .commit

@@ -372,7 +372,8 @@ impl<D: Disk> Ingest<D> {
                 hook.id = tags.group.mark(hook.id);
             }
         }
-        // A released hook keeps its id, although a new `split` can give it another body.
+        // The archive reuses this scan by the hook's ID. A hook from quarantine keeps its ID although a new `split`
+        // can give it another body, so its scan could belong to other bytes.
         if let Some((scans, found)) = self.services.body_scans.as_ref().zip(route.found)
             && hook.source.archive
             && !hook.is_from_quarantine

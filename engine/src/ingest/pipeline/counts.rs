@@ -1,4 +1,7 @@
-//! Counts the results of requests that the WAL's records do not show, for the report.
+//! Counts acknowledged, duplicate and refused requests for `ankusa report`.
+//!
+//! The WAL has no record of a duplicate or a refusal, so the pipeline adds them to the hourly counts of its shard. The
+//! numbers of the counters are stored and must not change. Runs on the request's core.
 
 use ankusa_wal::Disk;
 use ankusa_wal::internal::tally::{self, Owner};

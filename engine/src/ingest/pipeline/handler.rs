@@ -1,4 +1,7 @@
-//! Routes a request and checks its head, before the body is read.
+//! Connects the pipeline to the HTTP server: routes a request, and checks its head before the body is read.
+//!
+//! A request that is refused here has taken no memory for its body. Only what the head shows is checked: the path, the
+//! method, the announced length, the client's rate limit, and a credential in a header. Runs on the request's core.
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,5 +1,15 @@
-//! The ingest pipeline: the request handler of the ingest port. A request passes through `handler`,
-//! `screening` and `accept`, or leaves through `refusal`.
+//! The request handler of the ingest port. Each core has one [`Ingest`], which runs only on that core.
+//!
+//! A request passes through these files in order:
+//!
+//! 1. `handler` routes it and checks its head.
+//! 2. `screening` verifies it, applies the limits and gives it an ID.
+//! 3. `batch` and `large_batch` split it, if its source has `split`.
+//! 4. `accept` claims the dedupe key, and `admission` queues the hook for its commit.
+//! 5. `reply` waits for the consumer's response, if the source returns that to the provider.
+//!
+//! A request is acknowledged only when its commit, or that of the hook with the same key, is complete. Every other request
+//! leaves through `refusal`.
 
 pub(super) mod accept;
 pub(super) mod admission;

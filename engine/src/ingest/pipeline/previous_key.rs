@@ -1,7 +1,10 @@
-//! Looks up the dedupe key that an earlier release gave to the same request.
+//! Recognizes a retry of an event that an earlier release has stored under another dedupe key.
 //!
-//! A lookup is a claim that is released at once. So it works in both dedupe scopes, waits for a hook that
-//! is still being committed, and does not match a hook that its node has lost.
+//! Some releases have changed the key of a preset. Suppose that an event arrives before the upgrade, and its retry after it.
+//! The retry has a new key, so the node also looks up the old one.
+//!
+//! A lookup is a claim that is freed at once. So it works in both dedupe scopes, waits for a hook that is still being
+//! committed, and does not match a hook that its node has lost. Runs on the request's core.
 
 use ankusa_wal::Disk;
 
@@ -53,7 +56,7 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// Fails if a hook holds the previous key, or if that is unknown. `claim` is for the current key. It is
-    /// released unless the future completes with `Ok`.
+    /// freed unless the future completes with `Ok`.
     async fn check_previous_key(
         &self,
         hook: &NewHook,

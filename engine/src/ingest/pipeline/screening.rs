@@ -1,4 +1,10 @@
-//! Verifies a complete request, and then refuses it, quarantines it or gives it an id.
+//! The steps between a complete request and its commit: verification, the limits, and the hook's ID.
+//!
+//! A request ends in one of four ways: it is committed, put in quarantine, answered as a provider's handshake, or refused.
+//! Every refusal leaves through [`super::refusal`], so that all its records agree. Nothing that a stranger could use up,
+//! such as a tenant's rate limit, is charged before the verification has succeeded.
+//!
+//! Runs on the request's core.
 
 use std::rc::Rc;
 

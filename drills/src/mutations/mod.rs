@@ -141,6 +141,26 @@ const FINAL_BACKUP: NoticedBy = Test(
 
 const ADDED: &[Mutation] = &[
     of(
+        "failure_ends_delivery",
+        Sim(100),
+        "finishes a delivery whose attempt has failed",
+    ),
+    of(
+        "replay_ignores_truncation",
+        Test("tests::refusals::truncated_log_refuses_a_restored_store_again_and_again"),
+        "starts although the log no longer reaches back to the backup",
+    ),
+    of(
+        "replay_trusts_reported_end",
+        Test("tests::replay::an_end_that_a_new_leader_names_too_early_leaves_nothing_out"),
+        "ends a replay where a new leader says that the log ends",
+    ),
+    of(
+        "replay_ignores_writer",
+        Test("tests::copies::hooks_of_a_copy_that_used_the_same_seqs_are_delivered_once"),
+        "skips a hook because another with its seq is finished",
+    ),
+    of(
         "backup_outruns_a_copy",
         FINAL_BACKUP,
         "ends a backup while a shard is still being copied",

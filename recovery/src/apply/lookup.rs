@@ -118,7 +118,8 @@ pub(super) fn place(state: &State, read: &Read<'_>, is_damaged: bool) -> Place {
     if !state.finished().contains(seq) {
         return Place::Nothing;
     }
-    if read.is_proved(state) && !mutations::is("replay_finished_as_new") {
+    let is_proved = read.is_proved(state) || mutations::is("replay_ignores_writer");
+    if is_proved && !mutations::is("replay_finished_as_new") {
         Place::FinishedHere
     } else {
         Place::FinishedElsewhere

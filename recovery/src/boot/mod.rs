@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use ankusa_intake::{AskError, Expected, Finding, Skip};
 use ankusa_wal::data_dir::StoreOrigin;
+use ankusa_wal::mutations;
 use thiserror::Error;
 
 use crate::apply::Applied;
@@ -377,7 +378,9 @@ pub enum Truncation {
 
 /// Whether the log reaches back far enough.
 pub fn truncation(check_gap: &Reach) -> Truncation {
-    if check_gap.earliest <= check_gap.wanted.unwrap_or(0) {
+    if check_gap.earliest <= check_gap.wanted.unwrap_or(0)
+        || mutations::is("replay_ignores_truncation")
+    {
         return Truncation::Whole;
     }
     let is_lost = match check_gap.origin {

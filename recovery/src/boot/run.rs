@@ -494,7 +494,7 @@ impl<'a> Run<'a> {
     /// would pass them.
     async fn bounds(&self, partition: u32) -> Result<Bounds, Refusal> {
         let held = self.held(partition).await?;
-        if self.options.dry_run {
+        if self.options.dry_run || mutations::is("replay_trusts_reported_end") {
             return Ok(held);
         }
         let head = self.ask(|log, _| log.confirmed_head(partition)).await?;

@@ -44,7 +44,7 @@ fn ids(numbers: std::ops::Range<u64>) -> Vec<HookId> {
 }
 
 #[test]
-fn hooks_of_a_copy_that_used_the_same_seqs_are_delivered_once() {
+pub(crate) fn hooks_of_a_copy_that_used_the_same_seqs_are_delivered_once() {
     for origin in [
         StoreOrigin::Fresh,
         StoreOrigin::Restored,

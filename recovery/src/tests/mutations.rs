@@ -24,3 +24,13 @@ fn finished_seq_replayed_as_new_is_noticed() {
     let test = super::replay::finished_hook_does_not_come_back_as_new;
     assert!(is_noticed("replay_finished_as_new", test));
 }
+
+#[test]
+fn replay_that_leaves_records_out_is_noticed() {
+    let test = super::refusals::truncated_log_refuses_a_restored_store_again_and_again;
+    assert!(is_noticed("replay_ignores_truncation", test));
+    let test = super::replay::an_end_that_a_new_leader_names_too_early_leaves_nothing_out;
+    assert!(is_noticed("replay_trusts_reported_end", test));
+    let test = super::copies::hooks_of_a_copy_that_used_the_same_seqs_are_delivered_once;
+    assert!(is_noticed("replay_ignores_writer", test));
+}

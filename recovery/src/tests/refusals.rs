@@ -47,7 +47,7 @@ fn node_id_mismatch_refuses_and_names_both() {
 }
 
 #[test]
-fn truncated_log_refuses_a_restored_store_again_and_again() {
+pub(crate) fn truncated_log_refuses_a_restored_store_again_and_again() {
     let log = TestLog::new();
     let remains = restored(&log);
     passed_retention(&log, 1000);

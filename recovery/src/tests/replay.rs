@@ -99,7 +99,7 @@ fn what_is_here_already_takes_no_room_on_a_full_disk() {
 /// A newly elected leader may report a head below confirmed records. A replay that trusted it would
 /// miss those records, and the offset would pass them.
 #[test]
-fn an_end_that_a_new_leader_names_too_early_leaves_nothing_out() {
+pub(crate) fn an_end_that_a_new_leader_names_too_early_leaves_nothing_out() {
     let log = TestLog::new();
     for number in 1..=5 {
         log.push(record(0, number, number));

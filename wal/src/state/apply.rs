@@ -182,6 +182,11 @@ impl State {
         }
         self.count_end(old.slot, delivery, lsn);
         let state = match delivery.state {
+            DeliveryState::Due
+                if delivery.attempts > 0 && crate::mutations::is("failure_ends_delivery") =>
+            {
+                RowState::Finished
+            }
             DeliveryState::Due => RowState::Due {
                 due_ms: delivery.due_ms,
             },

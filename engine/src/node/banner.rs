@@ -56,7 +56,7 @@ pub fn dual_line(guarantee: &DualGuarantee<'_>) -> String {
     let loss = match guarantee.is_on_this_host {
         true => "The log is on this host, so losing the host loses the hooks received since the last backup".to_string(),
         false => format!(
-            "An acknowledged hook is lost only when this host and the log's in-sync copies are lost together, or when this host is lost while its last backup is older than the log's retention (backup.max_age_ms is {age} ms)"
+            "An acknowledged hook is lost only when this host and the log's in-sync copies are lost together, or when this host is lost while its last backup is missing or older than the log's retention (backup.max_age_ms is {age} ms)"
         ),
     };
     format!(

@@ -169,11 +169,15 @@ impl World {
     /// Sends the events to the first node that serves.
     async fn send_batch(&self, events: impl Iterator<Item = (u64, u64)>) {
         let body = Value::from_iter(events.map(|(n, g)| json!({ "n": n, "g": g }))).to_string();
+        self.send_until_accepted(body.into()).await;
+    }
+
+    async fn send_until_accepted(&self, body: Vec<u8>) {
         loop {
             if let Some(process) = self.serving().first() {
                 let core = Rc::clone(&process.cores.borrow()[0]);
                 let response = process
-                    .call(provider::post(&core, "app", body.clone()))
+                    .call(provider::post_bytes(&core, "app", body.clone()))
                     .await;
                 if response.is_some_and(|response| response.status() == 201) {
                     return;
@@ -247,6 +251,45 @@ fn batches_and_groups_survive_a_fault_at_any_step() {
             .count();
         println!("{fault:?}: {runs} runs");
         assert!(runs > 5, "{fault:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_large_batch_arrives_as_its_elements_after_a_fault_between_its_windows() {
+    const EVENTS: u64 = 12;
+    let events = Value::from_iter((0..EVENTS).map(|n| json!({ "n": n, "g": n })));
+    // The white space makes it expand to more than 1 MiB, and to more than 100 times its size.
+    let plain = format!("{events}{}", " ".repeat(1 << 20));
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), Default::default());
+    std::io::Write::write_all(&mut gzip, plain.as_bytes()).unwrap();
+    let body = gzip.finish().unwrap();
+    let resolver = ResolverThreads::start().unwrap();
+    for (fault, stored) in FAULTS.into_iter().flat_map(|own| [(own, 1), (own, 7)]) {
+        on_executor(|| {
+            let mut configs = configs(fault, &json!([http_sink("plain", json!({}))]));
+            // A window then has two elements.
+            configs.iter_mut().for_each(|own| own.queue.max_records = 8);
+            let (world, consumers) = World::with_nodes(1, &resolver, &configs);
+            consumers.is_hanging.set(true);
+            let body = body.clone();
+            world
+                .sim
+                .spawn(async { super::world().send_until_accepted(body).await });
+            let hooks = || {
+                let core = Rc::clone(&world.serving()[0].cores.borrow()[0]);
+                let shard = core.shards.borrow()[0].clone();
+                shard.store.state().counts().hooks
+            };
+            world.run_until("the first elements", || hooks() >= stored);
+            assert!(hooks() < EVENTS, "{fault:?}");
+            world.strike(fault, &configs[0]);
+            consumers.is_hanging.set(false);
+            world.run_until("every element", || {
+                consumers.numbers("plain").len() as u64 == EVENTS
+            });
+            world.leave();
+        });
     }
 }
 

@@ -23,10 +23,19 @@ pub(super) fn post(
     source: &str,
     body: String,
 ) -> impl Future<Output = ankusa_net::server::Response> + use<> {
+    post_bytes(core, source, body.into())
+}
+
+pub(super) fn post_bytes(
+    core: &crate::cores::Core,
+    source: &str,
+    body: Vec<u8>,
+) -> impl Future<Output = ankusa_net::server::Response> + use<> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes());
-    let signature = hex::encode(hmac::sign(&key, body.as_bytes()));
+    let signature = hex::encode(hmac::sign(&key, &body));
     let now_s = core.host.wall_ms() / 1000;
-    let for_stripe = hex::encode(hmac::sign(&key, format!("{now_s}.{body}").as_bytes()));
+    let with_time = [format!("{now_s}.").as_bytes(), &body].concat();
+    let for_stripe = hex::encode(hmac::sign(&key, &with_time));
     let head = format!(
         "POST {}/{source} HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\
          stripe-signature: t={now_s},v1={for_stripe}\r\n\

@@ -42,3 +42,30 @@ fn an_object_that_never_arrives_whole_is_read_by_frame() {
     site.node.until_is("/v1/status", "/counters/delivered", 2);
     assert!(losses.try_recv().is_ok(), "no whole object was requested");
 }
+
+#[test]
+#[ignore = "slow: second tier"]
+fn a_resend_by_id_succeeds_if_only_its_count_runs_out_of_time() {
+    let (mut site, proxy) = behind_proxy();
+    crate::reload::edit(&site.node, ", paused: true", "");
+    site.serve();
+    let id = site.post();
+    site.until_archived();
+    site.node.until_is("/v1/wal", "/wal/hooks", 0);
+    let (admin, timeout) = (site.node.admin, std::time::Duration::from_secs(5));
+    // No read of the archive is answered until the job exists.
+    proxy.set_rule(move |request, _| {
+        let line = request.head.lines().next().unwrap_or_default();
+        let has_job = || {
+            let jobs = ankusa_harness::http::request(admin, "GET", "/v1/replays", "", timeout);
+            jobs.is_ok_and(|(_, text)| text.contains("running"))
+        };
+        match line.starts_with("GET") && line.contains("zst") && !has_job() {
+            true => Action::Lose,
+            false => Action::Forward,
+        }
+    });
+    let output = site.run(binary(), &format!("hook resend --id {id}"), 0);
+    assert_says(output, "waits for the job");
+    site.node.until_is("/v1/status", "/counters/delivered", 2);
+}

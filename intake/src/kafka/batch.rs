@@ -5,6 +5,8 @@
 //! The publisher therefore collects records here until the request in flight has its result.
 //!
 //! No I/O.
+//!
+//! Each publisher has its own batch, and uses it only on its core.
 
 use std::ops::Range;
 

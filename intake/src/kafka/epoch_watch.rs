@@ -6,6 +6,8 @@
 //!
 //! One refusal is not enough to give up the ID, which protects the order against late requests. The
 //! refusal raises the epoch too, and that may help. It has not helped if a later record is refused as well.
+//!
+//! A sink's client keeps the state behind a lock, and updates it with the report on each record.
 
 use crate::attempts::Key;
 

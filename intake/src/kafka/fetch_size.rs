@@ -7,6 +7,8 @@
 //! A replay therefore starts with the largest size, which is the fastest with distant brokers, and
 //! shrinks it after a silence. It tries a larger size again later, because the silence may have been a
 //! change of leader. Each such try costs one silence on a slow path, so the tries become rarer.
+//!
+//! Runs on the replay's own thread.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! rust-rdkafka's iterator panics on a name that is not UTF-8. Brokers do not check names, so one record
 //! of another program would end the process at every replay.
+//!
+//! Runs on the replay's own thread.
 #![expect(unsafe_code, reason = "the safe wrapper panics")]
 
 use std::ffi::CStr;

@@ -6,6 +6,9 @@
 //! An ordered sink has an idempotent client, so a broker drops a request that arrives after its retry. That
 //! works only within one producer ID. All records of such a sink therefore use one client, until it is unusable.
 //! If the brokers refuse an ID, the sink continues with a plain client; see `id_retry` for its return.
+//!
+//! Records are sent from a core or from the producer's thread. The library's polling thread reports
+//! their results.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};

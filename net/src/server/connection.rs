@@ -3,6 +3,8 @@
 //! Invariants: responses are sent in request order, and a request is parsed only after the previous response.
 //! Nothing is parsed after a refusal that leaves the framing ambiguous. An idle connection holds no receive
 //! buffer. Nothing is read while the handler runs. The stream is generic, so it can be TLS.
+//!
+//! Runs on the core that serves the connection.
 
 use std::future::poll_fn;
 use std::io;

@@ -28,7 +28,7 @@ pub struct Gauges {
     pub connections_open: Counter,
     /// Connections accepted.
     pub connections_accepted: Counter,
-    /// Waiting connections that were closed because the core reached its connection limit.
+    /// Open connections that were closed to make room, because the core reached its connection limit.
     pub connections_evicted: Counter,
     /// Failed accepts, usually for lack of file descriptors.
     pub accept_failures: Counter,

@@ -3,6 +3,8 @@
 //! A connection goes to the server that accepts first, or by a hash of the addresses. Neither is even.
 //! The accepting server therefore hands a new connection to the server with the fewest, before any
 //! byte is read. A connection never moves afterwards.
+//!
+//! All cores share the group. A core hands a connection over through the other server's locked inbox.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};

@@ -1,4 +1,6 @@
 //! A table whose entries keep their index. Free indexes are reused.
+//!
+//! Each table belongs to the server of one core.
 
 pub(super) struct Table<T> {
     entries: Vec<Option<T>>,

@@ -3,6 +3,8 @@
 //! Only one checkpoint runs at a time. It gets its final name only once all the state in it is durable, and
 //! is discarded if the shard was fenced in the meantime. Two checkpoints are retained. A slot is free when
 //! neither of them, and no pin, needs its segment.
+//!
+//! Runs on the shard's core.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -3,6 +3,8 @@
 //! A commit's sync waits for the zeros that were written before it. While groups are being written,
 //! the fill therefore pauses between its writes, and makes them as small as the growth of the WAL allows. If
 //! hooks arrive faster than the disk can fill slots, they wait for the slot.
+//!
+//! Runs on the shard's core.
 
 use std::io;
 use std::ops::Range;

@@ -3,6 +3,8 @@
 //!
 //! The task ends when the store is closed or its last handle is dropped. It retries a failed step after a
 //! pause. If no slot can be prepared, the store refuses hooks but does not fail.
+//!
+//! Runs on the shard's core.
 
 use std::io;
 use std::rc::{Rc, Weak};

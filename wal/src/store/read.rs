@@ -1,4 +1,6 @@
 //! Reads a stored hook from the cache of recent groups or from disk, and verifies its checksum.
+//!
+//! Runs on the shard's core.
 
 use std::io;
 use std::ops::{Deref, Range};

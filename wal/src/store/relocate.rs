@@ -3,6 +3,8 @@
 //!
 //! A rate-limited background task relocates one segment at a time. It uses internal groups, whose outcomes
 //! are not reported to the store's caller.
+//!
+//! Runs on the shard's core.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -5,6 +5,8 @@
 //!
 //! Until its slot is free, a rewritten segment takes its space twice. The caller limits that space, and at the
 //! limit the pass frees and reuses slots before it continues.
+//!
+//! Runs on the shard's core.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -215,9 +215,9 @@ impl<D: Disk> OpenStore<D> {
     }
 }
 
-/// Whether a record of a fenced group is written again. An offset or watermark is restored to its previous
-/// value instead, because it may cover hooks that were rolled back. The caller drops re-sequenced records
-/// together with their hooks.
+/// Whether a record of a fenced group is written again. An offset or watermark is restored to its
+/// previous value instead, because it may cover hooks that were rolled back. A `Resequenced` record
+/// notes that recovery has stored a hook under a new seq. The caller drops it together with that hook.
 fn is_kept_through_a_fence(record: &Record) -> bool {
     !matches!(record, Record::Offset(_) | Record::Watermark(_))
 }

@@ -7,7 +7,7 @@
 //! 2. `slots.list` is durable without it.
 //! 3. Its file is removed. If the removal is lost, the next open finds an ordinary free slot.
 //!
-//! Runs in the housekeeping task.
+//! Runs in the housekeeping task, on the shard's core.
 
 use std::io;
 

@@ -1,6 +1,17 @@
 //! Frees the names of sinks that no longer exist, so that their numbers can be reused.
 //!
-//! No record is written: later checkpoints omit the name. A crash before them brings it back.
+//! Hooks refer to a sink by a 16-bit number, which a *sink name* record defines. Freeing a name writes
+//! no record: later checkpoints omit the name. A crash before them brings it back.
+//!
+//! Invariant: a freed number is not assigned again while a retained checkpoint may have its old name.
+//! Otherwise this could happen:
+//!
+//! 1. A checkpoint says that the number 7 is the sink A.
+//! 2. The name A is freed, the new sink B gets the number 7, and a hook is stored for B.
+//! 3. The record of B's name is damaged, and a repair discards it.
+//! 4. The shard opens from the checkpoint, and delivers B's hook to A.
+//!
+//! Runs on the shard's core.
 
 use super::Store;
 use crate::checkpoint::CHECKPOINTS_KEPT;
@@ -14,15 +25,18 @@ pub fn sink_has_rows(state: &State, sink: SinkNo) -> bool {
     state.has_rows(sink)
 }
 
-/// Removes the name of `sink`, unless it has rows. The name's record must be durable, and the caller must
-/// not use the number again.
+/// Removes the name of `sink`, unless a live hook has a delivery to it. The name's record must be
+/// durable. The caller must not use the number for this sink again, because another sink may get it
+/// later.
 pub fn free_sink_name(state: &mut State, sink: SinkNo) {
     state.free_name(sink);
 }
 
-/// Makes the numbers of freed names reusable. It first replaces both retained checkpoints, so that neither a
-/// crash nor a repair can give the hooks of one sink to another. `forget` runs before that, if there are such
-/// numbers, and drops what the caller remembers about them.
+/// Makes the numbers of freed names reusable. It first replaces both retained checkpoints, so that
+/// neither a crash nor a repair can give the hooks of one sink to another. `forget` runs before that,
+/// if there are such numbers, and must drop whatever the caller has stored under them. For example, the
+/// events of the history in memory have only the number of their sink, and would appear to belong to
+/// the new one.
 pub async fn reuse_sink_numbers<D: Disk>(
     store: &Store<D>,
     forget: impl Future<Output = ()>,

@@ -1,4 +1,6 @@
 //! What a shard contributes to the node's decision whether background work may use disk space.
+//!
+//! Runs on the shard's core.
 
 use super::Store;
 use crate::checkpoint::CHECKPOINTS_KEPT;

@@ -1,4 +1,6 @@
 //! Waits for the progress of a store's writes without polling.
+//!
+//! Runs on the shard's core.
 
 use std::time::Duration;
 

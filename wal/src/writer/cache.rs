@@ -2,6 +2,8 @@
 //!
 //! The cache has a size limit, which the groups in flight can exceed: a group that is not yet durable is
 //! never evicted, because it cannot be read from disk.
+//!
+//! Each shard's writer has its own, and uses it only on the shard's core.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,4 +1,6 @@
 //! How much the WAL has grown since the last checkpoint, which decides when the next one is due. Does no I/O.
+//!
+//! Each shard's writer has its own, and uses it only on the shard's core.
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Growth {

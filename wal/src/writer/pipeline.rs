@@ -7,6 +7,8 @@
 //! - The first failure freezes the durable LSN. A later success does not advance it.
 //! - Each group settles exactly once, in LSN order.
 //! - No LSN is assigned twice. Those of fenced groups are skipped.
+//!
+//! Each shard's writer has its own, and uses it only on the shard's core.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,6 @@
 //! Empty buffers of earlier groups, so that building a group of the usual size allocates none.
+//!
+//! Each shard's writer has its own, and uses it only on the shard's core.
 
 use super::group::Entry;
 use crate::record::Record;

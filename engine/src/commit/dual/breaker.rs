@@ -49,7 +49,7 @@ pub enum Event {
     Failed,
     /// The log denies this node access.
     Denied,
-    /// The adapter reports that the log is unavailable.
+    /// The log's client, its *adapter*, reports that the log is unavailable.
     NotReady,
     /// The pause of an open breaker, or the timeout of a probe, has expired.
     Elapsed,

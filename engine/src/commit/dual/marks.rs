@@ -2,7 +2,10 @@
 //! hooks. The offset is the log position up to which the store has the log's records.
 //!
 //! Both are pure functions of the incomplete records. A mark that is too low only costs a redundant
-//! republish or a longer replay. A mark that is too high can lose a hook.
+//! republish or a longer replay. A mark that is too high can lose a hook, because a restart publishes
+//! only the hooks that the watermark does not cover, and reads only the records after the offset.
+//!
+//! This file has no state. The shard's core calls it, and stores the marks in the WAL.
 
 use ankusa_wal::record::WATERMARK_EXCEPTIONS_MAX;
 use ankusa_wal::{IntakeOffset, LogOffset, Seq, Watermark, mutations};
@@ -15,7 +18,7 @@ pub const NAMED_MAX: usize = WATERMARK_EXCEPTIONS_MAX + 1;
 ///
 /// `lowest_unconfirmed` is the lowest seq in flight or carried that is neither confirmed nor stuck.
 /// `stuck` yields the unconfirmed stuck seqs in ascending order. `next_seq` is the first unassigned
-/// seq.
+/// seq. A hook is *stuck* if it is carried past its deadline, or the log rejects it permanently.
 pub fn watermark(
     lowest_unconfirmed: Option<Seq>,
     stuck: impl Iterator<Item = Seq>,
@@ -49,9 +52,14 @@ pub fn is_ahead(new: &Watermark, old: &Watermark) -> bool {
 
 /// The highest position up to which every record of this shard is locally durable, if there is one.
 ///
-/// It is below the known `head`, below the `floors` (the heads known when records that are not
-/// locally durable were published), and below the `hold` (the first record that a replay had to
-/// skip).
+/// The result is below each of these positions:
+///
+/// - `head` is the known end of the log.
+/// - The `floors` protect the records that are published but not locally durable. Their positions may
+///   be unknown, but cannot be below the head that was known at their publish. One floor is the lowest
+///   such head of the records in flight, and the other that of the carried records.
+/// - `hold` is the first record that recovery has skipped because only a newer release can read it. The
+///   offset stays below it, so that the record is read again after an upgrade.
 pub fn offset(
     head: LogOffset,
     floors: [Option<LogOffset>; 2],

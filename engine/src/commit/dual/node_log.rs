@@ -161,8 +161,8 @@ impl NodeLog {
         &self.settings
     }
 
-    /// Records the adapter's readiness, about once a second. A log that is not ready opens the
-    /// breaker.
+    /// Records the readiness that the log's client, its *adapter*, reports about once a second. A log
+    /// that is not ready opens the breaker.
     pub fn set_readiness(&self, readiness: Readiness) {
         self.readiness.store(readiness as u8, Ordering::Release);
         if !matches!(readiness, Readiness::Up | Readiness::Unknown) {

@@ -7,7 +7,8 @@
 //! - The owner's offsets stay below the other process's records until it has read them. An offset beyond them would make
 //!   every later recovery skip those hooks.
 //!
-//! Core 0 sets the limits, and every core reads them.
+//! The node has one `Overlap`. Core 0 sets the limits, and every core reads them. An intake log in a
+//! bucket can also lower the limit on the offsets, from any thread, with `note_unread`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -48,18 +49,30 @@ impl Overlap {
     }
 
     pub(crate) fn offset_limit(&self) -> LogOffset {
-        // In this order, because `take_unread` sets the limit first.
+        // Load `unread` first. In the other order, this could miss both limits:
+        //
+        // 1. This core loads `offset_limit`, which is not set yet.
+        // 2. In `take_unread`, core 0 sets `offset_limit` and clears `unread`.
+        // 3. This core loads `unread`, and lets its offset pass the unread records.
         let unread = self.unread.load(Ordering::Acquire);
         LogOffset(self.offset_limit.load(Ordering::Acquire).min(unread))
     }
 
-    /// Limits the offsets at once, because the adapter has found another writer's records at `position`.
-    /// Any thread may call this.
+    /// Limits the offsets at once, because a listing of the bucket has shown another writer's records
+    /// from `position` on. Call it before any shard learns the new end of the log, or an offset could
+    /// pass those records. Any thread may call this.
     pub(crate) fn note_unread(&self, position: u64) {
         self.unread.fetch_min(position, Ordering::AcqRel);
     }
 
-    /// Passes a noted position to `watch`, which must limit the offsets and then read the log to its head.
+    /// Passes a noted position to `watch`, and then clears it. `watch` must call `limit_offset` before
+    /// it returns, and the caller must then read the log to its head.
+    ///
+    /// A later position that is noted during the call is cleared too, but its records are still read:
+    ///
+    /// 1. Core 0 loads the position 10, and `watch` limits the offsets.
+    /// 2. Another thread notes the position 20.
+    /// 3. Core 0 clears the note. It then reads to the head of the log, which includes 20.
     pub(crate) fn take_unread(&self, watch: impl FnOnce(u64)) {
         let position = self.unread.load(Ordering::Acquire);
         if position != u64::MAX {

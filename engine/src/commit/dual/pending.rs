@@ -20,6 +20,8 @@
 //! it would block other records, the breaker and startup indefinitely.
 //!
 //! The pending limits, checked at admission, bound the size of the set. No I/O.
+//!
+//! Runs on the shard's core.
 
 mod entry;
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! Applies the node's [reserve for new hooks](crate::platform::budget::headroom) to other writes of a shard.
+//!
+//! Runs on the shard's core.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
 //! Keeps a minimum interval between small groups of hooks, so that they share a sync.
 //!
-//! The log in a bucket writes about ten times per second, and a hook waits for it anyway. Syncing the disk for each hook
-//! meanwhile would only wear it. The first group after a pause never waits. Runs in the commit task.
+//! The log in a bucket writes about ten times per second, and a hook waits for it anyway. Syncing the
+//! disk for each hook meanwhile would only wear it. The first group after a pause never waits. Runs in
+//! the commit task, on the shard's core.
 
 use std::task::Context;
 use std::time::Duration;

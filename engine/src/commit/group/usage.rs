@@ -2,6 +2,8 @@
 //!
 //! A hook is reserved when it is queued. After each turn of the commit, the leases are set to what
 //! the committer and the store hold. That also covers hooks from a restart, a replay or a rollback.
+//!
+//! Runs on the shard's core.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,8 @@
 //! For one shard, the result is the same as that of [`Claims::restore`] for each row in order. The rows of
 //! several shards arrive in no order of age, so they are sorted before any is evicted, and at the end.
 //! They are indexed only then, unless a lookup or a removal needs them earlier.
+//!
+//! Runs on the core that owns the keys.
 
 use ankusa_wal::HookId;
 

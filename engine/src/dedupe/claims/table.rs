@@ -8,6 +8,8 @@
 //! rows, so memory stays proportional to the live rows at any insert rate. The sweep removes expired rows and
 //! compacts each chunk that it has passed. The oldest chunk is not compacted: if all keys have the same TTL,
 //! it is the only chunk with gaps and will soon be empty. An empty chunk is freed at once. Pure.
+//!
+//! Runs on the core that owns the keys.
 
 pub(super) mod reorder;
 

@@ -3,6 +3,8 @@
 //! The first element of a batch that is not a duplicate decides for all of them. A batch can therefore exceed its
 //! tenant's quota, and its other elements wait for room in the node's queues. Otherwise each retry of a batch that
 //! is larger than a limit would store the same part of it.
+//!
+//! Runs on the core that received the request.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -5,6 +5,8 @@
 //! its claim while it waits for another, so batches that overlap cannot deadlock.
 //!
 //! A request that exceeds the ordinary limits continues in [`super::large_batch`].
+//!
+//! Runs on the core that received the request.
 
 use std::rc::Rc;
 use std::time::Duration;

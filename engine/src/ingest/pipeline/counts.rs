@@ -16,7 +16,8 @@ pub(crate) const DUPLICATES: u8 = tally::CALLER + 1;
 pub(crate) const REFUSED: u8 = tally::CALLER + 2;
 /// A bit for each minute of the hour in which a verified request was refused. Only release 0.7.0 wrote it.
 pub(crate) const REFUSAL_MINUTES: u8 = tally::CALLER + 7;
-/// The refused requests that were stray, and those whose hook was kept.
+/// The refused requests that were stray, and those whose hook was kept. A *stray* request has nothing
+/// that its source expects in a hook: no signature or credential, no dedupe key and no event type.
 pub(crate) const REFUSED_STRAY: u8 = tally::CALLER + 8;
 pub(crate) const REFUSED_KEPT: u8 = tally::CALLER + 9;
 /// The stray requests that have expired in quarantine.

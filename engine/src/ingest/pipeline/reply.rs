@@ -5,6 +5,8 @@
 //!
 //! A decision is a request whose provider acts on the answer. It never gets the node's own 2xx, and it is
 //! stored with a mark that keeps the dispatcher from sending it after its request has ended.
+//!
+//! Runs on the core that received the request.
 
 use std::rc::Rc;
 use std::sync::Arc;

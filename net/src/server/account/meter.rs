@@ -2,6 +2,8 @@
 //!
 //! The buffers of TLS, HTTP/2 and the head parser grow with what the client sends, and each has a limit. A
 //! connection is therefore charged a fixed amount, and every byte that it receives up to those limits.
+//!
+//! Runs on the core that serves the connection.
 
 use std::cell::Cell;
 use std::io::{self, IoSlice};

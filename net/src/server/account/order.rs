@@ -102,7 +102,7 @@ pub(super) struct Plan {
     /// What becomes free when they, earlier victims and the awaited candidates have ended.
     pub(super) ending: u64,
     pub(super) next_rank: Rank,
-    /// Whether a candidate is awaited.
+    /// Whether the server waits for a candidate that will probably end soon, instead of dropping it.
     pub(super) awaits: bool,
 }
 

@@ -1,6 +1,8 @@
 //! The state of one carried record: its data, its completed halves and how it is republished.
 //!
 //! Only [`super::PendingSet`] changes it.
+//!
+//! Runs on the shard's core.
 
 use ankusa_wal::{HookExtra, HookId, LogOffset, SinkNo};
 use bytes::Bytes;

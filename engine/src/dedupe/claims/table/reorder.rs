@@ -1,4 +1,6 @@
 //! Puts the rows that several shards loaded at startup in order of age, which eviction relies on.
+//!
+//! Runs on the core that owns the keys.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

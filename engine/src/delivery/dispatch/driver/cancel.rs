@@ -5,6 +5,9 @@
 //! succeeds, the hook counts as delivered.
 //!
 //! Runs on the shard's core.
+//!
+//! A *row* is the delivery of one hook to one sink. Its *owner* is the component that is responsible
+//! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows.
 
 use ankusa_wal::state::{RowId, RowState};
 use ankusa_wal::{Seq, SinkNo, State};

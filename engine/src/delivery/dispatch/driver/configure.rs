@@ -7,6 +7,9 @@
 //! of the scheduler for that.
 //!
 //! Runs on the shard's core.
+//!
+//! A *slice* is the limited amount of work that the dispatcher's task does before it lets other tasks
+//! run.
 
 use std::rc::Rc;
 

@@ -83,8 +83,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         true
     }
 
-    /// Ends a row that the caller has taken from its owner, and lets the next hook of its group go.
-    /// For a superseded row, `by` is the newer hook.
+    /// Ends a row that the caller has taken from the component that held it, such as the scheduler, and
+    /// lets the next hook of its group go. For a superseded row, `by` is the newer hook.
     pub(super) fn end_row(
         &self,
         row: RowId,

@@ -5,6 +5,9 @@
 //!
 //! A row may be reported more than once. That is harmless while it has an owner, because each owner
 //! ignores a row that it has already. Runs on the shard's core.
+//!
+//! A *row* is the delivery of one hook to one sink. Its *owner* is the component that is responsible
+//! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows.
 
 use ankusa_wal::SinkNo;
 use ankusa_wal::state::RowId;

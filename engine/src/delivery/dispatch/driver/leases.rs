@@ -117,8 +117,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             seq,
         };
         let now = self.clocks();
-        // During the offer, the hook may have been erased, or a reload may have changed the sink's
-        // type.
+        // While the attempt was offering the hook to a consumer, the hook may have been erased, or a
+        // reload may have changed the sink's type.
         if !self.is_due(message) || self.scheduler.borrow().demand(start.sink).is_none() {
             return self.finish(start, Some(seq), outcome, now);
         }

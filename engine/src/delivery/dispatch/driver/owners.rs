@@ -3,6 +3,10 @@
 //! A row without an owner is not delivered until a restart. A row with two can be sent twice at once,
 //! or out of order. The owner is derived from the components, because a stored copy could disagree
 //! with them.
+//!
+//! A *row* is the delivery of one hook to one sink. Its *owner* is the component that is responsible
+//! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows.
+//! The check changes nothing, and runs on the shard's core.
 
 use ankusa_wal::state::RowId;
 use ankusa_wal::{Seq, SinkNo};

@@ -6,6 +6,9 @@
 //! Otherwise it sleeps until it is woken or a timer is due.
 //!
 //! Runs on the shard's core.
+//!
+//! A *slice* is the limited amount of work that the dispatcher's task does before it lets other tasks
+//! run.
 
 use std::future::poll_fn;
 use std::rc::Rc;

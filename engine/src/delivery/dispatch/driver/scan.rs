@@ -5,6 +5,9 @@
 //! skips those, so that no row is scheduled twice; `state::unscheduled` has an example.
 //!
 //! Runs on the shard's core.
+//!
+//! A *slice* is the limited amount of work that the dispatcher's task does before it lets other tasks
+//! run.
 
 use ankusa_wal::Seq;
 use ankusa_wal::state::RowId;

@@ -1,4 +1,7 @@
-//! Starts attempts, and runs each on a worker task.
+//! Starts attempts, and runs each on a worker task. It owns the workers that are idle.
+//!
+//! A *row* is the delivery of one hook to one sink. A *slice* is the `SLICE_ROWS` rows that a task may
+//! handle before it lets other tasks run.
 //!
 //! A worker that has finished an attempt asks the scheduler for the next row. If there is none, it
 //! waits to be given one, so a steady flow of hooks spawns no tasks.
@@ -115,7 +118,10 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         None
     }
 
-    /// Takes a row out of the scheduler instead of making its attempt. The caller must give it another owner.
+    /// Takes a row out of the scheduler instead of making its attempt.
+    ///
+    /// The row is still due, but nothing would start it again before a restart. The caller must
+    /// therefore put it back into its ordered group, or among the rows that are yet to be scheduled.
     pub(super) fn withdraw_start(&self, start: Start) {
         self.scheduler
             .borrow_mut()
@@ -149,7 +155,8 @@ async fn work<B: Backlog + 'static>(inner: Rc<Dispatcher<B>>, first: Job) {
     let mut next = Some(first);
     while let Some(Job { mut start, seq }) = next {
         let ended = inner.attempt(&mut start, seq, &mut report).await;
-        // `attempt` answers a waiting request itself, unless it could not read the hook.
+        // The provider's request may be waiting for the consumer's response. `attempt` answers that
+        // request itself, unless it could not read the hook.
         let _ = inner.reply(seq, start.sink, ended.outcome, &report);
         report.clear();
         match report.lease.take().zip(seq) {

@@ -8,6 +8,8 @@
 //! these tries.
 //!
 //! It does no I/O and reads no clock.
+//!
+//! Each shard has its own state, and uses it only on its core.
 
 /// The wait before the first try.
 pub(crate) const FIRST_TRY_MS: u64 = 1_000;

@@ -21,6 +21,8 @@
 //!
 //! An older attempt is one that started before the breaker opened. Rows that wait for an open
 //! breaker use up no attempts. It does no I/O and reads no clock.
+//!
+//! Each shard has its own state, and uses it only on its core.
 
 /// Settings of the breakers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,6 +6,8 @@
 //!
 //! The controller fills in the fields, and starts a new cycle after each. There is no I/O and no
 //! clock.
+//!
+//! The state belongs to the sink's pacer, which all cores share behind a lock.
 
 /// The shortest cycle.
 const CYCLE_MS_MIN: u64 = 100;

@@ -8,6 +8,8 @@
 //! If the load had caused that hang, the consumer hangs again during the growth. None of the steps
 //! has then been tested, so the controller returns to the size before the first. There is no I/O
 //! and no clock.
+//!
+//! The state belongs to the sink's pacer, which all cores share behind a lock.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EarlySteps {

@@ -1,9 +1,11 @@
-//! Notices that a lane's backlog has been growing for a minute, and names the limit that holds it
-//! back.
+//! Notices that a lane's backlog has been growing for a minute, and names the limit that holds it back.
+//! A *lane* is the queue of one sink on one shard.
 //!
 //! This only informs `status`, and changes no limit. A pause or a configured `rate` is not
 //! reported, because the operator has chosen it. A replay is not reported either, because its
 //! backlog does not come from new hooks. There is no I/O and no clock.
+//!
+//! Each shard has its own state, and uses it only on its core.
 
 use super::sink_pace::SinkPace;
 use crate::platform::metrics::added::PaceLimit;

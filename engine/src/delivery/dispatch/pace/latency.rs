@@ -6,6 +6,8 @@
 //!
 //! The timeout is known only after an attempt has run into it, so nothing is detected before that.
 //! There is no I/O and no clock.
+//!
+//! The state belongs to the sink's pacer, which all cores share behind a lock.
 
 /// The weight of the newest success in a mean.
 const WEIGHT: f64 = 0.3;

@@ -4,6 +4,8 @@
 //! A consumer with 8 workers and no queue accepts the levels up to 8, and refuses higher ones. A
 //! consumer with a rate limit refuses at any level. Counting the results by level tells the two
 //! apart. There is no I/O and no clock.
+//!
+//! The state belongs to the sink's pacer, which all cores share behind a lock.
 
 /// Higher levels count as this one. For a consumer with a larger limit, the pacer sets a rate
 /// instead, which is close enough.

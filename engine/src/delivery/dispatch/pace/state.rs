@@ -5,7 +5,8 @@
 //! spaces the attempts while the consumer refuses all of them.
 //!
 //! Invariant: the configured rate applies to every attempt. The limits that the pacer has found are
-//! only estimates, so a breaker's probe and an awaited row may pass them.
+//! only estimates, so a breaker's probe may pass them. So may an *awaited* delivery, whose provider's
+//! request waits for the consumer's answer.
 //!
 //! It does no I/O and reads no clock. The caller holds the pacer's lock.
 

@@ -9,6 +9,8 @@
 //! stay just below the upper bound for a multiple of the cost, and only then test a higher rate.
 //!
 //! There is no I/O and no clock.
+//!
+//! The state belongs to the sink's pacer, which all cores share behind a lock.
 
 use super::cycle::{Cycle, Tally};
 

@@ -11,6 +11,8 @@
 //! all such steps are taken back, and the window waits from then on.
 //!
 //! There is no I/O and no clock.
+//!
+//! The state belongs to the sink's pacer, which all cores share behind a lock.
 
 /// The range of the `price` after a trial has failed.
 const PRICE_MIN: u32 = 4;

@@ -17,6 +17,8 @@
 //! 3. The hook is retried at once, and crashes the handler again.
 //!
 //! Each lane has one [`Outage`]. It does no I/O and reads no clock.
+//!
+//! Each shard has its own state, and uses it only on its core.
 
 use std::collections::{BTreeMap, BTreeSet};
 

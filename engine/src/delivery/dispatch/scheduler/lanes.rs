@@ -112,7 +112,8 @@ pub(crate) struct Lane {
     pub(crate) outage: Outage,
     /// When the lane last went from having no ready rows to having some.
     pub(crate) waiting_since_ms: u64,
-    /// When a row of the backlog last started. Awaited rows do not count.
+    /// When a row of the backlog last started. Rows for which a provider's request is waiting, the
+    /// *awaited* rows, do not count.
     pub(crate) started_ms: u64,
     /// Whether the sink's source has `group_by`.
     pub(crate) is_grouped: bool,

@@ -113,16 +113,23 @@ impl Scheduler {
         self.lanes.get(sink)?.pace.demand.as_deref()
     }
 
-    /// For a pull sink, tells the other shards that an offer has ended, so that they can make one.
-    /// `None` for other sinks.
+    /// Reports that an attempt of a pull sink has ended. Returns `None` for other sinks.
+    ///
+    /// Such an attempt hands a hook to a waiting consumer, so the shards together start only as many
+    /// attempts as the consumers have asked for. This wakes the shards that were held back by that
+    /// limit. It does not end the consumer's lease on the message.
     pub(super) fn end_lease(&mut self, sink: SinkNo) -> Option<()> {
         let demand = self.lanes.get_mut(sink).pace.demand.as_ref()?;
         demand.finished(self.windows.as_ref()?.node_inflight(sink));
         Some(())
     }
 
-    /// Reserves the node's budgets for a delivery that fits within this shard's own counts. An
-    /// awaited delivery `is_exempt` from the sink's budget.
+    /// Reserves the node's budgets for a delivery that fits within this shard's own counts.
+    ///
+    /// With `is_exempt`, the delivery skips the sink's budget, but not the others. The caller sets it
+    /// if the provider's request waits for this delivery, and the sink has `concurrency: auto` and is
+    /// below the maximum of that limit. The limit is then only an estimate, and without the node the
+    /// provider would have sent the request to the consumer directly.
     pub(super) fn reserve(
         &mut self,
         sink: SinkNo,

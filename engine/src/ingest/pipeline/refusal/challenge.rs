@@ -1,5 +1,19 @@
-//! Some clients send their Basic credentials only after a 401. The gap and the warning for a request without
-//! them therefore wait for the same request with them.
+//! Delays the report of a request that lacks Basic credentials, because its client may repeat it with
+//! them.
+//!
+//! A refusal normally counts towards the warnings of `status`, and adds a *gap*, a period in which an
+//! event may have been missed. But some clients send their credentials only after a 401, and then
+//! nothing is missed. Such a 401 is a *challenge*:
+//!
+//! 1. Core 1 refuses a request without credentials. It responds and logs as usual, but delays the count
+//!    for `status` and the gap.
+//! 2. The client repeats the request with credentials, perhaps to core 2. That core marks the challenge
+//!    as answered, in a table that all cores share.
+//! 3. After `WAIT_US`, core 1 removes the challenge. It adds the count and the gap only if the
+//!    challenge was not answered.
+//!
+//! Invariant: a verified request answers at most one challenge. Each core owns the queue of its own
+//! challenges, and only that core uses it.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -21,7 +35,7 @@ use crate::platform::names::SourceId;
 
 /// How long a client has to repeat its request.
 const WAIT_US: u64 = 5_000_000;
-/// For each core. Further refusals are recorded at once.
+/// The limit on the waiting challenges of one core. Further refusals are recorded at once.
 const WAITING_MAX: usize = 16_384;
 
 struct Challenge {
@@ -41,7 +55,7 @@ fn is_basic(source: &Source) -> bool {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Returns whether the refusal is a challenge, whose gap and warning now wait.
+    /// Returns whether the refusal is a challenge, whose gap and count for `status` now wait.
     pub(super) fn defer_challenge(&self, refusal: &Refusal<'_>) -> bool {
         // Without the body, nothing would tell the repeated request from another event.
         let (Kind::Unverified(Reason::MissingSignature), Some(head), Some(body)) =
@@ -72,7 +86,7 @@ impl<D: Disk> Ingest<D> {
         true
     }
 
-    /// Notes a verified request.
+    /// Marks a challenge as answered, if this verified request repeats the refused one.
     #[inline]
     pub(in crate::ingest::pipeline) fn answer_challenge(&self, source: &Source, request: &Request) {
         let node = &self.services.gaps.node;
@@ -88,7 +102,11 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Records the refusals that no verified request has followed in time, or with `is_final` so far.
+    /// Ends the challenges whose time is up, and records those that were not answered. With `is_final`,
+    /// which is set when the core stops, it ends all of them.
+    ///
+    /// A *stray* request has nothing that the source expects in a hook, such as a credential or a
+    /// dedupe key. It is probably not from the provider, so it is counted but adds no gap.
     pub(crate) fn end_challenges(&self, is_final: bool) {
         let now_us = self.host.mono_us();
         let gaps = &self.services.gaps;

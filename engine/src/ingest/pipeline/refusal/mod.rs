@@ -1,5 +1,7 @@
 //! The one exit of refused requests. The pipeline describes each as a [`Refusal`]. The tables here give its
 //! response and its labels, and [`record`] writes them. `ingest::marks` classifies the sender.
+//!
+//! Runs on the core that received the request.
 
 pub(super) mod challenge;
 mod record;

@@ -1,5 +1,11 @@
 //! Writes all records of a refusal: the metrics, the counts of `status` and of the report, the gap, the history
 //! and the log.
+//!
+//! A *stray* request has nothing that its source expects in a hook: no signature or credential, no
+//! dedupe key and no event type. It is probably not from the provider, so it adds no *gap*, a period in
+//! which an event may have been missed.
+//!
+//! Runs on the core that received the request.
 
 use std::net::IpAddr;
 

@@ -4,6 +4,8 @@
 //! cache. A hook that follows a quiet period starts at once. Those that arrive in the next
 //! [`WAIT_MS`] wait, and start together. Only the count of the hooks is kept here. It does no I/O
 //! and reads no clock.
+//!
+//! Each shard has its own state, and uses it only on its core.
 
 /// The longest time for which a new hook waits for others.
 const WAIT_MS: u64 = 10;

@@ -13,6 +13,8 @@
 //! change it, because other senders can take its place during one.
 //!
 //! It does no I/O and reads no clock.
+//!
+//! All cores share the state, behind the lock in `origin`.
 
 use super::{GAIN, RESPONSE_MS_MIN};
 

@@ -71,8 +71,9 @@ pub mod plan {
     pub use super::driver::plan::*;
 }
 
-/// The log and `status` report a `Retry-After` of at least this length.
+/// The log and `status` report a sink's `Retry-After` pause only if it is at least this long.
 pub(crate) const LONG_PAUSE_MS: u64 = 30_000;
-/// The number of the store's hourly counter for a sink's failed attempts. It counts in the hour of
-/// the attempt, not in that of the hook. The same number names another counter for a source.
+/// The number of the store's hourly counter for a sink's failed attempts. It counts in the hour of the
+/// attempt, not in that of the hook. Counters are numbered separately for sinks and for sources, so a
+/// source's counter may have the same number.
 pub(crate) const FAILED_ATTEMPTS: u8 = ankusa_wal::internal::tally::CALLER + 1;

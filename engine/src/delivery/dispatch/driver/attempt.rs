@@ -1,15 +1,20 @@
 //! Makes one attempt to deliver a row.
 //!
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry.
+//!
 //! An attempt has five stages:
 //!
 //! 1. Read the hook from the store.
-//! 2. Find out whether it is a test hook or a decision, which get no retries.
+//! 2. Find out whether it gets no retries, because it is a decision or a test hook without the
+//!    provider's signature.
 //! 3. Send it, within the sink's timeout. That timeout also covers the read.
 //! 4. Answer the provider's request, if one waits for this delivery.
 //! 5. Count and record the result for operators.
 //!
 //! Invariant: an attempt does not change its row. The row stays due in the store and in flight in the
-//! scheduler until `finish` stores the result, so a crash at any point only repeats the delivery.
+//! scheduler until the worker stores the result or a pull sink's lease, so a crash at any point only
+//! repeats the delivery.
 //!
 //! Runs on the shard's core, in a worker task.
 
@@ -119,7 +124,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         Ended { outcome, at }
     }
 
-    /// The end of an attempt that had no hook to send. It does not use up one of the row's attempts.
+    /// The result of an attempt whose hook could not be read, or whose sink has no settings. It does
+    /// not use up one of the row's attempts.
     fn unreadable(&self, again_ms: u64) -> Ended {
         let cause = AttemptCause::Unreadable;
         self.ended_now(AttemptOutcome::NotMade { cause, again_ms })
@@ -163,7 +169,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// Handles an attempt that the sink has not made. It is neither counted nor added to the history.
+    /// Handles an attempt that has sent nothing, or has only handed the hook to a consumer of a pull
+    /// sink. It is added neither to the delivery metrics nor to the history.
     fn note_unsent(
         &self,
         start: &Start,
@@ -171,13 +178,15 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         outcome: AttemptOutcome,
         report: &mut Report,
     ) {
-        // A missing token or a blocked broker stops every delivery, so `status` must show the error.
+        // A missing bearer token, or a broker that makes all writers wait, stops every delivery, so
+        // `status` must show the error.
         if let Some(cause @ (AttemptCause::Token | AttemptCause::Broker)) = outcome.cause()
             && report.error.is_some()
         {
             self.note_failure(start.sink, cause, report.error.take(), None);
         }
-        // The attempt of a pulled message is recorded when its lease ends. The hook is not in memory then.
+        // For a pull sink, the attempt is recorded when the consumer's lease on the message ends. The
+        // hook is not in memory then, so the lease keeps what the history needs.
         if let (Some(grant), Some(hook)) = (&mut report.lease, hook) {
             grant.summary = Summary::of(hook);
         }

@@ -1,13 +1,15 @@
 //! Turns waiting deliveries into dead letters at an operator's request.
 //!
-//! Invariant: a row becomes a dead letter here only after it has been taken from its owner. A row that
-//! is in flight or leased cannot be taken, so it is cancelled when its attempt fails. If that attempt
-//! succeeds, the hook counts as delivered.
-//!
-//! Runs on the shard's core.
-//!
 //! A *row* is the delivery of one hook to one sink. Its *owner* is the component that is responsible
 //! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows.
+//! The *store's queue* has the records that wait for a commit group, and that the index does not show
+//! yet.
+//!
+//! Invariant: a row becomes a dead letter here only after it has been taken from its owner. A row that
+//! is in flight, or leased to a consumer of a pull sink, cannot be taken, so it is cancelled when its
+//! attempt fails. If that attempt succeeds, the hook counts as delivered.
+//!
+//! Runs on the shard's core.
 
 use ankusa_wal::state::{RowId, RowState};
 use ankusa_wal::{Seq, SinkNo, State};
@@ -24,8 +26,8 @@ pub(crate) enum Cancelled {
     Now,
     /// It is in flight or leased, and becomes a dead letter unless that attempt succeeds.
     AfterAttempt,
-    /// Nothing was changed, and the caller may try again. The row is not scheduled yet, the result of its last
-    /// attempt is not applied yet, or the store's queue is full.
+    /// Nothing was changed, and the caller may try again. The row is not scheduled yet, the result of
+    /// its last attempt is not applied yet, or the store's queue is more than half full.
     NotYet,
     /// It is finished or a dead letter already.
     AlreadyEnded,

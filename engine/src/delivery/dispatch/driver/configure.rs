@@ -1,15 +1,17 @@
-//! Applies the configuration of a sink to its lane, its groups and its leases.
+//! Applies the configuration of a sink to its lane, its groups and, for a pull sink, its consumers'
+//! leases on messages.
+//!
+//! A *row* is the delivery of one hook to one sink. A *slice* is the limited amount of work that a task
+//! does before it lets other tasks run. A *lane* is the queue of one sink on one shard.
 //!
 //! A sink is configured when it is first used, and again after each reload. A reload marks all sinks
 //! as outdated, and they are then configured a slice at a time.
 //!
-//! Invariant: an outdated sink starts no attempt. [`Dispatcher::unless_outdated`] checks every decision
-//! of the scheduler for that.
+//! Invariant: an outdated sink starts no attempt, because the reload may have paused or removed it, or
+//! changed its address. [`Dispatcher::unless_outdated`] checks that for every row that the scheduler
+//! returns.
 //!
 //! Runs on the shard's core.
-//!
-//! A *slice* is the limited amount of work that the dispatcher's task does before it lets other tasks
-//! run.
 
 use std::rc::Rc;
 
@@ -26,8 +28,8 @@ use crate::delivery::dispatch::store::backlog::Backlog;
 const SLICE_SINKS: usize = 32;
 
 impl<B: Backlog + 'static> Dispatch<B> {
-    /// Forgets a removed sink without rows, so that another sink can take its number. Returns false if the
-    /// sink is still configured or has an attempt in flight.
+    /// Forgets a removed sink without rows, so that another sink can take its number. Returns false if
+    /// the sink is still configured, or has a row that is ready or in flight.
     pub(crate) fn forget_sink(&self, sink: SinkNo) -> bool {
         self.refresh(sink);
         let is_forgotten = self.inner.scheduler.borrow_mut().forget_sink(sink);
@@ -80,8 +82,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         })
     }
 
-    /// Returns the decision, unless its sink is outdated. In that case it configures the sink and requeues
-    /// the row, so that the scheduler decides again with the new settings.
+    /// Returns the scheduler's choice, unless its sink is outdated. In that case it configures the sink
+    /// and requeues the row, so that the scheduler decides again with the new settings.
     pub(super) fn unless_outdated(&self, decision: Decision) -> Option<Decision> {
         let (Decision::Start(Start { row, sink, .. }) | Decision::SinkGone(row, sink)) = decision;
         if !self.plans.borrow().is_outdated(sink) {
@@ -156,7 +158,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         scheduler.set_sink(sink, state);
     }
 
-    /// Gives the lane the options of the sink's new target, and the state that it shares with other shards.
+    /// Gives the lane the options of the sink's new destination, and the state that the sink shares
+    /// with other shards.
     fn follow_target(&self, sink: SinkNo, before: Option<&Plan>, after: Option<&Plan>) {
         let mut scheduler = self.scheduler.borrow_mut();
         if let Some(health) = after.and_then(|plan| plan.target.health()) {

@@ -1,4 +1,8 @@
-//! Ends the waiting deliveries of a pull queue that no consumer has polled for its idle time.
+//! Ends waiting deliveries of a pull sink that consumers have stopped polling. The caller chooses the
+//! hooks that are older than the sink's `discard_after_ms`.
+//!
+//! A *row* is the delivery of one hook to one sink. The *store's queue* has the records that wait for a
+//! commit group, and that the index does not show yet.
 //!
 //! A discarded row is finished without an attempt, and leaves no dead letter. A row is discarded only
 //! if it waits in the scheduler, or behind an earlier hook of its group. Runs on the shard's core.

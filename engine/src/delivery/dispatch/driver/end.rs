@@ -1,9 +1,12 @@
 //! Records that a delivery or a hook has ended: in the store, the history and the hourly counts.
 //!
-//! Invariant: every end passes through [`Dispatcher::end`] with its reason, whether it is a
-//! success, an erasure or a filter. The report compares these counts with the accepted hooks, so an
-//! end that bypassed them would look like a lost hook. A dead letter is not an end, because it can
-//! be replayed.
+//! A *row* is the delivery of one hook to one sink. The *store's queue* has the records that wait for a
+//! commit group, and that the index does not show yet.
+//!
+//! Invariant: every end passes through [`Dispatcher::end`] with its reason, whether it is a success, an
+//! erasure or a filter. The node's report of whether everything arrived compares these counts with the
+//! accepted hooks, so an end that bypassed them would look like a lost hook. A dead letter is not an
+//! end, because it can be replayed.
 //!
 //! Runs on the shard's core.
 
@@ -20,8 +23,9 @@ use crate::platform::metrics::Metric;
 use crate::platform::metrics::added::AddedMetric;
 
 impl<B: Backlog + 'static> Dispatch<B> {
-    /// Records an end. Returns false, and changes nothing, if the store's queue is full. For a waiting
-    /// delivery, call [`Dispatch::unschedule`] once the store has applied the record.
+    /// Records an end. Returns false, and changes nothing, if the store's queue is full. If the
+    /// delivery was waiting in the scheduler, call [`Dispatch::unschedule`] once the store has applied
+    /// the record.
     pub(crate) fn end(&self, ending: Ending<'_>, end: End) -> bool {
         self.inner.end(ending, end, self.inner.host.wall_ms())
     }
@@ -52,7 +56,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 self.take_cancellation(seq, sink);
                 drop(self.take_waiter(Some(seq), sink));
                 // Three ends need no event of their own. The history has the successful attempt
-                // already, it must not show an erased hook, and a moved hook continues elsewhere.
+                // already, it must not show an erased hook, and the delivery of a moved hook continues
+                // elsewhere.
                 if !matches!(end, End::Delivered | End::Erased | End::Moved) {
                     self.record_undelivered(&record, end, by);
                 }

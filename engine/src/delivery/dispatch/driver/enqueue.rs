@@ -1,13 +1,16 @@
-//! Gives each row that was reported or scanned to its next owner.
+//! Gives each unscheduled row to its next owner. The dispatcher learns of a row from its startup scan
+//! of the store, or when the row is *reported* by a commit, a replay or the recovery.
 //!
-//! That is normally the scheduler. The row of a sink with `debounce` or `ordered` first waits in its
-//! group, and the row of a pull sink may still be leased to a consumer.
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. Its *owner* is the component that is responsible
+//! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows. A
+//! *slice* is the limited amount of work that a task does before it lets other tasks run.
+//!
+//! The next owner is normally the scheduler. The row of a sink with `debounce` or `ordered` first waits
+//! in its group, and the row of a pull sink may still be leased to a consumer.
 //!
 //! A row may be reported more than once. That is harmless while it has an owner, because each owner
 //! ignores a row that it has already. Runs on the shard's core.
-//!
-//! A *row* is the delivery of one hook to one sink. Its *owner* is the component that is responsible
-//! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows.
 
 use ankusa_wal::SinkNo;
 use ankusa_wal::state::RowId;
@@ -28,7 +31,8 @@ pub(super) struct DueRow {
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Schedules a slice of the reported hooks, and one of the requeued rows. Returns true if more remain.
+    /// Schedules a slice of the reported hooks, and a slice of the rows that were put back singly.
+    /// Returns true if more remain.
     pub(super) fn schedule_reported(&self) -> bool {
         // The rows are collected first, because the store's index is borrowed while it lists them.
         let mut found = SmallVec::<[_; 8]>::new();
@@ -84,7 +88,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             }
         }
         if let Some(demand) = self.scheduler.borrow().demand(sink) {
-            // A pull queue tracks the age at which its hooks arrive. Any hook but a new one counts as old.
+            // An idle pull sink must not discard an old hook before consumers have had time to poll for
+            // it, so it tracks the age at which hooks arrive. Any hook but a new one counts as old.
             let received_ms = self.backlog.received_ms(row).filter(|_| is_new);
             demand.note_arrival(now.wall_ms.saturating_sub(received_ms.unwrap_or(0)));
         }

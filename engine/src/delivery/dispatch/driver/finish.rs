@@ -1,4 +1,7 @@
-//! Ends an attempt: gives the row back to the scheduler, and stores the scheduler's verdict.
+//! Ends an attempt: gives the row back to the scheduler, and stores the scheduler's *verdict*. That
+//! says whether the row is delivered, is retried or becomes a dead letter.
+//!
+//! A *row* is the delivery of one hook to one sink.
 //!
 //! Invariants:
 //!
@@ -8,7 +11,7 @@
 //!
 //!   1. The attempt for hook 7 starts. Its row has the ID 3.
 //!   2. An operator erases hook 7, and the store gives the ID 3 to the new hook 9.
-//!   3. Hook 9 is reported, but the scheduler ignores it, because the ID 3 is in flight.
+//!   3. Hook 9 becomes durable, but the scheduler ignores its row, because the ID 3 is in flight.
 //!   4. The attempt succeeds. Storing that for the ID 3 would finish hook 9, which nobody has received.
 //!
 //!   In step 4, [`Dispatcher::finish`] therefore compares the seqs, drops the result, and schedules hook 9.
@@ -86,7 +89,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         } = *finished;
         let random = self.host.random();
         let mut scheduler = self.scheduler.borrow_mut();
-        // Only the shard that opens or closes the breaker logs that, so the changes of others come first.
+        // Only the shard that opens or closes the breaker logs that, so the changes by other shards are
+        // applied before the state is read.
         scheduler.sync(sink, now_ms);
         let breaker_before = scheduler.breaker(sink);
         // A row that was erased during its attempt must not be scheduled again.
@@ -135,7 +139,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// Handles a row whose hook has left the store during the attempt. `new_hook` has its ID now.
+    /// Handles a row whose hook has left the store during the attempt. `new_hook` is the hook that has
+    /// the row's ID now, if any, and is scheduled again.
     fn hand_over_row(&self, finished: &Finished, new_hook: Option<Seq>) {
         if let Some(seq) = finished.seq {
             self.replayed.forget(seq, finished.sink);
@@ -173,7 +178,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 self.cancel_if_requested(row, sink);
                 self.wake();
             }
-            // A failed test hook is no event that an operator would replay, so it leaves no dead letter.
+            // A failed test hook is not an event that an operator would replay, so it leaves no dead
+            // letter.
             Verdict::Dead { attempts, .. }
                 if matches!(
                     finished.no_retry,

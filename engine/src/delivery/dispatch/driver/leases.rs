@@ -1,9 +1,14 @@
 //! Begins, changes and ends the leases of pull sinks.
 //!
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. A *slice* is the limited amount of work that a
+//! task does before it lets other tasks run. The *store's queue* has the records that wait for a commit
+//! group, and that the index does not show yet.
+//!
 //! The consumer of a pull sink fetches its messages. A message that it has received is *leased*: no
 //! other consumer gets it until the lease ends. If the consumer deletes the message, the row is
-//! delivered. If the lease expires or is given back, the attempt has failed, and the row is
-//! retried.
+//! delivered. If the lease expires or is given back, the attempt has failed, and the row is retried or
+//! becomes a dead letter.
 //!
 //! Invariants:
 //!
@@ -11,8 +16,8 @@
 //! - The store has the end of the lease as the row's due time. A restart therefore does not end the
 //!   lease: the dispatcher finds a row that is due later, and *resumes* its lease.
 //!
-//! A consumer may delete a message after its lease has ended, because the receipt identifies the
-//! row. Runs on the shard's core.
+//! A consumer may delete a message after its lease has ended, because the *receipt* that it got with
+//! the message identifies the row. Runs on the shard's core.
 
 use std::time::Duration;
 
@@ -36,8 +41,8 @@ use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::end::End;
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
-/// How long a consumer's request waits until it can be carried out. It cannot while the store's
-/// queue is short of room, or while the message is being offered to a receiver.
+/// How long a consumer's request waits until it can be carried out. It cannot while the store's queue
+/// is short of room, or while an attempt is handing the message to a consumer.
 const SETTLE_TIMEOUT_MS: u64 = 3_000;
 const EXPIRED: &str = "the lease expired before the consumer deleted the message";
 const RETURNED: &str = "the consumer ended the lease without deleting the message";
@@ -76,8 +81,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
             let result = match request.length_ms {
                 _ if is_offered || !inner.backlog.has_room() => Err(LeaseError::Busy),
                 Some(length_ms) => inner.change_lease(message, length_ms, request),
-                // The history needs facts about the hook that a lease would have had. The row can
-                // change while the hook is read, so the loop starts again.
+                // The history needs the hook's dedupe key and size. Only the lease of a receive keeps
+                // them, so without one the hook is read. The row can change while the hook is read, so
+                // the loop starts again.
                 None if inner.leased_attempt(message).is_none() && summary.is_none() => {
                     let bytes = inner.backlog.read(message.seq).await.ok();
                     let hook = bytes
@@ -117,7 +123,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             seq,
         };
         let now = self.clocks();
-        // While the attempt was offering the hook to a consumer, the hook may have been erased, or a
+        // While the attempt was handing the hook to a consumer, the hook may have been erased, or a
         // reload may have changed the sink's type.
         if !self.is_due(message) || self.scheduler.borrow().demand(start.sink).is_none() {
             return self.finish(start, Some(seq), outcome, now);
@@ -245,8 +251,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .filter(|lease| lease.seq == seq)
     }
 
-    /// Makes a lease that belongs to no receive of this process. `None` if the sink has too many of
-    /// those.
+    /// Makes a lease that has no attempt, because its message was received before a restart or its
+    /// first lease has expired. `None` if the sink has too many of those.
     fn resumed_lease(&self, sink: SinkNo, seq: Seq, length_ms: u64) -> Option<Lease> {
         let scheduler = self.scheduler.borrow();
         let now_ms = self.now_ms();
@@ -262,9 +268,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 
     fn delete(&self, message: Message, request: &Settlement, summary: Summary) {
         let Message { sink, row, seq } = message;
-        // An earlier receiver deletes the message, while a later one still works on it. Finishing
-        // the row would let the next hook of its ordered group overtake that work, so the delete is
-        // ignored.
+        // A consumer whose lease has ended deletes the message, while another has received it and still
+        // works on it. Finishing the row would let the next hook of its ordered group overtake that
+        // work, so the delete is ignored.
         if self
             .leased_attempt(message)
             .is_some_and(|n| !request.receipt.is_of_attempt(n))

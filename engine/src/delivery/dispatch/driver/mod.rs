@@ -1,5 +1,10 @@
 //! Carries out the decisions of the [`Scheduler`]: reads hooks, sends them and stores the results.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard. The
+//! *dispatcher* is the part of a shard that delivers its hooks. A row is *due* in the store until it is
+//! finished or a dead letter, even while it waits for a retry. A hook is *reported* when the dispatcher
+//! is told that it is durable.
+//!
 //! Each shard has one `Dispatcher`. This file has its fields and the methods that the rest of the
 //! node calls. Its state is in the components of `state`, and the other files hold its steps:
 //!
@@ -17,8 +22,9 @@
 //!
 //! Invariants:
 //!
-//! - Each due row has one owner, so that it is neither forgotten nor sent twice at once. `owners`
-//!   lists them.
+//! - Each due row has one *owner*, the component that is responsible for its next step, so that it is
+//!   neither forgotten nor sent twice at once. The owner is the list of unscheduled rows, the row's
+//!   group, the scheduler, or the lease of a consumer that has pulled it.
 //! - A row stays due in the store until its result is stored. After a restart, every due row is
 //!   therefore delivered, including those that were in flight.
 //! - A hook that cannot be read is never dropped. The error is logged, and the delivery is retried.
@@ -250,7 +256,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
         let row = RowKey { seq, sink };
         inner.cancellations.borrow_mut().forget_replayed(row);
         if inner.unscheduled.borrow().is_scanning() {
-            // The scan must not schedule the row a second time, and it can skip only whole hooks.
+            // The startup scan must not schedule the row a second time, and it can skip only whole
+            // hooks.
             return self.durable(seq);
         }
         // Schedule only this row. Another row of the hook may look due while its result is still queued.
@@ -295,7 +302,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
-    /// Applies the limits to all shards with the same `budgets` together. Call it before `start`.
+    /// Applies the limits on concurrent attempts to all shards with the same `budgets` together. Call
+    /// it before `start`.
     pub(crate) fn share_limits(&self, budgets: &Arc<Budgets>) {
         self.inner.scheduler.borrow_mut().share_limits(budgets);
     }
@@ -307,7 +315,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
-    /// The throttle that holds new requests while this shard's deliveries are behind.
+    /// The throttle that delays new requests while this shard's deliveries are behind.
     pub(crate) fn throttle(&self) -> &Rc<Throttle> {
         &self.inner.throttle
     }
@@ -336,13 +344,13 @@ impl<B: Backlog + 'static> Dispatch<B> {
         true
     }
 
-    /// The state of a sink's breaker on this core.
+    /// The state of a sink's breaker on this shard.
     pub fn breaker(&self, sink: SinkNo) -> BreakerState {
         self.inner.scheduler.borrow().breaker(sink)
     }
 
-    /// The end time (wall-clock milliseconds) and cause of a sink's last failed attempt. `None` if no attempt
-    /// has failed on this core since startup.
+    /// The end time (wall-clock milliseconds) and cause of a sink's last failed attempt. `None` if no
+    /// attempt has failed on this shard since startup.
     pub fn last_failure(&self, sink: SinkNo) -> Option<(u64, Cause)> {
         let results = self.inner.results.borrow();
         results
@@ -363,7 +371,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
-    /// The number of a sink's rows that are ready, and the number in flight.
+    /// The number of a sink's rows that are ready or wait in their groups, and the number that are in
+    /// flight or leased.
     pub fn sink_load(&self, sink: SinkNo) -> (u32, u32) {
         let inner = &self.inner;
         let (ready, inflight) = inner.scheduler.borrow().sink_load(sink);

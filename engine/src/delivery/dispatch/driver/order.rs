@@ -1,13 +1,19 @@
 //! Keeps the order of a group whose hooks are on several shards.
 //!
+//! A *row* is the delivery of one hook to one sink. A *slice* is the limited amount of work that a task
+//! does before it lets other tasks run. A hook is *reported* when the dispatcher is told that it is
+//! durable, and is scheduled later. A sink's *sequence* keeps this shard's rows in their groups. For
+//! each group, a shard publishes its *head*, which is its oldest unfinished hook. The shard with the
+//! oldest head has the group's *turn*, the right to deliver.
+//!
 //! A hook stays on the shard that has accepted it, so each shard may have a part of a group. The
-//! *stamp* in a hook's ID gives its place among all hooks of the node. Decision 0013 describes the
-//! protocol, and `queue::shared_order` makes its decisions. This file connects those to the store,
-//! the replay jobs and the other shards.
+//! *stamp* in a hook's ID gives its place among all hooks of the node. `queue::shared_order` decides
+//! when a row may start. This file connects it to the store, the replay jobs and the other shards. The
+//! protocol is in `docs/internals/decisions/0013-shards-take-turns-in-an-ordered-group.md`.
 //!
 //! Invariant: from its acknowledgement until its result is synced, a hook is visible to the other
-//! shards. It is first covered by its shard's *progress*, a stamp below which the shard has given
-//! all hooks to their sinks. Without that, this could happen:
+//! shards. It is first covered by its shard's *progress*, a stamp below which the shard has passed all
+//! hooks to the sequences of their sinks. Without that, this could happen:
 //!
 //! 1. Shard 1 acknowledges hook A, but has not yet read A's group.
 //! 2. The provider sends hook B of the same group, which reaches shard 2.
@@ -218,7 +224,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
     /// 2. That row waits for an earlier hook of its group, on another shard.
     /// 3. That hook waits until every part of the replay has passed its stamp.
     ///
-    /// The part that is furthest behind therefore does not wait for a row that other shards hold.
+    /// The part that is furthest behind therefore does not wait for a row that is itself waiting for
+    /// other shards.
     pub(crate) fn holds_up_replay(
         &self,
         replay: ReplayId,
@@ -304,7 +311,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     /// Tells the other shards how far this one has scheduled its hooks. Call it after each slice of
-    /// reported hooks, with whether the pass `has_more` work.
+    /// reported hooks, with whether the dispatcher's task `has_more` work.
     #[inline]
     pub(super) fn publish_progress(&self, has_more: bool) {
         let Some(order) = self
@@ -338,7 +345,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     /// Whether this sink may read its hooks. A resent hook is ranked after all stored hooks, so the
-    /// other shards must have scanned their stores first.
+    /// other shards must first have found theirs in their startup scans.
     pub(super) fn have_other_shards_started(&self, sequenced: &Sequenced) -> bool {
         let order = self
             .order
@@ -367,7 +374,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     }
 
     /// Withdraws the group heads of a replaced sequence. If the sink was removed, other shards may
-    /// still deliver to it during their grace period, and must not overtake this shard's hooks. The
+    /// still deliver to it for a short grace period, and must not overtake this shard's hooks. The
     /// heads then stay for twice that period.
     pub(super) async fn leave_order(&self, sequenced: &Sequenced) {
         let Some(shared) = &sequenced.shared else {
@@ -423,8 +430,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                     .find(|hook| hook.stamp == stamp)
                     .map(|hook| hook.replay)
             }
-            // During the scan, a replayed dead letter is also reported as copied. It must keep its
-            // own stamp, so no row gets a later one then.
+            // During the startup scan, a replayed dead letter also arrives as `Copied`. It must keep
+            // its own stamp, so no `Copied` row gets a later one then.
             Arrival::Copied if !self.unscheduled.borrow().is_scanning() => {
                 self.replayed.of(seq, sequenced.sink)
             }
@@ -477,9 +484,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(shared) = &sequenced.shared else {
             return false;
         };
-        // The sink was removed, and another shard has already made dead letters of its hooks.
-        // Delivering later hooks here would break the order, so the grace period ends. One replay
-        // then delivers the whole backlog in order.
+        // The sink was removed, and another shard has already made dead letters of its hooks. This
+        // shard would still deliver for a grace period, but its later hooks would break the order, so
+        // that period ends now. One replay then delivers the whole backlog in order.
         if self.is_in_grace(sequenced.sink) && shared.borrow().seat().is_any_abandoned() {
             self.end_grace(sequenced.sink);
             return true;

@@ -4,9 +4,11 @@
 //! or out of order. The owner is derived from the components, because a stored copy could disagree
 //! with them.
 //!
-//! A *row* is the delivery of one hook to one sink. Its *owner* is the component that is responsible
-//! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows.
-//! The check changes nothing, and runs on the shard's core.
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. Its *owner* is the component that is responsible
+//! for its next step: the scheduler, its group (with `debounce` or `ordered`), the lease of a consumer
+//! that has pulled it, or the list of unscheduled rows. The check changes nothing, and runs on the
+//! shard's core.
 
 use ankusa_wal::state::RowId;
 use ankusa_wal::{Seq, SinkNo};

@@ -56,7 +56,8 @@ pub trait Target {
         None
     }
 
-    /// Whether the pace adapts to overload responses. Not offered to other programs.
+    /// Whether the rate and the concurrency are lowered after responses that mean overload. Not offered
+    /// to other programs.
     #[doc(hidden)]
     fn adapts_pace(&self) -> bool {
         false
@@ -114,7 +115,7 @@ pub(crate) struct Report {
     pub(crate) response: Response,
     /// The error text for operators, if the attempt has one.
     pub(crate) error: Option<String>,
-    /// A database sink has inserted nothing, because its table already had a row with the hook's
+    /// A database sink has inserted nothing, because its table already had an entry with the hook's
     /// idempotency key.
     pub(crate) is_skipped: bool,
     /// The hook is a test without the provider's signature. The handler is expected to reject it,
@@ -123,9 +124,11 @@ pub(crate) struct Report {
     /// The hook's event type, if the handler was written for its provider. `status` names the types
     /// that it rejects.
     pub(crate) event_type: Option<crate::routing::EventType>,
-    /// The shard that makes the attempt, for the receipt of a pull sink. The caller sets it.
+    /// The shard that makes the attempt. A pull sink puts it into the receipt with which a consumer
+    /// deletes the message. The caller sets it.
     pub(crate) shard: ankusa_wal::ShardId,
-    /// Set if a consumer has pulled the message. The attempt then lasts until the lease ends.
+    /// Set if a consumer of a pull sink has received the message. The attempt then lasts until that
+    /// consumer's lease on the message ends.
     pub(crate) lease: Option<Grant>,
 }
 

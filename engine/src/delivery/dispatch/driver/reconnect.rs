@@ -1,5 +1,7 @@
 //! Watches a failing sink, so that its rows can be retried as soon as it is back.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! After a long outage, the failed rows have delays of several minutes. While such rows wait, one
 //! task per sink looks for a sign that the outage is over: a *probe*, which is a connection without
 //! a request, succeeds, or another shard delivers a hook. `retry::outage` decides which rows are
@@ -20,8 +22,8 @@ use crate::delivery::sinks::PROBE_INTERVAL_MS;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// Spawns the task. It sends its first probe at once, because only a probe that has failed can
-    /// later show the end of an outage, and the outage may be short.
+    /// Spawns the task. It sends its first probe at once, because the outage may be short, and for some
+    /// failures a successful probe counts only after one has failed.
     pub(super) fn watch_outage(&self, sink: SinkNo) {
         let this = Weak::clone(&self.this);
         let host = Rc::clone(&self.host);

@@ -1,6 +1,8 @@
 //! Records the result of an attempt for operators: in the history, the sink's status and the metrics.
 //!
-//! None of this affects the delivery. Runs on the shard's core.
+//! A *row* is the delivery of one hook to one sink.
+//!
+//! This file has no state of its own, and nothing in it affects the delivery. Runs on the shard's core.
 
 use std::cell::RefCell;
 

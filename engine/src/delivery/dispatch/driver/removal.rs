@@ -1,5 +1,7 @@
 //! Gives a removed sink a grace period, in which it still gets hooks.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! The rows of a removed sink become dead letters. Without a grace period, every removal under traffic
 //! would leave some:
 //!
@@ -7,8 +9,9 @@
 //! 2. A reload removes the sink.
 //! 3. The hook becomes durable, with a row for a sink that no longer exists.
 //!
-//! The sink therefore keeps its old settings for [`GRACE_MS`]. A sink that is paused, failing or behind
-//! could not finish in that time, so it is removed at once. Runs on the shard's core.
+//! The sink therefore keeps its old settings for [`GRACE_MS`]. A sink that is paused, failing or
+//! behind, or whose consumers pull its hooks, may not finish in that time, so it is removed at once.
+//! Runs on the shard's core.
 
 use std::rc::Weak;
 use std::time::Duration;
@@ -92,7 +95,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             && failed_ms.is_none_or(|at_ms| self.host.wall_ms().saturating_sub(at_ms) >= FAILING_MS)
     }
 
-    /// The sink's due rows, including those in flight. `None` if the backlog does not count them.
+    /// The sink's due rows, including those in flight. `None` if the `Backlog` implementation has no
+    /// index to count them in.
     pub(super) fn undelivered_count(&self, sink: SinkNo) -> Option<u64> {
         self.backlog
             .with_state(|state| Some(state.sink_counts(sink).waiting))

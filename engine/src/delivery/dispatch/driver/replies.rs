@@ -1,13 +1,16 @@
 //! Serves the deliveries whose provider waits for the consumer's answer.
 //!
+//! A *row* is the delivery of one hook to one sink. The *store's queue* has the records that wait for a
+//! commit group, and that the index does not show yet.
+//!
 //! Normally a request is answered as soon as its hook is durable. With a *reply*, it waits for the
 //! first attempt, and can get the consumer's response. A *decision*, such as a card authorization,
 //! is a request that is useless without that response. The row of either goes ahead of the sink's
 //! backlog.
 //!
-//! Invariant: a request that stops waiting does not lose its hook. An event goes back into the
-//! normal queue, and is retried as usual. A decision cannot be made later, so it becomes a dead
-//! letter.
+//! Invariant: a request that stops waiting does not lose its hook. An *event*, which here means any
+//! hook but a decision, goes back into the normal queue, and is retried as usual. A decision cannot be
+//! made later, so it becomes a dead letter.
 //!
 //! Runs on the shard's core.
 
@@ -49,8 +52,8 @@ impl<B: Backlog + 'static> Replier for Dispatch<B> {
     fn forget(&self, id: HookId, sink: SinkNo, result: Option<ReplyResult>) {
         let inner = &self.inner;
         let waiter = inner.waiters.borrow_mut().remove(id);
-        // Such a request, like Stripe's checkout event, waits only until the attempt has ended, and
-        // does not need the response.
+        // Some requests, such as Stripe's checkout event, wait only until the attempt has ended, and do
+        // not need the consumer's response. `status` counts them separately.
         let is_checkout = waiter.as_ref().is_some_and(|Waiter { terms, .. }| {
             !terms.is_decision && !terms.rule.replies_to_events
         });

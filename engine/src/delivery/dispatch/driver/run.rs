@@ -1,14 +1,15 @@
 //! The dispatcher's task. Each shard has one, from [`Dispatch::start`](super::Dispatch::start) to the shutdown.
 //!
-//! The task works in passes. A pass schedules the rows that were reported, fires the timers, and
-//! hands the attempts that may start to workers. Each step handles at most one slice, so that a large
-//! backlog cannot block the core. If a step has more to do, the task yields and runs another pass.
-//! Otherwise it sleeps until it is woken or a timer is due.
+//! A *row* is the delivery of one hook to one sink. A *slice* is the limited amount of work that a task
+//! does before it lets other tasks run. The *store's queue* has the records that wait for a commit
+//! group, and that the index does not show yet.
+//!
+//! The task works in passes. A pass schedules the rows that have become due in the store, fires the
+//! timers, and hands the attempts that may start to workers. Each step handles at most one slice, so
+//! that a large backlog cannot block the core. If a step has more to do, the task yields and runs
+//! another pass. Otherwise it sleeps until it is woken or a timer is due.
 //!
 //! Runs on the shard's core.
-//!
-//! A *slice* is the limited amount of work that the dispatcher's task does before it lets other tasks
-//! run.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -22,7 +23,8 @@ use super::{Dispatcher, SLICE_ROWS, SWEEP_MS};
 use crate::delivery::dispatch::store::backlog::Backlog;
 
 impl<B: Backlog + 'static> Dispatcher<B> {
-    /// The startup scan covers the hooks below `scan_end`.
+    /// Runs the task. Its first passes also scan the store for due rows. That scan covers the hooks
+    /// below `scan_end`.
     pub(super) async fn run(self: Rc<Self>, scan_end: Seq) {
         let mut scan_from = Some(0);
         let mut timer = Timer::default();
@@ -70,8 +72,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     fn next_wake_ms(&self, sweep_at_ms: u64) -> Option<u64> {
         let scheduler = self.scheduler.borrow();
         let has_room = self.backlog.has_room();
-        // Four events wake no task, so the sweep looks for them: an attempt passes its deadline, another
-        // shard closes a breaker, a shared limit has room again, or the store's queue has room again.
+        // Four events wake no task, so a periodic check, the *sweep*, looks for them: an attempt passes
+        // its deadline, another shard closes a breaker, a shared limit has room again, or the store's
+        // queue has room again.
         let must_sweep = scheduler.inflight().rows > 0
             || scheduler.has_open_breakers()
             || scheduler.is_blocked()
@@ -85,7 +88,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         times_ms.into_iter().flatten().min()
     }
 
-    /// Sleeps until the task is woken, a shared limit grants a reservation, or the timer fires.
+    /// Sleeps until the task is woken, a limit that the shards share has room for a waiting attempt, or
+    /// the timer fires.
     async fn wait(&self, timer: &mut Timer, wake_at_ms: Option<u64>) {
         let woken = poll_fn(|cx| {
             if self.run_state.is_woken() || self.scheduler.borrow().poll_granted(cx.waker()) {

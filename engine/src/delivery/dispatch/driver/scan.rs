@@ -1,13 +1,14 @@
 //! The startup scan, which schedules the rows that are already due in the store.
 //!
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. A *slice* is the limited amount of work that a
+//! task does before it lets other tasks run.
+//!
 //! The scan handles one slice in each pass of the dispatcher's task, so new hooks are delivered while
-//! it runs. In `dual` mode, recovery also stores hooks during the scan, and reports them. The scan
-//! skips those, so that no row is scheduled twice; `state::unscheduled` has an example.
+//! it runs. In `dual` mode, recovery also stores hooks during the scan, and tells the dispatcher of
+//! them. The scan skips those, so that no row is scheduled twice; `state::unscheduled` has an example.
 //!
 //! Runs on the shard's core.
-//!
-//! A *slice* is the limited amount of work that the dispatcher's task does before it lets other tasks
-//! run.
 
 use ankusa_wal::Seq;
 use ankusa_wal::state::RowId;
@@ -30,7 +31,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         for due in found {
             if !self.is_skipped_by_scan(due.row) {
                 self.add(due, now, Arrival::Stored);
-                // A backlog from before the restart must not hit the consumer at full speed.
+                // A backlog from before the restart must not hit the consumer at full speed, so the
+                // sink starts at a low rate.
                 let mut scheduler = self.scheduler.borrow_mut();
                 if scheduler.sink_load(due.sink).0 == RAMP_BACKLOG_MIN {
                     scheduler.ramp(due.sink, now.mono_ms);

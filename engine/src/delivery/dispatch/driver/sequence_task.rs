@@ -1,10 +1,15 @@
-//! The task of a sink with `debounce` or `ordered`. It carries out the decisions of the sink's `Sequence`.
+//! The task of a sink with `debounce` or `ordered`. The sink's *sequence* keeps its rows in their
+//! groups, and decides when each may be delivered. This task carries that out.
+//!
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. The *store's queue* has the records that wait for
+//! a commit group, and that the index does not show yet.
 //!
 //! The store's index does not have a hook's group, so the task reads each hook once to find it. It
 //! then schedules the rows that the sequence lets go, and ends those that a newer hook has superseded.
 //!
-//! Invariant: the hooks are read in the order of their seqs, and only after the startup scan has found
-//! them all. Otherwise a later hook could become the first of its group.
+//! Invariant: the hooks are read in the order of their seqs, and only after the dispatcher's startup
+//! scan of the store has found them all. Otherwise a later hook could become the first of its group.
 //!
 //! Runs on the shard's core, until a reload replaces the sequence or the dispatcher stops.
 
@@ -31,8 +36,8 @@ use crate::ingest::reply::deciding_sink;
 use crate::routing::order::stamp_of;
 use crate::routing::{self, GroupKey, yield_if_due};
 
-/// An erasure or a purge ends a row without telling its group. Each sweep therefore checks whether the first
-/// rows of this many groups are still due.
+/// An erasure or a purge ends a row without telling its group. Every `SWEEP_MS`, the task therefore
+/// checks whether the first rows of this many groups are still due.
 const CHECKED_HEADS: usize = 1024;
 /// A hook that cannot be read for this long loses its place in the order, so that the others can go on.
 const UNREADABLE_MS_MAX: u64 = 30_000;
@@ -61,8 +66,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         }
     }
 
-    /// Gives the sequence the stored rows that nothing else reports: the dead letters that block their groups,
-    /// and the backlog of a sink that a reload has made ordered.
+    /// Gives a new sequence the stored rows that the dispatcher would not pass to it: the dead letters
+    /// that block their groups, and the backlog of a sink that a reload has made ordered.
     async fn adopt(&self, sequenced: &Sequenced) {
         let sink = sequenced.sink;
         let counts = self
@@ -233,8 +238,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             .group(pause)
             .await
             .ok();
-        // Two kinds of hook get no group, so that they cannot supersede an event: one that failed verification,
-        // because anyone could have sent it, and a decision, because it is not retried.
+        // Two kinds of hook get the empty group key, which `debounce` ignores, so that they cannot
+        // supersede an event: one that failed verification, because anyone could have sent it, and a
+        // decision, because it is not retried.
         let key = key.filter(|_| {
             hook.verification != Verification::Flagged && deciding_sink(&hook).is_none()
         });
@@ -256,8 +262,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         None
     }
 
-    /// Carries out the sequence's next decision. Returns false if it has none, or if the store's queue has no room
-    /// for a result.
+    /// Carries out the sequence's next step, which delivers or supersedes a row. Returns false if it
+    /// has none, or if the store's queue has no room for a result.
     pub(super) fn take_step(&self, sequenced: &Sequenced, now_ms: u64) -> bool {
         if !self.backlog.has_room() {
             return false;

@@ -1,7 +1,10 @@
 //! Keeps a [`Sequence`] for each sink that has `debounce` or `ordered`, and answers questions about its groups.
 //!
-//! The rows of such a sink go to its sequence instead of the scheduler. The sequence decides when each
-//! may be delivered, and a task of its own, in `sequence_task`, carries that out.
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
+//! The rows of a sink with either setting go to its sequence instead of the scheduler. The sequence
+//! keeps them in their groups, and decides when each may be delivered. A task of its own, in
+//! `sequence_task`, carries that out.
 //!
 //! Invariant: a sink has at most one current sequence, which has the sink's current settings. A reload
 //! that changes them replaces the sequence. The old one gives up all its rows, and they are scheduled
@@ -26,7 +29,8 @@ use crate::delivery::dispatch::scheduler::lanes::LaneState;
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::routing::yield_if_due;
 
-/// How far a new sequence is in *adopting* the sink's stored rows that nothing reports to it.
+/// What a new sequence must still *adopt*: find in the store, because the dispatcher will not pass
+/// those rows to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Adoption {
     /// It must find the dead letters that block their groups.
@@ -340,8 +344,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         })
     }
 
-    /// Ends the waits of `debounce` at a shutdown. Bursts are not stored, so the next start would otherwise
-    /// deliver all their hooks instead of the newest.
+    /// Ends the waits of `debounce` at a shutdown. Which hooks wait together is not stored, so the next
+    /// start would otherwise deliver all of them instead of the newest of each group.
     pub(super) fn end_bursts(&self) {
         for sequenced in self.all_sequences() {
             while self.take_step(&sequenced, u64::MAX) {}

@@ -1,8 +1,10 @@
 //! Collects the `ankusa_sink_*` gauges of one core.
 //!
-//! A core can run several shards, and each has its own lane for a sink. For each sample, the core
-//! adds its shards to a new [`SinkGauges`], and writes the result. Counts are summed. Ages and
-//! limits take the highest value. Runs on that core.
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
+//! A core can run several shards, and each has its own lane for a sink. For each sample, the core adds
+//! its shards to a new [`SinkGauges`], and writes the result. Counts and drain times are summed. Ages
+//! and limits take the highest value. Runs on that core.
 
 use ankusa_wal::SinkNo;
 
@@ -68,7 +70,8 @@ impl SinkGauges {
                 .map_or(0, |sequenced| sequenced.blocked());
             if let LaneState::Live(lane) = scheduler.sink(sink) {
                 values.is_paused |= lane.paused;
-                // A paused sink gets no probes, so its breaker cannot close.
+                // A paused sink gets no attempts, so its breaker cannot close, and is not reported as
+                // open.
                 values.is_breaker_open |=
                     !lane.paused && scheduler.breaker(sink) != BreakerState::Closed;
             }

@@ -1,5 +1,7 @@
 //! Tells operators how a sink is doing: answers the admin API, and logs failures.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
 //! A failing sink can fail thousands of times per second on each core. Each kind of log line is
 //! therefore limited per sink, for all cores together. Runs on the shard's core.
 
@@ -39,8 +41,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
         self.inner.wake();
     }
 
-    /// Whether the sink has failed, has missed a reply, or is paused now or in its configuration. Does not
-    /// build the sink.
+    /// Whether the sink has failed, has failed to answer a provider's waiting request, keeps refusing
+    /// decisions, or is paused now or in its configuration. Does not build the sink.
     pub(crate) fn has_failure_or_pause(&self, sink: SinkNo) -> bool {
         let inner = &self.inner;
         inner.results.borrow().last_failure(sink).is_some()
@@ -59,7 +61,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 .is_some_and(|plan| plan.paused)
     }
 
-    /// Whether the delivery of the sink's last failed retry still waits.
+    /// Whether the row whose retry failed most recently at this sink is still undelivered and no dead
+    /// letter.
     pub(crate) fn has_failed_retry(&self, sink: SinkNo) -> bool {
         let seq = self.inner.results.borrow().last_failed_retry(sink);
         let row = seq.and_then(|seq| self.inner.row_state(seq, sink));
@@ -77,8 +80,8 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 && (scheduler.is_ordered(sink) || scheduler.breaker(sink) != BreakerState::Closed))
     }
 
-    /// For the timeline: the counts since the last call and the current backlog, by `TENANT/SOURCE/SINK`. Omits
-    /// idle sinks.
+    /// For the per-minute statistics: the counts since the last call and the current backlog, by
+    /// `TENANT/SOURCE/SINK`. Omits idle sinks.
     pub(crate) async fn take_activity(&self) -> Vec<(String, Minute)> {
         let inner = &self.inner;
         let mut samples = Vec::new();

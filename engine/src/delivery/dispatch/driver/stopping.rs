@@ -1,9 +1,13 @@
-//! Tells a stopping node when its last deliveries have had their chance.
+//! Tells a stopping node when it need no longer wait for deliveries.
+//!
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry.
 //!
 //! A node that has begun to shut down still accepts requests for a while, and its dispatcher still
-//! runs. It polls [`LastWork`] for two things: that the attempts which were running at the
-//! beginning have ended, and that the hooks accepted since have been tried once. This only reads
-//! the dispatcher's state. A row that is not delivered stays due in the store.
+//! runs. The node polls [`LastWork`] for two things: that the attempts which were running at the
+//! beginning have ended, and that the hooks accepted since have been tried once, unless their sink is
+//! not sending. This only reads the dispatcher's state. A row that is not delivered stays due in the
+//! store.
 //!
 //! Runs on the shard's core.
 
@@ -69,8 +73,9 @@ impl<B: Backlog + 'static> LastWork<B> {
         true
     }
 
-    /// Whether the row has not failed yet, and its sink is sending hooks. A sink that is paused,
-    /// has an open breaker or waits to be pulled is not worth waiting for.
+    /// Whether the row has not failed yet, and its sink is sending hooks. A sink that is paused, has an
+    /// open breaker or is a pull sink may not send for a long time, so the shutdown does not wait for
+    /// it.
     fn will_start(&self, row: RowId, sink: SinkNo) -> bool {
         let scheduler = self.inner.scheduler.borrow();
         let (ready, in_flight) = scheduler.sink_load(sink);

@@ -1,7 +1,9 @@
 //! Starts attempts, and runs each on a worker task. It owns the workers that are idle.
 //!
-//! A *row* is the delivery of one hook to one sink. A *slice* is the `SLICE_ROWS` rows that a task may
-//! handle before it lets other tasks run.
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. A *slice* is the `SLICE_ROWS` rows that a task
+//! may handle before it lets other tasks run. The *store's queue* has the records that wait for a
+//! commit group, and that the index does not show yet.
 //!
 //! A worker that has finished an attempt asks the scheduler for the next row. If there is none, it
 //! waits to be given one, so a steady flow of hooks spawns no tasks.
@@ -85,11 +87,13 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         true
     }
 
-    /// Returns the next delivery to start. Rows of removed sinks that come first become dead letters.
+    /// Returns the next delivery to start. If the scheduler returns rows of removed sinks before it,
+    /// they become dead letters.
     fn next_start(&self) -> Option<Job> {
         for _ in 0..SLICE_ROWS {
-            // IMPORTANT: start nothing while the store's queue is short of room. The result would be lost after
-            // the scheduler has let go of the row, and nothing would deliver the hook until a restart.
+            // IMPORTANT: start nothing while the store's queue is short of room. If the queue then
+            // filled up, the result would be dropped after the row has left the scheduler, and nothing
+            // would deliver the hook until a restart.
             if self.is_stopping() || !self.backlog.has_room() {
                 self.scheduler.borrow_mut().cancel_reservations();
                 return None;

@@ -1,7 +1,7 @@
 //! Times the *added tries*: the hooks that a breaker tries during its first open period.
 //!
-//! Most outages are deploys of a few seconds, but a breaker first opens for 30. It therefore also
-//! tries a hook after 1, 3, 7 and 15 seconds, and a success closes it.
+//! Most outages are deploys of a few seconds, but by default a breaker first opens for 30 seconds. It
+//! therefore also tries a hook after 1, 3, 7 and 15 seconds, and a success closes it.
 //!
 //! Invariant: a failed try changes neither the breaker's own periods nor the hook's attempts. No
 //! outage therefore stops a sink for longer, or makes a dead letter sooner, than it would without

@@ -19,8 +19,9 @@
 //! | probing | the probe is not sent | half open |
 //! | probing | an older attempt succeeds or fails | probing, unchanged |
 //!
-//! An older attempt is one that started before the breaker opened. Rows that wait for an open
-//! breaker use up no attempts. It does no I/O and reads no clock.
+//! An older attempt is one that started before the breaker opened. Deliveries that wait for an open
+//! breaker use up no attempts. The table describes this type alone: `gate` lets some deliveries pass an
+//! open breaker, and closes it when one of them succeeds. The breaker does no I/O and reads no clock.
 //!
 //! Each shard has its own state, and uses it only on its core.
 
@@ -50,14 +51,14 @@ impl Default for BreakerPolicy {
 pub enum BreakerState {
     /// Deliveries run.
     Closed,
-    /// No delivery starts until the open period ends.
+    /// Deliveries wait until the open period ends, except those that the scheduler lets pass.
     Open {
         /// When the breaker becomes half open, in monotonic milliseconds.
         until_ms: u64,
     },
-    /// The next row is the probe.
+    /// The next delivery is the probe.
     HalfOpen,
-    /// The probe is in flight; nothing else starts.
+    /// The probe is in flight. Other deliveries wait, as in `Open`.
     Probing,
 }
 

@@ -6,8 +6,8 @@
 //! only if another hook has succeeded since it began to fail, because otherwise the whole handler
 //! may be down.
 //!
-//! The records begin when the node starts. All shards share them, behind a lock. There is no I/O
-//! and no clock.
+//! The records begin when the node starts. All cores share them, behind a lock. There is no I/O and no
+//! clock.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,8 @@ impl EventTypes {
         failure.is_rejection() && !results.was_accepted
     }
 
-    /// Forgets the failures, because the operator has repaired the sink.
+    /// Forgets the failures, after `sink retry` or a reload that changes the sink's address or
+    /// credentials.
     pub(crate) fn reset(&mut self) {
         self.unexplained_rejections = 0;
         for results in self.by_name.values_mut() {

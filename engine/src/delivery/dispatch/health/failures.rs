@@ -1,10 +1,10 @@
 //! Counts the failures of a sink since its last success, for all shards together.
 //!
 //! Two things are decided from this record: for how long the sink has been failing, and whether the
-//! failures were an outage, whose end lets hooks be retried early.
+//! failures were an outage, whose end lets hooks be retried before their delay is over.
 //!
 //! Invariant: `has_any` is set whenever the record has a failure. A delivery to a working sink
-//! therefore reads only that flag, and takes no lock.
+//! therefore reads only that flag, and takes no lock. All cores share the record, behind that lock.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -89,8 +89,8 @@ impl SharedFailures {
         }
     }
 
-    /// Ends the run, because a delivery has completed. A refused decision and a test hook do that
-    /// too, because they show that the handler is up.
+    /// Ends the run, because a delivery has completed. A decision that the handler refuses and a test
+    /// hook that it accepts do that too, because they show that the handler is up.
     #[inline]
     pub(crate) fn end_run(&self) {
         if self.has_any.load(Relaxed) {

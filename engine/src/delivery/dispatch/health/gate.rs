@@ -1,5 +1,9 @@
 //! Decides, from the results of earlier attempts, which deliveries one shard may send to a sink.
 //!
+//! A *row* is the delivery of one hook to one sink. The *streak* is the series of failures that count
+//! toward opening the breaker. An *added try* is a hook that the breaker sends during its first open
+//! period, in addition to the probe at its end.
+//!
 //! The failures of all shards are counted in the shared [`SinkHealth`], which opens and closes the
 //! breaker for the node. A [`Gate`] is one shard's copy of that state, with a local [`Breaker`]
 //! that times the shard's *probes*: the hooks that it sends to test the sink. Each shard probes
@@ -31,8 +35,8 @@ pub(crate) struct Ticket {
     closings: u64,
     pub(crate) is_retry: bool,
     is_probe: bool,
-    /// The breaker was not closed, so a success closes it. Besides the probe, that is so for any
-    /// row that an open breaker lets pass.
+    /// The breaker was not closed, so a success closes it. Besides the probe, that is so for any row
+    /// that an open breaker lets pass, such as a first attempt.
     is_trial: bool,
     /// Set if the attempt is one of the [`AddedTries`]: the end of the open period, until which its
     /// hook would otherwise have been held.
@@ -179,15 +183,15 @@ impl Gate {
         ticket.is_probe && ticket.is_retry && self.breaker.period_ms() < policy.open_ms
     }
 
-    /// Whether the row has failed before, and no delivery has succeeded since.
+    /// Whether the current streak has counted a failure of this row.
     pub(crate) fn has_counted(&self, row: RowId) -> bool {
         self.counted.contains(&row)
     }
 
     /// Records the result of an attempt. Call [`Gate::sync`] before and after.
     ///
-    /// `may_open` is false while the pacer suspects overload. The failure is then counted, but the
-    /// breaker opens only at a later one.
+    /// `may_open` is false while the consumer may be overloaded instead of down. The failure is then
+    /// counted, but the breaker opens only at a later one.
     pub(crate) fn finish(
         &mut self,
         ticket: Ticket,

@@ -20,10 +20,10 @@ use crate::delivery::dispatch::outcome::{
 use crate::platform::metrics::added::ReplyResult;
 use crate::platform::system::lock;
 
-/// The number of recent hooks of which it is remembered whether they were rejected.
+/// The size of the *window*: the recent hooks of which it is remembered whether they were rejected.
 const WINDOW: u32 = 30;
-/// A sink is not reported for fewer rejections than this. This many rejections or successes in a
-/// row also outweigh the rest of the window.
+/// A sink is not reported for fewer rejections than this. If the newest hooks are this many rejections,
+/// or this many successes, the older hooks do not matter.
 const RUN: u32 = 5;
 /// The number of rejections in a row that is reported if a working handler could intend them: those
 /// of decisions, and of event types that it does not use.
@@ -51,7 +51,7 @@ pub(crate) struct Results {
     pub(crate) event_types: Mutex<EventTypes>,
 }
 
-/// The requests that waited for the sink's answer in vain, since the node started.
+/// The requests of providers that waited for the sink's answer in vain, since the node started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MissedReplies {
     pub(crate) count: u64,
@@ -204,7 +204,8 @@ impl Results {
         });
     }
 
-    /// Forgets the rejections and timeouts, because the operator has repaired the sink.
+    /// Forgets the rejections and timeouts, after `sink retry` or a reload that changes the sink's
+    /// address or credentials.
     pub(crate) fn reset(&self) {
         self.rejections.store(0, Relaxed);
         self.slow_timeout_ms.store(0, Relaxed);

@@ -1,5 +1,5 @@
-//! The state of a sink that all shards of a node share: the failure count, whether the breaker is
-//! open, the end of a `Retry-After` pause, and the pace.
+//! The state of a sink that all cores of a node share: the failure count, whether the breaker is open,
+//! the end of a `Retry-After` pause, and the limits on its rate.
 //!
 //! Deliveries to a working sink only read it, so the cache line is not contended. Each atomic is
 //! self-contained and publishes no other memory, so relaxed ordering is enough. Times are the
@@ -25,14 +25,15 @@ pub struct SinkHealth {
     next_log_ms: [AtomicU64; 4],
     /// How often an operator or a reload has asked for a new start.
     resets: AtomicU64,
-    /// How often a probe has found that an outage is over.
+    /// How often a test connection has found that an outage is over.
     reconnects: AtomicU64,
     pub(crate) pacer: Pacer,
     pub(crate) results: Results,
 }
 
-/// The failures that count toward opening the breaker. Unlike the record in `failures`, a streak
-/// also ends when the sink rejects a hook for its content, which shows that the sink works.
+/// A *streak* is the series of failures that count toward opening the breaker. Unlike the record in
+/// `failures`, a streak also ends when the sink rejects a hook for its content, which shows that the
+/// sink works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Streak {
     /// Changes when a streak ends, so that a shard notices an end that it did not witness.
@@ -61,9 +62,9 @@ impl SinkHealth {
         Streak::unpack(self.streak.load(Relaxed))
     }
 
-    /// Counts a failure. If it is number `limit`, opens the breaker, which then holds back the rows
-    /// in `scope`. A streak that includes retries may consist of known bad hooks, so it lets first
-    /// attempts pass.
+    /// Counts a failure. If it is number `limit`, opens the breaker, which then holds back the
+    /// deliveries in `scope`. A streak that includes retries may consist of known bad hooks, so it lets
+    /// first attempts pass.
     pub(crate) fn count_failure(
         &self,
         limit: u32,

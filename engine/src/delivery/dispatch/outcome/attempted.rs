@@ -1,8 +1,9 @@
 //! Combines an attempt's outcome with its [`Meaning`], and derives what it says about the sink.
 //!
-//! [`Attempted`] is the form in which the rest of dispatch sees a result. [`ForSink`] is the part
-//! of it that concerns the sink's breaker, its pace and its `Retry-After` pause. What becomes of
-//! the hook is decided in `retry`. There is no state, no I/O and no clock.
+//! [`Attempted`] is the form in which the rest of dispatch sees a result. [`ForSink`] is the part of it
+//! that concerns the sink's breaker, its *pace* (the limits that the node lowers when the consumer is
+//! overloaded) and its `Retry-After` pause. What becomes of the hook is decided in `retry`. There is no
+//! state, no I/O and no clock, so any thread may use it.
 
 use super::meaning::{Blame, BreakerScope, Early, IfPermanent, Load, Meaning};
 use super::{AttemptCause, AttemptOutcome, RETRY_AFTER_MS_MAX};
@@ -12,7 +13,7 @@ use crate::config::handler::HandlerRules;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attempted {
     Delivered,
-    /// Nothing was sent. The row is tried again in `again_ms`, and uses no attempt.
+    /// Nothing was sent. The delivery is tried again in `again_ms`, and uses no attempt.
     Unsent {
         reason: Unsent,
         again_ms: u64,
@@ -56,7 +57,7 @@ pub(crate) enum ForBreaker {
     Failure {
         /// What the breaker holds back if this failure opens it.
         scope: BreakerScope,
-        /// The hook may be the cause, so its further failures do not count.
+        /// The hook may be the cause, so the breaker counts only one of its failures in a row.
         is_once_per_hook: bool,
         /// The failure counts like that of a retry: if the breaker opens, it still lets first
         /// attempts pass.
@@ -91,8 +92,8 @@ impl FailedAttempt {
         Some(pause_ms.min(RETRY_AFTER_MS_MAX))
     }
 
-    /// Whether the hook can be retried early after an outage. One that got `Retry-After` keeps that
-    /// delay.
+    /// Whether the hook may be retried before its delay is over, once an outage has ended. One that got
+    /// `Retry-After` keeps that delay.
     pub(crate) fn early(self) -> Early {
         match self.pause_ms() {
             Some(1..) => Early::Never,

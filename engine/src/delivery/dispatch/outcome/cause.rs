@@ -1,7 +1,8 @@
 //! Why an attempt has not delivered its hook, with the names that operators see.
 //!
-//! A new cause needs a variant, a word, a row in `meaning` and an encoding in `released`. A dead letter
-//! can store it only if the format has an index left; see [`AttemptCause::WITHOUT_STATUS`].
+//! This is plain data, which any thread may use. A new cause needs a variant, a name in `word`, a line
+//! in the table of `meaning`, and a value of the public type in `released`. A dead letter can store it
+//! only if the format has an index left; see [`AttemptCause::WITHOUT_STATUS`].
 
 use std::fmt;
 

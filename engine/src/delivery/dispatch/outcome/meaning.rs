@@ -1,12 +1,16 @@
 //! The table of what each kind of failure means.
 //!
+//! An *early* retry comes before the hook's delay is over, because the sink seems to be back after an
+//! outage.
+//!
 //! A failure can be the fault of the hook or of the sink. If one hook crashes the handler, the
 //! other hooks should continue. If the handler is down, the node should wait, and should not turn
 //! its backlog into dead letters. Each column of the table answers one such question, independently
 //! of the others.
 //!
-//! Invariant: the rest of dispatch acts on these columns, and does not single out an HTTP status.
-//! To change how a status is handled, change its row. There is no state, no I/O and no clock.
+//! Invariant: the rest of dispatch acts on these columns, and does not single out an HTTP status. To
+//! change how a status is handled, change its row. There is no state, no I/O and no clock, so any
+//! thread may use it.
 
 use super::{AttemptCause, AttemptOutcome};
 
@@ -43,19 +47,20 @@ pub(crate) enum Blame {
     Innocent,
 }
 
-/// Which rows the breaker holds back if this failure opens it. The numbers are used in a packed
+/// Which deliveries the breaker holds back if this failure opens it. The numbers are used in a packed
 /// atomic word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BreakerScope {
     /// All of them.
     All = 1,
-    /// All except those that have already waited for an earlier opening.
+    /// All except those that have already waited through an earlier open period.
     Recent = 2,
     /// As `Recent`, but first attempts also pass.
     Retries = 3,
 }
 
-/// What a failure says about the consumer's load. All but `Unknown` lower an adaptive pace.
+/// What a failure says about the consumer's load. All but `Unknown` can make the node lower the sink's
+/// rate or concurrency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
     Unknown,
@@ -79,8 +84,8 @@ pub(crate) enum Early {
     Others,
     /// Yes. The failure is a sign of an outage, and the hook is retried when that ends.
     Retried,
-    /// As `Retried`, but the hook may also be the cause. While other hooks succeed, its early
-    /// retries therefore add only one run to its attempts.
+    /// As `Retried`, but the hook may also be the cause. While other hooks succeed, its early retries
+    /// therefore send it only once more than `max_attempts` allows.
     Once,
 }
 

@@ -1,9 +1,9 @@
 //! The result of an attempt, and what it means for the hook and for the sink.
 //!
 //! A sink returns an `AttemptOutcome`, which for a failure has an `AttemptCause`. `meaning` has the
-//! table of what each failure says, and `attempted` combines the two for the rest of dispatch. Other
-//! programs see the older types [`Outcome`] and [`Cause`], to which `released` converts. None of this
-//! has state, does I/O or reads a clock.
+//! table of what each failure says, and `attempted` combines the two for the rest of dispatch. Programs
+//! that use this crate as a library see the public types [`Outcome`] and [`Cause`], to which `released`
+//! converts. None of this has state, does I/O or reads a clock, so any thread may use it.
 
 mod attempted;
 mod cause;
@@ -19,8 +19,8 @@ use crate::platform::metrics::DeliveryResult;
 
 /// The longest Retry-After that is honoured, milliseconds.
 pub const RETRY_AFTER_MS_MAX: u64 = 3_600_000;
-/// A hook that an adopted handler rejects gets this many quick retries before the hourly ones. Together, they
-/// outlast a deploy.
+/// A hook that an adopted handler rejects gets this many quick retries before the slow ones, which are
+/// up to an hour apart. Together, they outlast a deploy.
 pub(crate) const QUICK_RETRIES: u32 = 5;
 
 /// How an attempt ended.
@@ -36,7 +36,8 @@ pub(crate) enum AttemptOutcome {
     },
     /// The sink rejected the hook, and a retry would not help.
     Permanent { cause: AttemptCause },
-    /// Nothing was sent, for a local reason. The row is tried again in `again_ms`, and uses no attempt.
+    /// Nothing was sent, for a local reason. The delivery is tried again in `again_ms`, and uses no
+    /// attempt.
     NotMade { cause: AttemptCause, again_ms: u64 },
     /// Connecting timed out, and the hook is retried. Operators see the cause `connect`. Unlike a refused
     /// connection, this can mean overload, because a full listen queue causes it.

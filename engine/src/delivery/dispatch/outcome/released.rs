@@ -1,9 +1,11 @@
-//! The released [`Outcome`] and [`Cause`], and their conversion to and from the node's own types.
+//! The types [`Outcome`] and [`Cause`] of the crate's *released*, or public, API, and their conversion
+//! to and from the node's own types.
 //!
 //! Other programs match on these enums, so they cannot gain variants. The node itself uses
-//! [`AttemptOutcome`] and [`AttemptCause`], which have more, and converts only where a released function
-//! takes or returns a value. A variant that the released type lacks is *encoded* there as a value that
-//! cannot otherwise occur, such as the status 1000. No other file knows these values.
+//! [`AttemptOutcome`] and [`AttemptCause`], which have more, and converts only where a released
+//! function takes or returns a value. A variant that the released type lacks is *encoded* there as a
+//! value that cannot otherwise occur, such as the status 1000. No other file knows these values. There
+//! is no state, so any thread may use it.
 //!
 //! Invariant: converting a value and converting it back gives the same value. A program can therefore
 //! wrap one of the node's sinks in its own `Target`, and the dispatcher still sees the same result.

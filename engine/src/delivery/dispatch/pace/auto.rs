@@ -11,7 +11,7 @@
 //! also bounds the limit.
 //!
 //! The limit stays between [`LIMIT_MIN`] and the maximum that the caller gives. It does no I/O and
-//! reads no clock. All shards share it, behind the lock in `origin`.
+//! reads no clock. All cores share it, behind the lock in `origin`.
 
 mod ceiling;
 #[cfg(test)]
@@ -46,7 +46,7 @@ pub(crate) struct Sample {
     pub(crate) took_ms: Option<u64>,
     /// The node's attempts in flight to the consumer, including this one.
     pub(crate) level: u32,
-    /// Whether further rows are ready.
+    /// Whether further deliveries are ready to start.
     pub(crate) has_backlog: bool,
     /// The limit with which the search starts.
     pub(crate) initial: u32,
@@ -68,7 +68,7 @@ struct Round {
     sum_of_squares: f64,
     /// The highest number of attempts in flight.
     peak: u32,
-    /// Rows were waiting at some time.
+    /// Deliveries were waiting at some time.
     had_backlog: bool,
     /// They were waiting for this limit, and not for something else.
     was_full: bool,
@@ -123,7 +123,7 @@ pub(super) struct AutoLimit {
 }
 
 impl AutoLimit {
-    /// Whether a rise of the limit may have caused a failure at this level.
+    /// Whether a rise of the limit may have caused a failure with `level` attempts in flight.
     pub(super) fn may_overload(&self, level: u32) -> bool {
         self.round.is_trial || (self.limit > 0 && level > self.limit)
     }
@@ -145,7 +145,7 @@ impl AutoLimit {
         }
         round.peak = round.peak.max(sample.level);
         round.had_backlog |= sample.has_backlog;
-        // A backlog of retries can use only three quarters of the limit, so that counts as full.
+        // Retries may use only three quarters of the limit, so that counts as full.
         round.was_full |= sample.has_backlog && sample.level >= self.limit * 3 / 4;
         match sample.took_ms {
             Some(took_ms) => {
@@ -167,9 +167,9 @@ impl AutoLimit {
             };
             (self.held_until_ms, self.before_probe) = (now_ms + self.hold_ms, None);
             let limit = self.ceiling.cancel_check().unwrap_or(limit);
-            // Failures do not lower this limit below its first value; the pacer does that if they
-            // mean overload. A few slow events can cause a proxy's timeouts while the consumer has
-            // free workers.
+            // Failures do not lower this limit below its first value; the pacer, which reacts to
+            // responses such as 429 and 503, sets a lower one if they mean overload. A few slow events
+            // can cause a proxy's timeouts while the consumer has free workers.
             (limit / GAIN).max(initial).min(limit)
         } else if let Some(mean_ms) = round.mean_ms(now_ms) {
             match self.bounded_limit(mean_ms, initial, now_ms) {
@@ -240,8 +240,8 @@ impl AutoLimit {
         *unloaded_ms = unloaded_ms.min(unloaded_ms.midpoint(mean_ms));
         let slowdown = (mean_ms / *unloaded_ms).max(1.0);
         if slowdown > 2.0 && self.round.had_backlog {
-            // The pacer's window may have kept the attempts below this limit, so the probe halves
-            // the number that was really in flight.
+            // The pacer's own limit on attempts in flight, its window, may have kept the attempts below
+            // this limit, so the probe halves the number that was really in flight.
             self.limit = self.limit.min(self.round.peak);
             return self.probe(mean_ms);
         }

@@ -7,13 +7,14 @@
 //! queue. A busy shard therefore starves no other. A stalled shard blocks none either, because
 //! those behind it need not wait until it has taken its token.
 //!
-//! It does no I/O and reads no clock. The caller holds the pacer's lock.
+//! It does no I/O and reads no clock. All cores share the bucket, and the caller holds the lock of the
+//! sink's pacer.
 
 /// Timers fire late. While a shard waits, the bucket keeps the tokens of this many milliseconds in
 /// addition to its burst, so that the delay does not lower the rate.
 pub(super) const LATE_MS: u64 = 20;
-/// The value of [`LATE_MS`] if a refusal costs a pause or a timeout. Saved tokens are used in a
-/// burst, and a consumer that allows none would refuse it.
+/// The value of [`LATE_MS`] if exceeding the consumer's rate causes a `Retry-After` pause or a timeout.
+/// Saved tokens are used in a burst, and a consumer that allows none would refuse it.
 pub(super) const LATE_MS_STRICT: u64 = 2;
 /// A shard loses its place if it has not returned this long after the time that it was given.
 const PLACE_KEPT_MS: u64 = 500;

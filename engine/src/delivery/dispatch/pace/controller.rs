@@ -1,4 +1,5 @@
-//! Finds the rate and the concurrency that a consumer accepts, from its refusals.
+//! Finds the rate and the concurrency that a consumer accepts, from its *refusals*: the failures that
+//! may mean overload, such as 429, 503 and timeouts.
 //!
 //! Suppose that a consumer accepts 100 hooks in a second, and answers the rest with 429. The
 //! controller works in *cycles*. A cycle ends when the consumer accepts an attempt after refusing
@@ -14,7 +15,8 @@
 //! Invariant: one overload lowers the limits once. The refusals of attempts that started before
 //! they were lowered are ignored.
 //!
-//! It does no I/O and reads no clock. The caller holds the pacer's lock.
+//! It does no I/O and reads no clock. All cores share the state, and the caller holds the lock of the
+//! sink's pacer.
 
 use super::cycle::{CYCLE_RESULTS_MIN, Cycle, Tally};
 use super::early_steps::EarlySteps;
@@ -53,7 +55,7 @@ pub(crate) struct Permit {
     pub(super) serial: u64,
     /// The attempts in flight, including this one.
     level: u32,
-    /// The last rate that had worked for a whole step, in attempts per hour.
+    /// The last rate that had worked until it was next raised, in attempts per hour.
     sustained: u32,
 }
 
@@ -203,8 +205,8 @@ impl Controller {
             !is_outage(took_ms, quiet_ms) && (is_paced || self.hangs_under_load);
     }
 
-    /// Call it after a timeout. If the consumer has stopped answering, and the window's early steps
-    /// may have caused that, takes them back.
+    /// Call it after a timeout. If the consumer has stopped answering, and the window has recently
+    /// grown without waiting for a timeout after each step, takes those steps back.
     pub(super) fn check_early_steps(
         &mut self,
         permit: Permit,

@@ -1,4 +1,5 @@
-//! The measurements of one cycle of the `controller`.
+//! The measurements of one cycle of the `controller`, which finds the rate and the concurrency that a
+//! consumer accepts. Attempts are numbered in the order of their start.
 //!
 //! A *cycle* lasts until the consumer has refused attempts for overload, and has then accepted one
 //! that started after the first refusal. The hooks that it has accepted in that time give its rate.
@@ -56,9 +57,10 @@ pub(super) struct Cycle {
     pub(super) cost_ms: u64,
     /// The adaptive limits delayed an attempt.
     pub(super) has_waited: bool,
-    /// The controller has set a window without waiting for the end of the cycle.
+    /// The controller has set a limit on attempts in flight without waiting for the end of the cycle.
     pub(super) has_set_window: bool,
-    /// A `Retry-After` came while the sink had no limits, so the controller has started a ramp.
+    /// A `Retry-After` came while the sink had no limits, so the controller has started a *ramp*: a low
+    /// rate that each success raises.
     pub(super) has_set_rate: bool,
     pub(super) has_timeout: bool,
     /// A response named a rate limit or requested a pause.

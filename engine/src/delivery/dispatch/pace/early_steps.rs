@@ -1,9 +1,9 @@
 //! Remembers the *early steps* by which a sink's window has grown without waiting for a timeout.
 //!
-//! The window is the pacer's limit on attempts in flight. Whether a larger window makes the
-//! consumer hang is known only after a whole timeout. Waiting that long for each step would make
-//! the recovery from an outage very slow, so after the first hang, the window grows without
-//! waiting.
+//! The *window* is a limit on attempts in flight, which the sink's *pacer* sets when the consumer is
+//! overloaded. Whether a larger window makes the consumer hang is known only after a whole timeout.
+//! Waiting that long for each step would make the recovery from an outage very slow, so after the first
+//! hang, the window grows without waiting.
 //!
 //! If the load had caused that hang, the consumer hangs again during the growth. None of the steps
 //! has then been tested, so the controller returns to the size before the first. There is no I/O

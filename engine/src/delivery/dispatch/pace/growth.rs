@@ -110,7 +110,7 @@ impl Growth {
             self.since_ms = Some(now_ms);
             self.lowest = backlog;
         }
-        // A replay also enlarges the backlog. Its hooks do not count as arrivals, so the comparison
+        // A replay job also enlarges the backlog. Its hooks do not count as arrivals, so the comparison
         // of the rates leaves it out.
         if backlog > self.previous
             && pace.arrivals_per_second > pace.delivered_per_second

@@ -1,8 +1,8 @@
 //! Detects a queue at the consumer from the duration of successful attempts.
 //!
-//! A consumer that queues requests refuses none until they all time out. The pacer must therefore
-//! lower its *window*, the limit on attempts in flight, while they still succeed. The *level* of an
-//! attempt is the number in flight when it starts.
+//! A consumer that queues requests refuses none until they all time out. The *pacer*, which slows down
+//! an overloaded sink, must therefore lower its *window*, the limit on attempts in flight, while they
+//! still succeed. The *level* of an attempt is the number in flight when it starts.
 //!
 //! The timeout is known only after an attempt has run into it, so nothing is detected before that.
 //! There is no I/O and no clock.

@@ -11,7 +11,8 @@
 /// instead, which is close enough.
 const LEVEL_MAX: usize = 64;
 
-/// For each level from 1, the weight of the recent accepted attempts and that of the refused ones.
+/// For each level from 1, the number of accepted attempts and that of the ones refused for overload.
+/// Older attempts count less.
 #[derive(Debug)]
 pub(super) struct Levels([[f32; 2]; LEVEL_MAX]);
 

@@ -1,9 +1,9 @@
 //! Measures the recent deliveries of one lane: their rate and their mean duration. A *lane* is the
 //! queue of one sink on one shard.
 //!
-//! The lane uses a second meter for the rate of its new hooks. The values are estimates for
-//! `status`, for the gauges, and for the decision whether a replay starts with a ramp. There is no
-//! I/O and no clock.
+//! The lane uses a second meter for the rate of its new hooks. The values are estimates for `status`,
+//! for the gauges, and for the decision whether a replay starts at a low rate. There is no I/O and no
+//! clock.
 //!
 //! Each shard has its own state, and uses it only on its core.
 

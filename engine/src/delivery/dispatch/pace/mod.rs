@@ -6,10 +6,10 @@
 //! limit on attempts in flight. The *level* of an attempt is the number in flight when it starts,
 //! including itself.
 //!
-//! The decisions are in the submodules, which have no I/O and no clock. [`Pacer`] shares their
-//! state between the shards of a node. Its lock is held for a few arithmetic operations, and is
-//! taken only while the sink has a rate, is ramping up or has recently refused a hook. Deliveries
-//! to any other sink read one flag.
+//! The decisions are in the submodules, which have no I/O and no clock. [`Pacer`] shares their state
+//! between the cores of a node. Its lock is held for a few arithmetic operations, and is taken only
+//! while the sink has a rate, is *ramping* up from a low rate, has limits that the pacer has set, or
+//! has recently refused a hook. Deliveries to any other sink use only its atomic variables.
 
 mod auto;
 mod bucket;
@@ -63,7 +63,8 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    /// Whether every attempt must be admitted and reported.
+    /// Whether the pacer has limits or has seen a recent refusal, so that every attempt must pass
+    /// through `admit` and `finish`.
     pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
     }

@@ -18,7 +18,8 @@ use std::sync::{Arc, Mutex};
 use super::auto::{AutoLimit, Sample};
 use crate::platform::system::lock;
 
-/// The lowest cap. With a cap of 1, one attempt that hangs would stop the backlog.
+/// The lowest *cap*, which is a temporary limit while decisions are slow. With a cap of 1, one attempt
+/// that hangs would stop the backlog.
 const CAP_MIN: u32 = 2;
 /// How long a cap lasts after the last slow decision.
 const CAP_MS: u64 = 60_000;

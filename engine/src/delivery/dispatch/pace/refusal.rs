@@ -6,7 +6,8 @@
 //! refused in many different streaks, while others succeed between them, is probably bad itself. It
 //! must then neither slow down the sink nor be retried forever.
 //!
-//! There is no I/O and no clock.
+//! There is no I/O and no clock. Each shard keeps the records of its own hooks, and uses them on its
+//! core.
 
 use crate::delivery::dispatch::outcome::Load;
 

@@ -1,8 +1,8 @@
 //! A snapshot of a sink's pace for operators: what limits it, and how long its backlog will take.
 //!
-//! Each shard makes one for `status` and the gauges. It affects no delivery. The limits in it are
-//! those of the whole node, while the backlog and the measured rates are the shard's own. There is
-//! no I/O and no clock.
+//! Each shard makes one, on its core, for `status` and the gauges. It affects no delivery. The limits
+//! in it are those of the whole node, while the backlog and the measured rates are the shard's own.
+//! There is no I/O and no clock.
 
 use super::Adaptive;
 use super::growth::Bottleneck;
@@ -16,11 +16,11 @@ pub(crate) struct SinkPace {
     /// The configured limit on concurrent attempts or, with `is_auto`, the current automatic one.
     pub(crate) concurrency: u32,
     pub(crate) is_auto: bool,
-    /// The limits that the pacer has set after refusals.
+    /// The limits that the node has set after responses that mean overload.
     pub(crate) adaptive: Adaptive,
     /// The sink is paused, or its breaker is not closed.
     pub(crate) is_stopped: bool,
-    /// Rows have been waiting for a long time, and not for the pacer.
+    /// Deliveries have been waiting for a long time, and not for a rate limit.
     pub(crate) has_old_backlog: bool,
     /// A delivery of the backlog has started recently.
     pub(crate) is_moving: bool,
@@ -29,7 +29,7 @@ pub(crate) struct SinkPace {
     pub(crate) lacks_token: bool,
     pub(crate) delivered_per_second: f64,
     pub(crate) arrivals_per_second: f64,
-    /// The number of rows that are ready.
+    /// The number of deliveries that are ready to start.
     pub(crate) due: u64,
     /// The attempts in flight on all shards.
     pub(crate) in_flight: u32,
@@ -79,7 +79,7 @@ impl SinkPace {
             .min(self.adaptive.window.unwrap_or(u32::MAX))
     }
 
-    /// The limit for which the due rows wait. `None` if none waits, or the sink is stopped.
+    /// The limit for which the due deliveries wait. `None` if none waits, or the sink is stopped.
     pub(crate) fn limited_by(&self) -> Option<PaceLimit> {
         let is_full = self.in_flight >= self.concurrency_limit();
         let is_lowered = self.rate_limit() != self.rate;

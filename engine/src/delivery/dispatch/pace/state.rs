@@ -1,14 +1,18 @@
 //! The pacer of one sink: decides when an attempt may start, and passes each result on.
 //!
-//! It combines three parts. The `controller` finds the rate and the window that the consumer
+//! A *refusal* is a failure that may mean overload, such as 429, 503 or a timeout. The *window* is a
+//! limit on attempts in flight. A *ramp* starts at a low rate that each success raises.
+//!
+//! The pacer combines three parts. The `controller` finds the rate and the window that the consumer
 //! accepts. The `bucket` enforces that rate or the configured one, whichever is lower. The `streak`
 //! spaces the attempts while the consumer refuses all of them.
 //!
 //! Invariant: the configured rate applies to every attempt. The limits that the pacer has found are
-//! only estimates, so a breaker's probe may pass them. So may an *awaited* delivery, whose provider's
-//! request waits for the consumer's answer.
+//! only estimates, so two kinds of attempt pass its rate and its spacing: a breaker's *probe*, which is
+//! the hook that tests a failing sink, and a delivery for which a provider's request waits. The
+//! scheduler enforces the window.
 //!
-//! It does no I/O and reads no clock. The caller holds the pacer's lock.
+//! It does no I/O and reads no clock. All cores share the state, and the caller holds the pacer's lock.
 
 use super::bucket::{Bucket, LATE_MS, LATE_MS_STRICT, ShardId};
 use super::controller::{Controller, Permit};
@@ -221,9 +225,9 @@ impl State {
         if !self.is_active(now_ms) {
             self.controller.restart(now_ms);
         }
-        // After a single refusal without a pause, the consumer will have room again in less than
-        // one interval. Most of the token is given back, so that the next attempt does not miss
-        // that room.
+        // After a single refusal without a pause, the consumer will have room again in less than one
+        // interval. Most of the attempt's token is given back to the bucket, so that the next attempt
+        // does not miss that room.
         let is_immediate = !refusal.is_timeout && refusal.pause_ms == 0;
         if is_immediate && !self.streak.is_running() && !ended.has_rate {
             self.bucket.refund(0.75);

@@ -1,5 +1,9 @@
 //! Chooses the rate after a cycle with too many refusals, and then raises it again in steps.
 //!
+//! A *refusal* is a failure that may mean overload, such as 429, 503 or a timeout. A *cycle* is one
+//! measurement: it lasts until the consumer has refused attempts, and then accepts one again. A *ramp*
+//! starts at a low rate that each success raises.
+//!
 //! A refusal is *free* if the consumer answers at once and asks for no pause. The hooks that it has
 //! accepted during the cycle then give its rate, and the steps soon test that rate again.
 //!

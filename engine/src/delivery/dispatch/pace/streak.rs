@@ -1,15 +1,16 @@
 //! Decides whether a consumer that refuses every attempt is overloaded or down.
 //!
-//! A *streak* is the series of refusals since the consumer last accepted a hook. If that was
-//! recently, the consumer is taken to be overloaded. The refused hooks then use no attempts, the
-//! breaker stays closed, and the attempts are *spaced*: each waits for an interval that grows with
-//! the streak.
+//! A *refusal* is a failure that may mean overload, such as 429, 503 or a timeout. A *streak* is the
+//! series of refusals since the consumer last accepted a hook. If that was recently, the consumer is
+//! taken to be overloaded. The refused hooks then use no attempts, the breaker stays closed, and the
+//! attempts are *spaced*: each waits for an interval that grows with the streak.
 //!
 //! Invariant: a streak counts as overload only for a limited time after the last success. After
 //! that, the breaker and the retry delays take over, so the hooks of a consumer that is down do use
 //! up their attempts.
 //!
-//! It does no I/O and reads no clock. The caller holds the pacer's lock.
+//! It does no I/O and reads no clock. All cores share the state, and the caller holds the lock of the
+//! sink's pacer.
 
 use super::refusal::{Record, Refusal};
 
@@ -53,7 +54,8 @@ pub(super) struct Streak {
     spacing_ms: [u64; 2],
     /// When the next attempt of each of those kinds may start.
     next_ms: [u64; 2],
-    /// The lower bound of the intervals, which the controller sets while refusals are frequent.
+    /// The lower bound of the intervals, which the caller of `accepted` sets while refusals are
+    /// frequent.
     spacing_min_ms: u64,
     /// The longest streak that ended with a success.
     longest_ms: u64,

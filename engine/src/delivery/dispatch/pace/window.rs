@@ -1,9 +1,9 @@
 //! The *window*: the pacer's limit on the attempts in flight to a sink.
 //!
-//! The window is set when refusals point to a limit on concurrent requests. While it is full, it
-//! grows on *trial*, and a refusal of the additional attempts takes that growth back. Trials become
-//! rarer after one has failed, and more frequent and larger after one has succeeded. The size is
-//! never below 1.
+//! The *pacer* slows down an overloaded sink. It sets the window when *refusals*, such as 429, 503 and
+//! timeouts, point to a limit on concurrent requests. While it is full, it grows on *trial*, and a
+//! refusal of the additional attempts takes that growth back. Trials become rarer after one has failed,
+//! and more frequent and larger after one has succeeded. The size is never below 1.
 //!
 //! After timeouts, the window grows with every few successes. It waits for the length of a timeout
 //! before each step only if a larger window has failed, or a paced attempt has timed out while
@@ -14,7 +14,8 @@
 //!
 //! The state belongs to the sink's pacer, which all cores share behind a lock.
 
-/// The range of the `price` after a trial has failed.
+/// After a trial has failed, the next one needs more successes at a full window than the `price`, which
+/// lies in this range.
 const PRICE_MIN: u32 = 4;
 const PRICE_MAX: u32 = 32;
 /// A failed trial that cost time is repeated after this many times that cost, up to a maximum.

@@ -1,12 +1,16 @@
 //! The *demand* of a pull sink: the number of messages for which its consumers are waiting.
 //!
-//! An attempt for a pull sink offers the hook to a waiting consumer. Without a consumer, the
-//! attempt would hold its body in memory and a place in the node's limits for nothing.
+//! A *row* is the delivery of one hook to one sink.
+//!
+//! An attempt for a pull sink hands the hook to a consumer whose request to *receive* is waiting. That
+//! consumer then has a *lease* on the message: no other gets it until the lease ends. If no consumer
+//! were waiting, the attempt would hold its body in memory and a place in the node's limits for
+//! nothing.
 //!
 //! Invariant: the shards start a further attempt only while fewer than the demand are in flight. A
 //! shard that was held back is signalled when that may have changed.
 //!
-//! The shard cores and the thread of the pull port share one [`Demand`] per sink.
+//! All cores, and the thread that serves the consumers' requests, share one [`Demand`] per sink.
 
 use std::sync::{Arc, Mutex};
 
@@ -45,8 +49,8 @@ struct State {
     blocked: Vec<Arc<Signal>>,
     /// Whether the limit has held back a row, so that a receive can expect one soon.
     may_have_rows: bool,
-    /// The highest age that a hook had when it entered the queue. An old hook must not be discarded
-    /// before consumers have had time to poll for it.
+    /// The highest age that a hook had when it entered the queue. A sink that is idle discards old
+    /// hooks, but must not do so before consumers have had time to poll for it.
     arrival_age_ms: u64,
 }
 

@@ -1,8 +1,11 @@
 //! The leases of one shard's pull sinks, and the requests of consumers that change them.
 //!
-//! A consumer that has received a message holds a *lease* on its row, and a [`Receipt`] with which
-//! it can delete the message or change the lease. A leased row is outside the scheduler, so it uses
-//! none of the limits on attempts, and its body is not in memory.
+//! A *row* is the delivery of one hook to one sink. A *slice* is the limited amount of work that a task
+//! does before it lets other tasks run.
+//!
+//! A consumer that has received a message holds a *lease* on its row, during which no other consumer
+//! gets it, and a [`Receipt`] with which it can delete the message or change the lease. A leased row is
+//! outside the scheduler, so it uses none of the limits on attempts, and its body is not in memory.
 //!
 //! Invariant: [`Leases`] has at most one lease per row, and each has exactly one entry in the index
 //! by end time. A lease without one would never expire.
@@ -113,7 +116,7 @@ impl Summary {
 /// Tells the dispatcher that a consumer has received a message.
 pub(crate) struct Grant {
     pub(crate) length_ms: u64,
-    /// Counts the lease in its queue until it is dropped.
+    /// Counts the lease among those of its sink until it is dropped.
     pub(crate) token: Arc<()>,
     pub(crate) summary: Summary,
 }
@@ -132,7 +135,7 @@ pub(crate) struct Lease {
     pub(crate) until_ms: u64,
     /// The attempt that fails if the lease expires. A lease that was resumed after a restart or an expiry has none.
     pub(crate) attempt: Option<LeasedAttempt>,
-    /// Counts the lease in its sink's `Demand` until it is dropped.
+    /// Counts the lease among those of its sink until it is dropped.
     pub(crate) _token: Arc<()>,
 }
 
@@ -144,7 +147,8 @@ pub(crate) struct Leases {
     /// The sinks whose leases are being cancelled, a slice at a time, each with the row at which to
     /// continue.
     cancelled: BTreeMap<SinkNo, RowId>,
-    /// The deleted messages that the store may still show as due. They must not be offered again.
+    /// The deleted messages that the store may still show as due. They must not be handed to a consumer
+    /// again.
     deleted: BTreeSet<RowKey>,
 }
 

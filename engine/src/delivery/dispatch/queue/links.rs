@@ -1,5 +1,7 @@
 //! Linked lists that share one array of 4-byte links, so that a waiting row costs no other memory.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
 //! An *item* is a row, a lane or a tenant. It is identified by a small number, which is its index
 //! in the array. Its link holds the next item of its list, or a marker: it is the last item, it is
 //! on no list, or it is *held*. A row is held while it is in flight.
@@ -92,7 +94,8 @@ impl Links {
     }
 }
 
-/// A first-in first-out list: the active lanes of a tenant, or the active tenants.
+/// A first-in first-out list: the lanes of a tenant that wait for a turn to start a row, or the tenants
+/// that do.
 pub(crate) struct Fifo {
     head: u32,
     tail: u32,

@@ -1,5 +1,7 @@
 //! The places in which a row waits.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
 //! | Module | The row waits for |
 //! |---|---|
 //! | `sequence` | The end of a `debounce` period, or the earlier hooks of its ordered group |
@@ -8,8 +10,9 @@
 //! | `ready`, `turns` | Its turn in its sink's lane |
 //! | `demand`, `lease` | A consumer of a pull sink, and then the end of its lease |
 //!
-//! `links` has the lists that the wheel and the lanes are built from. None of these modules does
-//! I/O or reads a clock.
+//! `links` has the lists that the wheel and the lanes are built from. None of these modules does I/O or
+//! reads a clock. Their state belongs to one shard and is used on its core, except `demand`, which all
+//! cores share. `shared_order` also uses a table of the whole node.
 
 pub(crate) mod demand;
 pub(crate) mod lease;

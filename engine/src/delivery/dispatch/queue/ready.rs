@@ -1,8 +1,11 @@
 //! The rows of one lane that are due, and wait only for their turn.
 //!
-//! There is a queue for each number of failed attempts, and these queues are served in rotation. A
-//! new hook therefore never waits behind the retries of bad ones. Two further queues have the
-//! *awaited* rows, whose provider's request waits for the answer. They go before all others.
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
+//! There are separate queues for rows with no, one, two and more failed attempts, and these queues are
+//! served in rotation. A new hook therefore does not wait behind a whole backlog of retries. Two
+//! further queues have the *awaited* rows, whose provider's request waits for the answer. They go
+//! before all others.
 //!
 //! Runs on the shard's core.
 

@@ -1,4 +1,5 @@
-//! The identity of a delivery, for tables that can outlive its row.
+//! The identity of a delivery, for tables that can outlive its entry in the store's index. It is a
+//! plain value, which is valid only within one shard.
 
 use ankusa_wal::{Seq, SinkNo};
 

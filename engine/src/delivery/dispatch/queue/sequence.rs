@@ -1,5 +1,7 @@
 //! Decides when the rows of a sink with `debounce` or `ordered` enter the scheduler.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! A row passes through up to three stages:
 //!
 //! 1. It is *unread* until the caller has read its hook and found its group.
@@ -22,8 +24,9 @@ use ankusa_wal::{HookId, Seq, mutations};
 use crate::config::grouping::SequenceRules;
 use crate::routing::{GroupKey, HashedGroup};
 
-/// The limit on the bursts of a sink on one shard, and on its chains. A further burst makes the one
-/// end that would end next. At the limit of chains, later rows stay unread.
+/// The limit on the bursts of a sink on one shard, and on its chains. At the limit of bursts, a new one
+/// makes the burst with the earliest end finish at once. At the limit of chains, later rows stay
+/// unread.
 const GROUPS_MAX: usize = 100_000;
 /// A burst ends early at this many hooks.
 const BURST_HOOKS_MAX: usize = 10_000;
@@ -85,10 +88,10 @@ pub(crate) struct Sequence {
     blocked: BTreeSet<Seq>,
     /// The last chain that [`Sequence::heads_to_check`] has returned.
     checked: Option<Key>,
-    /// The decisions that the caller has not taken yet.
+    /// The steps that the caller has not fetched yet.
     steps: VecDeque<Step>,
-    /// The changes that `shared_order` has not taken yet. `None` unless other shards have rows of
-    /// the same groups.
+    /// The changes that `shared_order` has not taken yet. `None` unless the sink is ordered and the
+    /// node has other shards.
     pub(super) changes: Option<VecDeque<Change>>,
 }
 
@@ -145,8 +148,9 @@ impl Sequence {
     /// suggests, so it must not supersede another.
     pub(crate) fn add(&mut self, seq: Seq, is_new: bool) {
         match self.members.get(&seq) {
-            // The row is a head already, but the scheduler may not have it. Either a replay has
-            // made it due again, or its row ID was still in flight when it was scheduled.
+            // The row is a head already, but the scheduler may not have it. Either a replay has made it
+            // due again, or the scheduler has ignored it, because an erased hook with the same row ID
+            // was still in flight.
             Some(key) if self.chains.get(key).is_some_and(|chain| chain.head == seq) => {
                 self.blocked.remove(&seq);
                 self.steps.push_back(Step::Deliver(seq));

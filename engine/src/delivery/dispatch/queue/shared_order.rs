@@ -1,15 +1,22 @@
 //! Decides when the first row that this shard has of an ordered group may go, given the other
 //! shards.
 //!
-//! Each hook has a *rank*, normally the stamp in its ID. For each group, a shard publishes its
-//! *group head*: the rank of its oldest hook that is unfinished, or whose result is not synced. The
-//! shard with the lowest head gets the group's *turn*. Decision 0013 describes the whole protocol.
+//! A *row* is the delivery of one hook to one sink.
 //!
-//! The caller *offers* each row that its [`Sequence`] would deliver. The row then waits for three
-//! things, in this order:
+//! Each hook has a *rank*, normally the *stamp* in its ID, a number that orders the hooks of all shards
+//! by their arrival. For each group, a shard publishes its *group head*: the rank of its oldest hook
+//! that is unfinished, or whose result is not synced. The shard with the lowest head gets the group's
+//! *turn*, the right to deliver. The whole protocol is in
+//! `docs/internals/decisions/0013-shards-take-turns-in-an-ordered-group.md`.
 //!
-//! 1. If it is replayed, the other shards' parts of the replay must have passed its ID.
-//! 2. The other shards must have read all their earlier hooks, which could be of the same group.
+//! The sink's [`Sequence`] keeps this shard's rows of each group in a *chain*, or in a *burst* while
+//! `debounce` delays them. When a row is first in its chain, the caller *offers* it, that is, asks for
+//! the turn. The row then waits for three things, in this order:
+//!
+//! 1. If it is replayed, the other shards, which each run a part of the replay, must have passed its
+//!    ID.
+//! 2. The other shards must have read all their earlier hooks. A hook's group is unknown until it is
+//!    read, so it could be this one.
 //! 3. It must get the group's turn.
 //!
 //! Invariant: a group head stays published until the result of its hook is synced. Otherwise this
@@ -20,7 +27,7 @@
 //! 3. The power fails. A's result is lost, so A is delivered again, after B.
 //!
 //! It does no I/O and reads no clock. Each ordered sink has one [`SharedOrder`] per shard, on the
-//! shard's core.
+//! shard's core. The published heads are in a table that all cores share.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,9 +37,9 @@ use ankusa_wal::{Seq, ShardId, mutations};
 use super::sequence::{Change, Key, Sequence};
 use crate::routing::order::{CAUGHT_UP, GroupHead, NodeOrder, Rank, Seat, Token, Turn};
 
-/// A resent hook has a mark by which it is recognized after a restart. At most this many rows get a
-/// late stamp for that reason. The number is below the limit on chains, or two shards at that limit
-/// could wait for each other.
+/// A resent hook has a mark by which it is recognized after a restart. It then gets a new stamp, which
+/// puts it last in its group. At most this many rows have such a stamp for that reason. The number is
+/// below the limit on chains, or two shards at that limit could wait for each other.
 const MARKED_MAX: usize = 10_000;
 
 /// The shard's rows of the sink.
@@ -43,8 +50,8 @@ pub(crate) struct Local<'a> {
     pub(crate) stamp_of: &'a dyn Fn(Seq) -> Option<u64>,
 }
 
-/// The place of a row that was stored long after it got its ID, such as a resent hook. It goes last
-/// in its group.
+/// The place of a *late* row, which was stored long after it got its ID, such as a resent hook. It goes
+/// last in its group.
 #[derive(Clone, Copy)]
 pub(crate) struct Late {
     /// The stamp that ranks the row in place of that in its ID.
@@ -81,9 +88,10 @@ pub(crate) struct SharedOrder {
     groups: BTreeMap<Key, Group>,
     /// The offered rows that do not have the turn yet.
     offered: BTreeSet<Seq>,
-    /// Those in the first wait: by replay ID, and then by the stamps of their IDs.
+    /// Those that wait for the other shards' parts of a replay: by replay ID, and then by the stamps of
+    /// their IDs.
     before_replay: BTreeMap<u64, BTreeSet<(u64, Seq)>>,
-    /// Those in the second wait, by the stamps of their ranks.
+    /// Those that wait for the other shards to read their earlier hooks, by the stamps of their ranks.
     before_reading: BTreeSet<(u64, Seq)>,
     /// The groups that must be looked at again, because their head or their turn may have changed.
     touched: VecDeque<Key>,
@@ -91,7 +99,8 @@ pub(crate) struct SharedOrder {
     /// The stamp of each ordinary row that directly follows a late one. It limits the rank of the
     /// late rows before it.
     after_late: BTreeMap<Seq, u64>,
-    /// The highest seq whose hook has been read, and below, the highest stamp among those hooks.
+    /// The highest seq whose hook has been read. `highest_stamp` is the highest stamp among those
+    /// hooks.
     last_placed: Seq,
     highest_stamp: u64,
     /// The groups whose results the next sync covers.
@@ -401,7 +410,7 @@ impl SharedOrder {
         true
     }
 
-    /// Moves rows from the first wait to the second.
+    /// Lets the rows go on whose IDs the other shards' parts of their replay have passed.
     fn pass_replays(&mut self, local: Local<'_>, now_ms: u64, budget: usize) {
         for (replay, mut rows) in std::mem::take(&mut self.before_replay) {
             let reached = self.node.replays.reached_beside(replay, self.shard, now_ms);
@@ -413,7 +422,7 @@ impl SharedOrder {
         }
     }
 
-    /// Moves rows from the second wait to the third.
+    /// Lets a row wait for its turn once the other shards have read all hooks that rank before it.
     fn pass_reading(&mut self, local: Local<'_>, budget: usize) {
         if self.before_reading.is_empty() {
             return;

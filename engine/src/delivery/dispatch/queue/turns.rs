@@ -1,6 +1,8 @@
 //! A queue of rows in which the groups take turns, so that one busy group does not delay the
 //! others.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! A group is the hooks with the same value of `group_by`. Each group is hashed into a *bucket*,
 //! which is first in, first out. After each row, the next bucket has its turn. Two groups in one
 //! bucket share their turns. That affects only fairness: `debounce` and `ordered` compare the full

@@ -1,5 +1,7 @@
 //! A hierarchical timer wheel for rows that are due later.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! There are six levels of 512 slots, and a slot of level `l` is `16 ms · 8^l` wide. A row goes to the lowest
 //! level that reaches its due time, into the first slot that expires at or after that time. Rows never move
 //! between levels, so the wheel does not store due times and a waiting row costs only its link.

@@ -1,8 +1,8 @@
 //! The retry delay and attempt limit of failed deliveries.
 //!
-//! After the n-th failed attempt, the delay is `min(max, base · 2^(n−1))` times a random factor in [0.5,
-//! 1.0]. It is never shorter than the sink's `Retry-After`, which is honoured up to one hour. The functions
-//! are pure.
+//! After the n-th failed attempt, the delay is `min(max, base · 2^(n−1))` times a random factor in
+//! [0.5, 1.0]. It is never shorter than the sink's `Retry-After`, which is honoured up to one hour. The
+//! functions are pure, so any thread may call them.
 
 pub use crate::delivery::dispatch::outcome::RETRY_AFTER_MS_MAX;
 use crate::platform::backoff::Backoff;
@@ -14,7 +14,7 @@ pub struct RetryPolicy {
     pub base_ms: u64,
     /// Longest delay, milliseconds.
     pub max_ms: u64,
-    /// Attempts before a row becomes a dead letter.
+    /// Attempts before a delivery becomes a dead letter.
     pub attempts_max: u32,
     /// Whether to pick the delay at random between half of its value and its full value.
     pub jitter: bool,

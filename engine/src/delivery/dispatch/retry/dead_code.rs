@@ -8,7 +8,8 @@
 //! | 136 to 255 | `attempts_exhausted`, plus the index of the failure |
 //!
 //! [`AttemptCause::WITHOUT_STATUS`] and [`STATUSES`] define the indexes. They are part of the storage
-//! format, so a byte must never change its meaning.
+//! format, so a byte must never change its meaning. The functions are pure, so any thread may call
+//! them.
 
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -1,4 +1,9 @@
-//! Decides what becomes of a hook whose attempt has failed. It does no I/O and reads no clock.
+//! Decides what becomes of a hook whose attempt has failed. It has no state, does no I/O and reads no
+//! clock. The shard's core calls it.
+//!
+//! The *pacer* slows a sink down when its consumer is overloaded. An *early* attempt comes before the
+//! hook's delay is over, because the sink seems to be back. An *added try* is a hook that a breaker
+//! sends during its first open period, to test the sink.
 //!
 //! Normally a failure uses one of the hook's attempts and doubles its delay, and the last failure
 //! makes it a dead letter. The exceptions, which [`Reason`] lists, protect a good hook from a
@@ -20,7 +25,8 @@ use crate::delivery::dispatch::pace::Diagnosis;
 /// After its first quick retries, a hook that an adopted handler rejects waits this many times
 /// `retry.max_ms`, but at most an hour.
 const SLOW_RETRY_FACTOR: u64 = 12;
-/// The longest delay after an overload response without `Retry-After`. The pacer adds its own.
+/// The longest delay after an overload response without `Retry-After`. The pacer may delay the retry
+/// further.
 const OVERLOAD_DELAY_MS_MAX: u64 = 1_000;
 
 /// Everything apart from the failure on which the verdict depends.
@@ -59,7 +65,8 @@ pub(crate) struct Circumstances {
 
 pub(crate) struct Decided {
     pub(crate) verdict: Verdict,
-    /// Only `outage_ms` keeps the hook from becoming a dead letter.
+    /// The hook has used all its attempts, and is no dead letter only because the sink's `outage_ms`
+    /// has not passed.
     pub(crate) is_suspended: bool,
 }
 
@@ -115,9 +122,9 @@ pub(crate) fn decide(failure: FailedAttempt, of: &Circumstances) -> Decided {
             delay_ms: of.retry.delay_ms(used, of.random),
         },
     };
-    // An early attempt is normally free. After a 500, the hook is probably at fault, so the attempt
-    // counts and the hook moves on to longer delays. It is still free if the hook has few attempts
-    // left.
+    // An early attempt normally does not count toward `max_attempts`. After a 500, the hook is probably
+    // at fault, so the attempt counts and the hook moves on to longer delays. Even then it does not
+    // count in the second half of the hook's attempts.
     let is_free = of.is_early
         && (failure.meaning.blame != Blame::Error || is_scarce(of.attempt, of.retry.attempts_max));
     // After an added try, the hook is due again no later than the breaker would have released it
@@ -163,9 +170,9 @@ fn usual_retry(failure: FailedAttempt, of: &Circumstances) -> Retry {
         .pause_ms()
         .filter(|ms| *ms > 0)
         .unwrap_or(backoff_ms);
-    // A short `Retry-After` must not use up the attempts sooner than the backoff would. If it asks
-    // for one second when the backoff is ten, the attempt counts with a probability of one in ten.
-    // That needs no state per row.
+    // A short `Retry-After` must not use up the attempts sooner than the backoff would. If it asks for
+    // one second when the backoff is ten, the attempt counts with a probability of one in ten. That
+    // needs no state per hook.
     let counts = of.attempt == 1 || of.random % backoff_ms < delay_ms;
     Retry {
         attempts: of.attempt - u32::from(!counts),

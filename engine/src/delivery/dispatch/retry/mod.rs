@@ -1,9 +1,12 @@
 //! Decides what becomes of a row after a failed attempt: when it is retried, or why it is a dead
 //! letter.
 //!
-//! `decide` makes that decision, from the delays in `backoff`, and returns it as a `verdict`.
-//! `outage` brings retries forward when a sink is back. `dead_code` has the stored form of a dead
-//! letter's reason. None of them does I/O or reads a clock.
+//! A *row* is the delivery of one hook to one sink.
+//!
+//! `decide` makes that decision, from the delays in `backoff`, and returns it as a `verdict`. `outage`
+//! brings retries forward when a sink is back. `dead_code` has the stored form of a dead letter's
+//! reason. None of them does I/O or reads a clock. Only `outage` has state, which belongs to one shard
+//! and is used on its core.
 
 pub mod backoff;
 pub(crate) mod dead_code;

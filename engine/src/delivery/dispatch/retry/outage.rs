@@ -1,5 +1,7 @@
 //! Decides which failed rows need not wait for their next retry, because their sink is back.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
 //! The node sends a handler no health checks, because many handlers would run their code for them.
 //! Only two signs therefore show the end of an outage:
 //!
@@ -16,7 +18,7 @@
 //! 2. The handler restarts, and accepts a hook. That looks like the end of an outage.
 //! 3. The hook is retried at once, and crashes the handler again.
 //!
-//! Each lane has one [`Outage`]. It does no I/O and reads no clock.
+//! Each lane has one [`Outage`], which does no I/O and reads no clock.
 //!
 //! Each shard has its own state, and uses it only on its core.
 
@@ -36,12 +38,13 @@ const EARLY_FAILURES_MAX: u8 = 3;
 /// The signs for which a failed row waits.
 #[derive(Default, PartialEq, Eq)]
 struct Waiting {
-    /// A successful probe releases the row.
+    /// A successful probe *releases* the row, that is, ends its delay.
     for_connection: bool,
     /// Set if the row has failed in the current run. The value says whether the end of the run
     /// releases it.
     in_run: Option<bool>,
-    /// Only `outage_ms` keeps the row from becoming a dead letter, so any success releases it.
+    /// The row has used all its attempts, and is no dead letter only because the sink's `outage_ms` has
+    /// not passed. Any success makes it due.
     is_suspended: bool,
 }
 
@@ -53,16 +56,17 @@ struct EarlyRetries {
     failures: u8,
     /// The row has been released, so its next attempt is early.
     is_pending: bool,
-    /// An early attempt has failed, although another hook had succeeded since the attempt before
-    /// it. The hook is then probably at fault, and has run once more than `max_attempts` allows.
+    /// An early attempt has failed, although another hook had succeeded since the attempt before it.
+    /// The hook is then probably at fault, and has been sent once more than `max_attempts` allows.
     has_extra_run: bool,
-    /// The row has failed in a long outage. It may then have more than one extra run, because its
-    /// delay is long, and a handler can fail again while it is starting.
+    /// The row has failed in a long outage. It may then be sent more than once beyond `max_attempts`,
+    /// because its delay is long, and a handler can fail again while it is starting.
     has_seen_outage: bool,
 }
 
 impl EarlyRetries {
-    /// Whether the row has had the one extra run that a suspect hook gets.
+    /// Whether the row has had the one attempt beyond `max_attempts` that a hook gets if it may be at
+    /// fault.
     fn is_spent(&self) -> bool {
         self.has_extra_run && !self.has_seen_outage
     }
@@ -80,7 +84,7 @@ pub(crate) struct Timing {
 /// The state of one sink on one shard.
 #[derive(Default)]
 pub(crate) struct Outage {
-    /// Whether the driver runs a task that watches this outage.
+    /// Whether the dispatcher runs a task that watches this outage.
     pub(crate) has_task: bool,
     /// How the sink is being probed.
     pub(crate) probe: Probe,
@@ -88,7 +92,7 @@ pub(crate) struct Outage {
     run: Run,
     waiting: BTreeMap<RowId, Waiting>,
     early: BTreeMap<RowId, EarlyRetries>,
-    /// The rows whose outage is over. The driver takes them at once.
+    /// The rows whose outage is over. The dispatcher takes them at once, and makes them due.
     pub(crate) recovered: BTreeSet<RowId>,
 }
 

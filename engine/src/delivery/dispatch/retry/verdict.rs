@@ -1,7 +1,10 @@
 //! The result of the decision after an attempt, and the options of a sink that affect it.
 //!
-//! A [`Verdict`] is the next state of a row, which the driver must store. `decide` chooses it. The
-//! codes of [`DeadReason`] are part of the storage format, and must not change.
+//! A *row* is the delivery of one hook to one sink.
+//!
+//! A [`Verdict`] is the next state of a row, which the dispatcher must store. `decide` chooses it. The
+//! codes of [`DeadReason`] are part of the storage format, and must not change. These are plain values,
+//! which any thread may use.
 
 use crate::config::handler::HandlerRules;
 use crate::delivery::dispatch::health::added_tries::FIRST_TRY_MS;
@@ -27,12 +30,14 @@ pub(crate) struct RetryOptions {
 }
 
 impl RetryOptions {
-    /// Whether hooks are tried early to find the end of an outage, and retried early after it.
+    /// Whether hooks may be tried before their delay is over, to find the end of an outage and after
+    /// it.
     pub(crate) fn recovers_early(&self) -> bool {
         self.is_probed && self.handler.is_adopted
     }
 
-    /// How this sink is probed after a failure. `usual` is what the table of failures says.
+    /// How this sink is *probed* after a failure, that is, tested with connections that send no
+    /// request. `usual` is what the table in `outcome::meaning` says for that failure.
     pub(crate) fn probe(&self, usual: Probe) -> Probe {
         match usual {
             _ if !self.is_probed => Probe::No,

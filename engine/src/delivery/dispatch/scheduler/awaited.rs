@@ -1,10 +1,13 @@
 //! Gives priority to *awaited* rows, whose provider's request waits for the consumer's answer.
 //!
-//! Such a row goes ahead of its sink's backlog. It obeys what the operator and the consumer have
-//! asked for: a pause, `Retry-After`, `rate` and a fixed `concurrency`. It passes the limits that
-//! the node has only estimated: the breaker, the adaptive rate and `concurrency: auto`. Without the
-//! node, the provider would have sent the request to the consumer directly. A decision cannot be
-//! made later, so it also passes `Retry-After`.
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
+//! An awaited row goes ahead of its sink's backlog. It obeys what the operator and the consumer have
+//! asked for: a pause, `Retry-After`, `rate` and a fixed `concurrency`. It passes the limits that the
+//! node has only estimated: the breaker, the rate that was lowered after overload, and
+//! `concurrency: auto` up to its highest possible value. Without the node, the provider would have sent
+//! the request to the consumer directly. A decision cannot be made later, so it also passes
+//! `Retry-After`.
 //!
 //! Runs on the shard's core.
 
@@ -43,9 +46,9 @@ impl Scheduler {
 
     /// Adapts `concurrency: auto` to a decision that has `used` this part of its time, from 0 to 1.
     ///
-    /// A slow decision may be waiting behind the backlog's attempts, in the consumer's own queue.
-    /// The limit is then halved, and fast decisions raise it again. That helps only if the backlog
-    /// has attempts in flight, that is, if there are more attempts than the `awaited` requests.
+    /// A slow decision may be waiting behind the backlog's attempts, in the consumer's own queue. The
+    /// limit is then halved, and fast decisions raise it again. Halving helps, and is done, only if the
+    /// backlog has attempts in flight, that is, if there are more attempts than the `awaited` requests.
     pub(crate) fn note_decision_time(
         &mut self,
         sink: SinkNo,

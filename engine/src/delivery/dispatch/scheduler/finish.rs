@@ -1,8 +1,12 @@
 //! Ends an attempt: tells the pacer, the sink's records and the breaker, and schedules the retry.
 //!
-//! The order matters. The pacer comes first, because a failure that it diagnoses as overload
-//! neither uses an attempt nor opens the breaker. The verdict comes before the breaker, because it
-//! depends on whether the sink was failing during the attempt.
+//! A *row* is the delivery of one hook to one sink. The *pacer* slows a sink down when its consumer is
+//! overloaded. The *verdict* says whether the row is delivered, is retried or becomes a dead letter.
+//! The sink's *records* are the recent failures that `status` and the verdict use.
+//!
+//! The order of these steps matters. The pacer comes first, because a failure that it diagnoses as
+//! overload neither uses an attempt nor opens the breaker. The verdict comes before the breaker,
+//! because it depends on whether the sink was failing during the attempt.
 //!
 //! Invariant: each [`Start`] is consumed by exactly one method of this file, which frees its place
 //! in every limit. The row is then either scheduled again or has left the scheduler. Runs on the
@@ -187,8 +191,8 @@ impl Scheduler {
         let is_unseen = result
             .failure()
             .is_some_and(|failure| !failure.meaning.was_seen);
-        // The open breaker has sent this decision as one of its added tries, which use no attempt.
-        // The handler has not seen the decision, so it can safely be sent again.
+        // The breaker has sent this decision during its first open period, to test the sink. Such a try
+        // uses no attempt. The handler has not seen the decision, so it can safely be sent again.
         if no_retry == NoRetry::Decision && is_unseen && start.ticket.held_until_ms.is_some() {
             return self.finish_undelivered(start, result, now_ms, 0);
         }
@@ -226,8 +230,8 @@ impl Scheduler {
         }
     }
 
-    /// Ends an attempt whose row id no longer belongs to its hook. Frees its capacity and updates the sink's
-    /// breaker, but decides nothing about the row.
+    /// Ends an attempt whose row must not be scheduled again, for example because its hook was erased.
+    /// Frees its capacity and updates the sink's breaker, but decides nothing about the row.
     pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
         self.let_go_attempt(start, outcome.into(), now_ms);
     }
@@ -238,8 +242,8 @@ impl Scheduler {
         self.end_attempt(start, Attempted::of(outcome).for_sink(handler), now_ms);
     }
 
-    /// Ends an attempt whose row leaves the scheduler, and tells the pacer and the breaker
-    /// `for_sink`.
+    /// Ends an attempt whose row leaves the scheduler. `for_sink` is what the pacer and the breaker
+    /// learn from it.
     pub(crate) fn end_attempt(&mut self, start: Start, for_sink: ForSink, now_ms: u64) {
         let sink = start.sink;
         self.sync(sink, now_ms);

@@ -1,12 +1,16 @@
 //! Keeps the scheduler in step with the lanes' gates, and lets a sink's waiting rows be retried at
 //! once.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard. A
+//! *slice* is the limited amount of work that a task does before it lets other tasks run.
+//!
 //! A lane's [`Gate`] has its breaker and its `Retry-After` pause. Attempts, the passing of time and
 //! other shards all change it.
 //!
 //! Invariant: the result of an attempt, a timer and the news from other shards reach a gate only
 //! through [`Scheduler::change_gate`]. That sets the timer for the end of a wait, and puts the lane
-//! back into the rotation. A lane would otherwise stay stopped. Runs on the shard's core.
+//! back among those that take turns to start rows. A lane would otherwise stay stopped. Runs on the
+//! shard's core.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -20,8 +24,9 @@ use crate::delivery::dispatch::health::gate::Gate;
 use crate::delivery::dispatch::health::results::Symptoms;
 use crate::delivery::dispatch::health::shared::SinkHealth;
 
-/// The rows that [`Scheduler::make_due`] has yet to move. A timer wheel cannot be searched by sink,
-/// so the scheduler starts a new wheel, and empties the old one a slice at a time.
+/// The rows that [`Scheduler::make_due`] has yet to move. Rows wait for their due time in a timer
+/// wheel, which cannot be searched by sink, so the scheduler starts a new wheel, and empties the old
+/// one a slice at a time.
 #[derive(Default)]
 pub(super) struct Expedited {
     /// Replaced wheels that still have rows.
@@ -78,8 +83,7 @@ impl Scheduler {
             let old = std::mem::replace(&mut self.wheel, Wheel::new(now_ms));
             self.wheel.id = old.id;
             self.expedited.wheels.push(old);
-            // A row's place names its wheel by this ID, so the new wheel needs one that no other
-            // has.
+            // A waiting row records its wheel by this ID, so the new wheel needs one that no other has.
             while self
                 .expedited
                 .wheels
@@ -183,7 +187,8 @@ impl Scheduler {
     /// Resets the lane's gate, and connects it to `health`.
     fn attach(&mut self, sink: SinkNo, health: Arc<SinkHealth>) {
         self.change_gate(sink, self.now_ms, |gate, _| gate.attach(health));
-        // No delivery has shown that the sink works, so the breaker may hold these rows again.
+        // No delivery has shown that the sink works, so the breaker may again hold back the rows that
+        // have waited through an earlier open period.
         self.lanes.get_mut(sink).ready.clear_overdue();
     }
 }

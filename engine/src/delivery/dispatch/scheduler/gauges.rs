@@ -1,7 +1,10 @@
 //! The gauges of dispatch that describe a whole core, such as its waiting rows and dead letters.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! For each sample, the core takes the [`Gauges`] of each of its shards, adds them, and writes the
-//! result to its metrics. Counts are summed, and ages take the highest value.
+//! result to its metrics. Counts are summed. Ages and the number of paused sinks take the highest
+//! value. Runs on that core.
 
 use super::Counts;
 use crate::platform::metrics::{CoreMetrics, Metric};

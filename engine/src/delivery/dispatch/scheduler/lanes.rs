@@ -1,5 +1,7 @@
 //! Shares a shard's attempts fairly between tenants, and between the sinks of a tenant.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! A *lane* is the queue of one sink on this shard, and belongs to one tenant. The algorithm is
 //! deficit round robin on two levels. The tenants take turns in one *ring*, and the lanes of each
 //! tenant in another. A turn grants a fixed credit of bytes, and lasts until rows have used it up.
@@ -33,7 +35,7 @@ pub(crate) const QUANTUM: i64 = 256 * 1024;
 /// The fixed cost of a row, added to its size.
 pub(crate) const ROW_COST: i64 = 4096;
 
-/// The number of a tenant on this core. The caller assigns the numbers without gaps.
+/// The number of a tenant on this shard. The caller assigns the numbers without gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TenantNo(pub u32);
 
@@ -68,7 +70,7 @@ pub enum LaneState {
     Gone,
 }
 
-/// The deliveries in flight for a lane, a tenant or the core.
+/// The deliveries in flight for a lane, a tenant or the shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     /// The number of rows.
@@ -172,8 +174,8 @@ impl Lane {
         }
     }
 
-    /// The pacer's limit on the sink's attempts in flight, on all shards. The hook that a half-open
-    /// breaker tries may exceed it.
+    /// The limit that the node has set after signs of overload on the sink's attempts in flight, on all
+    /// shards. The hook that a half-open breaker tries may exceed it.
     pub(crate) fn window(&self) -> u32 {
         let window = self.gate.health.pacer.window();
         let window = window.filter(|_| self.gate.state() != BreakerState::HalfOpen);
@@ -191,8 +193,8 @@ impl Lane {
         config
     }
 
-    /// The limit on the sink's attempts. Sinks with the same origin share one automatic limit, so
-    /// this is what the others leave of it.
+    /// The limit on the sink's attempts. Sinks with the same scheme, host and port share one automatic
+    /// limit, so this is what the others leave of it.
     pub(crate) fn concurrency(&self, config: LaneConfig) -> u32 {
         let limit = self.in_force(config).concurrency;
         self.pace
@@ -212,8 +214,8 @@ impl Lane {
         self.ready.count() > 0 && self.next_queue().is_some()
     }
 
-    /// The queue whose first row may start now. Decisions go first, then other awaited rows, and
-    /// then the backlog.
+    /// The queue whose first row may start now. Decisions go first, then the other rows for which a
+    /// provider's request waits, and then the backlog.
     pub(crate) fn next_queue(&self) -> Option<usize> {
         let config = match self.state {
             LaneState::Unknown => return None,
@@ -223,7 +225,8 @@ impl Lane {
         if config.paused || self.full || self.pace.waiting == Waiting::All {
             return None;
         }
-        // The breaker does not hold awaited rows, because the consumer may have recovered since the last probe.
+        // The breaker does not hold awaited rows, because the consumer may have recovered since the
+        // breaker last tried a hook.
         let has_room = self.pace.auto.is_some() || self.inflight.rows < config.concurrency;
         if has_room && self.ready.head(DECISIONS).is_some() {
             return Some(DECISIONS);
@@ -273,7 +276,7 @@ impl Tenant {
     }
 }
 
-/// Every lane and tenant of the core, and the two rings.
+/// Every lane and tenant of the shard, and their rings.
 #[derive(Default)]
 pub(crate) struct Lanes {
     lanes: Vec<Lane>,
@@ -320,8 +323,8 @@ impl Lanes {
         &mut self.tenants[at]
     }
 
-    /// Whether the shard has several live lanes, and whether it has several live tenants. If so, no
-    /// single one may use the node's whole limit.
+    /// Whether the shard has several configured sinks, and whether they belong to several tenants. If
+    /// so, no single one may use the node's whole limit.
     pub(crate) fn is_shared(&self) -> (bool, bool) {
         (self.live_lanes_count > 1, self.live_tenants_count > 1)
     }

@@ -1,9 +1,12 @@
 //! Decides which delivery starts next. It does no I/O and reads no clock.
 //!
-//! The scheduler has the rows of one shard that wait only for their time or their turn. Such a row
-//! is in one of three places: on the timer wheel until it is due, *ready* in its sink's lane, or in
-//! flight. The scheduler also owns each lane's breaker and pace, and the limits on concurrent
-//! attempts.
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. A *lane* is the queue of one sink on one shard.
+//!
+//! The scheduler has the rows of one shard that wait only for their time or their turn. Such a row is
+//! in one of three places: on the timer wheel until it is due, *ready* in its sink's lane, or in
+//! flight. The scheduler also applies each sink's breaker, its *pace* (the limits on its rate), and the
+//! limits on concurrent attempts. Their state is shared with the other cores.
 //!
 //! The caller supplies monotonic time in milliseconds, and randomness. A row's sink, attempt count
 //! and size are looked up through [`Rows`], so a row costs 4 bytes here, and no copy can disagree
@@ -12,13 +15,16 @@
 //! Invariants:
 //!
 //! - A row is in one place at a time, and never in flight twice.
-//! - A row that is due in the store leaves the scheduler only when the caller takes it out.
+//! - A row that is due in the store leaves the scheduler only with the caller's knowledge: through
+//!   `remove`, the end of its attempt, or `Decision::SinkGone`.
 //! - A row starts only after the caller has reported it as durable.
-//! - A row never starts before its due time, except after `retry_now` or the end of an outage.
-//! - A row never starts while its sink is paused, or its breaker or its pace blocks it. `awaited`
-//!   has the exceptions.
+//! - A row never starts before its due time, except after `retry_now` or the end of an outage, or if
+//!   that time is so far ahead that the clock must have been wrong.
+//! - A row never starts while its sink is paused, or while its breaker or its pace blocks it. A row for
+//!   which a provider's request waits may pass the breaker and the estimated limits; see `awaited`.
 //!
-//! The scheduler stores nothing: the caller writes each verdict. Runs on the shard's core.
+//! The scheduler stores nothing: the caller writes the result of each attempt to the store. Runs on the
+//! shard's core.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -71,7 +77,7 @@ pub trait Rows {
     }
 }
 
-/// The delivery limits of one core.
+/// The delivery limits of one shard or, if the schedulers share their limits, of all shards together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Limit on rows in flight.
@@ -148,7 +154,7 @@ pub enum Decision {
 /// Counts of rows and sinks, for gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Rows that are due and not in flight, including held ones.
+    /// Rows that are due and not in flight, including those in `held_count`.
     pub ready_count: u32,
     /// Rows waiting for their due time.
     pub scheduled_count: u32,
@@ -171,8 +177,8 @@ pub struct Scheduler {
     inflight: Load,
     ready_count: u32,
     /// The times at which a lane may start rows again, each with its sink number: the end of a
-    /// breaker's open period, of a `Retry-After` pause or of a wait for the pace. An entry that is
-    /// no longer needed only causes a needless look.
+    /// breaker's open period, of a `Retry-After` pause or of a wait for the pace. An entry that is no
+    /// longer needed only makes the scheduler check that lane once more.
     reopenings: BinaryHeap<Reverse<(u64, u16)>>,
     /// [`Scheduler::next`] has added to `reopenings`, so the caller must set its timer again.
     has_new_timer: bool,
@@ -427,7 +433,8 @@ impl Scheduler {
         counts
     }
 
-    /// The first row of each queue of each lane. A lane's longest-waiting row is among them.
+    /// The first row of each queue of each lane, whose rows are queued by their number of failed
+    /// attempts. A lane's longest-waiting row is among them.
     pub fn heads(&self) -> impl Iterator<Item = (SinkNo, RowId)> {
         self.lanes
             .iter()
@@ -566,8 +573,9 @@ impl Scheduler {
         }
     }
 
-    /// Returns the byte limit of a sink, and the row and byte limits of a tenant. They keep one
-    /// slow sink or busy tenant from filling the window, and apply only if there are others.
+    /// Returns the byte limit of a sink, and the row and byte limits of a tenant. They keep one slow
+    /// sink or busy tenant from using the whole limit on attempts in flight, and apply only if there
+    /// are others.
     fn isolation_limits(&self) -> (u64, (u32, u64)) {
         let (rows, bytes) = (self.limits.inflight_max, self.limits.inflight_bytes_max);
         let (other_lanes, other_tenants) = self.lanes.is_shared();

@@ -1,12 +1,15 @@
-//! Applies the pace of each sink to its lane on this shard.
+//! Applies the *pace* of each sink to its lane on this shard. The pace is the configured `rate`, and
+//! the limits that the node sets after *refusals*, which are failures that may mean overload, such as
+//! 429, 503 and timeouts.
+//!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
 //!
 //! The sink's [`Pacer`](crate::delivery::dispatch::pace::Pacer) decides for all shards when an
 //! attempt may start, and learns from each result. A delivery asks it last, after it has reserved
 //! its place in every limit on concurrent attempts.
 //!
-//! Invariant: a delivery that must wait for the pace keeps none of those places, because other
-//! sinks could use them. Its lane leaves the rotation until a timer fires or one of its attempts
-//! ends.
+//! Invariant: a delivery that must wait for the pace keeps none of those places, because other sinks
+//! could use them. Its lane gets no turn until a timer fires or one of its attempts ends.
 //!
 //! A *ramp* starts a sink at a low rate that each success raises, so that a backlog does not hit
 //! the consumer at full speed. Runs on the shard's core.
@@ -40,7 +43,8 @@ pub(crate) const RAMP_BACKLOG_MIN: u32 = 4;
 /// that would slow down its normal traffic.
 const RAMP_BUSY_RATE: f64 = 20.0;
 
-/// A backlog that has not moved for this long is stalled. It exceeds the default timeout of an attempt.
+/// A lane counts as stalled if it has had ready rows for this long, and has started none of them in
+/// that time. It exceeds the default timeout of an attempt.
 const STALL_MS: u64 = 40_000;
 
 /// Which rows of a lane wait for the pacer.
@@ -71,7 +75,7 @@ pub(crate) struct LanePace {
     growth: Growth,
     /// The replay whose row was seen last. Only the first row of a replay starts a ramp.
     last_replay: Option<ReplayId>,
-    /// Set for a pull sink.
+    /// Set for a pull sink: the number of messages for which its consumers are waiting.
     pub(super) demand: Option<Arc<Demand>>,
 }
 
@@ -127,9 +131,9 @@ impl Scheduler {
         lane.pace.waiting = Waiting::None;
     }
 
-    /// Sets whether the sink has `concurrency: auto`. Its configured concurrency is then only the
-    /// first limit. `shared` is its part of the limit of its origin, if it shares that with other
-    /// sinks. The attempts in flight move from the old limit to the new one.
+    /// Sets whether the sink has `concurrency: auto`. Its configured concurrency is then only the first
+    /// limit. `shared` is its part of the limit that it shares with the other sinks of the same scheme,
+    /// host and port, if it does. The attempts in flight move from the old limit to the new one.
     pub(crate) fn set_auto_concurrency(
         &mut self,
         sink: SinkNo,
@@ -263,8 +267,9 @@ impl Scheduler {
             inflight.max(lane.inflight.rows)
         };
         let mut finding = Finding::default();
-        // A hook that keeps failing is probably bad itself, and an open breaker's added tries go to
-        // a sink that is known to fail. Neither says anything about the consumer's load.
+        // A hook that keeps failing is probably bad itself, and the hooks that a breaker tries during
+        // its first open period go to a sink that is known to fail. Neither says anything about the
+        // consumer's load.
         let shows_load = start.attempt <= 2 && start.ticket.held_until_ms.is_none();
         let has_failed = matches!(result.pace, ForPace::Failed(_)) && shows_load;
         if let Some(auto) = &pace.auto

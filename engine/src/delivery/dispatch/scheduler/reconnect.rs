@@ -1,11 +1,15 @@
 //! Ends the retry delays that an outage has caused, once the sink is back.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard. A
+//! *sign of recovery* is a successful *probe*, which is a connection without a request, or a hook that
+//! an adopted handler accepts after several have failed.
+//!
 //! Each lane has an `Outage`, which decides which of its failed rows wait for a sign of recovery,
 //! and which rows a sign releases. This file feeds it the results of attempts and probes, and moves
 //! the released rows from the timer wheel into the lane.
 //!
-//! Invariant: at most one task of the driver watches a lane, and one does so while anything waits
-//! for a sign. Runs on the shard's core.
+//! Invariant: at most one task watches a lane for such a sign, and one does so while a row or the
+//! breaker waits for it. Runs on the shard's core.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +74,7 @@ impl Scheduler {
     }
 
     /// Records the result of a probe. If it shows the end of an outage, the breaker of every shard
-    /// tries a hook at once. Only a delivery closes the breaker.
+    /// tries a hook at once. The probe itself does not close the breaker.
     pub(crate) fn note_probe(&mut self, sink: SinkNo, has_connected: bool, now_ms: u64) {
         let lane = self.lanes.get_mut(sink);
         if lane.outage.note_probe(has_connected) {
@@ -124,8 +128,8 @@ impl Scheduler {
         held.into_iter().chain(recovered).collect()
     }
 
-    /// Makes the rows ready. They all join one queue, whatever their number of attempts, so that
-    /// they start in this order.
+    /// Makes the rows ready. A lane normally queues rows by their number of failed attempts, but these
+    /// all join one queue, so that they start in this order.
     pub(crate) fn end_delays(&mut self, sink: SinkNo, delayed: &[RowId], rows: &impl Rows) {
         for &row in delayed {
             let removed = self.remove(&[(row, sink)]);

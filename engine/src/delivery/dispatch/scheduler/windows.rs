@@ -1,8 +1,8 @@
 //! Applies the limits on concurrent deliveries to all shards together.
 //!
-//! Each limit, or *window*, is a budget that the shards share. A shard draws on a budget through a
-//! [`FairLease`], which is unrelated to the leases of pull sinks. If a budget is used up, the
-//! shard's reservation waits in line, and a signal reports when it is granted.
+//! Each limit, or *window*, is a budget that all cores share. A shard draws on a budget through a
+//! [`FairLease`], which is unrelated to the leases of pull sinks. If a budget is used up, the shard's
+//! reservation waits in line, and a signal reports when it is granted.
 //!
 //! A delivery reserves its budgets in this order: that for its sink's retries if it is one, its
 //! sink's, its tenant's and the node's. It keeps the earlier reservations while it waits for a
@@ -30,7 +30,7 @@ struct SinkLeases {
     attempts: FairLease,
 }
 
-/// One shard's leases of the node's delivery budgets.
+/// One shard's handles (`FairLease`) on the node's delivery budgets.
 pub(super) struct Windows {
     budgets: Arc<Budgets>,
     /// Raised when a waiting reservation is granted.
@@ -43,12 +43,12 @@ pub(super) struct Windows {
 }
 
 impl Windows {
-    /// Drops the leases of a sink whose number will be reused.
+    /// Drops the budget handles of a sink whose number will be reused.
     pub(super) fn forget(&mut self, sink: SinkNo) {
         self.sinks.remove(&sink);
     }
 
-    /// Calls `visit` with each lease that a delivery uses.
+    /// Calls `visit` with the handle of each budget that a delivery uses.
     pub(super) fn each(&mut self, sink: SinkNo, is_retry: bool, visit: impl Fn(&mut FairLease)) {
         let Some(leases) = self.sinks.get_mut(&sink) else {
             return;

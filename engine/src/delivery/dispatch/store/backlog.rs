@@ -1,9 +1,13 @@
 //! The dispatcher's interface to the store: it looks up rows, reads hooks and queues results.
 //!
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. The *store's queue* has the records that wait for
+//! a commit group, and that the index does not show yet.
+//!
 //! [`Backlog`] is the interface, and [`StoreBacklog`] implements it for a shard's [`Store`].
 //!
-//! Invariant: a row is offered for delivery only if its hook is durable. The store's index also
-//! shows hooks that are applied but not yet synced, and a failed sync would roll those back.
+//! Invariant: a row is returned as due only if its hook is durable. The store's index also shows hooks
+//! that are applied but not yet synced, and a failed sync would roll those back.
 //!
 //! A result is queued in the store, and written with a later commit group. The dispatcher normally
 //! does not wait for that sync, because a result that is lost in a crash only repeats the delivery.
@@ -83,7 +87,8 @@ pub trait Backlog: Rows {
     /// Whether the store's queue has room for the outcomes of attempts that start now.
     fn has_room(&self) -> bool;
 
-    /// Queues the outcome of an attempt.
+    /// Queues the outcome of an attempt. It is dropped if the queue is full, so check `has_room` before
+    /// the attempt.
     fn write(&self, delivery: Delivery);
 
     /// Like `write`, and returns false if the queue is full. Not offered to other programs.
@@ -101,12 +106,13 @@ pub trait Backlog: Rows {
     }
 }
 
-/// The [`Backlog`] of a shard's store. It notifies the committer of each queued record.
+/// The [`Backlog`] of a shard's store. It notifies the commit task of each queued record.
 pub struct StoreBacklog<D: Disk> {
     store: Store<D>,
     /// Tells the commit task that a record is queued.
     queued: Rc<dyn Fn()>,
-    /// The same for the record of a success, which may wait for the next commit group.
+    /// The same for the record of a successful delivery, which need not start a commit group of its
+    /// own.
     delivered: Rc<dyn Fn()>,
     sync: Option<Box<dyn Fn() -> LocalFuture<bool>>>,
     queued_max: usize,

@@ -1,5 +1,7 @@
 //! Tracks the rows that a replay made due, so that their deliveries carry the replay id.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! The map is in memory and has a size limit. After a restart, or beyond the limit, a row is still delivered,
 //! but without the id. Runs on the shard's core.
 

@@ -1,12 +1,15 @@
 //! The attempt counts of rows whose last failure is still in the store's queue.
 //!
+//! A *row* is the delivery of one hook to one sink. The *store's queue* has the records that wait for a
+//! commit group, and that the index does not show yet.
+//!
 //! A retry can be due before the store has applied the failure that caused it:
 //!
 //! 1. The first attempt fails, and the record "1 attempt" is queued.
 //! 2. The disk is slow, so the store's index still says "0 attempts" when the retry starts.
 //! 3. The retry would count as the first attempt again, and the row could exceed `max_attempts`.
 //!
-//! The backlog therefore takes a row's count from here if there is one. Runs on the shard's core.
+//! `StoreBacklog` therefore takes a row's count from here if there is one. Runs on the shard's core.
 
 use std::collections::VecDeque;
 

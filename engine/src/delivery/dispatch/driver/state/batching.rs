@@ -11,7 +11,8 @@
 const WAIT_MS: u64 = 10;
 /// A batch of this size starts at once. It stays below the default concurrency of a sink.
 const HOOKS_MAX: u32 = 16;
-/// If a hook has waited and no other has joined it, the wait saved nothing. No hook then waits for this long.
+/// If a hook has waited and no other has joined it, the wait saved nothing. Batching is then turned off
+/// for this long.
 const SUSPENSION_MS: u64 = 200;
 
 #[derive(Default)]

@@ -1,11 +1,15 @@
 //! The deliveries that an operator has cancelled, and that are not yet dead letters in the store.
 //!
-//! A cancellation takes effect late in two cases. A row that is in flight or leased must first finish
-//! its attempt, which may succeed. And a dead letter waits in the store's queue for a moment, during
-//! which the store still shows the row as due.
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. The *store's queue* has the records that wait for
+//! a commit group, and that the index does not show yet.
 //!
-//! Invariant: in that moment, the row counts as dead. Otherwise its group could schedule it again, or
-//! `debounce` could discard other hooks in its favour.
+//! A cancellation takes effect late in two cases. A row that is in flight, or leased to a consumer of a
+//! pull sink, must first finish its attempt, which may succeed. And a dead letter waits in the store's
+//! queue for a moment, during which the store still shows the row as due.
+//!
+//! Invariant: while its dead letter is in the store's queue, the row counts as dead. Otherwise its
+//! group could schedule it again, or `debounce` could discard other hooks in its favour.
 //!
 //! Runs on the shard's core.
 

@@ -1,4 +1,4 @@
-//! The components that hold the dispatcher's state.
+//! The components that hold the state of the dispatcher, the part of a shard that delivers its hooks.
 //!
 //! Each has private fields, and states in its header what must stay true. None of them calls the
 //! dispatcher, so the dispatcher can keep each in a `RefCell` and borrow it for a single call. All

@@ -3,8 +3,8 @@
 //! Invariants:
 //!
 //! - Stopping is final. A dispatcher that is told to start afterwards does not run.
-//! - No wake-up is lost. One that arrives while the task works stays set until the task begins its
-//!   next pass, so the task does not go to sleep in between.
+//! - No wake-up is lost. One that arrives while the task works stays set until the task begins its next
+//!   *pass*, one round of its loop, so the task does not go to sleep in between.
 //!
 //! Every hook reads this state, so it uses plain cells. Runs on the shard's core.
 

@@ -1,4 +1,5 @@
-//! The configuration that each sink of a shard has at the moment.
+//! The configuration that each sink of a shard has at the moment. The *table* is the configuration of
+//! all sinks, and a *plan* is the settings and the client that were built from it for one sink.
 //!
 //! A shard can have tens of thousands of sinks, and a reload may have to build each of them. A reload
 //! therefore only replaces the table, and marks every sink as *outdated*. The dispatcher then

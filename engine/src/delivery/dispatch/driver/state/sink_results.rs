@@ -1,7 +1,8 @@
-//! The recent results of each sink on one shard, as operators see them in `status` and the timeline.
+//! The recent results of each sink on one shard, as operators see them in `status` and in the
+//! *timeline*, which has counts for each minute.
 //!
-//! Invariant: a forgotten sink has no last failure and no counts. The store gives its number to
-//! another sink, which must not inherit them.
+//! Invariant: when a removed sink has no deliveries left, `forget` clears its last failure and its
+//! counts. The store gives its number to another sink, which must not inherit them.
 //!
 //! Runs on the shard's core.
 
@@ -64,7 +65,7 @@ impl SinkResults {
         std::mem::take(self.activity(sink))
     }
 
-    /// Forgets a removed sink that has no rows left.
+    /// Forgets a removed sink that has no deliveries left.
     pub(crate) fn forget(&mut self, sink: SinkNo) {
         self.last_failures.remove(&sink);
         *self.activity(sink) = Minute::default();

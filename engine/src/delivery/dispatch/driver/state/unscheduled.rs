@@ -1,11 +1,16 @@
 //! The rows that are due in the store, but that the dispatcher has not scheduled yet.
 //!
-//! The commit task and the replay jobs only report a row here, which is cheap. The dispatcher's task
-//! later takes the rows out, a slice at a time. It takes one item per call, because scheduling a row
-//! can configure its sink, and that can add rows here.
+//! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
+//! or a dead letter, even while it waits for a retry. A *slice* is the limited amount of work that a
+//! task does before it lets other tasks run. The *store's queue* has the records that wait for a commit
+//! group, and that the index does not show yet.
 //!
-//! Invariant: the startup scan skips every hook that was reported since the scan began. Otherwise
-//! this could happen:
+//! The commit task and the replay jobs only *report* a hook or a row, that is, add it here, which is
+//! cheap. The dispatcher's task later takes the rows out, a slice at a time. It takes one item per
+//! call, because scheduling a row can configure its sink, and that can add rows here.
+//!
+//! Invariant: the *startup scan*, which finds the due rows that were in the store already, skips every
+//! hook that was reported since the scan began. Otherwise this could happen:
 //!
 //! 1. Recovery stores hook 7 and reports it, before the scan has reached it.
 //! 2. The dispatcher delivers the hook, and puts the result into the store's queue.
@@ -56,7 +61,8 @@ impl SeqRange {
         }
     }
 
-    /// Only new hooks wait for their batch.
+    /// Whether these hooks may be scheduled now. New hooks wait a few milliseconds, so that they start
+    /// together as a *batch*. Others do not wait.
     fn is_due(&self, is_batch_due: bool) -> bool {
         is_batch_due || self.arrival != Arrival::New
     }
@@ -65,7 +71,8 @@ impl SeqRange {
 /// The rows that were waiting in their groups when a reload changed or removed the sink's `debounce` or `ordered`.
 struct UngroupedRows {
     sink: SinkNo,
-    /// An item of `None` is a step that has only freed memory.
+    /// The iterator also frees the memory of the groups, piece by piece. It yields `None` for a step
+    /// that has done only that.
     seqs: Box<dyn Iterator<Item = Option<Seq>>>,
 }
 
@@ -146,7 +153,8 @@ impl Unscheduled {
         }
     }
 
-    /// Adds a hook whose own report may have had no effect, because its row ID was still in flight.
+    /// Adds a hook again. The scheduler may have ignored its first report, because the attempt of an
+    /// erased hook with the same row ID was still in flight.
     pub(crate) fn report_again(&mut self, seq: Seq) {
         self.reported
             .push_back(SeqRange::of_one(seq, Arrival::Copied));

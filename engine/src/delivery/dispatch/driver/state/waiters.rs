@@ -1,5 +1,7 @@
 //! The requests of providers that wait for the result of a delivery.
 //!
+//! A *row* is the delivery of one hook to one sink.
+//!
 //! Invariant: a request gets only the response of the sink that it waits for, although its hook may
 //! have other sinks. Every method that is used for an attempt therefore takes the sink.
 //!
@@ -45,13 +47,14 @@ impl Waiters {
         self.by_hook.contains_key(&id)
     }
 
-    /// The terms of the hook's request, if it waits for this sink.
+    /// The deadline and the reply settings of the hook's request, if it waits for this sink.
     pub(crate) fn terms(&self, id: HookId, sink: SinkNo) -> Option<&ReplyTerms> {
         let waiter = self.by_hook.get(&id)?;
         (waiter.sink == sink).then_some(&waiter.terms)
     }
 
-    /// Notes that the scheduler has the row for which a request waits. Returns the terms, as [`Waiters::terms`] does.
+    /// Notes that the scheduler has the row for which a request waits. Returns the deadline and the
+    /// settings, as [`Waiters::terms`] does.
     pub(crate) fn note_row(&mut self, id: HookId, sink: SinkNo, row: RowId) -> Option<&ReplyTerms> {
         let waiter = self
             .by_hook

@@ -1,5 +1,8 @@
 //! An upper bound of `concurrency: auto` that the queue of other senders cannot raise.
 //!
+//! `concurrency: auto` measures in *rounds*: series of results with one value of the limit. A *standing
+//! queue* is one that never empties during a round.
+//!
 //! Several nodes can deliver to one consumer. A node that starts while the others keep a queue
 //! there would take that wait for the consumer's normal response time, and would lengthen the
 //! queue.

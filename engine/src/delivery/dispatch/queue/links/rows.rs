@@ -1,5 +1,7 @@
 //! Lists of rows from which any row can be removed in constant time, without a second link per row.
 //!
+//! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
+//!
 //! An erasure or a cancellation must take a row out of a list that can have millions. A list is
 //! therefore cut into *runs* of at most [`RUN_ROWS`] rows, and only the runs are doubly linked.
 //! Within a run, each row links to the next.
@@ -15,7 +17,8 @@ use super::{END, FREE, HELD, ITEMS_MAX, Links};
 
 const RUN_ROWS: u16 = 128;
 
-/// Identifies a list: a bucket in one of a lane's queues, or a slot of a timer wheel.
+/// Identifies a list: a slot of a timer wheel, or a bucket in one of a lane's queues. A *bucket* has
+/// the rows whose groups have the same hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Ready {

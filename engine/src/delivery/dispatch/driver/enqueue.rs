@@ -2,9 +2,10 @@
 //! of the store, or when the row is *reported* by a commit, a replay or the recovery.
 //!
 //! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
-//! or a dead letter, even while it waits for a retry. Its *owner* is the component that is responsible
-//! for its next step: the scheduler, its group, a pull sink's lease, or the list of unscheduled rows. A
-//! *slice* is the limited amount of work that a task does before it lets other tasks run.
+//! or a dead letter, even while it waits for a retry. A row's *owner* is the component that is
+//! responsible for its next step: the scheduler, its group, a pull sink's lease, or the list of
+//! unscheduled rows. A *slice* is the limited amount of work that a task does before it lets other
+//! tasks run.
 //!
 //! The next owner is normally the scheduler. The row of a sink with `debounce` or `ordered` first waits
 //! in its group, and the row of a pull sink may still be leased to a consumer.

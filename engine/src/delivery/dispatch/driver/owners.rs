@@ -5,10 +5,10 @@
 //! with them.
 //!
 //! A *row* is the delivery of one hook to one sink. The store shows a row as *due* until it is finished
-//! or a dead letter, even while it waits for a retry. Its *owner* is the component that is responsible
-//! for its next step: the scheduler, its group (with `debounce` or `ordered`), the lease of a consumer
-//! that has pulled it, or the list of unscheduled rows. The check changes nothing, and runs on the
-//! shard's core.
+//! or a dead letter, even while it waits for a retry. A row's *owner* is the component that is
+//! responsible for its next step: the scheduler, its group (with `debounce` or `ordered`), the lease of
+//! a consumer that has pulled it, or the list of unscheduled rows. The check changes nothing, and runs
+//! on the shard's core.
 
 use ankusa_wal::state::RowId;
 use ankusa_wal::{Seq, SinkNo};

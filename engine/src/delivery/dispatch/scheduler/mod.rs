@@ -4,9 +4,9 @@
 //! or a dead letter, even while it waits for a retry. A *lane* is the queue of one sink on one shard.
 //!
 //! The scheduler has the rows of one shard that wait only for their time or their turn. Such a row is
-//! in one of three places: on the timer wheel until it is due, *ready* in its sink's lane, or in
-//! flight. The scheduler also applies each sink's breaker, its *pace* (the limits on its rate), and the
-//! limits on concurrent attempts. Their state is shared with the other cores.
+//! in one of three places: on the timer wheel until the time of its next attempt, *ready* in its sink's
+//! lane, or in flight. The scheduler also applies each sink's breaker, its *pace* (the limits on its
+//! rate), and the limits on concurrent attempts. Their state is shared with the other cores.
 //!
 //! The caller supplies monotonic time in milliseconds, and randomness. A row's sink, attempt count
 //! and size are looked up through [`Rows`], so a row costs 4 bytes here, and no copy can disagree
@@ -154,7 +154,7 @@ pub enum Decision {
 /// Counts of rows and sinks, for gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Rows that are due and not in flight, including those in `held_count`.
+    /// Rows that wait only for their turn, including those in `held_count`.
     pub ready_count: u32,
     /// Rows waiting for their due time.
     pub scheduled_count: u32,
@@ -322,8 +322,8 @@ impl Scheduler {
         !self.links.is_free(row.0)
     }
 
-    /// Advances time: rows that have fallen due become ready, and expired breakers become half open. Handles
-    /// at most `budget` rows, and returns true if more work remains.
+    /// Advances time: rows whose time has come become ready, and expired breakers become half open.
+    /// Handles at most `budget` rows, and returns true if more work remains.
     pub fn advance(&mut self, now_ms: u64, rows: &impl Rows, budget: u32) -> bool {
         self.now_ms = now_ms;
         while let Some(&Reverse((until_ms, no))) = self.reopenings.peek() {

@@ -71,8 +71,8 @@ struct ClientError {
 pub(super) struct Admin {
     pub(super) client: AdminClient<DefaultClientContext>,
     settings: Arc<ClientSettings>,
-    /// The best error since the last successful request. It is kept because the client reports it
-    /// only once.
+    /// The most informative error since the last successful request. It is kept because the client reports it only
+    /// once.
     last_error: RefCell<Option<ClientError>>,
 }
 
@@ -232,7 +232,7 @@ impl Admin {
     }
 }
 
-/// Converts an error of the replay consumer.
+/// Converts an error of the consumer that reads the intake log back during recovery.
 pub(super) fn consumer_error(error: &KafkaError, topic: &str) -> AskError {
     let Some(code) = error.rdkafka_error_code() else {
         return AskError::Unreachable(error.to_string());

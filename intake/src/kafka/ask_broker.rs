@@ -1,8 +1,8 @@
-//! Makes a client use its connection to one broker, so that its next metadata request goes there too.
-//! Blocking; runs on a background thread.
+//! Makes a sink's client use its connection to one broker, so that its next metadata request goes there too, and not to
+//! a leader that has stopped answering. Blocking; runs on a background thread.
 //!
-//! Only an admin request can name its broker. Its result does not matter, but its parser in librdkafka
-//! 2.12.1 does, because several of them end the process on a valid response:
+//! Only an admin request can name its broker. The result does not matter, but the choice of request does, because
+//! librdkafka 2.12.1 aborts the process on a valid response to several of them:
 //!
 //! | Request | Fatal response |
 //! |---|---|
@@ -27,11 +27,12 @@ const UNSUPPORTED: i32 = Code::UnsupportedFeature as i32;
 pub(super) fn answers(client: &NativeClient, broker: i32, topic: &str, timeout: Duration) -> bool {
     let request = |operation| Request::new(client, operation, broker, timeout);
     let code = match request(Operation::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS).list_groups() {
-        // A server without this request of Kafka 0.9 is unlikely to have the Metadata of Kafka 4.0.
+        // A server that lacks `ListGroups`, from Kafka 0.9, is unlikely to have Metadata version 13, from Kafka 4.0.
+        // `DescribeTopics` is then safe.
         UNSUPPORTED => request(Operation::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS).describe(topic),
         code => code,
     };
-    // The codes of the client's own errors are below that of `Unknown`.
+    // The client's own errors, such as a timeout, have codes below that of `Unknown`. The others come from the broker.
     code >= Code::Unknown as i32
 }
 

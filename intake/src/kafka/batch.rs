@@ -1,8 +1,8 @@
-//! The records that wait for the next produce request, and the decision when to send them.
+//! The records that wait for the next produce request to the intake log, and the decision when to send them.
 //!
-//! The client seals a request as soon as the previous one is sent, not when it is confirmed. Under
-//! load a record would wait for the request in flight, for the sealed one, and then for its own.
-//! The publisher therefore collects records here until the request in flight has its result.
+//! librdkafka closes a request to further records as soon as the previous one is sent, not when it is confirmed. Under
+//! load, a record would wait for the request in flight, for the closed one, and then for its own. The publisher
+//! therefore collects records here until the request in flight has its result.
 //!
 //! No I/O.
 //!
@@ -24,7 +24,8 @@ const RECORD_OVERHEAD_BYTES: usize = 270;
 pub(super) enum Previous {
     Finished,
     InFlight,
-    /// The leader may have failed. Only records that the client has can go to the next leader.
+    /// It has had no result for so long that the leader may have failed. The waiting records are then passed to the
+    /// client, because it can send only those that it has to the next leader.
     Stalled,
 }
 
@@ -55,7 +56,7 @@ struct Queued {
     value_bytes: usize,
 }
 
-/// A record that leaves the batch. Its attempt has its payload.
+/// A record that leaves the batch. The batch has no payloads: the publisher keeps each under its `key`.
 pub(super) struct Waiting<'a> {
     pub(super) key: Key,
     pub(super) head: RecordHead<'a>,
@@ -72,7 +73,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Appends the record of the attempt `key`.
+    /// Appends a record. `key` identifies this attempt to publish it.
     pub(super) fn push(&mut self, key: Key, record: &Outgoing<'_>, sinks: SinksOf<'_>) {
         let [tenant, source] = [record.tenant, record.source].map(|name| {
             self.names.extend_from_slice(name);

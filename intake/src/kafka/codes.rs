@@ -1,11 +1,12 @@
-//! Maps every error code of the Kafka client to a failure class.
+//! Maps every error code of the Kafka client to a failure class, for the intake log and for sinks.
+//! Any thread may call it.
 //!
 //! The table has every code in the library's list except the success codes, and a test checks that.
 //! An unknown code is classed as `unavailable` and counted. `INVALID_MSG` is a checksum that failed
 //! in transit, so a retry can help. `INVALID_TIMESTAMP` is caused by the host's clock and not by
 //! one record: the next record would fail too.
 //!
-//! A code is classed as a fault of the record, which makes a dead letter, only if no service is known
+//! A code is classed as a fault of the record, for which a sink makes a dead letter, only if no service is known
 //! to use it for a condition of the whole topic or connection. Azure Event Hubs answers
 //! `POLICY_VIOLATION` when it throttles. `_BAD_MSG` is a malformed response, `INVALID_MSG_SIZE` is about
 //! a fetch, and `UNSUPPORTED_FOR_MESSAGE_FORMAT` is about the topic's message format.

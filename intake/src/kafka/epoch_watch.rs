@@ -1,13 +1,15 @@
-//! Decides when the brokers refuse a producer's epoch for good. No I/O.
+//! Decides when the brokers permanently refuse the *epoch* of an idempotent producer, the 16-bit counter that
+//! accompanies its producer ID. No I/O.
 //!
 //! librdkafka raises the epoch after every rejected batch, and wraps it from 32,767 to 0. A partition
 //! that has stored a higher epoch then refuses every record with `InvalidProducerEpoch`, and the library
 //! does not treat that as fatal. Only a new client, with a new producer ID, can write there again.
 //!
-//! One refusal is not enough to give up the ID, which protects the order against late requests. The
-//! refusal raises the epoch too, and that may help. It has not helped if a later record is refused as well.
+//! One refusal is not enough to replace the client, because a broker can keep a late request from breaking the order
+//! only within one producer ID. The refusal raises the epoch too, and that may help. The refusal is *lasting* if a
+//! record that was sent after it is refused as well.
 //!
-//! A sink's client keeps the state behind a lock, and updates it with the report on each record.
+//! A sink's client keeps the state behind a lock, and its polling thread updates it with the result of each record.
 
 use crate::attempts::Key;
 
@@ -43,7 +45,8 @@ impl EpochWatch {
         self.is_lasting |= record.0 > first.newest.0;
     }
 
-    /// Other partitions prove nothing, because each one remembers its own epoch.
+    /// Forgets the refusal if its partition has confirmed a record. Other partitions prove nothing, because each one
+    /// remembers its own epoch.
     pub(super) fn confirmed(&mut self, partition: Partition<'_>) {
         self.refusal
             .take_if(|first| first.index == partition.index && first.topic == partition.topic);

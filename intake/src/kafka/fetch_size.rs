@@ -1,4 +1,4 @@
-//! Decides the size of a replay's fetches. No I/O.
+//! Decides the size of the fetches of a *replay*, which reads the intake log back during recovery. No I/O.
 //!
 //! A fetch that is too large for the path to the broker may never return a record. A slow link does
 //! not carry it before the replay's timeout, and a broker answers without records if its remote tier

@@ -1,9 +1,10 @@
-//! A publisher's thread that makes the client seal a request.
+//! A thread that makes a publisher's librdkafka client send its queued records at once. Each core's publisher has one,
+//! and calls it from that core.
 //!
-//! The client takes records one at a time. Without a linger time, its broker thread would wake for
-//! the first record of a batch and send it alone. So the client lingers while the core queues the
-//! batch, and a flush then ends the wait. A flush applies only while its call blocks, which is why
-//! it needs a thread. If the flush is late, the linger time seals the request.
+//! The client takes records one at a time. Without a linger time (`linger.ms`), its broker thread would wake for the
+//! first record of a batch and send it alone. So the client lingers while the core queues the batch, and a flush then
+//! ends the wait. A flush applies only while its call blocks, which is why it needs a thread. If the flush is late, the
+//! client sends the records when the linger time ends.
 //!
 //! The thread ends when its publisher is dropped.
 
@@ -56,7 +57,8 @@ impl Flusher {
         }
     }
 
-    /// Whether a flush is unfinished, and would split a new batch. If so, its end wakes the task.
+    /// Whether a flush is unfinished, so that the client would send the first records of a new batch without the rest.
+    /// If so, the end of the flush wakes the publisher's task.
     pub(super) fn poll_busy(&self) -> bool {
         let is_busy = || self.state.flushes.load(SeqCst) > 0;
         if !is_busy() {

@@ -1,12 +1,12 @@
-//! Finds a reliable head of a partition by publishing a probe record.
+//! Finds the end of a partition, its *head*, reliably by publishing a probe record.
 //!
-//! A broker reports the end that it knows of. A newly elected leader learns only a moment later how
-//! far records were confirmed, and a deposed leader may not know that it was replaced. A replay up
-//! to such an end would miss confirmed records. Once every in-sync replica has the probe record,
-//! which readers skip, all records confirmed earlier are below it.
+//! A broker reports the end that it knows of. A newly elected leader learns only a moment later how far records were
+//! confirmed, and a deposed leader may not know that it was replaced. A recovery that read up to such an end would miss
+//! confirmed records. Once every in-sync replica has the probe record, which readers skip, all records confirmed
+//! earlier are below it.
 //!
-//! The result is always the position from a confirmation. Without one, the request fails. Blocking;
-//! runs on the log's request thread.
+//! The result is always the position from a confirmation. Without one, the request fails. Blocking; runs on the
+//! background thread for the intake log's admin requests.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

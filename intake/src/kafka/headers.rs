@@ -1,9 +1,9 @@
 //! Reads the headers of a consumed record.
 //!
-//! rust-rdkafka's iterator panics on a name that is not UTF-8. Brokers do not check names, so one record
-//! of another program would end the process at every replay.
+//! rust-rdkafka's iterator panics on a name that is not UTF-8. Brokers do not check names, so one record of another
+//! program would end the process at every recovery.
 //!
-//! Runs on the replay's own thread.
+//! Runs on the thread that reads the intake log back.
 #![expect(unsafe_code, reason = "the safe wrapper panics")]
 
 use std::ffi::CStr;

@@ -1,7 +1,11 @@
-//! Returns an ordered sink to idempotence after a missing ACL. Runs on the producer's thread.
+//! Makes an ordered Kafka sink idempotent again after the brokers have refused it a producer ID for lack of an ACL.
+//! Runs on the background thread that opens the sink's clients.
 //!
-//! While the sink sends through a plain client, an idempotent one asks for a producer ID from time to
-//! time. It carries no record until it has one, so a broker that keeps refusing delays no hook.
+//! Meanwhile the sink sends through a *plain* client, which is not idempotent. From time to time, a new idempotent
+//! client asks for a producer ID. It gets no record until it has one, so a broker that keeps refusing delays no hook.
+//!
+//! Each outstanding record holds a permit of the sink's semaphore, so taking all permits waits for those records and
+//! blocks new ones.
 //!
 //! Invariant: the clients switch only while no record is outstanding. Otherwise a record in the old client
 //! could reach the broker after a newer one of its key.
@@ -33,7 +37,8 @@ pub(super) struct IdRetry {
     /// The sink's client.
     pub(super) current: Weak<Mutex<Option<Native>>>,
     pub(super) permits: Arc<Semaphore>,
-    /// All tries of this sink. A broker that grants an ID and refuses its records gets ever fewer.
+    /// The number of tries so far, which sets the pause. It is never reset, so a broker that grants an ID but then
+    /// refuses the records is tried less and less often.
     pub(super) tries: Arc<AtomicU32>,
 }
 
@@ -61,7 +66,8 @@ impl IdRetry {
         }
     }
 
-    /// Returns the previous client, or `None` if it still has records.
+    /// Makes `candidate` the sink's client, and returns the previous one. Returns `None` if that still has records
+    /// after `DRAIN_TIMEOUT`, or if the sink is gone.
     async fn switch_to(&self, candidate: &Native) -> Option<Native> {
         let all_permits = timeout(DRAIN_TIMEOUT, self.permits.acquire_many(PERMITS));
         let _all_permits = all_permits.await.ok()?.ok()?;
@@ -72,7 +78,8 @@ impl IdRetry {
             Kind::Plain,
             "only this task ends the plain client"
         );
-        // IMPORTANT: before the permits are released. The records that wait for one chose the old client.
+        // IMPORTANT: do this before the permits are released. The records that wait for a permit have already chosen
+        // the old client, which must now refuse them, so that they go to the new one.
         plain.context().supersede();
         Some(plain)
     }

@@ -1,8 +1,8 @@
-//! The *keeper*: a background thread that does the publishers' blocking work. It refreshes metadata
-//! and tokens, creates new clients and closes old ones.
+//! The *keeper*: one background thread that does the blocking work of the intake log's publishers, which run on the
+//! cores. It refreshes metadata and OAUTHBEARER tokens, creates new librdkafka clients and closes old ones.
 //!
-//! Its queue is bounded. The payloads of a client's records outlive the client's use of them, and
-//! are leaked if that cannot be ensured otherwise.
+//! Its queue is bounded. A client reads payloads without copying them, so they must stay allocated until it has
+//! reported on their records. If a closing client does not do that in time, they are leaked.
 //!
 //! The thread ends when the log and its publishers are dropped. It is started before the cores are
 //! pinned, so that the threads of new clients are not pinned either.
@@ -96,7 +96,8 @@ impl Replacement {
     }
 }
 
-/// A retired client, together with the attempts whose payloads it may still read.
+/// A client that is no longer used for new records, together with its publish attempts, which own the payloads that it
+/// may still read.
 pub(super) struct RetiredClient {
     pub(super) client: Arc<RawClient>,
     pub(super) attempts: Attempts,

@@ -1,11 +1,12 @@
 //! Makes a sink's client leave a leader that has stopped answering.
 //!
-//! The client asks for metadata on its busiest connection, which is the silent one. During a stall, it is
-//! therefore made to ask another broker. If the cluster has dropped the leader, the client then closes that
-//! connection and sends its records to the new leader. A leader that is only slow keeps its connection, so a
-//! quota or a slow link causes no repeats, as a short socket timeout would.
+//! The client asks for metadata on the connection that it used last, which is the silent one. During a *stall*, when
+//! records have had no confirmation for unusually long, it is therefore made to ask another broker. If the cluster has
+//! dropped the leader, the client then closes that connection and sends its records to the new leader. A leader that is
+//! only slow keeps its connection, so a quota or a slow link causes no repeats, as a short socket timeout would.
 //!
-//! The senders and the client's polling thread note the records. The requests run on a blocking thread.
+//! The state is behind a lock. The threads that send records call `sent`, and the client's polling thread calls
+//! `reported` with each result. `refresh` runs on a thread that may block.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -34,12 +35,12 @@ pub(super) struct LeaderWatch {
 struct State {
     clock: StallClock,
     sent: u64,
-    /// The records without a report, and since when there have been any.
+    /// The number of records without a result. `open_since_us` is when that number last rose from zero.
     open: u64,
     open_since_us: u64,
     /// The topic of a recent record.
     topic: Option<Arc<str>>,
-    /// The IDs of the brokers. The first is asked for as long as it answers.
+    /// The IDs of the brokers. A stall asks the first, which moves to the back if it does not answer.
     brokers: VecDeque<i32>,
     listed_us: u64,
 }
@@ -112,7 +113,7 @@ impl LeaderWatch {
         (has_stalled || is_outdated).then_some(Refresh { topic, broker })
     }
 
-    /// Blocking.
+    /// Requests metadata, through the chosen broker if there is one, and updates the list of brokers. Blocking.
     pub(super) fn refresh(&self, client: &Client<impl ClientContext>, refresh: Refresh) {
         if let Some(broker) = refresh.broker
             && !ask_broker::answers(

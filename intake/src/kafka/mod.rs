@@ -1,10 +1,10 @@
-//! The Kafka adapter. It has one producer per core, admin clients for metadata requests, and one
-//! consumer per replay. None of them is shared with a sink.
+//! The intake log on Kafka. It has one producer per core, admin clients for metadata requests, and one consumer for
+//! each *replay*, which reads the log back during recovery. The clients of Kafka sinks are separate; see `producer`.
 //!
-//! A confirmation means `acks=all`: every in-sync replica has the record, and there were at least
-//! `min.insync.replicas` of them. Kafka confirms before it syncs to disk. A producer has one
-//! request in flight, does not retry and is not idempotent. The log may therefore hold a record
-//! twice or out of order, which its readers tolerate.
+//! A confirmation means `acks=all`: every in-sync replica has the record, and there were at least `min.insync.replicas`
+//! of them. Kafka confirms before it syncs to disk. A core's producer has one request in flight, does not retry and is
+//! not idempotent. The node itself publishes a failed record again. The log may therefore hold a record twice or out of
+//! order, which its readers tolerate.
 //!
 //! [`KafkaLog::open`] starts three threads. They inherit the caller's CPU mask, so call it before
 //! the cores are pinned.
@@ -13,7 +13,7 @@
 //! - The keeper does the publishers' blocking work; see `keeper`.
 //! - The watcher checks readiness and the certificate files; see `watcher`.
 //!
-//! The request thread starts one more for each publisher; see `flusher`.
+//! The request thread starts one more thread for each core's publisher (see `flusher`), and one for each replay.
 
 pub mod codes;
 
@@ -69,7 +69,7 @@ struct Inner {
     ready: Arc<AtomicU8>,
     files_changed: Arc<AtomicU64>,
     throttle_ms: Arc<AtomicU32>,
-    /// The partition whose leader readiness requires. If negative, any partition will do.
+    /// The partition that must have a leader for the log to be ready. If negative, any partition will do.
     watched: AtomicI64,
     described: Mutex<Option<String>>,
     retention_ms: Mutex<Option<u64>>,
@@ -177,9 +177,9 @@ impl KafkaLog {
         let (mut feed, replay) = stream(2);
         let bounds = self.bounds(request.partition);
         let settings = Arc::clone(&self.0.settings);
-        // Spawn from the request thread. Threads inherit the CPU mask of their creator, and the
-        // caller is pinned to one core. If the request queue is full, the replay ends before the
-        // head, which the caller must detect.
+        // Spawn from the request thread. Threads inherit the CPU mask of their creator, and the caller is pinned to one
+        // core. If the request queue is full, the replay ends before it has reached the end of the partition, which the
+        // caller must detect.
         drop(self.0.asker.ask(move |_| {
             let spawned = std::thread::Builder::new()
                 .name("ankusa-replay".into())

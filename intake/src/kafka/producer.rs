@@ -1,14 +1,14 @@
-//! The Kafka side of [`crate::producer`].
+//! Sends the messages of one Kafka sink for [`crate::producer`], and chooses the librdkafka client for each.
 //!
 //! A broker rejects a whole batch if the batch, or one record in it, is too large or invalid. Such
 //! records are sent again, each in its own batch, and only that result is permanent.
 //!
 //! An ordered sink has an idempotent client, so a broker drops a request that arrives after its retry. That
 //! works only within one producer ID. All records of such a sink therefore use one client, until it is unusable.
-//! If the brokers refuse an ID, the sink continues with a plain client; see `id_retry` for its return.
+//! If the brokers refuse an ID, the sink continues with a client that is not idempotent; see `id_retry` for its return.
 //!
-//! Records are sent from a core or from the producer's thread. The library's polling thread reports
-//! their results.
+//! Records are sent from a core, or from the *producer's thread*, a background thread that also opens the clients. The
+//! library's polling thread reports their results.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
@@ -36,7 +36,8 @@ pub(crate) struct Client {
     settings: Arc<ClientSettings>,
     batched: Arc<Mutex<Option<Native>>>,
     unbatched: OnceCell<Native>,
-    /// Set for an ordered sink. A record holds one permit until its report, or all to be sent alone.
+    /// Set for an ordered sink, which must use one client for everything. A record holds one permit until its result is
+    /// known. A record that must be alone in its batch takes all permits.
     permits: Option<Arc<Semaphore>>,
     /// See [`IdRetry::tries`].
     id_tries: Arc<AtomicU32>,
@@ -108,7 +109,7 @@ impl Client {
         .await
     }
 
-    /// Tries once more if the client turns out to be unusable or superseded.
+    /// Sends through the shared client. Tries once more if that client turns out to be unusable, or has been replaced.
     async fn send_batched(
         &self,
         message: &Message<'_>,
@@ -133,7 +134,8 @@ impl Client {
         let Some(all) = self.permits.clone() else {
             return produce(native, message, None).await;
         };
-        // IMPORTANT: the turn first. A record that waits for one must not keep permits from those that have theirs.
+        // IMPORTANT: first wait for the turn, which is room in the record's partition, and only then for permits. A
+        // record that waits for its partition must not keep permits from records that could be sent.
         let Some(turn) = native.context().turns.take(message).await else {
             return Err(explain(native, Code::MessageTimedOut));
         };
@@ -229,7 +231,7 @@ fn advice(refusal: IdRefusal) -> String {
     format!("{NO_ID}. {step}")
 }
 
-/// Says why the client has no producer ID. Blocking.
+/// Waits for the client to get a producer ID. Returns the reason if it gets none. Blocking.
 fn check_id(native: &Native) -> Option<String> {
     let deadline = Instant::now() + CHECK_TIMEOUT;
     while Instant::now() < deadline {

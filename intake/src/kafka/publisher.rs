@@ -1,15 +1,17 @@
 //! One core's publisher for a Kafka partition. It has its own client, which wakes the core directly
 //! without a polling thread.
 //!
-//! It keeps the invariants of [`crate::log::Publisher`] and never retries. An attempt starts, with its
-//! deadline, when the record is published. The record then passes through these components:
+//! It keeps the invariants of [`crate::log::Publisher`] and never retries. An *attempt* is one publish of one record,
+//! and has a deadline. A *report* is the client's result for a record, and an *answer* is the result that the caller
+//! gets, which can also be a timeout. A record passes through these components:
 //!
 //! 1. [`ClientRotation`] keeps its payload until the client reports on it.
 //! 2. [`NextRequest`] holds it back until the previous request has its result.
 //! 3. [`ClientHealth`] notes its report, and decides whether the client must be replaced.
 //!
-//! Runs on its core, and passes blocking work to the keeper and flusher threads. Each component has a cell
-//! of its own, because sending borrows the first two together and a refusal then needs the third.
+//! Runs on its core. Blocking work goes to two background threads: the *keeper* refreshes metadata and tokens and
+//! replaces clients, and the *flusher* makes the client send a batch at once. Each component has its own `RefCell`,
+//! because sending borrows the first two together, and needs the third if the client refuses a record.
 
 mod health;
 mod next_request;
@@ -76,11 +78,12 @@ pub struct KafkaPublisher {
     health: RefCell<ClientHealth>,
     quota: RefCell<QuotaDelay>,
     flusher: Flusher,
-    /// The time of the last publish or tick. A poll has no time of its own.
+    /// The time of the last publish or tick. `poll_answers` uses it, because its caller passes no time.
     now_us: Cell<u64>,
     /// The failures of records that no client has accepted. The next poll returns them.
     refused: RefCell<Vec<Answer>>,
-    /// The known head of the partition. A confirmation without an offset never moves it.
+    /// The known *head* of the partition, the position of its next record. A confirmation without an offset never moves
+    /// it.
     head: Cell<u64>,
     /// When metadata was last requested, or 0 if never.
     metadata_requested_us: Cell<u64>,
@@ -280,7 +283,7 @@ impl KafkaPublisher {
     }
 
     fn switch_to(&self, client: RawClient, out: &mut Vec<Answer>) {
-        // The old client's attempts are freed only by its reports, so it must get all of them.
+        // The payloads of the old client's attempts are freed only by its reports, so it must get all waiting records.
         self.send();
         self.next_request.borrow_mut().client_switched();
         let reason = self.health.borrow_mut().replaced();
@@ -386,7 +389,7 @@ impl Publisher for KafkaPublisher {
 
 impl Drop for KafkaPublisher {
     fn drop(&mut self) {
-        // As at a switch, the client must get all its attempts before it is closed.
+        // Only a report frees a payload, so the client must get all waiting records before it is closed.
         self.send();
     }
 }

@@ -1,4 +1,6 @@
-//! Replays a partition with a manually assigned consumer, on a thread of its own.
+//! Runs a *replay*, which reads a partition of the intake log back during recovery, on a thread of its own. The *head*
+//! is the position at which it ends. A head is *confirmed* if the caller has found it by publishing a probe record.
+//! Otherwise it is the end that a broker has reported.
 //!
 //! Invariants:
 //!
@@ -261,7 +263,7 @@ impl Reader<'_> {
         self.last_error = Some(format!("{} ends at {end} for now", self.settings.topic));
     }
 
-    /// Fails unless the error can pass.
+    /// Returns an error if the replay cannot continue. Otherwise the consumer keeps trying.
     fn on_error(&mut self, error: &KafkaError) -> Result<(), AskError> {
         match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::AutoOffsetReset | RDKafkaErrorCode::OffsetOutOfRange) => {
@@ -297,8 +299,9 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// A reported end may be the real one, because control records take positions too. If the head is
-    /// unchanged, the remaining positions are read once more: they may have become readable meanwhile.
+    /// Checks an end that was reported below an unconfirmed head. It may be the real end of the data, because
+    /// transaction markers take positions too. If the broker still reports the head, the remaining positions are read
+    /// once more, as they may have become readable meanwhile.
     fn check_end(&mut self, consumer: &BaseConsumer) -> Result<(), AskError> {
         if !matches!(self.end, End::Reported(at) if at.elapsed() > END_WAIT) {
             return Ok(());

@@ -31,13 +31,13 @@ pub struct KafkaSettings {
 /// Everything needed to create a client.
 #[derive(Clone)]
 pub struct ClientSettings {
-    /// The released settings.
+    /// The settings of the public API. New settings go beside them, because a new field would break its users.
     pub kafka: KafkaSettings,
     /// Names and values sent with an OAUTHBEARER token.
     pub sasl_extensions: Vec<(String, String)>,
     /// The codec of the producers. A consumer reads every codec.
     pub compression: Compression,
-    /// The node's memory limit, which sizes the fetches of a replay.
+    /// The node's memory limit, which sizes the fetches when recovery reads the log back.
     pub memory_bytes: Option<u64>,
 }
 
@@ -214,7 +214,7 @@ impl KafkaSettings {
         config
     }
 
-    /// The consumer of a replay.
+    /// The consumer with which recovery reads the log back.
     pub(super) fn consumer(&self, fetch_bytes: u64) -> ClientConfig {
         let mut config = self.common("replay");
         let mut set = |key: &str, value: &str| {

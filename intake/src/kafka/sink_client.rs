@@ -1,9 +1,10 @@
 //! One librdkafka producer of a sink: its settings, its events and the results of its records.
 //!
-//! Records are sent from a core or from the producer's thread, and the library's polling thread runs the
-//! callbacks of [`Context`]. Opening a client needs the producer's thread, and closing one blocks.
+//! Records are sent from a core or from the *producer's thread*, a background thread with a Tokio runtime. The
+//! library's polling thread runs the callbacks of [`Context`], including the *report*, the result of each record.
+//! Opening a client needs the producer's thread, and closing one blocks.
 //!
-//! Invariant: a client that is [unusable] or superseded stays so, and the sink opens another.
+//! Invariant: a client that is [unusable], or *superseded* because another has taken over, stays so.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -33,7 +34,8 @@ const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time between two log lines about the connection errors of one client.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The permits of an ordered sink. They are more than the records that librdkafka holds.
+/// The size of an ordered sink's semaphore. A record takes one permit, or all of them to be sent alone. There are more
+/// permits than librdkafka holds records, so they do not limit the rate.
 pub(super) const PERMITS: u32 = 1 << 20;
 
 pub(super) type Native = Arc<ThreadedProducer<Context>>;
@@ -104,7 +106,8 @@ pub(super) fn is_outdated(native: &Native) -> bool {
     native.context().is_superseded.load(Ordering::Acquire) || unusable(native).is_some()
 }
 
-/// Closing blocks, so a core must never drop the last reference.
+/// Waits until this is the last reference, and closes the client on a thread that may block. A core must never drop the
+/// last reference, because closing blocks.
 pub(super) async fn close(mut native: Native) {
     loop {
         match Arc::try_unwrap(native) {
@@ -126,7 +129,7 @@ pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native,
     }
     let statistics_ms = match kind {
         Kind::IdCheck => "100",
-        // They have the number of partitions.
+        // The statistics show the number of partitions, and whether the client has a producer ID.
         Kind::Idempotent => "2000",
         Kind::Plain | Kind::Unbatched => "0",
     };
@@ -136,7 +139,7 @@ pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native,
         .set("enable.idempotence", kind.needs_id().to_string())
         // A broker handles one request of a connection at a time, so large ones are fastest.
         .set("linger.ms", LINGER.as_millis().to_string())
-        // With fewer, the round trip limits the rate. Idempotence allows no more.
+        // With fewer requests in flight, the round trip limits the rate. Idempotence allows no more than five.
         .set("max.in.flight.requests.per.connection", "5")
         .set("batch.num.messages", batch_max.to_string())
         .set("compression.codec", settings.compression.word())
@@ -170,7 +173,8 @@ pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native,
     Ok(native)
 }
 
-/// Runs until the client is closed.
+/// Until the client is closed, periodically refreshes its metadata if that is due, or fails its queued records if it is
+/// unusable.
 async fn watch(native: Weak<ThreadedProducer<Context>>) {
     loop {
         tokio::time::sleep(leader_watch::INTERVAL).await;
@@ -188,8 +192,8 @@ async fn watch(native: Weak<ThreadedProducer<Context>>) {
     }
 }
 
-/// What the record of an ordered sink holds until the library reports it, which can be after its sender's
-/// timeout: its turn in the partition, and its permits of the whole client.
+/// What the record of an ordered sink holds until its report, which can come after its sender's timeout: its place
+/// among the partition's unconfirmed records, and its permits from the sink's semaphore.
 pub(super) struct SendPermits {
     pub(super) turn: Turn,
     pub(super) _client: OwnedSemaphorePermit,
@@ -275,9 +279,10 @@ pub(super) struct Waiter {
     permits: Option<SendPermits>,
 }
 
-/// Receives the events of a native client, on its polling thread.
+/// Receives the events of a librdkafka client, on its polling thread. The sending threads read this state too.
 pub(super) struct Context {
-    /// The latest connection error since the last confirmation. Records only report a timeout.
+    /// The latest connection error since the last confirmation. It gives the cause when a record reports only a
+    /// timeout.
     connection_error: Mutex<Option<String>>,
     /// All connections have been down since the last confirmation.
     is_cut_off: AtomicBool,

@@ -1,13 +1,16 @@
 //! Decides when the silence of a partition's leader suggests that it has failed. No I/O.
 //!
-//! The intake log's publisher and a sink's `leader_watch` then request metadata. That can delay the
+//! That is a *stall*. The intake log's publisher and a sink's `leader_watch` then request metadata. That can delay the
 //! next produce request by a round trip, so a distant leader must not look like a failed one.
+//!
+//! A publisher uses its clock only on its core. A sink keeps its clock behind a lock.
 
 use crate::attempts::Key;
 
 /// A leader is suspected after this many usual request times.
 const REQUEST_TIMES: u64 = 3;
-/// The limit for nearby brokers, whose request times vary by more than that.
+/// The lowest stall limit, unless the publish timeout is very short. The request times of nearby brokers vary by more
+/// than `REQUEST_TIMES`.
 const LIMIT_US_MIN: u64 = 100_000;
 /// The usual request time is the median of this many, so a failover does not raise it.
 const SAMPLES: usize = 5;
@@ -19,7 +22,7 @@ struct Timed {
 }
 
 pub(super) struct StallClock {
-    /// Leaves most of a record's timeout to the next leader.
+    /// The highest stall limit: a quarter of the publish timeout, which leaves most of it to the next leader.
     limit_us_max: u64,
     limit_us: u64,
     /// Oldest first.
@@ -65,7 +68,7 @@ impl StallClock {
         }
     }
 
-    /// The reports of a replaced client do not arrive here.
+    /// Stops timing the current request when the client is replaced, because its result will not arrive here.
     pub(super) fn forget_request(&mut self) {
         self.timed = None;
     }

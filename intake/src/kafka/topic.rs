@@ -1,7 +1,7 @@
-//! Queries the topic's settings, replicas, id and positions. Blocking; runs on the log's request
-//! thread.
+//! Queries a topic's settings, replicas, ID and positions. Every query blocks, so it runs on the background thread that
+//! owns the `Admin` client, never on a core.
 //!
-//! A denied request gives an error or a finding. An unreadable setting is never assumed to be
+//! A denied request gives an error, or is noted in `TopicFacts::refused`. An unreadable setting is never assumed to be
 //! correct.
 
 use std::time::{Duration, Instant};
@@ -118,7 +118,7 @@ fn with_implied_settings<'a>(
     mut names: impl Iterator<Item = &'a str>,
 ) -> TopicFacts {
     if names.any(|name| name.starts_with("redpanda.")) {
-        // With too few replicas, the replication factor is the only setting to correct.
+        // Report at least 2, so that with too few replicas the operator is told to correct only the replication factor.
         facts.min_insync = Some((facts.replicas / 2 + 1).max(2).to_string());
         facts.unclean = Some("false".to_owned());
     }

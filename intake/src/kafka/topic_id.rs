@@ -1,4 +1,5 @@
-//! Reads a topic's ID from an ordinary metadata response. Blocking; runs on the log's request thread.
+//! Reads a topic's ID from an ordinary metadata response. Blocking; runs on the background thread that owns the `Admin`
+//! client.
 //!
 //! The library's public call for the ID, `DescribeTopics`, aborts the process if a broker answers with
 //! an error for the whole request, such as `REBOOTSTRAP_REQUIRED`. `rd_kafka_metadata` handles that

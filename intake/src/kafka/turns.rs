@@ -1,10 +1,11 @@
-//! Holds back the records that an idempotent client cannot send yet.
+//! Holds back the records that the idempotent librdkafka client of an ordered sink cannot send yet.
 //!
 //! Such a client starts no batch for a partition that has five unconfirmed records. If a batch is due meanwhile,
 //! librdkafka 2.12 polls without sleeping, which takes one CPU per broker. Records therefore wait here instead.
 //! The order of a key does not depend on this.
 //!
-//! Any thread may take a turn, and the client's polling thread releases it with the record's report.
+//! A *turn* is the right to pass one record to the client. Any thread may take one, and the client's polling thread
+//! releases it with the record's result, its *report*.
 
 use std::collections::{HashMap, VecDeque};
 use std::ptr::{null, null_mut};
@@ -19,7 +20,8 @@ use crate::producer::{Message, headers_of};
 
 /// The client's `linger.ms`.
 pub(super) const LINGER: Duration = Duration::from_millis(2);
-/// A later record could miss its batch.
+/// How long after a batch's first record another may still join it. This is less than `LINGER`, because a later record
+/// could miss the batch.
 const JOIN_TIME: Duration = Duration::from_micros(1_500);
 const UNCONFIRMED_MAX: usize = 5;
 /// The client's `batch.size`, less the head of a request.
@@ -28,7 +30,7 @@ const BATCH_BYTES: usize = 990_000;
 const RECORD_OVERHEAD: usize = 100;
 const HEADER_OVERHEAD: usize = 8;
 
-/// What the client has of one partition. Pure.
+/// The records that the client has for one partition. Pure.
 #[derive(Default)]
 struct Load {
     unconfirmed: usize,
@@ -63,17 +65,18 @@ struct Waiting {
 #[derive(Default)]
 struct Partition {
     load: Load,
-    /// The concurrency of the sinks limits it.
+    /// The records that wait for a turn. The concurrency limits of the sinks bound its length.
     queue: VecDeque<Waiting>,
 }
 
-/// A record's place in the client, which it holds until its report. The default has no known partition.
+/// A record's place in the client, which it holds until its report. The default is for a record whose partition is
+/// unknown, and limits nothing.
 #[derive(Default)]
 pub(super) struct Turn(Option<Arc<Mutex<Partition>>>);
 
 impl Turn {
-    /// Fails the records that wait for this partition, because this one has timed out. In the client, they would
-    /// get a whole new timeout, outlast their attempts, and be stored beside their retries.
+    /// Fails the records that wait for this partition, because this one has timed out. If they went to the client now,
+    /// they would get a whole new timeout, and could be stored after their deliveries have failed and been retried.
     pub(super) fn fail_waiting(&self) {
         if let Some(shared) = &self.0 {
             lock(shared).queue.clear();
@@ -99,7 +102,7 @@ impl Drop for Turn {
                 admitted.extend(queue.pop_front());
             }
         }
-        // A turn whose receiver has just timed out is dropped here, and needs the lock.
+        // Unlock before sending. If a receiver has just timed out, its turn is dropped in `send`, which takes the lock.
         drop(partition);
         for waiting in admitted {
             let _ = waiting.sender.send(Turn(Some(Arc::clone(shared))));

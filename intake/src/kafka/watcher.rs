@@ -1,6 +1,6 @@
-//! The *watcher*: a background thread that keeps the log's readiness current, and has the clients
-//! replaced when they become outdated. It has an admin client of its own, so that a slow request of the
-//! node does not delay it.
+//! The *watcher*: a background thread that keeps checking whether the intake log's partition has a leader, and has the
+//! log's librdkafka clients replaced when they become outdated. The cores read its results from atomic variables. It
+//! has an admin client of its own, so that a slow request of the node does not delay it.
 //!
 //! A client reads its certificate files only when it is created, so it is outdated when one of them
 //! changes. A client with a token is also outdated when the wall clock steps back.

@@ -1,6 +1,7 @@
-//! The server of one core: the accept loop, the timeout sweep and shutdown.
+//! Owns the tasks of one core's HTTP server: the accept loop, the receiver of connections from other cores, and the
+//! *sweep*, which checks the timeouts of all connections periodically. It also stops the server.
 //!
-//! Runs on the reactor core and in the task queue or class from which it was started.
+//! All these tasks, and those of the connections, run on the core that started the server.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -134,8 +135,8 @@ impl Server {
     }
 }
 
-/// Waits until the current connections have ended, or none has for `pause`. A client's pool uses its
-/// connections one by one, and closing them meanwhile would fail a request in transit.
+/// Waits until the connections that are open now have ended, or until none of them has ended for `pause`. A client with
+/// a connection pool uses its connections one by one, and closing them meanwhile would fail a request in transit.
 pub async fn drain_pools(server: &Server, pause: Duration) {
     let core = &server.core;
     let began_ms = core.clock.now_ms();
@@ -166,8 +167,8 @@ pub async fn stop_accepting(server: &Server, age_max: Duration) {
     answered.or(ankusa_ring::sleep(age_max)).await;
 }
 
-/// Serves one connection over any stream, for callers without a socket, and returns when it ends. No sweep
-/// runs, so timeouts are not enforced.
+/// Serves one connection over any stream, for callers without a socket, and returns when it ends. Timeouts are not
+/// enforced.
 pub async fn serve_stream<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     peer: SocketAddr,
@@ -205,7 +206,8 @@ async fn accept<H: Handler>(core: Rc<ServerState>, listener: Rc<Listener>, handl
             Ok(stream) => {
                 pause_ms = ACCEPT_PAUSE_MS.0;
                 if let Some(peer) = peer_of(&core, &stream) {
-                    // Evict only after the accept, when a new client is known to be waiting.
+                    // At the connection limit, this closes other connections. It follows the accept, so that none is
+                    // closed unless a new client is waiting.
                     poll_fn(|cx| core.poll_room(cx)).await;
                     if core.is_stopping() {
                         return;
@@ -234,7 +236,7 @@ async fn accept<H: Handler>(core: Rc<ServerState>, listener: Rc<Listener>, handl
     }
 }
 
-/// Serves the connections that other servers of the group hand over.
+/// Serves the connections that other cores have accepted on this port, and handed over to balance the load.
 async fn adopt<H: Handler>(core: Rc<ServerState>, handler: Rc<H>) {
     let Some(member) = &core.member else { return };
     while let Some(streams) = poll_fn(|cx| member.poll_inbox(cx)).await {

@@ -1,4 +1,4 @@
-//! Reuses the receive buffers of a core.
+//! Reuses receive buffers. Each core's server has its own pool, and only that core uses it.
 //!
 //! The pool keeps an empty handle to each buffer that it gives out, and can reuse the buffer when that handle
 //! is the last one. A buffer is given out empty, so the bytes of an earlier request cannot be read from it.

@@ -1,5 +1,5 @@
-//! The coarse clock of one core: monotonic milliseconds and the value of the `Date` header. The sweep updates
-//! it, so a request needs no system call for the time.
+//! The coarse clock of one core's server: monotonic milliseconds and the value of the `Date` header. The server's
+//! periodic timeout check calls `tick`, so a request needs no system call for the time. Only that core uses it.
 
 use std::cell::Cell;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -28,7 +28,7 @@ impl Clock {
         clock
     }
 
-    /// Milliseconds since the server began, as of the last sweep.
+    /// Milliseconds since the server began, as of the last `tick`.
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_ms.get()
     }

@@ -33,11 +33,11 @@ const TLS_HANDSHAKE: &[u8] = b"\x16\x03";
 enum End {
     /// The client closed its side.
     Eof,
-    /// The phase's deadline passed.
+    /// The timeout of the current step, such as reading the head or waiting for the next request, has passed.
     Expired,
     /// Nothing to read, and the server wants the connection closed.
     Closed,
-    /// The account has dropped the connection or its request.
+    /// The server has dropped the connection or its request to make room at a limit on memory or connections.
     Dropped,
     /// The connection broke.
     Broken,
@@ -170,7 +170,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         Ok(false)
     }
 
-    /// One request and its answer. `Ok(false)`: answered, and the connection is to end.
+    /// Serves one request and sends its response. Returns `Ok(false)` if the connection must end after that response.
     async fn exchange(&mut self, head_len: usize, parsed: ParsedHead) -> Result<bool, Stop> {
         let bytes = &self.buffer[..head_len];
         let peer = self.core().client(&Head::new(bytes, &parsed, self.peer));
@@ -196,7 +196,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
                 }
             })?;
         if self.buffer.is_empty() {
-            // An empty slice would keep the whole slab allocated.
+            // An empty slice would keep the core's shared receive buffer allocated.
             self.buffer = BytesMut::new();
         }
         let (version, keeps) = (parsed.version, parsed.keep_alive);

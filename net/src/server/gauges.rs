@@ -28,7 +28,8 @@ pub struct Gauges {
     pub connections_open: Counter,
     /// Connections accepted.
     pub connections_accepted: Counter,
-    /// Open connections that were closed to make room, because the core reached its connection limit.
+    /// Open connections that were closed to make room, because the core reached its connection limit. They may have
+    /// been idle or in the middle of a request.
     pub connections_evicted: Counter,
     /// Failed accepts, usually for lack of file descriptors.
     pub accept_failures: Counter,
@@ -48,7 +49,7 @@ pub struct Gauges {
     pub refused_body_too_large: Counter,
     /// Requests refused because the head or body timed out, or the body arrived too slowly.
     pub refused_timeout: Counter,
-    /// Requests refused because the memory limit for bodies was reached.
+    /// Requests refused because they were dropped at a limit on memory or connections.
     pub refused_overload: Counter,
     /// Requests whose client closed the connection before the body was complete.
     pub bodies_cut: Counter,

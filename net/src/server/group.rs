@@ -1,8 +1,8 @@
 //! Spreads connections evenly over the servers of one port.
 //!
-//! A connection goes to the server that accepts first, or by a hash of the addresses. Neither is even.
-//! The accepting server therefore hands a new connection to the server with the fewest, before any
-//! byte is read. A connection never moves afterwards.
+//! The kernel gives a connection to the server that accepts first, or chooses one by a hash of the addresses. Neither
+//! is even. If the accepting server has clearly more connections than another, it therefore hands the new one to the
+//! server with the fewest, before any byte is read. A connection never moves afterwards.
 //!
 //! All cores share the group. A core hands a connection over through the other server's locked inbox.
 
@@ -16,7 +16,7 @@ use atomic_waker::AtomicWaker;
 use super::account::Totals;
 use crate::listen::Accepted;
 
-/// A server keeps a connection unless it has over 1/8 more than another, so that a busy port rarely
+/// A server below its limit keeps a connection unless it has over 1/8 more than another, so that a busy port rarely
 /// pays for a hand-over.
 const TOLERANCE_DIVISOR: usize = 8;
 
@@ -121,8 +121,8 @@ impl Member {
         self.waker.wake();
     }
 
-    /// The next handed-over connections, or `None` after the server has left. The caller must bind
-    /// each one: dropping an unbound stream does not close it.
+    /// The next handed-over connections, or `None` after the server has left. The caller must call `bind` on each one,
+    /// which attaches it to this core. Dropping an unbound stream does not close it.
     pub(super) fn poll_inbox(&self, cx: &Context<'_>) -> Poll<Option<Vec<Accepted>>> {
         self.waker.register(cx.waker());
         let mut inbox = self.inbox();

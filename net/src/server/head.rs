@@ -46,7 +46,7 @@ pub enum MalformedPart {
     Chunk,
 }
 
-/// The released name of [`MalformedPart`].
+/// The name under which earlier releases exported [`MalformedPart`].
 #[doc(hidden)]
 pub use MalformedPart as Doubt;
 

@@ -2,7 +2,10 @@
 //!
 //! Each request head is converted to the equivalent HTTP/1.1 head and goes through the same strict parser, so
 //! the handler sees one kind of request. The handler runs in its own task, so a stream reset or a disconnect
-//! does not cancel it. Runs on a reactor core.
+//! does not cancel it.
+//!
+//! The connection and the tasks of all its streams run on one core. To make room at a limit on memory or connections,
+//! the server can *drop* a stream, which is then refused, or the whole connection.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -39,11 +42,12 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Limit on unsent response bytes per stream.
 const SEND_BYTES_MAX: usize = 64 * 1024;
-/// The memory of a stream without its head and body.
+/// The memory that is counted for a stream, in addition to its head and body.
 const STREAM_BYTES: u64 = 6 * 1024;
-/// What remains of a stream until the client has read its response.
+/// The memory that a stream keeps until the client has read its response. It is counted for the connection.
 const RESPONSE_BYTES: u64 = 1536;
-/// How much is read before the streams get their turn. Bodies are counted only when their stream takes them.
+/// How much the connection reads before it lets the tasks of its streams run. A body is counted against the memory
+/// limit only when its stream takes the data, so this limits the uncounted bytes.
 const READ_BYTES_MAX: u64 = 128 * 1024;
 /// How often an incomplete body is checked against its timeout and minimum rate.
 const BODY_CHECK: Duration = Duration::from_millis(500);
@@ -166,7 +170,8 @@ impl<H> Streams<H> {
             return self.entry.enter(Phase::Idle);
         }
         self.entry.enter(Phase::Draining);
-        // Until the client has answered the GOAWAY, a request may be in transit.
+        // Until the client has answered the GOAWAY, a request may be in transit. The connection must therefore not
+        // count as idle, because idle connections are the first to be dropped.
         self.entry.held.begin(Activity::Transfer);
     }
 
@@ -210,7 +215,8 @@ impl<H> Drop for OpenStream<H> {
     }
 }
 
-/// A stream that waits for its handler. A dropped connection stays open while one exists.
+/// A stream that waits for its handler. While one exists, a connection that the server has dropped stays open, so that
+/// the handler's response can be sent.
 struct HandledStream<'a, H>(&'a Streams<H>);
 
 impl<'a, H> HandledStream<'a, H> {
@@ -243,8 +249,8 @@ struct NewStream<H> {
 }
 
 impl<H: Handler> NewStream<H> {
-    /// Counts the stream, or refuses it. This cannot wait for the stream's task: a few compressed bytes can
-    /// expand to a full head, and every connection could do that before any such task runs.
+    /// Counts the stream against the memory limit, or refuses it. This must happen before the stream's task runs: a few
+    /// compressed bytes can expand to a full head, and every connection could do that before any such task runs.
     fn admit(
         streams: &Rc<Streams<H>>,
         request: http::Request<Incoming>,

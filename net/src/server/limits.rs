@@ -1,6 +1,7 @@
 //! The size limits, count limits and timeouts of one core's server, with their valid ranges. Pure.
 //!
-//! A sweep enforces timeouts every [`SWEEP_MS`], so a timeout can fire up to two sweeps late.
+//! The server checks its timeouts every [`SWEEP_MS`], with a clock that advances only at those checks. A timeout can
+//! therefore fire up to two intervals late.
 
 /// How often deadlines are checked.
 pub const SWEEP_MS: u64 = 100;

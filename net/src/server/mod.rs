@@ -6,7 +6,8 @@
 //! exactly as received. The server does not route, decompress or build error responses (see
 //! [`Handler::refusal`]).
 //!
-//! [`head`] and [`chunked`] are pure functions over bytes. The rest runs on a reactor core.
+//! [`head`] and [`chunked`] are pure functions over bytes. Each core runs its own server, and a connection stays on one
+//! core. The servers of a port share only what is in their `ServerGroup`.
 
 pub(crate) mod accept;
 pub(crate) mod account;

@@ -10,7 +10,7 @@ use ppp::{v1, v2};
 pub const HEADER_BYTES_MAX: usize = 4096;
 
 const V1_PREFIX: &[u8] = b"PROXY ";
-/// Both are fixed by the protocol.
+/// The size limit of a version 1 header, and the size of the fixed part of a version 2 header. The protocol sets both.
 const V1_BYTES_MAX: usize = 107;
 const V2_FIXED_BYTES: usize = 16;
 

@@ -63,7 +63,8 @@ pub enum HeadDecision<A> {
     Refuse(Response),
 }
 
-/// Why the server itself refuses a request. The handler builds the response.
+/// Why the server itself refuses a request. The handler builds the response. Only an HTTP/1.1 connection closes after a
+/// refusal; on HTTP/2, it ends the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// 400: the syntax or framing is invalid or ambiguous. The connection closes.
@@ -103,7 +104,8 @@ pub enum Unserved {
     BodyMemory,
     /// The client did not begin the TLS handshake or the PROXY protocol header in time, like a port scanner.
     HandshakeTimeout,
-    /// The client had begun a handshake that timed out, or the server did not read the connection in time.
+    /// A handshake timed out after the client had begun it, or a connection timed out while the server had paused
+    /// reading from it.
     HandshakeExpired,
     /// The client offered no TLS version, cipher suite, signature scheme or protocol that the server has.
     TlsIncompatible,

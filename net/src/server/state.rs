@@ -1,5 +1,9 @@
-//! State shared by the connections of one core: the clock, the receive slab, the send buffer, the gauges and
-//! the table that the timeout sweep scans. Runs on its reactor core. No borrow outlasts a poll.
+//! The state that the connections of one core share: the clock, the buffers, the gauges and the table of open
+//! connections. Only that core uses it, and no `RefCell` borrow outlasts a poll.
+//!
+//! A connection has no timer of its own. It records the deadline of its phase in its `Slot`, and the *sweep*, which
+//! runs periodically, signals those that are late. The *account* enforces the limits on memory and connections, and
+//! *drops* connections or requests to make room for others.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
@@ -26,7 +30,7 @@ use crate::listen::Accepted;
 const SLAB_BYTES: usize = 64 * 1024;
 /// The next slab is started when fewer bytes than this remain.
 const SLAB_LEFT_MIN: usize = 16 * 1024;
-/// How long an idle connection keeps the memory of its last request for the next one.
+/// How long an idle connection keeps the allocation for a request's state, in case another request follows.
 const EXPECTING_MS: u64 = 200;
 /// How long a stopping server waits for a client to close after its last response.
 const STOPPING_DRAIN_MS: u64 = 500;
@@ -76,7 +80,7 @@ pub(super) enum Signal {
     None,
     /// The deadline of the current phase has passed.
     Expired,
-    /// Close if still waiting for the client.
+    /// Close the connection if it is waiting for the client. An HTTP/2 connection sends GOAWAY first.
     Close,
     /// The account has dropped the connection or its request.
     Dropped,
@@ -90,7 +94,7 @@ pub(super) struct Slot {
     body_start_ms: Cell<u64>,
     body_bytes: Cell<u64>,
     signal: Cell<Signal>,
-    /// While the connection is idle and keeps the state of a request: the time at which to free it.
+    /// While the connection is idle but keeps the allocation for a request's state: the time at which to free it.
     rest_at_ms: Cell<Option<u64>>,
     hold: Rc<ResourceUse>,
 }
@@ -226,7 +230,7 @@ impl ServerState {
     fn slab(&self) -> RefMut<'_, BytesMut> {
         let mut slab = self.slab.borrow_mut();
         if slab.len() < SLAB_LEFT_MIN {
-            // Without this handle, the pool can return the same slab.
+            // Drop the old slab first. If no request still uses it, the pool can then return the same memory.
             drop(std::mem::take(&mut *slab));
             *slab = self.buffers.borrow_mut().take(SLAB_BYTES);
             slab.resize(SLAB_BYTES, 0);
@@ -262,7 +266,8 @@ impl ServerState {
     /// Updates the clock and signals every connection whose deadline has passed. Also wakes the accept loop,
     /// because a connection that was busy may now be evictable.
     pub(super) fn sweep(&self) {
-        // The time that a busy core takes to come back to a connection does not count against its client.
+        // Limit the step of the account's clock. If a busy core was slow to come back to its connections, their clients
+        // must not count as stalled.
         self.account.advance(self.clock.tick().min(2 * SWEEP_MS));
         let now_ms = self.clock.now_ms();
         self.buffers.borrow_mut().trim(now_ms);
@@ -325,7 +330,7 @@ impl ServerState {
     /// Ready when another connection may be opened or the server stops. Called with an accepted
     /// connection. At the limit, it closes others or waits for them.
     pub(super) fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
-        // A group has already counted the new connection.
+        // If the port's servers balance their connections, `Member::connections` already includes the new one.
         let with_new = self
             .member
             .as_deref()
@@ -384,7 +389,7 @@ impl ServerState {
         peer: SocketAddr,
         refusal: Refusal,
     ) {
-        // These two have their own calls.
+        // The handler learns of these two through `body_too_large` and `unserved`.
         if !matches!(refusal, Refusal::BodyTooLarge { .. } | Refusal::Overload)
             && let Some(parsed) = salvage(bytes)
         {
@@ -443,7 +448,8 @@ impl Entry {
         }
     }
 
-    /// Starts or ends a short wait for the next request. See [`Entry::is_expecting`].
+    /// Starts or ends a short wait for the next request, during which the connection keeps the allocation for a
+    /// request's state.
     pub(super) fn set_expecting(&self, is_expecting: bool) {
         let at_ms = self.core.clock.now_ms() + EXPECTING_MS;
         self.slot.rest_at_ms.set(is_expecting.then_some(at_ms));

@@ -1,7 +1,7 @@
 //! The steps before the first request of a connection: PROXY protocol header, then TLS handshake.
 //!
 //! Both share the timeout of a request head. A server that uses neither never calls this code.
-//! Runs on a reactor core.
+//! Runs on the connection's core.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,7 +30,8 @@ pub struct Transport {
     pub proxy_protocol: bool,
     /// Called for each rejected connection. Clients control how often, so limit any logging.
     pub on_error: Option<fn(SocketAddr, &TransportError)>,
-    /// The group that the server joins. Ignored for a borrowed listener.
+    /// The servers on other cores with which this one balances connections and shares memory limits. Ignored for a
+    /// temporary server that only borrows a reserved port.
     pub group: Option<std::sync::Arc<super::ServerGroup>>,
 }
 
@@ -89,7 +90,7 @@ pub(super) async fn run<H: Handler>(
     let transport = &core.transport;
     let reject = |peer: SocketAddr, error: Option<TransportError>| {
         core.gauges.handshakes_failed.add(1);
-        // The account reports what it drops.
+        // A connection that was dropped at a limit on memory or connections has already been reported.
         if !entry.held.is_dropped() {
             let cause = match &error {
                 Some(error) => error.cause(),

@@ -1,4 +1,6 @@
-//! The claim of a carried record, which is kept and settled together with the record.
+//! Types for the dedupe claim of a *carried* record: a hook that lacks its copy on the disk or in the intake log, while
+//! the node retries that write. The claim stays pending until then, so that no retry is acknowledged too early. The
+//! hook's core keeps it together with the record.
 
 use crate::dedupe::claims::Claim;
 
@@ -14,7 +16,7 @@ pub struct CarriedClaim {
 /// The result of attaching a claim to a carried record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attached {
-    /// The claim is kept, renewed and settled with its record.
+    /// The record now keeps the claim, and will promote or free it.
     Held,
     /// The record is already complete, so the caller must promote the claim now.
     Completed,

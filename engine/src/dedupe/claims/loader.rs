@@ -1,9 +1,12 @@
-//! Loads stored dedupe keys at startup in large batches.
+//! Loads the dedupe keys that the shards have stored into one core's table at startup. A *row* is one such key with its
+//! hook and its expiry.
 //!
-//! Indexing keys in file order costs a cache miss per key. A batch is indexed table by table instead.
-//! For one shard, the result is the same as that of [`Claims::restore`] for each row in order. The rows of
-//! several shards arrive in no order of age, so they are sorted before any is evicted, and at the end.
-//! They are indexed only then, unless a lookup or a removal needs them earlier.
+//! Indexing rows in file order costs a cache miss per key. They are therefore collected, and each large batch is
+//! indexed in the order of the index's internal tables.
+//!
+//! For one shard, the result is the same as that of [`Claims::restore`] for each row in order. Rows from several shards
+//! are *mixed*: they do not arrive oldest first, which eviction relies on. They are sorted before any is evicted, and
+//! again at the end. They are indexed only then, unless a lookup or a removal needs them earlier.
 //!
 //! Runs on the core that owns the keys.
 
@@ -23,7 +26,7 @@ pub(crate) type StoredKey = (KeyHash, HookId, u32);
 #[derive(Debug, Default)]
 pub(super) struct Loader {
     rows: Vec<StoredKey>,
-    /// The rows that precede `rows`, in runs of [`CHUNK_ROWS`].
+    /// The rows that precede `rows`, in full *runs* of [`CHUNK_ROWS`] each.
     runs: Vec<Vec<StoredKey>>,
     now_s: u32,
     /// Whether the rows come from more than one shard.
@@ -48,7 +51,7 @@ impl Loader {
     pub(super) fn push(&mut self, claims: &mut Claims, row: StoredKey, now_s: u32) {
         let (key, id, expiry_s) = row;
         self.now_s = now_s;
-        // A removal or an eviction depends on the rows before it.
+        // A removal, or a row that causes an eviction, depends on the rows before it, so those are indexed first.
         if expiry_s == 0 || !self.is_mixed && self.len() >= claims.rows.room() {
             self.flush(claims);
             claims.restore(key, id, expiry_s, now_s);
@@ -62,7 +65,7 @@ impl Loader {
         }
     }
 
-    /// Sorts a mixed run now, while it is in the CPU cache.
+    /// Moves `rows` to `runs`. Mixed rows are sorted now, while they are in the CPU cache.
     fn end_run(&mut self) {
         let mut run = std::mem::replace(&mut self.rows, Vec::with_capacity(CHUNK_ROWS));
         if self.is_mixed {

@@ -5,8 +5,9 @@
 //! after the hook is durable everywhere that the mode requires. This module guarantees that no two hooks hold
 //! one key at the same time.
 //!
-//! Pure; the caller passes the time. Each core has one [`Claims`] for the keys that hash to it, and receives
-//! requests from itself or over the mesh. The durable rows are in the shards' stores, not here.
+//! Pure; the caller passes the time. Each core has one [`Claims`] for the keys that hash to it, and only that core uses
+//! it. Other cores send it messages. This state is only in memory: the shards store the keys with their hooks, and load
+//! them into it at startup. A *row* is one promoted key with its hook and its expiry.
 
 mod carried;
 mod loader;
@@ -22,7 +23,7 @@ use std::collections::{HashMap, VecDeque};
 use ankusa_wal::HookId;
 
 pub use carried::{Attached, CarriedClaim};
-/// The released names.
+/// The names under which earlier releases exported these types.
 #[doc(hidden)]
 pub use carried::{Attached as Hold, CarriedClaim as Held};
 pub(crate) use loader::StoredKey;
@@ -33,7 +34,7 @@ pub use table::{KeyTable, ROW_BYTES};
 #[doc(hidden)]
 pub use desk::Desk;
 
-/// The released paths of [`ClaimRouter`] and its types.
+/// The paths under which earlier releases exported [`ClaimRouter`] and its types.
 #[doc(hidden)]
 pub mod desk {
     pub use super::{Claim, ClaimMessage, ClaimRouter as Desk, Claimed};
@@ -58,8 +59,8 @@ impl KeyHash {
     }
 }
 
-/// Hashes of the names of a tenant and a source. They decide only which key is evicted, so a collision merely makes
-/// two share their part of the table. It travels in the high bits of [`Ticket::number`].
+/// Hashes of the names of a tenant and a source. They decide only which key is evicted from a full table, so a
+/// collision merely makes two sources count as one. It is sent to a key's core in the high bits of [`Ticket::number`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SourceTag(u32);
 
@@ -103,7 +104,8 @@ pub enum Answer {
     Granted,
     /// The key is held by this fully committed hook.
     Duplicate(HookId),
-    /// The key is held by a hook with one half missing. The request must be neither acknowledged nor stored.
+    /// The key's hook lacks its copy on the disk or in the intake log. The request must be neither acknowledged nor
+    /// stored.
     Carried,
     /// Too many requests wait for this key.
     Crowded,
@@ -133,7 +135,7 @@ struct Waiter {
 struct Pending {
     holder: HookId,
     source: SourceTag,
-    /// One half of the commit failed and the reconciler is retrying it. Retries get [`Answer::Carried`].
+    /// The disk write or the publish has failed, and the node is retrying it. Requests get [`Answer::Carried`].
     carried: bool,
     waiters: VecDeque<Waiter>,
 }
@@ -146,7 +148,7 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Creates an empty table for at most `keys_max` promoted keys. At the limit, the oldest key is evicted.
+    /// Creates an empty table for at most `keys_max` promoted keys. At the limit, each new key evicts an old one.
     pub fn new(keys_max: usize) -> Claims {
         Claims {
             rows: KeyTable::new(keys_max),
@@ -199,9 +201,9 @@ impl Claims {
         Some(Answer::Granted)
     }
 
-    /// Promotes the claim of the fully committed hook `id`: retries are its duplicates until `expiry_s`. If
-    /// another hook now holds the key, nothing changes, so a stuck hook that completes late never overwrites
-    /// it. Returns whether `id` holds the key.
+    /// Promotes the claim of the fully committed hook `id`: retries are its duplicates until `expiry_s`. If another
+    /// hook now holds the key, nothing changes, so a hook that completes after giving up its key never takes it back.
+    /// Returns whether `id` holds the key.
     pub fn promote(
         &mut self,
         key: KeyHash,
@@ -223,8 +225,8 @@ impl Claims {
                     }));
                 }
             }
-            // Keep an existing row. It was promoted at the ack, with a more accurate expiry than a republish
-            // has.
+            // No claim is pending, for example because the hook was published again. Keep an existing row, because its
+            // expiry dates from the acknowledgement and is more accurate.
             None => {
                 if let Some(held) = self.rows.get(key, now_s) {
                     return held == id;
@@ -269,9 +271,9 @@ impl Claims {
         self.release(key, id, out);
     }
 
-    /// Marks the claim of `id` as carried: retries get [`Answer::Carried`] until it is promoted or
-    /// freed. A promoted key becomes pending again, which happens when the hook was read from the
-    /// store at boot or the intake log lost it.
+    /// Marks the claim of `id` as carried: retries get [`Answer::Carried`] until it is promoted or freed. If `id` has a
+    /// promoted key, that becomes pending again. This happens when a hook that was read from the store at startup is
+    /// not confirmed by the intake log, or when the intake log has lost the hook.
     pub fn carry(&mut self, key: KeyHash, id: HookId, out: &mut Vec<Reply>) {
         if self.rows.get(key, 0) == Some(id) {
             self.rows.remove(key);
@@ -309,7 +311,7 @@ impl Claims {
     /// the older hook won and gave up again during this startup, it would remove the key of an acknowledged
     /// hook.
     ///
-    /// An expiry of 0 means that a repair took the key from this hook.
+    /// An expiry of 0 records that a repair of the store has taken the key from this hook, so the key is removed.
     pub fn restore(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
         if expiry_s == 0 && self.rows.get(key, now_s) == Some(id) {
             self.rows.remove(key);

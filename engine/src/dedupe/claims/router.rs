@@ -1,7 +1,8 @@
-//! Routes one core's claims: its own keys are handled directly, and other keys by a message to their owner.
+//! Routes one core's dedupe claims. Each key has one *owner*, the core that its hash selects. The router handles this
+//! core's keys directly, and sends a message for the others.
 //!
-//! Every granted claim is settled exactly once: promoted, freed or carried. If a grant arrives after its
-//! request has timed out, it is freed here.
+//! Every granted claim must be *settled*, which means promoted or freed. It may be carried for a time before that. If a
+//! grant arrives after its request has timed out, it is freed here.
 //!
 //! Suppose that core 2 asks core 5 for a key:
 //!
@@ -10,8 +11,8 @@
 //!    because the request no longer waits there.
 //! 3. The answer arrives and finds no request. Core 2 frees the claim, or the key would stay pending for ever.
 //!
-//! Runs on a shard core. The caller supplies the send function and the time, so this module depends on
-//! neither the mesh nor a clock.
+//! Each core has one router, and only that core uses it. The caller supplies the send function and the time, so this
+//! module depends on neither the channels between cores nor a clock.
 
 mod restore;
 #[cfg(test)]
@@ -47,9 +48,9 @@ pub enum ClaimMessage {
     Release(KeyHash, HookId),
     /// The hook is no longer known to be fully committed, so its key is freed.
     GiveUp(KeyHash, HookId),
-    /// One half of the hook's commit is missing.
+    /// The hook lacks its copy on the disk or in the intake log, and the node is retrying that write.
     Carry(KeyHash, HookId),
-    /// A durable row read at startup.
+    /// A *row*: a stored key that was read at startup, with its hook and its expiry in Unix seconds.
     Row(KeyHash, HookId, u32),
     /// The core with this number has sent all its rows.
     RowsDone(u16),
@@ -71,7 +72,7 @@ pub enum Claimed {
     Granted(Claim),
     /// A hook with this id was already committed with the key.
     Duplicate(HookId),
-    /// One half of the original hook's commit is missing.
+    /// The hook that holds the key still lacks its copy on the disk or in the intake log.
     Carried,
     /// Another node of the fleet is committing a hook with the key.
     Pending,
@@ -105,7 +106,7 @@ pub struct ClaimRouter {
     ttl_max_s: Cell<u32>,
     pub(super) fleet: OnceCell<Rc<FleetClient>>,
     send: Box<dyn Fn(usize, ClaimMessage)>,
-    /// Without it, each stored key is a message of its own.
+    /// Sends many stored keys in one message at startup. Without it, each is a message of its own.
     send_keys: Option<SendKeys>,
     /// The stored keys that this core has sent, and that their owners have not taken yet.
     keys_in_transit: Arc<AtomicUsize>,
@@ -139,7 +140,7 @@ impl ClaimRouter {
         }
     }
 
-    /// Enables fleet scope for the claims made through [`super::ClaimStore`].
+    /// Enables fleet dedupe: the claims made through [`super::ClaimStore`] are then also made in Redis.
     pub(crate) fn join_fleet(&self, client: Rc<FleetClient>) {
         assert!(self.fleet.set(client).is_ok(), "a core joins one fleet");
     }
@@ -377,7 +378,7 @@ impl ClaimRouter {
         }
     }
 
-    /// Times out overdue requests and removes expired rows. Called on every sweep.
+    /// Times out overdue requests and removes some expired keys. The core calls it periodically.
     pub fn sweep(&self, now_s: u32, now_us: u64) {
         let mut late: Vec<(u64, Rc<PendingRequest>)> = self
             .requests
@@ -386,7 +387,8 @@ impl ClaimRouter {
             .filter(|(_, q)| now_us.saturating_sub(q.requested_us) >= self.deadline_us)
             .map(|(number, q)| (*number, Rc::clone(q)))
             .collect();
-        // Wake each tenant's requests in the order in which they were made.
+        // The map has no order. Sort by number, so that each source's requests wake in the order in which they were
+        // made.
         late.sort_unstable_by_key(|(number, _)| *number);
         for (_, request) in late {
             request.timed_out.set(true);

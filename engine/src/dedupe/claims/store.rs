@@ -1,7 +1,8 @@
-//! The interface through which the ack path claims and settles dedupe keys. A node implements it with the
-//! core's [`ClaimRouter`].
+//! The interface through which a request claims a dedupe key, and its commit *settles* the claim by promoting or
+//! freeing it. A node implements it with the core's [`ClaimRouter`]. With fleet dedupe, each claim is also made in
+//! Redis, which is the *fleet claim*.
 //!
-//! Runs on shard cores. Claiming may wait; settling never does.
+//! Each core uses only its own instance. Claiming may wait; settling never does.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -60,7 +61,7 @@ pub trait ClaimStore {
     #[doc(hidden)]
     fn prefetch(&self, _key: KeyHash) {}
 
-    /// Extends a granted claim to the fleet. Returns `None` under node scope.
+    /// Makes the fleet claim for a claim that this node has granted. Returns `None` without fleet dedupe.
     ///
     /// # Cancel safety
     /// The claim is freed unless the future completes with `Granted`.
@@ -81,8 +82,8 @@ pub trait ClaimStore {
     /// Frees the claim of a hook that was stored nowhere. A waiting request may then get the key.
     fn release(&self, claim: Claim);
 
-    /// Marks the claim as carried, because one half of its commit is missing. Waiting and later requests get
-    /// that answer.
+    /// Marks the claim as carried, because its hook lacks the copy on the disk or in the intake log. Waiting and later
+    /// requests get `Claimed::Carried`.
     fn carry(&self, claim: Claim);
 
     /// Promotes the claim of a hook that is durable everywhere that the mode requires: retries are its

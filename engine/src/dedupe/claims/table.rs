@@ -1,15 +1,16 @@
-//! The table of promoted keys. It takes 48 bytes per key at every size, also while growing: 36-byte rows in
-//! chunks, in arrival order, and an index of four-byte positions.
+//! The table of *promoted* dedupe keys, those whose hooks are fully committed. It takes 48 bytes per key at every size,
+//! also while growing. Each key has a *row* of 36 bytes with its hook and its expiry. Rows are stored in chunks, in
+//! arrival order, and a hash index holds their four-byte positions.
 //!
-//! Each source has its own chunks. The largest source of the largest tenant loses its oldest key first. Stored rows
-//! have no source, so the keys from before a restart are evicted by age alone.
+//! Each source has its own queue of chunks. When the table is full, the largest source of the largest tenant loses its
+//! oldest key. Keys that are loaded at startup have no source, and one of those is evicted instead if it is older.
 //!
-//! A removed row leaves a gap. Each insert advances the sweep by a few
-//! rows, so memory stays proportional to the live rows at any insert rate. The sweep removes expired rows and
-//! compacts each chunk that it has passed. The oldest chunk is not compacted: if all keys have the same TTL,
-//! it is the only chunk with gaps and will soon be empty. An empty chunk is freed at once. Pure.
+//! A removed row leaves a *gap*. The *sweep* is a cursor that removes expired rows, and compacts each chunk that it has
+//! passed. Each insert advances it by a few rows, so memory stays proportional to the live rows at any insert rate. A
+//! queue's oldest chunk is not compacted: if all keys have the same TTL, it is the only chunk with gaps and will soon
+//! be empty. An empty chunk is freed at once.
 //!
-//! Runs on the core that owns the keys.
+//! Each core has one table for the keys that hash to it, and only that core uses it. The caller passes the time.
 
 pub(super) mod reorder;
 
@@ -102,7 +103,7 @@ pub struct KeyTable {
     queue_of: BTreeMap<SourceTag, usize>,
     /// The queue of the largest source.
     largest: usize,
-    /// The number of evictions until that queue is chosen again.
+    /// The number of evictions until `largest` is computed again.
     evictions_left: usize,
     /// Where the sweep continues: a queue, an index into its `order`, and a row.
     sweep_queue: usize,
@@ -143,7 +144,7 @@ impl KeyTable {
         (row.expiry_s > now_s).then_some(HookId(row.id))
     }
 
-    /// Writes `key`, replacing an older row of it. At the limit, the oldest row is evicted.
+    /// Writes `key`, replacing an older row of it. At the limit, an old row is evicted.
     pub fn insert(&mut self, key: KeyHash, id: HookId, expiry_s: u32, now_s: u32) {
         self.insert_for(SourceTag::UNKNOWN, key, id, expiry_s, now_s);
     }
@@ -294,7 +295,8 @@ impl KeyTable {
         Some(rows[queue.passed])
     }
 
-    /// The queues are compared again after the largest has lost a sixteenth of its keys, or one chunk.
+    /// The queue of the largest source of the largest tenant. To save time, the queues are compared again only after as
+    /// many evictions as a sixteenth of that queue's keys, or one chunk if that is less.
     fn largest_queue(&mut self) -> usize {
         if self.evictions_left == 0 || self.queues[self.largest].keys == 0 {
             let size = |queue: usize| self.queues[queue].keys;

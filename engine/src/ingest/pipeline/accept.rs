@@ -3,9 +3,9 @@
 //! [`Ingest::submit`] extracts the dedupe key, claims it and queues the hook. [`Ingest::await_commit`] then waits for the
 //! result. They are separate so that a batch can queue many elements before it waits.
 //!
-//! Invariant: every claim that is granted here is settled exactly once. Until the hook is queued, this file must free the
-//! claim on each failure. After that, the [`IngestItem`] settles it, even if the request's task is dropped. A claim that
-//! stayed pending would make every retry of the event wait and get 503.
+//! Invariant: every claim that is granted here ends exactly once, by being promoted or freed. Until the hook is queued,
+//! this file must free the claim on each failure. After that, the [`IngestItem`] is responsible for it, even if the
+//! request's task is dropped. A claim that stayed pending would make every retry of the event wait and get 503.
 //!
 //! Runs on the request's core.
 
@@ -35,7 +35,7 @@ use crate::syntax::{Lookup, TEST_AGENT};
 
 const QUARANTINE_KEY_TTL_S: u32 = 72 * 3600;
 
-/// A verified request, or an element of one.
+/// A request that is to be stored as a hook, or one element of a request that `split` has divided.
 pub(in crate::ingest) struct NewHook {
     pub(in crate::ingest) request: Request,
     pub(in crate::ingest) source: Rc<Source>,
@@ -91,8 +91,9 @@ impl NewHook {
             && !self.is_decision()
     }
 
-    /// A hook that failed verification gets no key, or a forged request could make the genuine one a duplicate. Nor
-    /// does a decision, because its sender needs the consumer's answer again when it repeats the request.
+    /// Whether the hook is stored without a dedupe key. A hook that failed verification gets none, or a forged request
+    /// could make the genuine one a duplicate. Nor does a decision, because its sender needs the consumer's answer
+    /// again when it repeats the request.
     pub(super) fn is_keyless(&self) -> bool {
         self.verification == Verification::Flagged || self.is_decision()
     }
@@ -126,13 +127,13 @@ pub(super) enum NotStored {
     /// This hook has the same dedupe key. The request is acknowledged.
     Duplicate(HookId),
     Unavailable(Outcome),
-    /// Under `on_intake_down: keep`, the node has the hook and will complete its commit.
+    /// The request gets 503, but under `on_intake_down: keep` the node has the hook and will complete its commit.
     Kept(Outcome),
     Limited(Limited),
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Commits a hook, and takes its request and tags.
+    /// Commits a hook, and returns its outcome and response. Moves the request and the tags out of `hook`.
     pub(in crate::ingest) async fn accept(
         &self,
         hook: &mut NewHook,
@@ -162,7 +163,7 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Claims the hook's dedupe key and queues it for the commit. Takes its request and tags.
+    /// Claims the hook's dedupe key and queues the hook for its commit. Moves the request and the tags out of `hook`.
     pub(super) async fn submit(&self, hook: &mut NewHook) -> Result<Submitted, NotStored> {
         let kept = HeaderSet::kept(&hook.request, &hook.source);
         let decision = self.group_and_filter(hook, kept).await;
@@ -185,7 +186,7 @@ impl<D: Disk> Ingest<D> {
         }
         let item = self.build_item(hook, kept, decision.as_ref(), dedupe, claim);
         let queued_us = self.host.mono_us();
-        // After the claim, so that a duplicate is acknowledged even at the quota.
+        // The tenant's quota is checked here, after the claim, so that a duplicate is acknowledged even at the quota.
         let queued = match &batch {
             Some(batch) => self.enqueue_element(&item, batch).await,
             None => self.enqueue(&item, hook.started_us),
@@ -214,7 +215,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Moves the request into the allocation that the commit shares. From here on, that item settles the claim.
+    /// Moves the request into the item that this task shares with the commit. Once it is queued, the item promotes or
+    /// frees the claim.
     #[inline]
     fn build_item(
         &self,
@@ -260,7 +262,7 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Waits for the commit, and records the hook.
+    /// Waits for the commit. If it succeeds, records the hook in the metrics, the report's counts and the history.
     pub(super) async fn await_commit(&self, submitted: Submitted) -> Result<HookId, NotStored> {
         let (item, decision) = (&submitted.item, &submitted.decision);
         match item.verdict().await {
@@ -288,7 +290,7 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Claims a key on this node, and then in the fleet.
+    /// Claims a key on this node, and then, with fleet dedupe, in Redis.
     pub(super) async fn claim(
         &self,
         source: &Source,
@@ -372,8 +374,8 @@ impl<D: Disk> Ingest<D> {
         let headers = |name: &str| Lookup::of(name, head.headers());
         let query = source.endpoint.query_as_body(request);
         let body = query.as_deref().unwrap_or(&request.body);
-        // The hasher collects the bodies of one turn. The elements of a request follow each other, so each would
-        // wait for a turn of its own.
+        // The core's hasher saves time by hashing the bodies of several ready tasks together. The elements of a batch
+        // come one after another, so each would wait for the hasher without sharing its work.
         let hasher = (self.services.hasher.as_ref()).filter(|_| hook.element().is_none());
         let mut key = plan
             .extract_with(headers, body, hasher, || {
@@ -398,7 +400,8 @@ impl<D: Disk> Ingest<D> {
             key = element.key(key, rule, &*self.host).await;
         }
         let counts = &source.endpoint.config.options.key_counts;
-        // `ankusa send` always puts the key into its test hook, which says nothing about the real sender.
+        // Count found and missing keys for the source. Test hooks do not count: `ankusa send` always includes the key,
+        // which says nothing about the real sender.
         if (key.is_err() || !counts.is_healthy()) && !is_whole && source.test.is_none() {
             match &key {
                 Ok(_) if head.header("user-agent") == Some(TEST_AGENT.as_bytes()) => {}
@@ -417,8 +420,9 @@ impl<D: Disk> Ingest<D> {
         Some(self.hashed(source, key, *ttl_s))
     }
 
-    /// The key of an element from quarantine that has no key of its own. If the job is interrupted, it starts again
-    /// at the first element of the batch. A key that names the position keeps it from storing the element twice.
+    /// The key of an element from quarantine that has no key of its own. If the release from quarantine is interrupted,
+    /// it starts again at the first element of the batch. A key that names the element's position keeps it from being
+    /// stored twice.
     fn quarantine_key(&self, hook: &NewHook) -> Option<Dedupe> {
         let tags = hook.tags.as_ref().filter(|_| hook.is_from_quarantine)?;
         let element = tags.element.as_ref().or(tags.rest.as_deref())?;

@@ -1,8 +1,9 @@
 //! Queues a hook for its commit, within the limits of its tenant and of the node.
 //!
-//! The first element of a batch that is not a duplicate decides for all of them. A batch can therefore exceed its
-//! tenant's quota, and its other elements wait for room in the node's queues. Otherwise each retry of a batch that
-//! is larger than a limit would store the same part of it.
+//! A *batch* is a request that `split` has divided into *elements*, each of which becomes a hook. The limits are
+//! checked for the first element that is not a duplicate, and that result holds for all of them. An admitted batch can
+//! therefore exceed its tenant's quota, and its other elements wait for room in the node's queues. Otherwise each retry
+//! of a batch that is larger than a limit would store the same part of it.
 //!
 //! Runs on the core that received the request.
 
@@ -23,7 +24,7 @@ use crate::platform::budget::{Amount, Lease};
 const ROOM_TIMEOUT_US: u64 = 5_000_000;
 const ROOM_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The decision about one batch.
+/// Whether the limits have admitted a batch. Its elements share this.
 pub(in crate::ingest) struct Admission {
     /// The number of elements and their approximate size.
     size: Amount,
@@ -44,7 +45,8 @@ impl Admission {
     }
 }
 
-/// Without a WAL, a queued hook comes with a lease that counts it against its quota.
+/// The result of queuing a hook. Without a WAL, it has a reservation that counts the hook against its tenant's quota
+/// until the caller drops it. With a WAL, the commit keeps the reservation.
 type Queued = Result<Option<Lease>, NotStored>;
 
 impl<D: Disk> Ingest<D> {
@@ -63,7 +65,7 @@ impl<D: Disk> Ingest<D> {
     pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
         let since_us = self.host.mono_us();
         let Some(decided) = batch.result.get() else {
-            // A batch from quarantine continues where it has stopped, so it need not fit at once.
+            // An interrupted release from quarantine continues where it has stopped, so its batch need not fit at once.
             let has_room = batch.is_from_quarantine
                 || self
                     .commit

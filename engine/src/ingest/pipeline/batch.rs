@@ -1,10 +1,11 @@
 //! Applies `split` and `group_by` to a verified request.
 //!
-//! Each element is an ordinary hook, and the response is 2xx only if all of them are committed or duplicates.
-//! The limits [admit](super::admission) a batch whole, but a fault can leave a part of it stored. No element holds
-//! its claim while it waits for another, so batches that overlap cannot deadlock.
+//! A *batch* is a request that `split` divides into *elements*. Each element is an ordinary hook, and the response is
+//! 2xx only if all of them are committed or duplicates. The limits [admit](super::admission) a batch whole, but a fault
+//! can leave a part of it stored. An element's commit never waits for the claim of another element, so two batches with
+//! the same keys cannot deadlock.
 //!
-//! A request that exceeds the ordinary limits continues in [`super::large_batch`].
+//! A request with too many elements, or one that expands too much, continues in [`super::large_batch`].
 //!
 //! Runs on the core that received the request.
 
@@ -35,7 +36,7 @@ use crate::platform::metrics::added::AddedMetric;
 use crate::routing::{self, Piece, SplitError, SplitLimits};
 use crate::syntax::{CREDENTIAL, describes_body};
 
-/// The elements that are submitted together. The next ones are prepared while these are written.
+/// The size of a *window*, the elements that are submitted together. The next window is prepared while one is written.
 pub(super) const WINDOW: usize = 256;
 
 /// A request that has been split. Nothing of it is stored yet.
@@ -77,9 +78,9 @@ struct Template<'a> {
     request: &'a NewHook,
     rule: &'a Split,
     head: Request,
-    /// The headers of the hook that has the invalid lines, if there is one.
+    /// If some lines of the body are invalid, they are stored together as one last hook. These are its headers.
     head_of_rest: Option<Request>,
-    /// See [`Tags::single`].
+    /// The body of the request, if that is a single object. Release 0.4.0 used its hash as the dedupe key.
     single: Option<Bytes>,
     admission: Rc<Admission>,
 }
@@ -133,7 +134,8 @@ impl<'a> Template<'a> {
     /// Whether this result of one element keeps the later ones from being submitted.
     fn is_ended_by(&self, submitted: &Result<Submitted, NotStored>) -> bool {
         match submitted {
-            // Nobody resends the rest of a kept batch, so it continues after an element that is carried.
+            // Under `on_intake_down: keep`, the provider is not expected to retry. The later elements must then be
+            // stored even if this one's key belongs to a carried hook.
             Err(NotStored::Unavailable(Outcome::IntakePending)) => {
                 !self.request.is_kept_in_outage()
             }
@@ -152,8 +154,8 @@ struct Tally {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Commits the elements of `hook`, whose id becomes that of the batch, or else the whole hook. Leaves
-    /// out the elements for whose id `is_wanted` is false.
+    /// Splits `hook` and commits its elements. The ID of `hook` becomes that of the batch. A request that cannot be
+    /// split is committed whole. Leaves out the elements for whose ID `is_wanted` is false.
     pub(in crate::ingest) async fn accept_batch(
         &self,
         hook: &mut NewHook,
@@ -248,7 +250,8 @@ impl<D: Disk> Ingest<D> {
         elements: impl Iterator<Item = Element>,
         is_wanted: &mut dyn FnMut(HookId) -> bool,
     ) -> Vec<Result<Submitted, NotStored>> {
-        // One at a time, the elements are committed in their order. That is slow only if a claim must wait.
+        // Submitting one element at a time keeps their order, but is slow if each claim needs a round trip to another
+        // core or to Redis. In that case the elements are claimed concurrently, unless the source needs their order.
         let routing = template.request.source.routing();
         let is_serial = self.claims.is_local() || routing.is_some_and(RoutingConfig::has_sequence);
         let mut window = Vec::with_capacity(elements.size_hint().0);
@@ -269,7 +272,8 @@ impl<D: Disk> Ingest<D> {
         window
     }
 
-    /// Completes at the deadline of a request that can wait for the memory to decompress its body.
+    /// Completes at the request's deadline if its body is gzip, because it may then have to wait for memory to
+    /// decompress. Never completes for other bodies, or for a hook from quarantine.
     async fn until_wait_is_late(&self, hook: &NewHook) {
         if hook.is_from_quarantine || !is_gzip(&hook.request.body) {
             return std::future::pending().await;
@@ -300,7 +304,7 @@ impl<D: Disk> Ingest<D> {
     ) -> (Option<Outcome>, Response) {
         self.count(AddedMetric::BatchesUnsplit, 1);
         let (outcome, response) = self.accept(hook).await;
-        // A hook that only the intake log has failed to confirm is delivered too.
+        // After `IntakeUnavailable`, the hook may be on the disk, and is then delivered despite the 503.
         let may_be_stored = matches!(
             outcome,
             Some(Outcome::Committed | Outcome::IntakeUnavailable)
@@ -335,7 +339,8 @@ impl<D: Disk> Ingest<D> {
                 }
                 Err(_) if mutations::is("batch_ignores_failure") => continue,
                 Err(failure) => {
-                    // A batch is kept only if all of its elements are.
+                    // The batch counts as stored by `on_intake_down: keep` only if no element has failed in another
+                    // way.
                     if !matches!(failure, NotStored::Kept(_)) {
                         tally
                             .failure
@@ -349,13 +354,14 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Finds the hook's group, puts its bucket into the id, and applies the filters.
+    /// Finds the hook's `group_by` group, and applies the source's filters. Some bits of the group's hash go into the
+    /// hook's ID, so that the dispatcher can serve the groups in turn without reading their hooks.
     pub(super) async fn group_and_filter(
         &self,
         hook: &mut NewHook,
         kept: HeaderSet,
     ) -> Option<routing::Decision> {
-        // Without a WAL, the acceptor applies the filters, because it has its own list of sinks.
+        // Without a WAL, the code that delivers the hook applies the filters, because it has its own list of sinks.
         let has_filters = hook.source.filters.is_some() && self.commit.wal().is_some();
         let config = hook.source.endpoint.config.options.routing.as_ref();
         let config = config.filter(|config| has_filters || config.group_by.is_some())?;
@@ -374,8 +380,9 @@ impl<D: Disk> Ingest<D> {
                 hook.id = tags.group.mark(hook.id);
             }
         }
-        // The archive reuses this scan by the hook's ID. A hook from quarantine keeps its ID although a new `split`
-        // can give it another body, so its scan could belong to other bytes.
+        // Save what was found in the body under the hook's ID, so that the archive need not parse it again. A hook from
+        // quarantine keeps its ID although a new `split` can give it another body, so its entry could describe other
+        // bytes.
         if let Some((scans, found)) = self.services.body_scans.as_ref().zip(route.found)
             && hook.source.archive
             && !hook.is_from_quarantine
@@ -397,7 +404,8 @@ fn content_type(hook: &NewHook) -> &[u8] {
     head.header("content-type").unwrap_or_default()
 }
 
-/// A request with the headers that also hold for an element.
+/// A request without a body, with those headers of `request` that also hold for an element. It leaves out the headers
+/// that describe the whole body, such as its signature.
 fn element_head(request: &Request, source: &Source, content_type: &[u8]) -> Option<Request> {
     let signatures = source.endpoint.verify.signature_headers();
     let mut head = [

@@ -16,8 +16,9 @@ pub(crate) const DUPLICATES: u8 = tally::CALLER + 1;
 pub(crate) const REFUSED: u8 = tally::CALLER + 2;
 /// A bit for each minute of the hour in which a verified request was refused. Only release 0.7.0 wrote it.
 pub(crate) const REFUSAL_MINUTES: u8 = tally::CALLER + 7;
-/// The refused requests that were stray, and those whose hook was kept. A *stray* request has nothing
-/// that its source expects in a hook: no signature or credential, no dedupe key and no event type.
+/// `REFUSED_STRAY` counts the refused requests that were *stray*: they had nothing that their source expects in a hook,
+/// so no signature or credential, no dedupe key and no event type. `REFUSED_KEPT` counts those that
+/// `on_intake_down: keep` has stored nevertheless.
 pub(crate) const REFUSED_STRAY: u8 = tally::CALLER + 8;
 pub(crate) const REFUSED_KEPT: u8 = tally::CALLER + 9;
 /// The stray requests that have expired in quarantine.
@@ -61,7 +62,8 @@ impl<D: Disk> Ingest<D> {
     }
 
     pub(super) fn count_for_report(&self, source: &Source, hour: u32, counter: u8) {
-        // Only a stored hook proves that the sink's number is still in use.
+        // Counting by sink number saves a lookup by name. But sink numbers are reused, and only a stored hook proves
+        // that this one still belongs to the source.
         let owner = match source.sinks.first() {
             Some(sink) if counter == ACKNOWLEDGED => Owner::SourceOf(*sink),
             _ => Owner::Source(&source.tenant, &source.name),

@@ -8,8 +8,8 @@
 //! 4. `accept` claims the dedupe key, and `admission` queues the hook for its commit.
 //! 5. `reply` waits for the consumer's response, if the source returns that to the provider.
 //!
-//! A request is acknowledged only when its commit, or that of the hook with the same key, is complete. Every other request
-//! leaves through `refusal`.
+//! A hook is acknowledged only when its commit, or that of the hook with the same key, is complete. A request can also
+//! be put in quarantine, or answered as a provider's handshake. Every refused request leaves through `refusal`.
 
 pub(super) mod accept;
 pub(super) mod admission;
@@ -78,7 +78,8 @@ pub trait Observer {
     /// The details of a call to [`Observer::mismatched`]. Not offered to other crates.
     #[doc(hidden)]
     fn mismatched_at(&self, _source: &Source, _key: &[u8], _original: HookId, _now_ms: u64) {}
-    /// The same for a duplicate that was sent to another URL. Not offered to other crates.
+    /// The details of a call to [`Observer::mismatched`] for a duplicate that was sent to another URL. Not offered to
+    /// other crates.
     #[doc(hidden)]
     fn url_mismatched(&self, _source: &Source, _key: &[u8], _original: HookId, _now_ms: u64) {}
     /// A request lacks the dedupe key that its source is configured with.
@@ -117,11 +118,12 @@ pub struct Ingest<D: Disk> {
     pub(super) request_turns: crate::routing::RequestTurns,
 }
 
-/// What a node adds to the released [`PipelineParts`].
+/// The further parts of a node's pipeline. They are separate because [`PipelineParts`] is public, and a new field would
+/// break its users.
 pub(crate) struct Services<D: Disk> {
     /// Rate limits and tenant quotas.
     pub(crate) limiter: Option<Limiter>,
-    /// Makes requests wait while the home shard's deliveries are behind.
+    /// Makes requests wait while the deliveries of this core's shard are behind.
     pub(crate) throttle: Option<Rc<Throttle>>,
     /// Without it, a request that should be quarantined gets 503.
     pub(crate) quarantine: Option<Rc<Quarantine<D>>>,
@@ -130,15 +132,15 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) hasher: Option<Rc<crate::platform::hasher::Hasher>>,
     pub(crate) body_scans: Option<Rc<crate::routing::BodyScans>>,
     pub(crate) metrics: Option<Rc<crate::platform::metrics::CoreMetrics>>,
-    /// The dispatcher of the home shard.
+    /// The dispatcher of the shard that takes this core's new hooks. It passes a sink's response to a waiting request.
     pub(crate) replier: Option<Rc<dyn reply::Replier>>,
-    /// Receives the original of each duplicate whose source has `retry.on_duplicate`.
+    /// Called with the ID of the original hook for each duplicate whose source has `retry.on_duplicate`.
     pub(crate) on_duplicate: Option<Box<dyn Fn(HookId)>>,
-    /// Set if the history is kept on disk.
+    /// Records hooks and refusals in the history. Set if the history is kept on disk.
     pub(crate) arrivals: Option<Arrivals>,
     pub(crate) gaps: CoreGaps,
     pub(crate) batch_memory: crate::routing::BatchMemory,
-    /// Limits the wait for `batch_memory`.
+    /// The deadline of a request. It limits the wait for `batch_memory`, and the time for splitting a large batch.
     pub(crate) request_deadline: std::time::Duration,
     /// Without it, a batch beyond the ordinary limits is stored whole.
     pub(crate) large_batches: Option<large_batch::LargeBatches>,
@@ -160,7 +162,7 @@ pub struct PipelineParts<C> {
     pub commit: C,
     /// The core's number.
     pub core: u8,
-    /// The store's hash key.
+    /// The store's key for hashing dedupe keys.
     pub hash_key: [u8; 16],
     /// The pipeline's settings.
     pub limits: IngestLimits,

@@ -3,8 +3,8 @@
 //! Some releases have changed the key of a preset. Suppose that an event arrives before the upgrade, and its retry after it.
 //! The retry has a new key, so the node also looks up the old one.
 //!
-//! A lookup is a claim that is freed at once. So it works in both dedupe scopes, waits for a hook that is still being
-//! committed, and does not match a hook that its node has lost. Runs on the request's core.
+//! A lookup is a claim that is freed at once. It therefore works with and without fleet dedupe, waits for a hook that
+//! is still being committed, and does not match a hook that its node has lost. Runs on the request's core.
 
 use ankusa_wal::Disk;
 
@@ -19,8 +19,8 @@ use crate::ingest::{fingerprint, urls};
 use crate::syntax::Lookup;
 
 impl NewHook {
-    /// Whether an earlier release may have stored this event under another key. Those keys did not include the URL,
-    /// and no earlier release made a hook of invalid lines under them.
+    /// Whether an earlier release may have stored this event under another key. That is impossible if the key is scoped
+    /// by the URL, or if the hook holds the invalid lines of a split request, because the old keys covered neither.
     pub(super) fn may_have_legacy_key(&self) -> bool {
         let source = &self.source;
         (source.previous_key.is_some() || self.was_stored_whole())
@@ -55,8 +55,8 @@ impl<D: Disk> Ingest<D> {
         Ok(())
     }
 
-    /// Fails if a hook holds the previous key, or if that is unknown. `claim` is for the current key. It is
-    /// freed unless the future completes with `Ok`.
+    /// Fails with `Duplicate` if a hook holds the previous key, and with another error if the lookup fails. `claim` is
+    /// for the current key. It is freed unless the future completes with `Ok`.
     async fn check_previous_key(
         &self,
         hook: &NewHook,
@@ -74,11 +74,13 @@ impl<D: Disk> Ingest<D> {
                 });
         let dedupe = key.await.ok().map(|key| self.hashed(&hook.source, key, 0));
         if let Some(dedupe) = dedupe.filter(|old| claim.is_none_or(|claim| claim.key != old.hash)) {
-            // Fleet claims are tracked by ID, so the lookup needs one of its own.
+            // Claims in Redis are tracked by hook ID, so the lookup needs an ID of its own.
             let id = self.minter.mint(self.host.wall_ms(), self.host.random());
             match self.claim(&hook.source, &dedupe, id, hook.started_us).await {
                 Ok(unused) => self.claims.release(unused),
-                // A hook that finds itself is being released from quarantine again, and may have been lost.
+                // Two matches are not duplicates. A hook that finds its own ID is being released from quarantine again,
+                // and the first copy may have been lost. And with `needs_same_body`, different events could share the
+                // old key.
                 Err(NotStored::Duplicate(original))
                     if original == hook.id
                         || previous.needs_same_body && !fingerprint::agree(original, hook.id) => {}

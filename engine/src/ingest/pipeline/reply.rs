@@ -3,8 +3,9 @@
 //! The delivery of an event is an ordinary one. The request only observes its first attempt, so a missed reply
 //! or a closed connection cannot lose the hook.
 //!
-//! A decision is a request whose provider acts on the answer. It never gets the node's own 2xx, and it is
-//! stored with a mark that keeps the dispatcher from sending it after its request has ended.
+//! A *decision* is a request whose provider acts on the answer, such as a card authorization. It never gets the node's
+//! own 2xx. It is stored with a special first header, which keeps the dispatcher from sending it after its request has
+//! ended.
 //!
 //! Runs on the core that received the request.
 
@@ -37,7 +38,7 @@ pub(crate) trait Replier {
     /// Asks for the result of the hook's first attempt. Call it before the hook is durable.
     fn expect(&self, id: HookId, sink: SinkNo, terms: ReplyTerms) -> oneshot::Receiver<Reply>;
 
-    /// Ends the wait. `result` is `None` if there is none to count.
+    /// Ends the wait. `result` is what the metrics count for it, or `None` to count nothing.
     fn forget(&self, id: HookId, sink: SinkNo, result: Option<ReplyResult>);
 }
 
@@ -50,11 +51,12 @@ pub(crate) struct ReplyTerms {
 
 /// What replaces the node's own response to a stored request.
 pub(super) enum Answer {
-    /// The sink's reply, if there is one.
+    /// The sink's reply. If none arrives in time, the node's own response stands.
     Reply(PendingReply),
-    /// Nothing, but the response waits for the first attempt.
+    /// The node's own response stands, but is sent only after the first delivery attempt, or at the timeout.
     Delay(PendingReply),
-    /// The sink's reply, or else an error. `None` if the sink is not asked.
+    /// The sink's reply, or else an error response. `None` if the sink does not get the hook, for example because it is
+    /// filtered out or quarantined.
     Decision(Option<PendingReply>),
 }
 
@@ -63,7 +65,7 @@ impl Answer {
         let reply = match self {
             Answer::Reply(mut pending) => return pending.wait(host).await.ok(),
             Answer::Delay(mut pending) => {
-                // No reply is expected, so only a late one is missed.
+                // The sink's response is not returned, so only a timeout counts as a missed reply.
                 pending.result = pending
                     .wait(host)
                     .await
@@ -89,7 +91,7 @@ pub(super) struct PendingReply {
 
 impl PendingReply {
     async fn wait(&mut self, host: &dyn Host) -> Reply {
-        // This also applies if the sender gives up, which drops the future.
+        // Set the result first, so that it counts as a timeout if this future is dropped during the wait.
         self.result = Some(ReplyResult::Timeout);
         let left = Duration::from_micros(self.deadline_us.saturating_sub(host.mono_us()));
         let expiry = async {
@@ -112,7 +114,7 @@ impl Drop for PendingReply {
 }
 
 impl ReplyTerms {
-    /// The provider's response for that of the sink.
+    /// Converts the sink's response into the one for the provider, or says why it cannot be returned.
     pub(crate) fn reply(
         &self,
         response: &ankusa_net::internal::Response,
@@ -120,7 +122,7 @@ impl ReplyTerms {
     ) -> Reply {
         let is_relayed = match response.status {
             200..300 => is_delivered || self.is_decision,
-            // The sink's URL is outdated. The event waits for its correction.
+            // A permanent redirect means that the sink's URL is outdated, so it is not meant for the provider.
             301 | 308 if !self.is_decision => false,
             300..400 => response.location.is_some() && self.rule.headers.contains(&LOCATION),
             400..600 => self.is_decision,
@@ -196,7 +198,7 @@ impl<D: Disk> Ingest<D> {
         let Some(awaited) = source.reply_rule().and_then(|rule| rule.awaited.as_ref()) else {
             return false;
         };
-        // The search spares other events a second parse.
+        // Search the bytes first, so that the bodies of other event types are not parsed a second time.
         memchr::memmem::find(&request.body, awaited.event_type.as_bytes()).is_some()
             && self.matches(&awaited.rule, source, request).await
     }
@@ -236,7 +238,7 @@ impl<D: Disk> Ingest<D> {
             Err(not_stored) => return self.answer(hook, not_stored),
         };
         let item = &submitted.item;
-        // The sender of a flagged request may be anyone.
+        // A flagged request has failed verification. Anyone may have sent it, so it must not see the sink's response.
         let rule = hook
             .source
             .reply_rule()

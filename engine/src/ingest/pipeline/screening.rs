@@ -1,8 +1,9 @@
 //! The steps between a complete request and its commit: verification, the limits, and the hook's ID.
 //!
 //! A request ends in one of four ways: it is committed, put in quarantine, answered as a provider's handshake, or refused.
-//! Every refusal leaves through [`super::refusal`], so that all its records agree. Nothing that a stranger could use up,
-//! such as a tenant's rate limit, is charged before the verification has succeeded.
+//! Every refusal leaves through [`super::refusal`], so that all its records agree. The rate limits of the source and
+//! its tenant are charged only after the verification, so that a stranger cannot use them up. The exception is a source
+//! that accepts failed requests as flagged, because those are charged too.
 //!
 //! Runs on the request's core.
 
@@ -29,7 +30,8 @@ use crate::syntax::{TEST_AGENT, hops};
 /// The response to a stored request or a handshake, or why the request is refused.
 type Decided = Result<(Option<Outcome>, Response), Kind>;
 
-/// Tells the refusals among the results of the commit and the quarantine from their successes.
+/// Converts the result of a commit or of the quarantine into an error if it is a refusal. `was_kept` says that
+/// `on_intake_down: keep` has stored the request although it is refused.
 fn if_stored(answer: (Option<Outcome>, Response), was_kept: bool) -> Decided {
     match answer {
         (None | Some(Outcome::Committed | Outcome::Duplicate | Outcome::Quarantined), _) => {
@@ -80,7 +82,8 @@ impl<D: Disk> Ingest<D> {
                 source.endpoint.success(response)
             }
             Err(kind) => {
-                // After a successful verification, the commit may have taken the request.
+                // Only a request that failed verification is certainly intact. Otherwise the commit may have moved it
+                // out.
                 let request = matches!(kind, Kind::Unverified(_)).then_some(&*request);
                 self.refuse(Refusal {
                     kind,
@@ -94,7 +97,7 @@ impl<D: Disk> Ingest<D> {
                 })
             }
         };
-        // After the metrics, which measure the node and not the consumer.
+        // Wait for the sink's reply only now, because the metrics above measure the node and not the consumer.
         if let Some(pending) = reply
             && let Some(of_sink) = Box::pin(pending.wait(&*self.host)).await
         {
@@ -104,7 +107,8 @@ impl<D: Disk> Ingest<D> {
         response
     }
 
-    /// Verifies the request and stores it. Updates `origin`, and sets `reply` if the request is stored and only a sink may answer it.
+    /// Verifies the request and stores it. Sets `origin` to what is known about the sender. Sets `reply` if the request
+    /// is stored and its response depends on a sink.
     async fn decide(
         &self,
         request: &mut Request,
@@ -183,8 +187,9 @@ impl<D: Disk> Ingest<D> {
         self.check(|limiter| limiter.charge_address(source, request.peer.ip(), amount))
     }
 
-    /// The checks that follow the verification, so that a stranger can neither raise the problem of a delivery loop
-    /// nor use up the rate limits of the source and its tenant.
+    /// Checks for a delivery loop, for room in the store, and the rate limits of the source and its tenant. This
+    /// follows the verification, so that a rejected request can neither make `status` report a loop nor use up those
+    /// limits.
     #[inline]
     fn admit_verified(&self, request: &Request, source: &Source) -> Result<(), Kind> {
         if hops::of(request.head().headers()) > hops::MAX {
@@ -236,7 +241,8 @@ impl<D: Disk> Ingest<D> {
         let Some(quarantine) = &self.services.quarantine else {
             return self.unavailable(Outcome::StoreUnavailable);
         };
-        // The source may have a dedupe key by the time the hook is released.
+        // Always put the body's checksum into the ID, because the source may have a dedupe key by the time the hook is
+        // released.
         let random = fingerprint::random_bits(&*self.host, &request.body).await;
         let id = self.minter.mint(received_at_ms, random);
         let stored = quarantine.store(request, source, id, received_at_ms, reason, is_stray);
@@ -254,7 +260,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Random bits for an id. If the hook may have a key, they include the body's fingerprint.
+    /// Random bits for an ID. If the hook may have a dedupe key, they include a checksum of the body. A later request
+    /// with that key can then be compared with this body from the ID alone.
     async fn random_for(&self, source: &Source, body: &[u8]) -> u64 {
         match source.dedupe {
             Some(_) => fingerprint::random_bits(&*self.host, body).await,

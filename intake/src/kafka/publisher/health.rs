@@ -7,7 +7,7 @@
 //!   partition has a leader. librdkafka can keep stale metadata after a rolling restart of the brokers.
 //! - It is *outdated*, for example because a certificate file has changed.
 //!
-//! Invariant: the failures of a retired client do not count against its successor.
+//! Invariant: the failures of a replaced client do not count against its successor.
 
 use crate::kafka::raw::FATAL;
 
@@ -22,7 +22,7 @@ pub(super) enum Reason {
     Outdated,
 }
 
-/// What the log's watcher thread knows.
+/// What the background thread that watches the topic and the certificate files has found.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogState {
     pub(super) has_leader: bool,
@@ -111,8 +111,8 @@ impl ClientHealth {
         }
     }
 
-    /// Notes that a new client is being created. If that fails, failures lead to another request only
-    /// after another minute.
+    /// Notes that a new client is being created. If the creation fails, a run of failures leads to another request only
+    /// after another minute. A fatal error leads to one at once.
     pub(super) fn requested(&mut self, reason: Reason, log: LogState, now_us: u64) {
         self.requested = Some(reason);
         self.generation = log.generation;

@@ -1,8 +1,8 @@
-//! Owns the records that the client does not have yet, and knows how the previous request is doing. No
-//! I/O; runs on the publisher's core.
+//! Owns the records that a publisher has not passed to its librdkafka client yet. They wait until the previous produce
+//! request has its result or has stalled, or until they fill a request. No I/O; runs on the publisher's core.
 //!
-//! Invariant: it is empty when the clients switch. Its keys belong to the old client's attempts, and the
-//! new client's attempts use the same keys for other records.
+//! Invariant: it is empty when the publisher replaces its client. A `Key` identifies a record only for one client, and
+//! the new client uses the same keys for other records.
 
 use crate::attempts::Key;
 use crate::kafka::batch::{self, Batch, Previous, Waiting};
@@ -41,7 +41,8 @@ impl NextRequest {
         self.batch.is_empty()
     }
 
-    /// Whether to send the records now. `is_flushing` is called only if nothing else holds them back.
+    /// Whether to send the records now. `is_flushing` says whether the client's flush of the previous batch is still
+    /// running. It is called only if records are waiting and that batch has its result.
     pub(super) fn is_due(&self, is_flushing: impl FnOnce() -> bool, now_us: u64) -> bool {
         if self.is_empty() {
             return false;
@@ -88,7 +89,7 @@ impl NextRequest {
         self.stall.has_stalled(since_us, now_us)
     }
 
-    /// Stops waiting for the previous request, because a retired client's reports do not arrive here.
+    /// Stops waiting for the previous request, because the results of a replaced client do not arrive here.
     pub(super) fn client_switched(&mut self) {
         assert!(self.is_empty(), "a key would name another record");
         self.in_flight = None;

@@ -1,5 +1,6 @@
-//! Owns a publisher's clients, each together with the attempts that were started for it. Runs on the
-//! publisher's core, and leaves the creation and the closing of clients to the keeper, because they block.
+//! Owns a publisher's current librdkafka client and the one that it has replaced, each with its *attempts*. An attempt
+//! is one publish of one record, with its payload and deadline. Runs on the publisher's core. Creating and closing a
+//! client blocks, so a background thread, the *keeper*, does that.
 //!
 //! Invariant: a payload outlives the client's use of it. The client does not copy a payload, and may read
 //! it until it has reported on the record, which can be long after the attempt's deadline:
@@ -8,7 +9,8 @@
 //! 2. The deadline passes. The attempt fails, and the caller drops its reference to the payload.
 //! 3. The broker continues, and the client writes the payload to the socket.
 //!
-//! Only a report therefore frees a payload, and a retired client takes its attempts with it.
+//! Only the client's *report*, its result for the record, therefore frees a payload. A replaced client takes its
+//! attempts with it.
 
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
@@ -68,7 +70,8 @@ impl ClientRotation {
         Arc::clone(current(&self.client))
     }
 
-    /// Starts an attempt, unless a limit is reached. `floor` is the known head of the partition.
+    /// Starts an attempt, unless a limit is reached. `floor` is the known end of the partition, so the record cannot
+    /// get a lower position unless the log has lost records.
     pub(super) fn add(
         &mut self,
         record: &Outgoing<'_>,
@@ -135,7 +138,8 @@ impl ClientRotation {
         self.attempts.expire(now_us, out);
     }
 
-    /// Does that for the previous client, and closes it once all its attempts have a result.
+    /// Fails the previous client's attempts whose deadline has passed, and closes it once all its attempts have a
+    /// result.
     pub(super) fn close_drained(&mut self, now_us: u64, out: &mut Vec<Answer>) {
         if let Some(previous) = &mut self.draining {
             previous.attempts.expire(now_us, out);
@@ -158,8 +162,9 @@ impl ClientRotation {
 
     /// Makes `client` the current one. The old client must have received all its attempts.
     ///
-    /// An outdated client finishes them. Failing them would refuse every hook in flight, and three such
-    /// groups would open the breaker. Only one client drains at a time, so an earlier one is then closed.
+    /// The attempts of a broken client fail at once. A client that is only outdated, for example by a new certificate,
+    /// may finish them. Failing them would refuse every hook in flight, and three such commit groups would open the
+    /// breaker. Only one old client is kept, so an earlier one is then closed.
     pub(super) fn switch(&mut self, client: RawClient, reason: Reason, out: &mut Vec<Answer>) {
         let old = self.retire();
         self.client = Some(Arc::new(client));

@@ -1,7 +1,9 @@
-//! What each client holds on all cores, and which clients have sent a verified request.
+//! Counts the memory and the connections that each client address uses, and remembers which clients have recently sent
+//! a request that passed verification. All cores of a port share one table, through atomic counters.
 //!
-//! The table has a fixed size and no lock. A client is counted in one cell of each row, and the lowest count
-//! applies. Another client therefore raises its count only if they share every cell.
+//! The table has a fixed size, so clients share cells, as in a count-min sketch. A client is counted in one cell of
+//! each of two rows, and the lower count applies. A count can therefore be too high, but only if other clients use both
+//! cells.
 
 use std::hash::BuildHasher;
 use std::net::IpAddr;
@@ -12,10 +14,10 @@ use super::Resource;
 
 const ROWS: usize = 2;
 const COLUMNS: usize = 2048;
-/// How long a verified request speaks for its client.
+/// How long a client counts as verified after one of its requests has passed verification.
 const VERIFIED_HOURS: u64 = 24;
 const HOUR_MS: u64 = 3_600_000;
-/// The bits of a mark that hold the hour. The others are those of the client's hash.
+/// The bits of `Counts::mark` that hold the hour. The other bits come from the client's hash.
 const HOUR_MASK: u64 = (1 << 20) - 1;
 
 /// The IPv4 address or the IPv6 /64 that counts as one client. One subscriber usually controls a whole /64.
@@ -33,7 +35,7 @@ pub(super) struct Client(pub(super) u64);
 #[derive(Default)]
 struct Counts {
     amounts: [AtomicU64; Resource::COUNT],
-    /// The last verified client of this cell, and the hour of its request.
+    /// The last client of this cell that had a request verified, and the hour of that request.
     mark: AtomicU64,
 }
 
@@ -84,7 +86,7 @@ impl Clients {
     pub(super) fn set_verified(&self, client: Client, now_ms: u64) {
         let mark = (client.0 & !HOUR_MASK) | (now_ms / HOUR_MS);
         for cell in self.cells(client) {
-            // A store would take the cache line from the other cores.
+            // Write only a changed value, because each write takes the cache line from the other cores.
             if cell.mark.load(Relaxed) != mark {
                 cell.mark.store(mark, Relaxed);
             }

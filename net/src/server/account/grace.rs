@@ -1,9 +1,10 @@
-//! Decides for which requests the accepts of one core wait at the connection limit. Pure.
+//! Decides whether a core at its connection limit waits for a request to end, or closes its connection to admit a new
+//! one. A request for which the core waits has *grace*. Each core has its own state, and passes in the time.
 //!
-//! A provider's burst looks like a flood until one of its requests is verified, so each request gets a grace
-//! period. But every wait also delays the providers in the kernel's accept queue: by a minute, if 1,200 slow
-//! requests are queued at a limit of 40. A client therefore loses the grace when one of its requests is dropped,
-//! and all waits share one budget.
+//! A provider's burst looks like a flood until one of its requests has passed verification, so each request starts with
+//! grace. But the core accepts nothing while it waits, which delays the providers in the kernel's accept queue: by a
+//! minute, if 1,200 slow requests are queued at a limit of 40. An unverified client therefore loses its grace for a
+//! time when one of its requests is dropped at this limit, and all waits for such clients share one time budget.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +15,12 @@ use super::order::{Activity, BURST_MS, Candidate, is_little};
 /// How long accepts may wait in total. A flood uses one grace period, and the rest serves the providers'
 /// connections that have queued up meanwhile.
 const BUDGET_MS: u64 = BURST_MS + 1_000;
-/// A wait is forgotten after this many times its duration.
+/// While no accept waits, the budget recovers by one millisecond in this many.
 const RECOVERY_FACTOR: u64 = 4;
-/// The limit on the recorded waits. It exceeds the budget, because a wait ends only at the next sweep.
+/// The limit on `waited_ms`. It exceeds the budget, because a wait is ended only by the server's periodic timeout
+/// check.
 const WAITED_MS_MAX: u64 = BUDGET_MS + 200;
-/// Further clients keep their grace, within the budget.
+/// The limit on the entries of `dropped_ms`. Further clients keep their grace, within the budget.
 const DROPPED_CLIENTS_MAX: usize = 1_024;
 
 #[derive(Default)]
@@ -53,10 +55,11 @@ impl Grace {
         self.waited_ms < BUDGET_MS
     }
 
-    /// Marks the connections of this core for whose end accepts wait, unless they are idle or stalled.
+    /// Sets `has_grace` on this core's connections. The caller ignores it for a connection that is idle or stalled.
+    /// `limit` is the connection limit of all cores together.
     pub(super) fn grant(&self, connections: &mut [Candidate], limit: u64) {
-        // Behind an unknown proxy, a flood has a verified address. Its unfinished heads must not keep the
-        // proxy's other clients out.
+        // Behind a proxy that is not configured as trusted, all clients have the proxy's address, so a flood counts as
+        // a verified client. Its unfinished request heads must not keep the proxy's other clients out.
         let is_suspect = |work: &Candidate| {
             work.activity == Activity::Head && work.client_amount > limit / 2 && self.had_drop(work)
         };
@@ -75,7 +78,8 @@ impl Grace {
     }
 
     fn covers_unverified(&self, work: &Candidate, limit: u64) -> bool {
-        // A flood from many addresses must leave the rest of the budget too.
+        // Clients with few connections get only a part of the budget. A flood from many addresses could otherwise use
+        // the time that is meant for the providers in the accept queue.
         let budget_ms = match is_little(work.client_amount, limit) {
             true => BURST_MS,
             false => BUDGET_MS,

@@ -1,4 +1,5 @@
-//! Counts the memory of an unverified connection, and stops reading while the connection waits for memory.
+//! Counts the memory of a connection that has not had a request verified yet, and stops reading from a connection while
+//! it waits for memory.
 //!
 //! The buffers of TLS, HTTP/2 and the head parser grow with what the client sends, and each has a limit. A
 //! connection is therefore charged a fixed amount, and every byte that it receives up to those limits.
@@ -16,24 +17,24 @@ use futures_lite::io::{AsyncRead, AsyncWrite};
 use super::turns::Turn;
 use super::{Resource, ResourceUse};
 
-/// The memory that one protocol adds to a connection.
+/// The memory that one protocol adds to a connection: a fixed amount, and buffers that grow up to a limit.
 pub(in crate::server) struct Layer {
     fixed_bytes: u64,
     buffer_bytes_max: u64,
 }
 
 impl Layer {
-    /// The task and one request; a head, or pipelined requests.
+    /// The fixed part is the task and one request. The buffer holds a head, or pipelined requests.
     const HTTP1: Layer = Layer {
         fixed_bytes: 8 << 10,
         buffer_bytes_max: 64 << 10,
     };
-    /// The session; a handshake message.
+    /// The fixed part is the session. The buffer holds a handshake message.
     pub(in crate::server) const TLS: Layer = Layer {
         fixed_bytes: 8 << 10,
         buffer_bytes_max: 64 << 10,
     };
-    /// The codec; a header block, unread frames and unsent responses.
+    /// The fixed part is the codec. The buffers hold a header block, unread frames and unsent responses.
     pub(in crate::server) const HTTP2: Layer = Layer {
         fixed_bytes: 32 << 10,
         buffer_bytes_max: 384 << 10,
@@ -57,7 +58,8 @@ impl ResourceUse {
         self.meter.is_silent.set(true);
     }
 
-    /// Whether the client has sent nothing in the current protocol. That is unknown while it is not read.
+    /// Whether the client has sent nothing in the current protocol. False while reading is paused, because data may be
+    /// waiting in the socket.
     pub(in crate::server) fn is_silent(&self) -> bool {
         self.meter.is_silent.get() && !self.is_paused()
     }
@@ -78,7 +80,8 @@ impl ResourceUse {
         self.meter.read_budget.set(bytes);
     }
 
-    /// Whether the connection is not read, because it or one of its streams waits for memory or for its turn.
+    /// Whether reading is paused. Either the connection or one of its streams waits for memory, or the connection waits
+    /// in the queue that slows down unverified clients with many connections.
     #[inline]
     pub(in crate::server) fn is_paused(&self) -> bool {
         self.wants(Resource::Overhead)
@@ -87,7 +90,8 @@ impl ResourceUse {
     }
 }
 
-/// The socket of a connection. Its task must end when the hold is dropped, because reads are then pending.
+/// A socket whose reads are counted in `hold`. When the server drops the connection to make room for others, reads stay
+/// pending for ever. The task must therefore check `is_dropped` itself, and end.
 pub(in crate::server) struct Metered<S> {
     stream: S,
     hold: Rc<ResourceUse>,

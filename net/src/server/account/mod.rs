@@ -1,8 +1,13 @@
-//! The account of what unverified clients hold: connections, handshakes, streams, heads and bodies.
+//! The *account*: limits the memory and the connections that clients can use before their requests are verified.
 //!
-//! Work that needs more memory than is free waits. While any does, each core of the port ranks its own work
-//! by [`order`], publishes its highest rank, and drops work unless another core has a higher one. Below the
-//! limits, nothing is ranked and no core wakes another.
+//! *Work* is a connection or an HTTP/2 stream. To *drop* it is to make its task refuse the request or close. A client,
+//! identified by its address, is *verified* if one of its requests has recently passed verification.
+//!
+//! Work that needs more memory than is free waits, which is a *shortage*. During a shortage, each core of the port
+//! ranks its own work by [`order`], and publishes its highest rank. It drops work unless another core has a clearly
+//! higher rank. Below the limits, nothing is ranked and no core wakes another.
+//!
+//! Each core has one `Account`, and drops only its own work. The cores of a port share the atomic counters in `Totals`.
 
 pub(crate) mod clients;
 mod grace;
@@ -42,7 +47,8 @@ use super::{Gauges, Limits};
 const WAIT_MS_MAX: u64 = 5_000;
 /// A shortage has ended when the limit has not been reached for this long.
 const CALM_MS: u64 = 10_000;
-/// The pause between two rounds of a shortage: at least this, and a multiple of the last round's duration.
+/// The bounds of the pause between two calls of `round` in a shortage. Within them, the pause is `PAUSE_FACTOR` times
+/// the duration of the last call, which limits the CPU time spent on ranking.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 const PAUSE_FACTOR: u32 = 4;
@@ -53,7 +59,7 @@ pub(super) enum Resource {
     Bodies,
     /// All other bytes: connections, handshakes, streams, heads and what verification allocates.
     Overhead,
-    /// Each core has its own limit on these.
+    /// The number of open connections. Each core has its own limit.
     Connections,
 }
 
@@ -85,7 +91,8 @@ pub(super) struct Account {
     now_ms: Cell<u64>,
     serial: Cell<u64>,
     shortages: [Cell<Option<Period>>; Resource::MEMORY.len()],
-    /// Whether [`Account::relieve`] runs. Otherwise nothing can wait.
+    /// Whether [`Account::relieve`] runs. Only it grants memory to waiting work, so without it, work that does not fit
+    /// is dropped at once.
     is_relieved: Cell<bool>,
 }
 
@@ -116,7 +123,7 @@ impl Account {
         })
     }
 
-    /// Advances the time by which work counts as stalled.
+    /// Advances the account's clock, which measures stalls and waits.
     pub(super) fn advance(&self, ms: u64) {
         self.now_ms.update(|now_ms| now_ms + ms);
         self.grace.borrow_mut().advance(ms, self.now_ms.get());
@@ -132,7 +139,8 @@ impl Account {
         self.limits[resource as usize]
     }
 
-    /// Verified clients and whole bodies may use a quarter more, so that they rarely wait.
+    /// The limit for verified clients, and for bodies that arrive together with their head. It is a quarter higher, so
+    /// that they rarely wait.
     #[inline]
     fn limit_with_reserve(&self, resource: Resource) -> u64 {
         self.limit(resource)
@@ -177,7 +185,8 @@ impl Account {
         last_ms - first_ms
     }
 
-    /// The indexes of the connections that make room for a new one. If there are none, it must wait.
+    /// At the connection limit, returns the indexes of the connections to close for a new one. If there are none, the
+    /// new connection must wait.
     pub(super) fn connections_to_close<'a>(
         &self,
         connections: impl Iterator<Item = (usize, &'a Rc<ResourceUse>)>,
@@ -202,8 +211,8 @@ impl Account {
         plan.victims
     }
 
-    /// Whether the next accept must wait for a pass of the [`turns`]. The timeouts of a connection run in
-    /// that queue, but not in the kernel's.
+    /// Whether the accept loop must yield before the next accept, because many connections are queued for their turn to
+    /// read. An accepted connection's timeouts run while it is in that queue, but not while it is in the kernel's.
     pub(super) fn delays_accept(&self) -> bool {
         let mut grace = self.grace.borrow_mut();
         let delays = self.turns.is_long() && grace.has_budget();
@@ -213,7 +222,8 @@ impl Account {
         delays
     }
 
-    /// Runs the [`turns`], and makes room whenever work on any core waits for memory, until `end` completes.
+    /// Until `end` completes, gives queued connections their turns to read, and makes room whenever work on any core
+    /// waits for memory.
     pub(super) async fn relieve(&self, end: impl Future<Output = ()>) {
         let rounds = async {
             loop {
@@ -243,7 +253,8 @@ impl Account {
             .for_each(|offer| offer.set(0, Rank::NONE));
     }
 
-    /// Grants what fits, and drops work for the rest. Returns whether work still waits.
+    /// Gives free memory to this core's waiting work, and drops work if that is not enough. Returns whether work on any
+    /// core was still waiting.
     fn round(&self) -> bool {
         let mut is_short = false;
         for resource in Resource::MEMORY {
@@ -261,7 +272,8 @@ impl Account {
         is_short
     }
 
-    /// Serves verified clients first, and then those that hold the least.
+    /// Gives free memory to waiting work: first to verified clients, and then to the clients that use the least. Stops
+    /// at the first that does not fit, and drops the remaining work that has waited too long.
     fn grant(&self, resource: Resource) {
         let holds = self.holds.borrow();
         let is_waiting = |hold: &&Rc<ResourceUse>| hold.wants(resource) && !hold.is_dropped();

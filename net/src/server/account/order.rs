@@ -1,7 +1,9 @@
-//! Decides which unverified work is dropped at a limit. Pure.
+//! Decides which connections and HTTP/2 streams, called *work*, a core drops at a limit on memory or connections. Pure;
+//! each core calls it for its own work.
 //!
-//! Stalled work goes first, then that of the client that holds the most, and that of recently verified
-//! clients last. If the work whose turn it is will probably end soon, the server waits for it instead.
+//! Stalled work is dropped first. Among the rest, the work of *verified* clients, which have recently had a request
+//! pass verification, is dropped last. Within each class, the client that holds the most goes first. If the chosen work
+//! will probably end soon, the server waits for it instead.
 
 use std::cmp::Reverse;
 
@@ -10,11 +12,13 @@ use super::clients::Client;
 
 /// Work is stalled after this long without progress.
 const STALL_MS: u64 = 1_000;
-/// The same for a verified client that holds at most half of the limit.
+/// The same for a verified client that holds at most half of the limit, whose work is given longer.
 const VERIFIED_STALL_MS: u64 = 5_000;
-/// How long a burst may take to get a request verified. Until then it looks like a flood.
+/// How long a provider's burst of connections may take to get its first request verified. Until then, the server cannot
+/// tell it from a flood.
 pub(super) const BURST_MS: u64 = 2_000;
-/// How long new work of a client that holds little is spared. What other cores report can be out of date.
+/// How long new work is spared if its client holds little. The ranks that other cores publish can be out of date, so
+/// this core may not know yet that they have better work to drop.
 const NEW_WORK_MS: u64 = 500;
 /// A client holds little if it has at most this fraction of a limit.
 const LITTLE_DIVISOR: u64 = 16;
@@ -33,7 +37,7 @@ pub(in crate::server) enum Activity {
     Head,
     /// It receives a body or sends a response.
     Transfer,
-    /// A request may have been verified, so nothing is closed before its response.
+    /// The request is in the handler or has passed verification. Even if it is dropped, a running handler completes.
     Handling,
 }
 
@@ -44,7 +48,7 @@ pub(super) struct Rank(pub(super) u64);
 impl Rank {
     /// There is nothing to drop.
     pub(super) const NONE: Rank = Rank(0);
-    /// The server has not examined its work yet.
+    /// The core has not ranked its work in this shortage yet. It is the highest rank, so other cores wait for it.
     pub(super) const UNKNOWN: Rank = Rank(u64::MAX);
     const AMOUNT_BITS: u32 = 60;
 
@@ -53,7 +57,8 @@ impl Rank {
         Rank((class << Rank::AMOUNT_BITS) | client_amount)
     }
 
-    /// The tolerance of an eighth lets cores with similar work drop it at the same time.
+    /// Whether this rank is about as high as `other`, or higher. A tolerance of an eighth of the amount lets cores with
+    /// similar work drop it at the same time.
     fn reaches(self, other: Rank) -> bool {
         self.0 + self.0 % (1 << Rank::AMOUNT_BITS) / 8 >= other.0
     }
@@ -75,7 +80,7 @@ pub(super) struct Candidate {
     pub(super) age_ms: u64,
     /// The time since it was opened or last idle.
     pub(super) request_ms: u64,
-    /// Whether the [`Grace`](super::Grace) of the connection limit covers it.
+    /// At the connection limit, whether the core waits for its request to end instead of closing it.
     pub(super) has_grace: bool,
     pub(super) silent_ms: u64,
     /// It waits for memory, and not for its client.
@@ -99,7 +104,8 @@ pub(super) struct Shortage {
 pub(super) struct Plan {
     /// The indexes of the candidates to drop.
     pub(super) victims: Vec<usize>,
-    /// What becomes free when they, earlier victims and the awaited candidates have ended.
+    /// The amount that becomes free when the victims, the work that was dropped earlier and the work that the server
+    /// waits for have all ended.
     pub(super) ending: u64,
     pub(super) next_rank: Rank,
     /// Whether the server waits for a candidate that will probably end soon, instead of dropping it.
@@ -130,12 +136,12 @@ impl Shortage {
         plan
     }
 
-    /// The candidates that are not dropped yet, highest rank first. Each is ranked by what its client holds
-    /// without the earlier ones.
+    /// The candidates that are not dropped yet, highest rank first. Each is ranked by what its client would still hold
+    /// after its preceding candidates were dropped, so a client loses work only while it holds the most.
     fn ranked(&self, mut candidates: Vec<Candidate>) -> Vec<(Rank, Candidate)> {
         candidates.sort_by_cached_key(|work| {
             let position = match self.resource {
-                // The bodies that are furthest along should complete.
+                // Drop waiting and small bodies first, so that those that are furthest along can complete.
                 Resource::Bodies => (!work.is_waiting, work.amount),
                 Resource::Overhead | Resource::Connections => (false, work.serial),
             };
@@ -157,8 +163,8 @@ impl Shortage {
     }
 
     fn rank(&self, work: &Candidate, client_amount: u64) -> Rank {
-        // A provider's first burst may be larger than each client of a flood. It ranks below those, but not
-        // below a small client with a slow request.
+        // A provider's first burst may use more connections than each client of a flood. Its amount is capped, so that
+        // it is dropped after those clients, but still before a client that holds little.
         let amount = match work.has_grace && !work.is_client_verified && self.awaits(work) {
             true => client_amount.min(self.limit / LITTLE_DIVISOR + 1),
             false => client_amount,
@@ -184,7 +190,7 @@ impl Shortage {
         }
         let may_be_burst = work.is_client_verified || self.lasted_ms < BURST_MS;
         match self.resource {
-            // Incomplete bodies would wait for each other.
+            // Wait only for a complete body. Incomplete bodies need more memory, so they would wait for each other.
             Resource::Bodies => work.activity == Activity::Handling,
             Resource::Overhead => may_be_burst && work.age_ms < BURST_MS,
             Resource::Connections => work.has_grace,

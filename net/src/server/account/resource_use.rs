@@ -1,11 +1,12 @@
 //! The memory and the connection count that one connection or HTTP/2 stream uses, and what it waits for.
 //!
-//! Anyone can open a connection, so these amounts are counted before a request is verified. Each amount is counted three
-//! times: here, in the total of the port, and for the client's address. The three must change together, and dropping the
-//! [`ResourceGuard`] gives everything back.
+//! Anyone can open a connection, so these amounts are counted before a request is verified. Memory is counted in three
+//! places: here, in the total of the port, and for the client's address. Connections have no total here. The counts
+//! must change together, and dropping the [`ResourceGuard`] gives everything back.
 //!
-//! An amount is *used* if it fits its limit, and *wanted* while it waits for room. The account can *drop* the work to make
-//! room for others; the connection's task then refuses the request or closes.
+//! An amount is *used* if it fits its limit, and *wanted* while it waits for room. The core's `Account`, which enforces
+//! the limits, can *drop* the connection or stream to make room for others. Its task then refuses the request or
+//! closes. A client is *verified* if one of its requests has recently passed verification.
 //!
 //! Runs on the connection's core.
 
@@ -36,8 +37,8 @@ pub(in crate::server) struct ResourceUse {
     pub(super) client: Cell<Client>,
     used: [Cell<u64>; Resource::COUNT],
     wanted: [Cell<u64>; Resource::COUNT],
-    /// A body that arrived whole on a verified connection. It is not attributed to the client, which saves
-    /// a hook two shared counters.
+    /// The bytes of a body that arrived together with its head, on a connection that has had a request verified. They
+    /// are not counted for the client, which saves the common case two updates of counters that all cores share.
     whole_body: Cell<u64>,
     pub(super) activity: Cell<Activity>,
     /// Rises with each change of activity on this core, and so shows which work has begun first.
@@ -47,7 +48,7 @@ pub(in crate::server) struct ResourceUse {
     request_start_ms: Cell<u64>,
     progress_ms: Cell<u64>,
     pub(super) wanted_since_ms: Cell<u64>,
-    /// The resource for which it was dropped.
+    /// Set if the work was dropped, to the resource that was short.
     dropped: Cell<Option<Resource>>,
     verified_ms: Cell<Option<u64>>,
     /// How many requests for memory its streams are waiting for.
@@ -168,7 +169,7 @@ impl ResourceUse {
         self.connection.as_deref().unwrap_or(self)
     }
 
-    /// Attributes everything to the client at `address`.
+    /// Moves all amounts to the client at `address`, for example when a proxy has stated the real client.
     #[inline]
     pub(in crate::server) fn set_client(&self, address: IpAddr) {
         if self.address.replace(address) != address {
@@ -176,8 +177,8 @@ impl ResourceUse {
         }
     }
 
-    /// Makes a new connection take turns if its client has many. Only a group with a memory limit does that,
-    /// because other handlers verify no client.
+    /// If the client has many connections, makes this new one wait in the core's queue before it reads. Only a port
+    /// with a limit on overhead does that. On other ports no client becomes verified, so none would ever be exempt.
     pub(in crate::server) fn queue_if_many(&self) {
         if self.account.totals.overhead_bytes_max.is_some()
             && self.turn.get() == Turn::Free
@@ -198,8 +199,8 @@ impl ResourceUse {
         }
     }
 
-    /// Records that this connection has carried a verified request of the client at `address`. From then on,
-    /// its own memory is not counted, so the account does not limit a provider's pool of connections.
+    /// Records that a request of the client at `address` has passed verification on this connection. From then on, the
+    /// connection's own overhead is not counted, so the memory limit does not restrict a provider's connection pool.
     pub(in crate::server) fn set_verified(&self, address: IpAddr) {
         let clients = &self.account.totals.clients;
         let now_ms = self.account.now_ms.get();
@@ -299,7 +300,7 @@ impl ResourceUse {
         let totals = &self.account.totals;
         let pool = totals.pool(resource);
         totals.clients.add(self.client.get(), resource, bytes);
-        // Only a verified client may overtake those that wait.
+        // Leave room for the amounts that are already wanted. Only a verified client may overtake them.
         let unwanted = (self.account.limit(resource)).saturating_sub(pool.wanted.load(Relaxed));
         let with_reserve = self.account.limit_with_reserve(resource);
         if pool.take(bytes, unwanted) || self.is_client_verified() && pool.take(bytes, with_reserve)
@@ -376,7 +377,7 @@ impl ResourceUse {
         }
     }
 
-    /// Gives back the memory of the body. Work that was dropped for the size of its body is then no longer dropped,
+    /// Gives back the memory of the body. Work that was dropped at the limit on body memory is then no longer dropped,
     /// so that it can send its refusal.
     pub(in crate::server) fn free_body(&self) {
         self.account

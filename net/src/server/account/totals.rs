@@ -30,7 +30,8 @@ pub(super) struct Pool {
     pub(super) wanted: AtomicU64,
 }
 
-/// What one server tells the others during a shortage.
+/// What one core's server tells the others while memory is short, so that they agree on which of them drops connections
+/// or streams. Only that core writes its `offers`, one for each kind of memory.
 #[derive(Default)]
 pub(super) struct Peer {
     pub(super) offers: [Offer; Resource::MEMORY.len()],
@@ -40,9 +41,10 @@ pub(super) struct Peer {
 
 #[derive(Default)]
 pub(super) struct Offer {
-    /// The bytes of the work that the server has dropped, or whose end it awaits.
+    /// The bytes that will soon be free on this core: those of the connections and streams that it has dropped, or
+    /// expects to end.
     ending: AtomicU64,
-    /// The rank of the work that it would drop next.
+    /// The rank of the connection or stream that this core would drop next. The core with the highest rank drops first.
     next_rank: AtomicU64,
 }
 
@@ -95,7 +97,7 @@ impl Totals {
         self.pools.iter().any(Pool::is_short)
     }
 
-    /// Appends a server to the list.
+    /// Adds a server to the linked list of the port's servers, which never shrinks.
     pub(super) fn join(&self) -> Arc<Peer> {
         let own = Arc::<Peer>::default();
         let mut link = &self.first;

@@ -1,8 +1,11 @@
 //! Limits the CPU time that unverified clients can take from others by opening many connections.
 //!
-//! A core runs its ready tasks in turn, so a thousand busy connections would get a thousand time slices for each
-//! one of a provider. Beyond its first few, the connections of an unverified client therefore wait in one queue
-//! before they read. The core never sleeps while one waits, so they lose only the time that others use.
+//! A core runs its ready tasks one after another, so a thousand busy connections would get a thousand time slices for
+//! each one of a provider. If a client has not recently had a request verified, its connections beyond the first few
+//! therefore wait in a queue for a *turn*, the right to read a limited amount. The core never sleeps while one waits,
+//! so they lose only the time that others use.
+//!
+//! Each core has its own queue, and only that core uses it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -12,11 +15,11 @@ use std::task::{Poll, Waker};
 
 use super::ResourceUse;
 
-/// The connections of a client that do not queue.
+/// How many connections a client may have on all cores before its new ones must queue.
 pub(super) const FREE_CONNECTIONS: u64 = 4;
-/// The queued connections that run in one pass over the ready tasks.
+/// How many queued connections get a turn in one *pass*, in which the core runs each of its ready tasks once.
 const PASS_CONNECTIONS: usize = 4;
-/// With more queued connections, a core accepts only one per pass.
+/// With more queued connections, a core slows its accepts to one per pass.
 const LONG_QUEUE: usize = 32;
 /// What a connection may read before it queues again.
 const TURN_BYTES: u64 = 16 << 10;

@@ -1,7 +1,9 @@
-//! Reads request heads and bodies, and manages their buffers.
+//! Reads the request heads and bodies of an HTTP/1.1 connection, and manages their buffers. Runs on the connection's
+//! core.
 //!
-//! Small requests are parsed in place in the core's shared receive buffer, the slab. An incomplete request
-//! moves to its own buffer when the client pauses, so a slow client does not pin a slab.
+//! Small requests are parsed in place in the *slab*, a receive buffer that the core's connections share. Any slice of a
+//! slab keeps all of it allocated. An incomplete request therefore moves to its own buffer before the connection waits
+//! for more, so that slow clients cannot pin many slabs.
 
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -138,8 +140,8 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         BODY_BUFFER_BYTES.max(self.buffer.len() * BODY_GROWTH)
     }
 
-    /// Reads until `buffer` holds exactly `total` bytes. `unheld` bytes of the body are not yet counted
-    /// against the memory limit.
+    /// Reads until `buffer` holds at least `total` bytes. `unheld` bytes of the body are not yet counted against the
+    /// memory limit, and are counted as the buffer grows.
     pub(super) async fn read_length(&mut self, total: usize, mut unheld: u64) -> Result<(), Stop> {
         self.grow_buffer(total.min(self.body_buffer_bytes()));
         while self.buffer.len() < total {
@@ -157,7 +159,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         Ok(())
     }
 
-    /// A part of the slab has no spare capacity, so this also moves it to a buffer of its own.
+    /// Grows `buffer` to `capacity`. A slice of the slab has no spare capacity, so growing moves it to its own buffer.
     fn grow_buffer(&mut self, capacity: usize) {
         let mut buffers = self.entry.core().buffers.borrow_mut();
         buffers.grow(&mut self.buffer, capacity);

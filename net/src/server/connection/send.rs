@@ -56,7 +56,7 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
         Ok(())
     }
 
-    /// Writes all of `bytes` under the current phase's deadline.
+    /// Writes and flushes all of `bytes`. Fails if the connection times out, or is dropped to make room for others.
     pub(super) async fn write(&mut self, bytes: Vec<u8>) -> Result<(), End> {
         let mut written = 0;
         poll_fn(|cx| {

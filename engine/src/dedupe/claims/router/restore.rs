@@ -1,4 +1,8 @@
-//! Passes the keys that a core reads at startup to the cores that own them.
+//! Passes the dedupe keys that a core reads from its shards at startup to their *owners*, the cores that the keys'
+//! hashes select. A *row* is one stored key with its hook and its expiry.
+//!
+//! No request may claim a key until every core has sent all its rows, or a duplicate could be missed. Runs on each
+//! core, for that core's router. Only the count of keys in transit is shared, because the receiving core lowers it.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,8 +15,8 @@ use ankusa_wal::{HookId, mutations};
 use super::{ClaimMessage, ClaimRouter};
 use crate::dedupe::claims::{KeyHash, StoredKey};
 
-/// A core stops reading while this many of its keys wait for other cores. They take about 5 MiB. The limit of an inbox
-/// does not bound them, because it counts messages.
+/// A core stops reading while this many of its keys wait for other cores. They take about 5 MiB. The limit of a core's
+/// message queue does not bound them, because it counts messages, and one message has many keys.
 pub(super) const KEYS_IN_TRANSIT_MAX: usize = 128 << 10;
 
 /// Stored keys for another core. They count as in transit until the block is dropped.
@@ -106,7 +110,7 @@ impl ClaimRouter {
     /// Prepares for about `keys` keys of one shard. From now until all cores have read their rows,
     /// restored keys are loaded in batches.
     pub(crate) fn begin_restore(&self, keys: usize) {
-        // The keys of several cores get a new index at the end.
+        // With several cores, the index is rebuilt when all rows have arrived, so reserving now would not help.
         if self.cores == 1 {
             self.claims.borrow_mut().rows.reserve(keys);
         }
@@ -121,7 +125,8 @@ impl ClaimRouter {
         }
     }
 
-    /// Ends the keys of one shard. Those of several cores are loaded together, when all are done.
+    /// Notes that all keys of one shard have been read. A single core indexes them now. Several cores wait until all of
+    /// them are done.
     pub(crate) fn end_restore(&self) {
         if self.cores == 1 {
             self.flush_restored();

@@ -1,4 +1,5 @@
-//! Puts the rows that several shards loaded at startup in order of age, which eviction relies on.
+//! Sorts the dedupe keys that were loaded from several shards at startup by the age of their hooks. A full table evicts
+//! from its front, so unsorted keys would make it evict recent ones. A *row* is one key with its hook and its expiry.
 //!
 //! Runs on the core that owns the keys.
 
@@ -27,8 +28,8 @@ impl KeyTable {
         self.len() + more >= self.keys_max + (self.keys_max / 8).max(CHUNK_ROWS)
     }
 
-    /// Adds the sorted `runs`, sorts all rows by age, and evicts the oldest beyond the limit. It merges the chunks into
-    /// a new table and frees each one that is empty. Only for startup: it does not yield.
+    /// Adds `runs`, each of which must be sorted by age, sorts all rows by age, and evicts the oldest beyond the limit.
+    /// It merges the rows into a new table, and frees each run when it is used up. Only for startup: it does not yield.
     pub(in super::super) fn keep_newest(&mut self, mut runs: Vec<Vec<StoredKey>>, now_s: u32) {
         let old = std::mem::replace(self, KeyTable::new(self.keys_max));
         drop(old.index);
@@ -62,8 +63,8 @@ impl KeyTable {
         self.evicted_count = old.evicted_count;
         self.newest_evicted = old.newest_evicted;
         self.reserve(count);
-        // Only the index shows which rows repeat a key, so the excess is not known before. Small batches
-        // at the limit keep the index at its size.
+        // Only the index shows which rows repeat a key, so the number to evict is not known in advance. At the limit,
+        // small batches alternate with evictions, so that the index does not grow far beyond it.
         let mut left = count;
         while left > 0 {
             let batch = self.room().clamp(CHUNK_ROWS, BATCH_ROWS).min(left);

@@ -1,12 +1,14 @@
-//! Splits a *large batch*: a request of more than 10,000 elements, or one that expands to more than 100 times its size.
+//! Splits a *large batch*: a request whose `split` gives more than 10,000 elements, or that expands to more than 100
+//! times its size. Each element becomes a hook.
 //!
-//! Such a request can always be stored whole, which takes one commit. Its elements take seconds and much more room,
-//! and a sender whose batch is refused halfway would only send it again. So the node first checks everything that
-//! could refuse an element, and stores the request whole if anything is short. It decides that before it commits the
-//! first element.
+//! Such a request can instead be stored whole, as one hook, which takes one commit. Its elements take seconds and much
+//! more room, and a sender whose batch is refused halfway would only send it again. Before it commits the first
+//! element, the node therefore checks memory, store, quota and time, and stores the request whole if any is short. A
+//! hook from quarantine has no waiting sender, so only the memory is checked for it.
 //!
-//! A node splits one large batch at a time. The room that a check has found is then not promised twice, and the other
-//! cores keep serving. The batch takes no part of `BatchMemory`, so no ordinary batch waits for it.
+//! A node splits one large batch at a time, and that batch has the *turn*. Two batches therefore cannot count on the
+//! same free room, and the other cores keep serving. A large batch takes no part of `BatchMemory`, the core's budget
+//! for decompressing ordinary batches, so none of those waits for it.
 //!
 //! Runs on the core of the request.
 
@@ -33,12 +35,12 @@ use pace::{Estimate, Pace, WindowLimits};
 /// How often a waiting batch asks for the turn. Polling needs no message between cores.
 const TURN_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What the large batches of one node share.
+/// What all cores of a node share for their large batches.
 pub(crate) struct Shared {
     /// Has room for one batch.
     turn: Arc<Budget>,
-    /// The bodies of the batches that wait or are being split. They stay in the server's pool of `queue.max_bytes`,
-    /// and other requests need the other half of it.
+    /// The bodies of the batches that wait or are being split. They also count against the HTTP server's limit on body
+    /// memory, `queue.max_bytes`, so they get only half of that, and leave the rest to other requests.
     bodies: Arc<Budget>,
     live_hooks: Arc<Budget>,
     headroom: Arc<Headroom>,
@@ -59,14 +61,15 @@ impl Shared {
         })
     }
 
-    /// Whether the elements leave the reserve of the store to other requests.
+    /// Whether the store can take the elements and still have a reserve for other requests.
     fn has_room(&self, size: Amount) -> bool {
         let hooks_max = self.live_hooks.limit().count / 100 * PAUSE_PERCENT;
         self.live_hooks.used().count + size.count <= hooks_max && self.headroom.admits(size.bytes)
     }
 }
 
-/// Unlike [`Lease::take`], this makes no exception for the only user of a budget.
+/// Whether `size` fits within the limit. [`Lease::take`] is not enough, because it lets the only user of a budget
+/// exceed the limit.
 fn fits(budget: &Budget, size: Amount) -> bool {
     budget.used().plus(size).minus(budget.limit()) == Amount::default()
 }
@@ -79,8 +82,8 @@ pub(crate) struct LargeBatches {
 }
 
 impl LargeBatches {
-    /// Whether `on_intake_down: keep` could keep every element if the intake log failed now. Kept hooks get half of
-    /// the pending limits, and a whole batch uses far less of that.
+    /// Whether `on_intake_down: keep` could store every element if the intake log failed now. Such hooks may use half
+    /// of the `intake.pending` limits, and a request that is stored whole uses far less of that.
     fn can_keep(&self, size: Amount) -> bool {
         self.log.as_ref().is_none_or(|log| {
             let settings = log.settings();
@@ -156,7 +159,7 @@ impl<D: Disk> Ingest<D> {
     ) -> Result<Admitted, SplitError> {
         let shared = &large.shared;
         let mut body = Lease::new(Arc::clone(&shared.bodies));
-        // No provider waits for a hook from quarantine, and its body is not in the pool.
+        // No provider waits for a hook from quarantine, and its body does not count against the HTTP server's limit.
         let is_awaited = !hook.is_from_quarantine;
         let size = Amount::new(1, hook.request.body.len() as u64);
         if is_awaited && !(fits(&shared.bodies, size) && body.take(size)) {

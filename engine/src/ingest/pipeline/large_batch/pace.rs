@@ -1,4 +1,7 @@
-//! How long the elements of a large batch will take, and how many of them are submitted together. Pure.
+//! Estimates how long the elements of a large split request will take to commit, and sizes each *window*, the elements
+//! that are submitted together.
+//!
+//! Pure. A `Pace` belongs to one request. The cores share one `Estimate`, which the caller locks.
 
 use std::ops::Range;
 
@@ -10,7 +13,8 @@ use crate::platform::budget::Amount;
 const ELEMENT_US: u64 = 40;
 /// The speed of a slow disk or link, 50 MB per second.
 const BYTES_PER_US: u64 = 50;
-/// How long a late batch counts. No large batch may be split meanwhile, so only time can end that.
+/// How long a batch that overran its time raises the estimate. The higher estimate can keep every large batch from
+/// being split, so no faster batch could correct it, and it must expire.
 const LATE_BATCH_US: u64 = 600_000_000;
 /// The size of the first window, unless one element is larger.
 const FIRST_WINDOW_BYTES: u64 = 256 << 10;
@@ -26,7 +30,7 @@ pub(super) struct WindowLimits {
 }
 
 impl WindowLimits {
-    /// Two windows are in flight, so together they take half of each queue.
+    /// Two windows are in flight, so each gets a quarter of the commit queue and of `intake.pending`.
     pub(super) fn of(config: &Config) -> WindowLimits {
         let mut queue = Amount::new(config.queue.max_records, config.queue.max_bytes);
         let mut timeout_ms = config.wal.stall_ms;

@@ -1,5 +1,5 @@
-//! The one exit of refused requests. The pipeline describes each as a [`Refusal`]. The tables here give its
-//! response and its labels, and [`record`] writes them. `ingest::marks` classifies the sender.
+//! Describes each refused request as a [`Refusal`], and decides its response and its labels. [`record`] then writes the
+//! metrics, counts and logs. Every refusal passes through here, so that those records agree.
 //!
 //! Runs on the core that received the request.
 
@@ -41,7 +41,8 @@ pub(super) enum Kind {
         /// `on_intake_down: keep` has stored its hooks nevertheless.
         was_kept: bool,
     },
-    /// The HTTP server cannot read it. If the client is still connected, an [`Unrouted`] refusal follows.
+    /// The HTTP server cannot read it. This only records the refusal for the source. If the server sends a response, it
+    /// gets that from a separate [`Unrouted`] refusal.
     Unreadable(HttpError),
 }
 
@@ -50,7 +51,8 @@ pub(super) enum Kind {
 pub(super) enum Unrouted {
     NotFound,
     UnknownSource,
-    /// The source may be in the settings log. Many providers would not repeat the hook after a 404.
+    /// The path may belong to a managed source that the node has not loaded yet. The request does not get 404, because
+    /// many providers would not retry after that.
     UnreadSource,
     WrongMethod {
         allow: &'static str,
@@ -64,11 +66,11 @@ pub(super) struct Refusal<'a> {
     pub(super) kind: Kind,
     pub(super) source: &'a Rc<Source>,
     pub(super) origin: Origin,
-    /// Set if the head or the verification has decided.
+    /// Set if the request was refused for its head, or failed verification.
     pub(super) head: Option<Head<'a>>,
     pub(super) client: Option<IpAddr>,
     pub(super) body_bytes: Option<u64>,
-    /// Set if the verification has decided.
+    /// Set if the request failed verification after its body was read.
     pub(super) body: Option<&'a [u8]>,
     /// The time since the body was received.
     pub(super) micros: u64,
@@ -76,10 +78,11 @@ pub(super) struct Refusal<'a> {
 
 /// How the records name a refusal.
 struct Labels {
-    /// In the history.
+    /// The reason that the history shows.
     reason: &'static str,
     metric: Metric,
-    /// In `status`, where it also selects the problem. Without it, the report does not count the request.
+    /// The counter in `ankusa status`, which also selects the problem that it shows. If this is `None`, neither
+    /// `status` nor `ankusa report` counts the request.
     counted_as: Option<SourceRefusal>,
     gap: Cause,
 }
@@ -142,7 +145,8 @@ impl<'a> Refusal<'a> {
         Labels { reason, metric, counted_as, gap }
     }
 
-    /// The report's counter. The plain verdict depends on it, so it considers only signatures and no other mark.
+    /// Classifies the sender for `ankusa report`. The result of `report --check` without `--strict` depends on this, so
+    /// it considers only signatures. Unlike `origin`, it ignores whether the request has a dedupe key or an event type.
     fn sender(&self) -> Sender {
         let lacks_signature = self.head.is_some_and(|head| !is_signed(&head));
         let is_trusted = self

@@ -64,7 +64,7 @@ impl<D: Disk> Ingest<D> {
         refusal.into_response()
     }
 
-    /// The same for a request whose source is not known.
+    /// Records a refused request whose source is not known, and returns its response.
     #[cold]
     pub(in crate::ingest::pipeline) fn refuse_unrouted(&self, refusal: Unrouted) -> Response {
         self.observer.refused(refusal.reason());
@@ -77,7 +77,8 @@ impl<D: Disk> Ingest<D> {
         refusal.response()
     }
 
-    /// The same for a request whose path no source has.
+    /// Records a refused request whose path no source has, and returns its response. If the request looks like a
+    /// provider's, this also adds a gap.
     #[cold]
     pub(in crate::ingest::pipeline) fn refuse_path(
         &self,
@@ -115,7 +116,8 @@ impl<D: Disk> Ingest<D> {
         self.refuse_unrouted(refusal)
     }
 
-    /// A source with a credential needs no such count, because the credential marks its sender's requests.
+    /// Counts a request that only the source's `methods` or `sub_paths` have refused, if the source does not verify
+    /// this client. Other sources need no such count, because the credential shows which requests are the provider's.
     fn note_near_miss(&self, source: &Source, head: &Head<'_>, cause: NearMiss) {
         if source.trusts(head.peer().ip()) {
             let options = &source.endpoint.config.options;
@@ -184,7 +186,8 @@ impl<D: Disk> Ingest<D> {
     fn count_for_status(&self, refusal: &Refusal<'_>, counted_as: SourceRefusal) {
         let source = refusal.source;
         let is_stray = refusal.origin == Origin::Stray;
-        // A request that has also failed verification is no reason to raise a limit.
+        // Tell `status` whether the request may be the provider's. One that also fails verification is no reason to
+        // raise a limit.
         let is_disproved = match (&refusal.kind, &refusal.head) {
             (Kind::TooLarge { .. }, Some(head)) => source.rejects_head(head, &*self.host).is_some(),
             _ => counted_as == SourceRefusal::QuarantineLimit,
@@ -211,7 +214,7 @@ impl<D: Disk> Ingest<D> {
 
     fn add_gap(&self, refusal: &Refusal<'_>, cause: Cause) {
         let source = refusal.source;
-        // No provider has sent a test hook.
+        // No event is missed if the request is stray, if `on_intake_down: keep` has stored it, or if it is a test hook.
         if refusal.origin == Origin::Stray || was_kept(refusal) || source.test.is_some() {
             return;
         }
@@ -246,7 +249,8 @@ impl<D: Disk> Ingest<D> {
                     self.report_failure(source, client, reason);
                 }
             }
-            // The limiter, the download, the sink and the store log their own faults.
+            // These are logged where they arise: by the limiter, the download of the provider's keys, the sink or the
+            // store.
             Kind::AddressLimit(_)
             | Kind::ProviderUnavailable
             | Kind::DeliveryLoop

@@ -93,7 +93,8 @@ pub struct Counter {
 /// Maps a [`SinkNo`] to the sink's tenant, source and name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SinkName {
-    /// The sink's number in this shard. It is never reassigned to another name.
+    /// The sink's number in this shard. After the name is freed, `reuse_sink_numbers` can make the number available
+    /// to another sink.
     pub sink: SinkNo,
     /// The tenant that owns the source.
     pub tenant: Box<[u8]>,

@@ -1,15 +1,15 @@
-//! Determines what a backup of a shard must copy: a checkpoint, the dedupe generations that it lists, the
-//! segments that it needs, and later segments up to the durable LSN.
+//! Determines what a backup of a shard must copy: a checkpoint, the *generations* (files of dedupe keys) that it
+//! lists, the segments that it needs, and later segments up to the durable LSN.
 //!
 //! Invariants:
 //! - Everything listed is durable.
-//! - Nothing listed is changed or reused while the [`Pin`] exists, except that a generation may be removed
-//!   once its last row has expired.
+//! - Nothing listed is changed or reused while the [`Pin`] exists, except that a generation may be removed once its
+//!   last key has expired.
 //! - A store opened from the copies contains every group up to [`BackupSource::durable_lsn`].
 //! - The watermark and intake offset are durable in the copies, so they never cover a hook that the
 //!   copies lack.
 //!
-//! This module copies nothing itself. Runs on the shard core.
+//! This module copies nothing itself. Runs on the shard's core.
 
 use super::Store;
 use super::checkpoint::Pin;
@@ -24,9 +24,10 @@ use crate::relocate::Needs;
 use crate::slots::SlotNo;
 use crate::state::State;
 
-/// A backup always replaces a smaller checkpoint, which costs little to copy.
+/// A backup takes a new checkpoint if the newest is smaller than this, because a small one costs little to copy.
 const REUSED_BYTES_MIN: u64 = 64 << 10;
-/// A backup replaces an older checkpoint, so that deleted rows and expired dedupe keys leave the backups.
+/// A backup takes a new checkpoint if the newest is older than this, so that deleted data and expired dedupe keys
+/// leave the backups.
 const REUSED_AGE_MS_MAX: u64 = 3_600_000;
 
 /// A completed checkpoint, which has been renamed to its final name.
@@ -35,7 +36,7 @@ pub(crate) struct Named {
     pub(crate) start: Start,
     pub(crate) end: End,
     pub(crate) bytes: u64,
-    /// The number of fences before it.
+    /// The number of fences between the open and the start of the checkpoint.
     pub(crate) fences: u64,
 }
 
@@ -116,7 +117,8 @@ impl<D: Disk> Store<D> {
         let before = marks(&inner.state.borrow());
         let mut has_last = inner.is_closed.get() && inner.maintenance.borrow().newest.is_some();
         if !has_last && self.can_reuse_checkpoint() {
-            // The copies must contain the groups that `before` covers.
+            // `before` was read from the index, which includes groups in flight. Wait until they are durable, so
+            // that the copies contain them.
             let applied = self.applied_lsn();
             let is_settled = || self.durable_lsn() >= applied || !self.can_reuse_checkpoint();
             inner.progress.until(|| is_settled().then_some(())).await;
@@ -151,8 +153,8 @@ impl<D: Disk> Store<D> {
         Ok((source, pin))
     }
 
-    /// Whether the newest checkpoint and the WAL after it serve as well as a new checkpoint. They must not
-    /// keep a segment of finished or erased hooks in the backups.
+    /// Whether the newest checkpoint and the WAL after it serve as well as a new checkpoint. They do not if they
+    /// need a sealed segment without live hooks, because its finished or erased hooks would stay in the backups.
     fn can_reuse_checkpoint(&self) -> bool {
         let inner = &self.inner;
         let (maintenance, writer) = (inner.maintenance.borrow(), inner.writer.borrow());
@@ -220,8 +222,8 @@ fn marks(state: &State) -> BackupMarks {
     }
 }
 
-/// Returns the lower of the marks from before and after the checkpoint. A mark that advanced in the meantime
-/// may not be in the checkpoint, and one that a fence rolled back must not be reported.
+/// Returns the lower watermark and offset of those from before and after the checkpoint. A mark that advanced in
+/// the meantime may not be in the checkpoint, and one that a fence rolled back must not be reported.
 fn lower(before: BackupMarks, after: BackupMarks) -> BackupMarks {
     let watermark = if after.watermark.seq < before.watermark.seq {
         after.watermark

@@ -1,8 +1,11 @@
 //! Takes checkpoints and frees the slots that are no longer needed.
 //!
-//! Only one checkpoint runs at a time. It gets its final name only once all the state in it is durable, and
-//! is discarded if the shard was fenced in the meantime. Two checkpoints are retained. A slot is free when
-//! neither of them, and no pin, needs its segment.
+//! Only one checkpoint runs at a time. It gets its final name only once all the state in it is durable, and is
+//! discarded if the shard was fenced in the meantime. Two checkpoints are retained. A slot is free when neither of
+//! them, and no running backup, needs its segment. A backup says what it needs with a *pin*.
+//!
+//! Dedupe keys are not in the checkpoint. Each is a *dedupe row* in a separate file, a *generation*. A checkpoint
+//! first syncs the new rows, and then lists the generations, so that the keys outlive the segments of their hooks.
 //!
 //! Runs on the shard's core.
 
@@ -44,8 +47,8 @@ pub(crate) struct Maintenance<D: Disk> {
     /// No automatic checkpoint starts before this time, in monotonic microseconds.
     pub(crate) rest_until_us: u64,
     pub(crate) is_relocating: bool,
-    /// Segments with unreadable hooks, and the time until which relocation skips them, in monotonic
-    /// microseconds. Entries can outlive their segments, but there is at most one per damaged segment.
+    /// Segments with unreadable hooks, and the time until which relocation skips them, in monotonic microseconds.
+    /// An entry can outlive its segment, but there is at most one per damaged segment.
     pub(crate) suspended_until: BTreeMap<SegmentId, u64>,
     /// Damaged checkpoints that the open skipped. They are removed once a new checkpoint is complete, so that
     /// they do not count among the two that are retained.
@@ -104,8 +107,8 @@ impl<D: Disk> Store<D> {
         Some(generations.usage().await)
     }
 
-    /// Drops a sealed dedupe file before its rows expire. The file is deleted once no checkpoint
-    /// lists it, so this takes a checkpoint: an idle store would otherwise keep every file.
+    /// Drops a generation that is no longer appended to, before its rows expire. The file is deleted once no
+    /// checkpoint lists it, so this takes a checkpoint: an idle store would otherwise keep every file.
     pub async fn drop_dedupe_file(&self, number: u64) -> Result<(), CheckpointError> {
         match &mut self.inner.take_generations().await.generations {
             Some(generations) if !self.inner.is_closed.get() => generations.retire(number),
@@ -165,14 +168,19 @@ impl<D: Disk> Drop for Taken<'_, D> {
 }
 
 impl<D: Disk> OpenStore<D> {
-    /// Starts a checkpoint if enough has been written since the last one, or if it may free a slot and either
-    /// space is short or reuse is cheaper than a new slot, or if the shard `has_surplus` slots to delete.
-    /// Otherwise only writes the dedupe rows, if many are pending.
+    /// Starts a checkpoint in any of these cases, unless one is running or automatic checkpoints are delayed:
+    ///
+    /// - Enough has been written since the last one.
+    /// - It may free a slot, and space is short or reusing a slot is cheaper than creating one.
+    /// - With `has_surplus`, which says that a checkpoint would let the shard delete slots that it does not need.
+    ///
+    /// Otherwise it only writes the dedupe rows to a generation, if many are waiting.
     pub(crate) fn checkpoint_if_due(self: &Rc<Self>, has_surplus: bool) {
         let since = self.writer.borrow().since_checkpoint;
         let is_long = since.bytes() >= self.config.checkpoint_log_bytes
             || since.segments() >= self.config.checkpoint_segments;
-        // Otherwise the checkpoints of a large backlog would write more than the WAL does.
+        // Also wait until the WAL has grown by the size of the last checkpoint. Otherwise, with a large backlog,
+        // the checkpoints would write more than the WAL does.
         let spanned_bytes = since
             .bytes()
             .max(u64::from(since.segments()) * self.config.segment_bytes);
@@ -254,13 +262,15 @@ impl<D: Disk> OpenStore<D> {
         dead.count()
     }
 
+    /// Whether the segment is being written or has the last durable group. Its slot must not be reused, even if it
+    /// has no live hook.
     pub(crate) fn is_end(&self, segment: SegmentId) -> bool {
         let writer = self.writer.borrow();
         segment == writer.durable_end.segment || segment == writer.current.segment
     }
 
-    /// Writes the index to a temporary file, names the file once its content is durable in the WAL, and then frees
-    /// what only older checkpoints needed.
+    /// Writes the index to a temporary file, renames the file once every group that it reflects is durable, and
+    /// then frees what only older checkpoints needed.
     async fn checkpoint(&self) -> Result<CheckpointReport, CheckpointError> {
         let number = {
             let mut maintenance = self.maintenance.borrow_mut();
@@ -293,7 +303,7 @@ impl<D: Disk> OpenStore<D> {
         let bytes = unnamed.bytes();
         self.writer.borrow_mut().stats.checkpoint_bytes += bytes;
         let (start, end) = self.name(unnamed, fences).await?;
-        // Only now, so that a checkpoint that has failed is still due.
+        // Reset the count of WAL growth only after the rename, so that a checkpoint that has failed is still due.
         self.writer
             .borrow_mut()
             .since_checkpoint
@@ -319,7 +329,8 @@ impl<D: Disk> OpenStore<D> {
         })
     }
 
-    /// A failure here does not fail the checkpoint, because `kept` says which ones are retained.
+    /// Removes the damaged checkpoints and those that are no longer retained. A failure does not fail the new
+    /// checkpoint, because `kept`, and not the directory, says which ones are retained.
     async fn remove_old_checkpoints(&self) {
         let damaged = std::mem::take(&mut self.maintenance.borrow_mut().bad_numbers);
         for number in damaged {

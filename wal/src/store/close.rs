@@ -1,6 +1,7 @@
 //! A clean shutdown: writes all queued records, records them as durable and takes a checkpoint.
 //!
-//! The next open then has no frame to scan, and takes any bad frame for damage. Runs on the shard's core.
+//! Every frame with records is then recorded as durable, so the next open cannot mistake damage to one for an
+//! interrupted write. Runs on the shard's core.
 
 use super::Store;
 use super::submit::Purpose;
@@ -10,7 +11,7 @@ use crate::mutations;
 
 impl<D: Disk> Store<D> {
     /// Stops admitting hooks, writes the queued records, records all groups as durable and takes a final
-    /// checkpoint. Groups that were already submitted settle as usual, so keep polling for them.
+    /// checkpoint. Groups that were already submitted get their outcomes as usual, so keep calling `poll_settled`.
     /// After it succeeds, the store no longer changes its directory.
     ///
     /// # Cancel safety
@@ -52,7 +53,8 @@ impl<D: Disk> Store<D> {
             }
         }
         mutations::point("close.claimed");
-        // The caller may reopen or remove the directory next.
+        // Wait until the housekeeping task has stopped using the disk, because the caller may reopen or remove the
+        // directory next.
         let is_quiet = || !inner.is_housekeeping.get();
         inner.progress.until(|| is_quiet().then_some(())).await;
         self.checkpoint().await?;

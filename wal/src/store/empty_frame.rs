@@ -61,8 +61,9 @@ impl<D: Disk> OpenStore<D> {
         self.submit_empty_frame()
     }
 
-    /// Writes an empty frame if that lets a full shard free a slot. After an open or a fence, the WAL ends
-    /// in the previous segment until a group is written, and an empty shard that refuses hooks writes none.
+    /// Writes an empty frame if that lets a full shard free a slot. After an open or a fence, the last durable
+    /// group is in the previous segment, whose slot cannot be reused until a group is written to the new one. A
+    /// shard that refuses hooks and has none to deliver would never write that group.
     pub(super) fn leave_previous_segment(self: &Rc<Self>) {
         let writer = self.writer.borrow();
         let end = writer.durable_end.segment;

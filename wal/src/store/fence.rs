@@ -1,4 +1,5 @@
-//! Recovers from a fence by starting a new segment in another slot.
+//! Ends a fence, the state after a failed write or sync in which a shard refuses hooks, by starting a new segment
+//! in another slot.
 //!
 //! The header of the new segment has a *cut*: it says that the previous segment ends at the frozen durable LSN. Frames of
 //! the rolled-back groups may have reached the disk, and the cut keeps a later open from reading them.
@@ -89,7 +90,8 @@ async fn start_segment<D: Disk>(
 }
 
 impl<D: Disk> OpenStore<D> {
-    /// A spare slot with its descriptor and size. This may be the slot reserved for the next open.
+    /// A spare slot with its descriptor and size. A shard keeps one empty slot for the segment that its next open
+    /// starts. A fence may take that one too.
     fn spare_slot(&self) -> Option<(SlotNo, D::File, u64)> {
         let slots = self.slots.borrow();
         let no = slots.any_spare(self.config.segment_bytes.min(SEGMENT_DATA_OFFSET + 1))?;
@@ -97,8 +99,9 @@ impl<D: Disk> OpenStore<D> {
         Some((no, slot.file.clone()?, slot.bytes))
     }
 
-    /// Seals the failed segment if it has durable data, because the next cut will then refer to it. Otherwise
-    /// abandons its slot. In both cases its descriptor is never written again.
+    /// Seals the failed segment if it has durable data, because the next cut will then refer to it. Otherwise marks
+    /// its slot as suspect, so that it is tested before it is reused. In both cases its descriptor is never written
+    /// again.
     fn leave_current(&self) {
         let writer = self.writer.borrow();
         let mut slots = self.slots.borrow_mut();

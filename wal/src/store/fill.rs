@@ -1,4 +1,4 @@
-//! Fills a new slot with zeros while commits go on.
+//! Fills a slot with zeros while commits go on, so that later appends overwrite blocks that already exist.
 //!
 //! A commit's sync waits for the zeros that were written before it. While groups are being written,
 //! the fill therefore pauses between its writes, and makes them as small as the growth of the WAL allows. If
@@ -19,7 +19,7 @@ use crate::error::Refusal;
 use crate::host::Host;
 use crate::writer::io::write_all;
 
-/// The smallest write.
+/// The smallest write while the fill pauses for commits.
 const PACED_BYTES: usize = 128 << 10;
 
 /// Pause before a paced write.
@@ -60,7 +60,7 @@ pub(super) async fn fill<D: Disk>(
     Ok(())
 }
 
-/// The pace of a fill that competes with no commit.
+/// The `pace` for a fill while no commit runs. It writes at full speed, and only yields between writes.
 pub(crate) fn unpaced(host: &dyn Host) -> impl AsyncFnMut(u64) -> usize {
     async move |_| {
         host.yield_now().await;
@@ -88,7 +88,8 @@ impl FillWork {
 }
 
 impl<D: Disk> OpenStore<D> {
-    /// The pace of a fill in an open store.
+    /// The `pace` for a fill in an open store. It pauses while groups are being written, unless the slot is needed
+    /// urgently.
     pub(super) fn fill_pace(&self) -> impl AsyncFnMut(u64) -> usize {
         let mut groups = self.writer.borrow().stats.groups;
         let mut busy_until_us = 0;
@@ -118,7 +119,7 @@ impl<D: Disk> OpenStore<D> {
 
     fn fill_work(&self, left: u64) -> FillWork {
         let current = &self.writer.borrow().current;
-        // Without an empty slot, another fill follows this one.
+        // The shard also keeps an empty slot for its next open. If it has none, a second fill follows this one.
         let next = match self.slots.borrow().has_empty() {
             true => 0,
             false => self.config.segment_bytes,
@@ -130,7 +131,8 @@ impl<D: Disk> OpenStore<D> {
         }
     }
 
-    /// Whether hooks need a slot that is being prepared.
+    /// Whether new hooks must wait for a slot that is being prepared, because the rest of the current segment is
+    /// reserved for delivery results.
     pub(super) fn awaits_slot(&self) -> bool {
         !self.supply.borrow().has_failed() && !self.is_closed.get() && self.is_last_room()
     }

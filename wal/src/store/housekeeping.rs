@@ -1,5 +1,10 @@
-//! The housekeeping task of a shard. It monitors free space, keeps one spare slot ready and one more for
-//! the next open, and deletes surplus slots.
+//! The housekeeping task of a shard. It monitors free space, starts checkpoints and relocations, and deletes
+//! surplus slots. It keeps one *spare* slot ready for the next segment, and one more, because each open starts a
+//! new segment.
+//!
+//! A slot is *free* if its segment is no longer needed, and *suspect* if a write or sync of it has failed. A
+//! suspect slot is reused only with a new file descriptor, and after a test write, the *probe*. The *slot list*,
+//! `slots.list`, names all slots, so that an open detects a missing file.
 //!
 //! The task ends when the store is closed or its last handle is dropped. It retries a failed step after a
 //! pause. If no slot can be prepared, the store refuses hooks but does not fail.
@@ -92,7 +97,7 @@ async fn run<D: Disk>(weak: Weak<OpenStore<D>>) {
     }
 }
 
-/// Holds the lock of the slot supply until the work on a slot completes, fails or is cancelled.
+/// Holds the lock that lets only one task create, prepare or delete a slot. Dropping it releases the lock.
 pub(super) struct Preparing<'a, D: Disk>(&'a OpenStore<D>);
 
 impl<D: Disk> Drop for Preparing<'_, D> {
@@ -128,7 +133,8 @@ impl<D: Disk> OpenStore<D> {
             true => space.free_bytes.saturating_sub(self.checkpoint_room()),
             false => 0,
         };
-        // A shard that uses only its current segment cannot free more, so require fewer slots if it has few.
+        // A shard with only a few slots may never have `REUSABLE_ENOUGH` reusable ones, even after all its hooks
+        // are delivered, so require fewer.
         let enough = REUSABLE_ENOUGH.min(slots.count().saturating_sub(2)).max(1);
         for_slots + reusable_bytes < self.config.min_free_bytes && reusable < enough
     }

@@ -3,10 +3,10 @@
 //! [`Writer`] has the state of the write path, and [`OpenStore`] everything else. The other files of this module add
 //! their methods to `OpenStore`. Two rules keep that safe:
 //!
-//! - A `RefCell` borrow ends in the function that takes it, and none is held across an await.
+//! - No `RefCell` borrow is held across an await.
 //! - A waker is called only after the borrow has ended, because the woken task may use the store.
 //!
-//! Runs on the shard's core.
+//! The field `state` is the shard's index. All handles and tasks run on the shard's core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -35,7 +35,8 @@ use crate::writer::queue::RecordQueue;
 use crate::writer::recorded::RecordedDurability;
 use crate::writer::spare::SpareBuffers;
 
-/// A position in the WAL at the end of a group. The last durable one becomes the next segment's cut.
+/// A position in the WAL at the end of a group. The next segment's header records the last durable one as its
+/// *cut*, the end of the previous segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogEnd {
     pub(crate) segment: SegmentId,
@@ -62,17 +63,18 @@ impl<D: Disk> Current<D> {
     }
 }
 
-/// What is needed to settle or roll back a group that has been applied to the state.
+/// What is needed to mark a group as durable or to roll it back, after it has been applied to the index.
 pub(crate) struct Applied {
     pub(crate) lsn: Lsn,
     pub(crate) end: LogEnd,
     /// The durable LSN recorded in the group's frame.
     pub(crate) recorded_durable: Lsn,
-    /// The group's records other than hooks, in order. A fence returns them to the queue.
+    /// The group's records other than hooks, in order. A fence returns them to the queue, except offsets,
+    /// watermarks and `Resequenced` records.
     pub(crate) others: Vec<Record>,
     /// The offsets and watermarks that the group replaced. A fence restores them.
     pub(crate) before: Vec<Record>,
-    /// The group's hooks. Filled only for the `undo_at_mark` mutation, which rolls them back wrongly.
+    /// The group's hooks. Filled only for the planted bug `undo_at_mark`, which rolls them back wrongly.
     pub(crate) hooks: Vec<Seq>,
 }
 
@@ -82,7 +84,9 @@ pub(crate) struct Writer<D: Disk> {
     pub(crate) current: Current<D>,
     pub(crate) durable_end: LogEnd,
     pub(crate) next_segment: SegmentId,
+    /// The groups that are applied but not durable yet, oldest first.
     pub(crate) applied: VecDeque<Applied>,
+    /// Only the planted bug `undo_at_mark` reads this.
     pub(crate) last_durable: Option<Applied>,
     pub(crate) cache: Cache<D>,
     pub(crate) queue: RecordQueue,
@@ -115,10 +119,11 @@ pub(crate) struct OpenStore<D: Disk> {
     pub(crate) housekeeping: Rc<Notify>,
     /// Signalled when a group's I/O, a fence or a maintenance step ends.
     pub(crate) progress: Progress,
+    /// The task that starts a new segment after a fence is running.
     pub(crate) is_fencing: Cell<bool>,
     pub(crate) is_closed: Cell<bool>,
     pub(crate) supply: RefCell<SlotSupply>,
-    /// The housekeeping task is between two pauses, and may use the disk.
+    /// The housekeeping task is working, and may use the disk. Closing the store waits for that to end.
     pub(crate) is_housekeeping: Cell<bool>,
     /// A task is freeing the finished hooks that a watermark has passed.
     is_freeing_hooks: Cell<bool>,
@@ -199,8 +204,9 @@ impl<D: Disk> OpenStore<D> {
         }
     }
 
-    /// Starts a task that frees the finished hooks that the watermark has passed. It works in batches, because
-    /// after an outage of the intake log the watermark passes all waiting hooks at once.
+    /// Starts a task that removes from the index the delivered hooks that stayed only until the watermark passed
+    /// them. It works in batches, because after an outage of the intake log the watermark passes all waiting hooks
+    /// at once.
     pub(crate) fn free_confirmed_hooks(self: &Rc<Self>) {
         if self.is_freeing_hooks.replace(true) {
             return;

@@ -1,6 +1,14 @@
 //! The API through which the engine uses the store of one shard.
 //!
-//! The store is single-threaded and runs on the shard core. All handles share one `Rc`.
+//! The store owns the shard's WAL and its index, which the code calls the *state*. One caller writes to it. That
+//! caller begins a group, adds records, submits the group, and polls until the group *settles* as durable or
+//! fenced. The index shows a group as soon as it is submitted, so a hook must not be acknowledged or delivered
+//! until its group is durable.
+//!
+//! Records that nobody waits for, such as delivery results, go into the store's *queue*, from which later groups
+//! take them.
+//!
+//! All handles share one `Rc`, and are used only on the shard's core.
 
 pub(crate) mod inner;
 
@@ -67,8 +75,9 @@ pub(crate) use inner::OpenStore;
 pub enum Outcome {
     /// The group is on disk, so its hooks may be acked.
     Durable,
-    /// The write or sync of a group failed before this group was durable. Its hooks, keyed rows, offsets,
-    /// watermarks and re-sequenced records are rolled back. Its other records return to the store's queue.
+    /// The write or sync of a group failed before this group was durable. Its hooks, offsets, watermarks and
+    /// `Resequenced` records are rolled back. What was added with `row` or `record_with_rows` to take effect with
+    /// the group is dropped. Its other records return to the store's queue.
     Fenced,
 }
 
@@ -127,9 +136,9 @@ pub struct CheckpointReport {
 /// Gauges and counters of a store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreStats {
-    /// Groups written.
+    /// Groups submitted, including those that a fence has rolled back.
     pub groups: u64,
-    /// Records written.
+    /// Records in those groups.
     pub records: u64,
     /// Bytes appended, padding included.
     pub bytes: u64,
@@ -156,9 +165,9 @@ pub struct StoreStats {
     /// WAL bytes that no live hook needs: finished or relocated hooks, other records, and padding.
     /// Checkpoints and relocation reclaim them.
     pub dead_bytes: u64,
-    /// Bytes of the dedupe generations, as of the last write to them.
+    /// Bytes of the files of dedupe keys, as of the last write to them.
     pub dedupe_bytes: u64,
-    /// Dedupe rows that were dropped before they expired.
+    /// Dedupe keys that were dropped before they expired.
     pub dedupe_rows_dropped: u64,
     /// Free bytes of the file system at the last check.
     pub free_bytes: u64,
@@ -230,9 +239,9 @@ impl<D: Disk> Store<D> {
         self.inner.writer.borrow_mut().wanted_bytes = planned_bytes;
     }
 
-    /// Begins a group. Returns `None` while `groups_inflight` groups are in flight, another group is being
-    /// built, the shard is fenced, or a segment switch is pending. [`Store::poll_ready`] signals when to
-    /// retry.
+    /// Begins a group. Returns `None` while `groups_inflight` groups are in flight, another group is being built,
+    /// the shard is fenced or closed, or the group needs a new segment that cannot be started yet.
+    /// [`Store::poll_ready`] signals when to retry.
     pub fn try_begin(&self) -> Option<GroupBuilder<D>> {
         self.inner.begin(0, 0, submit::Purpose::Caller)
     }
@@ -300,8 +309,8 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    /// Ready when a group of the size last requested from [`Store::try_begin`] can be begun. Only one task
-    /// may call this.
+    /// Ready when a group can be begun. Its size is the one that was last passed to [`Store::want`], or planned in
+    /// a failed attempt to begin a group. Only one task may call this.
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.inner.can_begin() {
             return Poll::Ready(());
@@ -344,8 +353,9 @@ impl<D: Disk> Store<D> {
         has_room
     }
 
-    /// Whether a sink name is waiting in the queue. A group that was begun earlier does not contain the name,
-    /// so hooks for that sink must not be added to it.
+    /// Whether a record that gives a sink its number is waiting in the queue. A group that was begun earlier does
+    /// not contain it. Hooks for that sink must not be added to such a group, or they could reach the disk with an
+    /// undefined number.
     pub fn has_names_queued(&self) -> bool {
         self.inner.writer.borrow().queue.has_names()
     }

@@ -1,4 +1,6 @@
-//! Reads a stored hook from the cache of recent groups or from disk, and verifies its checksum.
+//! Reads a stored hook from the cache of recent groups or from disk, and verifies its checksum and its seq.
+//! Relocation can move the hook and free its slot during a read, so a failed read is repeated if the hook's
+//! location has changed.
 //!
 //! Runs on the shard's core.
 
@@ -19,7 +21,7 @@ use crate::writer::cache::GroupBytes;
 /// Limit on the attempts to read a hook that is relocated during the read.
 const MOVES_MAX: usize = 4;
 
-/// Larger records are read without read-ahead, because too few of them would fit into one span.
+/// Larger records are read without read-ahead, because too few of them would fit into one read-ahead buffer.
 const ALONE_BYTES: usize = 32 << 10;
 
 enum Bytes<D: Disk> {

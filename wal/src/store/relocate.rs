@@ -1,8 +1,8 @@
 //! Relocation: appends the few live hooks of an old segment again, so that its slot can be reused. The hooks
 //! keep their seqs, and the index moves to the copies once they are durable.
 //!
-//! A rate-limited background task relocates one segment at a time. It uses internal groups, whose outcomes
-//! are not reported to the store's caller.
+//! A rate-limited background task relocates one segment at a time. The store submits these groups itself, and does
+//! not report their outcomes to its caller.
 //!
 //! Runs on the shard's core.
 
@@ -39,6 +39,7 @@ const UNREAD_LINES: u64 = 100;
 /// Without a spare slot, relocation leaves one sixth of the current segment for delivery results.
 const OUTCOMES_SHARE: u64 = 6;
 
+/// A live hook that has been read from the old segment and waits to be appended.
 struct Straggler<D: Disk> {
     seq: Seq,
     envelope: StoredHook<D>,
@@ -98,7 +99,7 @@ impl<D: Disk> OpenStore<D> {
         self.progress.signal();
     }
 
-    /// Succeeds if internal groups may be written: the store is neither closed nor fenced.
+    /// Succeeds if the store may write groups of its own, because it is neither closed nor fenced.
     pub(super) fn admit_internal(&self) -> Result<(), ()> {
         let is_off = self.is_closed.get() || self.writer.borrow().pipeline.is_frozen();
         if is_off { Err(()) } else { Ok(()) }
@@ -194,7 +195,8 @@ impl<D: Disk> OpenStore<D> {
         }
     }
 
-    /// Seq, unfinished sinks and holds of a live hook.
+    /// The seq of a live hook, the sinks of its unfinished deliveries, and its *holds*. These are the other reasons
+    /// for which it stays live, such as a copy that the archive or the intake log still lacks.
     fn unfinished_work(&self, slot: crate::state::HookSlot) -> Option<(Seq, Vec<SinkNo>, Holds)> {
         let state = self.state.borrow();
         let hook = state.hook(slot)?;

@@ -1,19 +1,20 @@
 //! Reserves disk space and inodes for the next checkpoint, in placeholder files of the shard.
 //!
-//! A full store frees slots only through checkpoints, and each needs new blocks and an inode before the
-//! oldest checkpoint is deleted. Another program may have used them all. A shard therefore reserves enough
-//! for the next checkpoint and its dedupe rows, and frees the reserve if it needs it to write them.
-//! Deleting the oldest checkpoint then frees enough to reserve again. Runs on the shard core in the
-//! maintenance queue.
+//! A full store frees slots only through checkpoints, and each needs new blocks and an inode before the oldest
+//! checkpoint is deleted. Another program may have used them all. A shard therefore reserves enough for the next
+//! checkpoint and the dedupe keys that are written with it, and frees the reserve if these would not fit otherwise.
+//! Deleting the oldest checkpoint then frees enough to reserve again.
+//!
+//! Runs on the shard's core.
 
 use std::cell::Cell;
 
 use super::inner::OpenStore;
 use crate::disk::{BLOCK_BYTES, Disk};
 
-/// The placeholder files. Each reserves an inode, and the first also reserves the space. A new store creates
-/// four files before checkpoints start to free any: two retained checkpoints, one being written, and the
-/// first dedupe generation.
+/// The placeholder files. Each reserves an inode, and the first also reserves the space. A new store creates four
+/// files before checkpoints start to free any: two retained checkpoints, one being written, and the first file of
+/// dedupe keys.
 const HELD: [&str; FILES_HELD] = [
     "checkpoint.room",
     "checkpoint-1.room",
@@ -22,8 +23,9 @@ const HELD: [&str; FILES_HELD] = [
 ];
 pub(crate) const FILES_HELD: usize = 4;
 
-/// The checkpoint size per live hook with two sinks, followed by the size of a checkpoint without hooks.
+/// The size that a live hook with two sinks adds to a checkpoint.
 const BYTES_PER_HOOK: u64 = 64;
+/// The allowance for a checkpoint without hooks.
 const BYTES_MIN: u64 = 32 << 10;
 
 /// What the placeholder files hold. Only this file changes it, together with the files.
@@ -60,8 +62,8 @@ impl CheckpointReserve {
 }
 
 impl<D: Disk> OpenStore<D> {
-    /// Estimates the space for the next checkpoint, plus the same amount for dedupe rows, or more if more are
-    /// pending.
+    /// Estimates the space for the next checkpoint and the dedupe keys that are written with it. The keys are
+    /// allowed as much as the checkpoint, or more if those that are waiting need it.
     pub(super) fn next_checkpoint(&self) -> u64 {
         let state = self.state.borrow();
         let live = state.live_hooks() * BYTES_PER_HOOK

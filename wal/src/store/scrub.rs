@@ -1,7 +1,8 @@
-//! Removes the bytes of erased hooks from the slots of a shard.
+//! A *scrub* removes the bytes of erased hooks from the slots of a shard, in one *pass* over them.
 //!
-//! A segment that may have such bytes is sealed and relocated, two checkpoints free its slot, and the slot is
-//! filled with zeros. Only unused slots are overwritten, so a power cut at any step loses no hook.
+//! A segment that may have such bytes is *sealed*, so that nothing more is appended to it, and its live hooks are
+//! relocated. Two checkpoints then free its slot, and the slot is filled with zeros. Only unused slots are
+//! overwritten, so a power cut at any step loses no hook.
 //!
 //! Until its slot is free, a rewritten segment takes its space twice. The caller limits that space, and at the
 //! limit the pass frees and reuses slots before it continues.
@@ -49,7 +50,8 @@ pub enum ScrubError {
 
 /// Limits the disk space of a [`Scrub`].
 pub trait ScrubSpace {
-    /// The pass takes `held` bytes that it will return. Asks whether it may take `more`, which can be 0.
+    /// Reports that the pass now uses `held` bytes, which it will give back, and asks whether it may use `more`.
+    /// With 0, it only reports.
     fn request(&self, held: u64, more: u64) -> bool;
 }
 
@@ -63,7 +65,7 @@ pub struct Scrub<D: Disk> {
 }
 
 impl<D: Disk> Scrub<D> {
-    /// The erased hooks must no longer be live, or they would be relocated.
+    /// Prepares a pass. The erased hooks must no longer be live, or they would be relocated like the others.
     pub fn new(store: Store<D>) -> Scrub<D> {
         let slots = store.inner.slots.borrow().numbers().collect();
         Scrub {
@@ -93,7 +95,8 @@ impl<D: Disk> Scrub<D> {
         space: &dyn ScrubSpace,
     ) -> Result<(), ScrubError> {
         let store = self.store.clone();
-        // Half a relocation holds its space, so it is completed without asking for more.
+        // First complete the segments that an earlier call has left partly relocated. Their space is already
+        // granted.
         for segment in &self.rewritten {
             self.seal(*segment).await?;
             self.relocate(*segment).await?;
@@ -107,7 +110,8 @@ impl<D: Disk> Scrub<D> {
             {
                 continue;
             }
-            // Before the segment is read, so that a paused pass does no I/O.
+            // Ask for the space before reading the segment, so that a pass that must pause does not read it on
+            // every attempt.
             self.reserve(old.segment, space).await?;
             // A segment that is sealed early is always relocated, or the rest of its slot would be wasted.
             let is_sealed_early = store.inner.is_end(old.segment);
@@ -177,7 +181,8 @@ impl<D: Disk> Scrub<D> {
         self.check_writable()
     }
 
-    /// Without a spare slot, the remaining space is needed for delivery results.
+    /// Waits until a slot is ready for the next segment, or fails if none can be made. Without one, the rest of the
+    /// current segment is needed for delivery results.
     async fn wait_for_spare(&self) -> Result<(), ScrubError> {
         let has_spare = || self.store.inner.slots.borrow().has_spare();
         self.wait(|| has_spare() || self.store.inner.supply.borrow().has_failed())
@@ -192,7 +197,8 @@ impl<D: Disk> Scrub<D> {
             self.wait_for_spare().await?;
             {
                 let mut writer = inner.writer.borrow_mut();
-                // A segment gets a durable frame first, so that the next header's cut refers to it.
+                // A segment gets a durable frame first, so that the next segment's header names it as its
+                // predecessor.
                 let has_frame = writer.durable_end.segment == segment;
                 if writer.current.segment == segment && has_frame && !writer.queue.is_building() {
                     writer.current.capacity = writer.current.pos;
@@ -217,7 +223,8 @@ impl<D: Disk> Scrub<D> {
         false
     }
 
-    /// A relocation can end early beside other writes, so it is repeated for as long as it makes progress.
+    /// A relocation can stop early, for example if other writes use up the space, so it is repeated for as long as
+    /// it makes progress.
     async fn relocate(&self, segment: SegmentId) -> Result<(), ScrubError> {
         let left = || self.store.state().live_in(segment).bytes;
         let mut before = u64::MAX;
@@ -241,7 +248,8 @@ impl<D: Disk> Scrub<D> {
         self.wait(is_settled).await
     }
 
-    /// Overwrites unused slots until all that remain hold a segment.
+    /// Fills the unused slots that may have erased bytes with zeros. Afterwards, only slots with a segment are left
+    /// to do.
     async fn zero_unused(&mut self) -> Result<(), ScrubError> {
         let inner = &self.store.inner;
         let use_of = |no: SlotNo| inner.slots.borrow().get(no).map(|slot| slot.use_);
@@ -302,7 +310,8 @@ impl<D: Disk> OpenStore<D> {
             && self.zeros_from(file, pos..bytes).await == pos)
     }
 
-    /// A request that has left the quarantine may have been a duplicate of an erased hook, under another ID.
+    /// Whether the record may have bytes of an erased hook. That includes a hook that cannot be parsed, and a
+    /// request that has left the quarantine, which may have been a duplicate of an erased hook under another ID.
     fn may_be_erased(&self, record: &RawRecord<'_>, is_erased: &dyn Fn(HookId) -> bool) -> bool {
         let has_left_quarantine = |id| {
             record.flags & RECORD_FLAG_QUARANTINED != 0

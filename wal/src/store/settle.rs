@@ -1,7 +1,8 @@
 //! Writes and syncs one group, and then advances the durable LSN or fences the shard.
 //!
-//! Each group has its own task, so several can be in flight. Two rules must hold: a group counts as durable only after
-//! its sync and those of all earlier groups have succeeded, and no further I/O is issued on a segment after a failure.
+//! Each group has its own task, so several can be in flight. Two rules must hold: a group counts as durable only
+//! after its sync and those of all earlier groups have succeeded, and no further write or sync is issued on a
+//! segment after one has failed.
 //!
 //! Suppose that groups 43 and 44 are in flight:
 //!
@@ -38,8 +39,8 @@ pub(crate) struct GroupIo<D: Disk> {
 /// Writes and syncs a group, then processes the result. This task is never cancelled.
 pub(crate) async fn run_group<D: Disk>(inner: Rc<OpenStore<D>>, io: GroupIo<D>) {
     if mutations::is("ack_before_write") {
-        // The committer has already answered. Without a pause, the answers and the write reach the
-        // kernel together, and a kill rarely falls between them.
+        // With this planted bug, the engine has already acknowledged the hooks. Without a pause, the responses and
+        // the write reach the kernel together, and a test's kill rarely falls between them.
         inner.host.sleep(std::time::Duration::from_millis(50)).await;
         inner.finish_group(io.lsn, Ok(()), io.started_us);
         let _ = write_and_sync(&inner, &io).await;
@@ -98,7 +99,7 @@ async fn write_large<D: Disk>(
 }
 
 impl<D: Disk> OpenStore<D> {
-    /// Fails if the shard is fenced. No I/O may be issued on a segment after an operation on it has failed.
+    /// Fails if the shard is fenced. No write or sync may be issued on a segment after one has failed.
     fn check_not_frozen(&self) -> io::Result<()> {
         if self.writer.borrow().pipeline.is_frozen() && !mutations::is("retry_failed_sync") {
             return Err(io::Error::other(
@@ -108,8 +109,8 @@ impl<D: Disk> OpenStore<D> {
         Ok(())
     }
 
-    /// Whether an earlier group is not yet durable. The `skip_sync_of_two` mutation then wrongly relies on
-    /// that group's sync.
+    /// Whether an earlier group is not yet durable. The planted bug `skip_sync_of_two` then wrongly relies on that
+    /// group's sync.
     fn is_behind_another(&self, lsn: Lsn) -> bool {
         lsn > self.writer.borrow().pipeline.durable().next()
     }

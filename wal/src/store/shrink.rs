@@ -4,7 +4,7 @@
 //! IMPORTANT: a slot is deleted in this order, so that a power cut at any step leaves a store that opens:
 //!
 //! 1. Both retained checkpoints omit the slot, and neither they nor a backup need its segment.
-//! 2. `slots.list` is durable without it.
+//! 2. `slots.list`, from which an open detects missing slots, is durable without it.
 //! 3. Its file is removed. If the removal is lost, the next open finds an ordinary free slot.
 //!
 //! Runs in the housekeeping task, on the shard's core.
@@ -14,8 +14,8 @@ use std::io;
 use super::inner::OpenStore;
 use crate::disk::Disk;
 
-/// The unused slots that a shard always keeps: one for the next open, and three so that steady traffic
-/// reuses slots instead of filling new ones.
+/// The unused slots that a shard always keeps: one for the segment that the next open starts, and three so that
+/// steady traffic reuses slots instead of filling new ones.
 pub(super) const SLOTS_KEPT: usize = 4;
 
 /// The period over which the demand for slots is measured.
@@ -80,7 +80,8 @@ impl<D: Disk> OpenStore<D> {
         surplus > 0 && (dead > 0 || is_any_listed) && is_worthwhile
     }
 
-    /// Whether other files may soon lack space. The history stops at twice the minimum for hooks.
+    /// Whether other files may soon lack space. The threshold is twice `min_free_bytes`, at which the node stops
+    /// writing its history, plus a segment and the checkpoints of each shard.
     fn is_disk_low(&self) -> bool {
         let shards = u64::from(self.config.shards_on_disk.max(1));
         let margin = shards * (self.config.segment_bytes + self.checkpoint_room());
@@ -88,8 +89,9 @@ impl<D: Disk> OpenStore<D> {
             <= self.config.min_free_bytes
     }
 
-    /// Whether the current segment's header is durable. Until then, an unused slot may hold the newest
-    /// header, whose cut excludes the groups of a fence.
+    /// Whether the current segment's header is durable. Until then, no unused slot may be deleted or overwritten.
+    /// It may have the newest header on disk, which keeps an open from reading the groups that a fence has rolled
+    /// back.
     pub(super) fn is_header_durable(&self) -> bool {
         let writer = self.writer.borrow();
         let is_settled = !writer.current.is_header_due && writer.pipeline.inflight() == 0;
@@ -107,7 +109,7 @@ impl<D: Disk> OpenStore<D> {
         if marked.is_empty() {
             return Ok(());
         }
-        // On a full disk, the new list needs the reserved space.
+        // On a full disk, the new `slots.list` needs the space that is reserved for checkpoints.
         self.free_reserve_if_needed().await;
         self.list_slots(None).await?;
         for no in marked {

@@ -1,4 +1,5 @@
-//! What a shard contributes to the node's decision whether background work may use disk space.
+//! Reports a shard's disk space, from which the node decides whether background work may use more, and frees slots
+//! on demand.
 //!
 //! Runs on the shard's core.
 
@@ -11,14 +12,15 @@ use crate::disk::Disk;
 pub struct ShardSpace {
     /// The free space of the file system, measured about once a second.
     pub free_bytes: u64,
-    /// The empty slots besides the spare one and the one for the next open.
+    /// The size of the empty slots, except two that the shard needs: one for its next segment, and one for its next
+    /// open.
     pub unused_bytes: u64,
     /// The part of the free space that the shard's checkpoints need.
     pub checkpoint_bytes: u64,
 }
 
 impl ShardSpace {
-    /// Does no I/O.
+    /// Reads the store's current figures. Does no I/O.
     pub fn of<D: Disk>(store: &Store<D>) -> ShardSpace {
         let inner = &store.inner;
         let segment_bytes = inner.config.segment_bytes;
@@ -31,7 +33,8 @@ impl ShardSpace {
     }
 }
 
-/// Frees the slots of the segments without a live hook. Returns false if a backup or an error keeps one.
+/// Takes up to two checkpoints to free the slots of the sealed segments without a live hook. Returns false if a
+/// backup or an error keeps one.
 pub async fn free_finished_segments<D: Disk>(store: &Store<D>) -> bool {
     let inner = &store.inner;
     for _ in 0..CHECKPOINTS_KEPT {

@@ -5,9 +5,11 @@
 //! following reads. Sinks whose hooks alternate on disk use little of a span, so spans grow only while most of the
 //! previous one was used.
 //!
-//! Invariant: a span contains only data that was durable when its read began. Such data never changes,
-//! because a reused slot holds a different segment. Memory is limited to [`SPANS_MAX`] spans and those being
-//! read: a reader gets a copy of its record. Runs on the shard core.
+//! A span must never become stale. It therefore extends only over bytes that could no longer change when its read
+//! began, and it is identified by its segment, whose number changes when the slot is reused. Memory is limited to
+//! [`SPANS_MAX`] spans and those being read, because a reader gets a copy of its record.
+//!
+//! Each shard has its own spans, and uses them only on its core.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,7 +20,8 @@ use crate::ids::SegmentId;
 use crate::record::Location;
 use crate::writer::notify::Progress;
 
-/// A read queues behind the commits, so it must fetch enough hooks for deliveries to keep up with them.
+/// The number of hooks up to which a span grows. On the disk, a read waits behind the writes of commits, so it must
+/// fetch enough hooks for deliveries to keep up with them.
 const SPAN_HOOKS: u64 = 64;
 const SPAN_BYTES_MIN: u64 = 128 << 10;
 
@@ -130,7 +133,8 @@ impl<D: Disk> Spans<D> {
         if found.is_none() && !self.is_reading(&wanted) {
             return None;
         }
-        // The use counts before the wait, because concurrent deliveries may begin the next span meanwhile.
+        // Count the use before waiting. Another delivery may begin the next span meanwhile, and its size depends on
+        // how much of this one is used.
         self.count_use(at);
         if found.is_some() {
             return found;

@@ -5,7 +5,8 @@
 //!
 //! - One group is built at a time, and it lies within one segment.
 //! - A new segment starts only when no group is in flight, because its header says where the previous one ends.
-//! - If there is no spare slot, hooks leave the end of the segment to delivery results. Only those can free space.
+//! - If no *spare* slot is ready for the next segment, hooks leave the end of the segment to delivery results. Only
+//!   those can free space.
 //!
 //! Runs on the shard's core.
 
@@ -33,7 +34,8 @@ use crate::writer::group::{Body, DEFERRED};
 /// Whether the WAL has space for a group of hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookRoom {
-    /// The group fits and leaves the whole reserve for delivery results.
+    /// A spare slot can take the group, or it fits into the current segment and leaves the *reserve*. That is the
+    /// end of the segment, which is kept for delivery results.
     Free,
     /// The group would use part of the reserve for delivery results, but leave at least a quarter of it.
     Kept,
@@ -82,14 +84,15 @@ impl<D: Disk> OpenStore<D> {
         if is_full { Err(Refusal::Full) } else { Ok(()) }
     }
 
-    /// Whether there is no spare slot and the rest of the segment is reserved for delivery outcomes.
+    /// Whether there is no spare slot and the rest of the segment is reserved for delivery results.
     pub(super) fn is_last_room(&self) -> bool {
         let writer = self.writer.borrow();
         writer.current.room() <= self.kept_for_outcomes(&writer) && !self.slots.borrow().has_spare()
     }
 
-    /// The space in the last segment that is reserved for delivery results, which free the other slots. It is
-    /// half of the segment if no slot can be created, and a quarter if one will be ready soon.
+    /// The space in the current segment that is reserved for delivery results while there is no spare slot. Those
+    /// results free the other slots. It is half of the segment if no slot can be created, and a quarter if one will
+    /// be ready soon.
     fn kept_for_outcomes(&self, writer: &Writer<D>) -> usize {
         let parts = if self.supply.borrow().has_failed() {
             2
@@ -214,8 +217,9 @@ impl<D: Disk> OpenStore<D> {
         Some(group)
     }
 
-    /// Takes queued records for a group in which the caller plans `planned` bytes: all sink names, and as
-    /// many other records as leave enough space for the caller's.
+    /// Takes queued records for a group in which the caller plans `planned` bytes: the sink names, which must
+    /// precede the hooks that use their numbers, and as many other records as leave enough space for the caller's.
+    /// `first` is the size of the caller's first record, and `limit` that of a full group.
     fn take_queued(
         &self,
         writer: &mut Writer<D>,
@@ -235,7 +239,8 @@ impl<D: Disk> OpenStore<D> {
         while let Some(record) = writer.queue.take_if(|record| {
             let end = bytes + codec::record_len(record);
             let is_name = matches!(record, Record::SinkName(_));
-            // A queued record that exceeds its share is taken if it is the first.
+            // A record that is larger than the queue's part of any group would block the queue forever, so it is
+            // taken if it is the first.
             let is_large = queued.is_empty() && (first == 0 || end > most);
             let is_due = is_name || is_large || end <= share && queued.len() < records_max;
             let fits = is_due && end <= room;
@@ -266,8 +271,8 @@ impl<D: Disk> OpenStore<D> {
         let bytes = slot.bytes;
         let salt = self.host.random();
         slots.enter(no, segment, salt);
-        // The previous segment stays in the WAL only if the next cut refers to it, that is, if it has durable
-        // data.
+        // The new header names the segment with the last durable group as its predecessor. If the current segment
+        // has no durable group, it is thus not part of the WAL, and its slot is free.
         let (left, end) = (&writer.current, writer.durable_end);
         if left.segment == end.segment {
             slots.leave(left.slot, end.offset, end.lsn);
@@ -358,7 +363,9 @@ impl<D: Disk> OpenStore<D> {
             writer.recorded.submitted_records(lsn);
         }
         writer.applied.push_back(applied);
-        // New hooks have consecutive seqs. For rewritten ones a wrong range costs only a disk read.
+        // The cache drops the group once the hooks in this range are finished. The range is exact for new hooks,
+        // whose seqs are consecutive. For hooks that are written again it may be wrong, which costs at most a read
+        // from disk.
         let mut seqs = group.entries.iter().filter_map(|entry| entry.seq);
         let seqs = seqs
             .next()
@@ -419,7 +426,7 @@ impl<D: Disk> OpenStore<D> {
         }
     }
 
-    /// Applies the group's records to the state, in order.
+    /// Applies the group's records to the index, in order.
     fn apply(
         self: &Rc<Self>,
         group: &mut GroupBuilder<D>,

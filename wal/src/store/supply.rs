@@ -14,7 +14,7 @@ pub(crate) struct SlotSupply {
     /// The last attempt to prepare a spare slot failed.
     has_failed: bool,
     is_locked: bool,
-    /// The file `slots.list` is out of date.
+    /// The file `slots.list`, which has the number and size of every slot, is out of date.
     is_list_due: bool,
     /// A slot whose file exists, but which could not be listed or opened. The next attempt continues with it.
     unlisted: Option<ListedSlot>,
@@ -34,7 +34,8 @@ impl SlotSupply {
         self.has_failed
     }
 
-    /// Notes whether the shard has got a spare slot. Returns true for the first of several failures.
+    /// Notes whether the attempt to prepare a slot for the next segment has failed. Returns true if it has and the
+    /// previous attempt had not.
     pub(crate) fn attempted(&mut self, has_failed: bool) -> bool {
         !std::mem::replace(&mut self.has_failed, has_failed) && has_failed
     }

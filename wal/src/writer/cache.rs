@@ -45,7 +45,8 @@ struct Cached<D: Disk> {
     segment: SegmentId,
     offset: u64,
     lsn: Lsn,
-    /// Seqs of its hooks that are not known to be finished.
+    /// The seqs of its hooks, without those at the start that are known to be finished. For hooks that are written
+    /// again, the range is only an estimate.
     seqs: Range<u64>,
     bytes: GroupBytes<D>,
 }

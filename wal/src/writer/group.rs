@@ -1,7 +1,10 @@
 //! Builds a group by encoding records directly into the buffer that is written to disk.
 //!
-//! A hook's body is checksummed and copied once, from the request into this buffer. Nothing is allocated per
-//! hook. Runs on the shard core, normally within one time slice.
+//! A hook's body is checksummed and copied once, from the request into this buffer. Nothing is allocated per hook.
+//!
+//! A shard builds one group at a time, on its core. Nothing in the group is applied to the index or written until
+//! it is submitted. A hook's record consists of a header, an *extra part* with its sinks and the hash of its dedupe
+//! key, and the envelope.
 
 use std::rc::Rc;
 
@@ -58,14 +61,14 @@ pub(crate) struct Entry {
     pub(crate) offset: u32,
     /// Length of the record, including its header.
     pub(crate) len: u32,
-    /// For a hook, the size of its extra part. For another record, its index in `others`.
+    /// For a hook, the size of its extra part. For another record, its index in `others`, or `DEFERRED`.
     pub(crate) extra_or_index: u32,
     /// The seq of a hook, or `None` for another record.
     pub(crate) seq: Option<Seq>,
 }
 
-/// A group being built. If it is dropped without being submitted, the seqs that it took are skipped and never
-/// assigned again.
+/// A group being built. If it is dropped without being submitted, the seqs that it took are never given to other
+/// hooks.
 pub struct GroupBuilder<D: Disk> {
     inner: Rc<OpenStore<D>>,
     /// The segment that the group was begun for. If a fence starts another one, the group must be dropped.
@@ -81,7 +84,9 @@ pub struct GroupBuilder<D: Disk> {
     /// The size limit for a group with a single large record: the space left in the segment.
     limit_single: usize,
     pub(crate) entries: Vec<Entry>,
+    /// The records other than hooks that are applied when the group is submitted.
     pub(crate) others: Vec<Record>,
+    /// The changes that are applied only when the group is durable.
     pub(crate) deferred: Vec<Deferred>,
     /// Records that end at or before this offset fit regardless of the group limits.
     reserved_end: usize,
@@ -171,8 +176,8 @@ impl<D: Disk> GroupBuilder<D> {
         self.others = records;
     }
 
-    /// Adds a new hook to the group and returns its seq. The hook is durable only when the group settles as
-    /// durable.
+    /// Adds a new hook to the group and returns its seq. The hook is durable only when the store reports the group
+    /// as durable.
     ///
     /// # Panics
     /// If the record does not [fit](GroupBuilder::fits).
@@ -257,8 +262,8 @@ impl<D: Disk> GroupBuilder<D> {
         Some(partial.seq)
     }
 
-    /// Adds a hook that already has a seq and an envelope: the local half of a carried hook, a replayed
-    /// record or a relocated hook. If the hook is live, the index moves to this copy once the group is
+    /// Adds a hook that already has a seq and an envelope: a carried hook, a hook that recovery has read from the
+    /// intake log, or a relocated hook. If the hook is live, the index moves to this copy once the group is
     /// durable. If its seq is finished, the record has no effect.
     ///
     /// # Panics
@@ -286,9 +291,9 @@ impl<D: Disk> GroupBuilder<D> {
         self.begin_envelope(seq, envelope, extra, flags);
     }
 
-    /// Adds a quarantined hook under a new seq, which the envelope must carry. The hook stays until its
-    /// row in [`crate::TableId::QUARANTINE`] is deleted or an ordinary hook with its id is stored.
-    /// Requires store format 2.
+    /// Adds a quarantined hook under a new seq, which the envelope must carry. The hook stays until its entry in
+    /// the table [`crate::TableId::QUARANTINE`] is deleted or an ordinary hook with its id is stored. Requires
+    /// store format 2.
     ///
     /// # Panics
     /// As [`GroupBuilder::hook_again`].
@@ -319,9 +324,9 @@ impl<D: Disk> GroupBuilder<D> {
         });
     }
 
-    /// Adds a record other than a hook. [`Record::NextSeq`] raises the store's next seq immediately. If the
-    /// group is fenced, the record goes to the store's queue like an [enqueued](crate::Store::enqueue) one.
-    /// Offsets, watermarks and re-sequenced records are rolled back instead.
+    /// Adds a record other than a hook. [`Record::NextSeq`] raises the store's next seq immediately. If the group
+    /// is fenced, the record goes to the store's queue like an [enqueued](crate::Store::enqueue) one. Offsets,
+    /// watermarks and `Resequenced` records are rolled back instead.
     ///
     /// # Panics
     /// If the record does not fit.
@@ -340,8 +345,8 @@ impl<D: Disk> GroupBuilder<D> {
         self.push(crc, len, index, None);
     }
 
-    /// Adds a keyed row. It takes effect when the group is durable, and is dropped if the group is
-    /// fenced. Requires store format 2.
+    /// Adds a change to one of the store's key-value tables, such as that of the quarantine. It takes effect when
+    /// the group is durable, and is dropped if the group is fenced. Requires store format 2.
     ///
     /// # Panics
     /// If the record does not fit.

@@ -1,6 +1,7 @@
 //! Writes and syncs a group. Each write is at most 1 MiB, and short writes are completed.
 //!
-//! After a failed sync, no further operation is issued on the descriptor. Runs on the shard core.
+//! These functions never retry a failure. After one, the caller must not write or sync the descriptor again,
+//! because the kernel reports a failure only once. Runs on the shard's core.
 
 use std::io;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! The write path of a group: building it, tracking the groups in flight, and writing and syncing it.
 //!
-//! The pipeline makes all decisions and does no I/O; the code that drives it only carries them out. Runs on
-//! the shard core.
+//! `pipeline` decides when a group is durable or fenced, and does no I/O. The `store` module owns one set of these
+//! parts for each shard, and uses it only on the shard's core.
 
 pub(crate) mod pipeline;
 pub(crate) mod queue;

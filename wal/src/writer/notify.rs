@@ -1,4 +1,5 @@
-//! Notifications between the tasks of one core.
+//! Notifications between the tasks of one core. They use no atomics or locks, and cannot be shared with another
+//! thread.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

@@ -2,10 +2,10 @@
 //! outcome. It does no I/O and reads no clock.
 //!
 //! Invariants, asserted where the values change:
-//! - `applied ≥ durable`.
+//! - The last assigned LSN, `applied`, is never below the durable LSN.
 //! - The durable LSN advances in order, and only over groups whose write and sync both succeeded.
 //! - The first failure freezes the durable LSN. A later success does not advance it.
-//! - Each group settles exactly once, in LSN order.
+//! - Each group *settles*, as durable or as fenced, exactly once and in LSN order.
 //! - No LSN is assigned twice. Those of fenced groups are skipped.
 //!
 //! Each shard's writer has its own, and uses it only on the shard's core.
@@ -25,7 +25,7 @@ struct GroupInFlight {
     is_internal: bool,
     /// Whether the write and sync succeeded, or `None` while they are running.
     result: Option<bool>,
-    /// The group's outcome has already been queued for the caller.
+    /// A fence has already decided the group's outcome. It stays here until its I/O ends.
     is_settled: bool,
 }
 
@@ -73,8 +73,8 @@ impl Pipeline {
         self.applied
     }
 
-    /// The LSN of the newest group in the state: the newest unfenced group in flight, or else the durable
-    /// LSN. It is below [`Pipeline::applied`] after LSNs were skipped.
+    /// The LSN of the newest group in the index: the newest unfenced group in flight, or else the durable LSN. It
+    /// is below [`Pipeline::applied`] after LSNs were skipped.
     pub(crate) fn visible(&self) -> Lsn {
         let holds = self.flights.iter().rev().find(|f| !f.is_settled);
         holds.map_or(self.durable, |flight| flight.lsn)
@@ -194,7 +194,8 @@ impl Pipeline {
         self.frozen = false;
     }
 
-    /// The LSN above which a fence rolls back groups. It is `durable`, unless a mutation is active.
+    /// The LSN above which a fence rolls back groups. It is `durable`, unless the planted bug `undo_at_mark` is
+    /// active.
     pub(crate) fn undo_above(durable: Lsn) -> Lsn {
         if mutations::is("undo_at_mark") {
             durable.prev()

@@ -1,16 +1,18 @@
-//! The circuit breaker of the intake log. Its state fits in one atomic word, which every core reads
-//! without a lock.
+//! The circuit breaker of the intake log, which refuses new hooks while publishes fail. This file has only its
+//! transitions. The node keeps the state in one atomic word, which every core reads and updates without a lock.
 //!
 //! | state | new hooks | ends on |
 //! |---|---|---|
-//! | closed | admitted | too many consecutive failures, denied access, or an adapter that is not ready |
+//! | closed | admitted | too many consecutive failures, denied access, or a report that the log is unavailable |
 //! | open | refused | a timeout (to half open), or any confirmation (to closed) |
-//! | half open | one, unless a carried record will probe | that admission, or a republish result |
+//! | half open | one, unless a carried hook can be the probe | that admission, or the result of a republish |
 //! | probing | refused | the probe's result, or a timeout if it was never published |
 //!
-//! The breaker stops only admission, never the reconciler. It reads no clock, because the clocks of
-//! two cores are not comparable. Each core times a state from when it first saw it, and reports the
-//! timeout as an event.
+//! A *probe* is a publish that tests whether the log works again. The breaker refuses only new hooks. Carried hooks
+//! are republished in every state.
+//!
+//! The breaker reads no clock, because the clocks of two cores are not comparable. Each core times a state from
+//! when it first saw it, and reports the timeout as an event.
 
 #[cfg(test)]
 mod tests;
@@ -49,7 +51,7 @@ pub enum Event {
     Failed,
     /// The log denies this node access.
     Denied,
-    /// The log's client, its *adapter*, reports that the log is unavailable.
+    /// The log's client reports that the log is unavailable.
     NotReady,
     /// The pause of an open breaker, or the timeout of a probe, has expired.
     Elapsed,
@@ -66,7 +68,7 @@ pub struct Breaker {
     pub state: BreakerState,
     /// The number of consecutive failed attempts while closed.
     pub failures: u16,
-    /// Counts state changes. A core restarts its timer when it sees a new value.
+    /// Counts state changes. A core that sees a new value starts to time the state again.
     pub changes: u32,
 }
 

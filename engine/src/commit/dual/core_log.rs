@@ -1,8 +1,13 @@
-//! One core's access to the intake log: owns the publisher, routes its results to the shards, and
-//! runs the timers.
+//! One core's access to the intake log. It owns the core's publisher, admits new hooks, and passes each publish
+//! result to its shard.
 //!
-//! Every [`TICK`], it expires publish attempts, times the breaker, wakes the shards' reconcilers
-//! and updates the pending totals. Runs as two tasks on a shard core.
+//! It runs as two tasks on that core. One receives the results. The other wakes periodically to time out publishes
+//! and the breaker's state, to let the shards retry their carried hooks, and to report the core's totals. Only the
+//! `NodeLog` is shared with other cores.
+//!
+//! The *head* is the position of the log's next record, as far as it is known. The *epoch* increases whenever the
+//! node finds that the log has lost records. A confirmation from an earlier epoch must never count, because its
+//! record may be gone. The *pending limits*, `intake.pending`, bound the hooks that do not have both copies yet.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -24,7 +29,7 @@ use crate::platform::runtime::next_tick;
 
 /// The interval between timer checks.
 pub const TICK: Duration = Duration::from_millis(20);
-/// The same while no hook waits for the log.
+/// The interval while the log is reachable and no hook of this core counts against the pending limits.
 const IDLE_TICK: Duration = Duration::from_millis(100);
 
 /// Replaces the result of an attempt that began before the log lost records.
@@ -33,7 +38,7 @@ pub(super) const ANOTHER_LOG: Failure = Failure {
     reason: "the intake log lost records",
 };
 
-/// Replaces a confirmation from a topic that may lose the record.
+/// Replaces a confirmation while the topic's settings allow a confirmed record to be lost.
 const UNSAFE_TOPIC: Failure = Failure {
     class: Class::Permanent(PermanentAbout::Access),
     reason: "the topic settings are unsafe",
@@ -60,8 +65,9 @@ pub struct CoreLog {
     parts: CoreLogParts,
     pub(super) lease: Lease,
     shards: RefCell<Vec<Weak<ShardLog>>>,
-    /// The epoch in which this core's publisher is working.
+    /// The node's epoch, as of this core's last tick.
     epoch: Cell<u64>,
+    /// The head that was last passed to the publisher.
     head_reported: Cell<u64>,
     seen: Cell<SeenBreaker>,
     stopped: Cell<bool>,
@@ -132,7 +138,8 @@ impl CoreLog {
         self.shards.borrow_mut().push(Rc::downgrade(shard));
     }
 
-    /// Admits a hook of `bytes` if the topic is safe and the breaker and the pending limits allow it.
+    /// Admits a hook of `bytes` and counts it against the pending limits. Refuses it if the topic's settings are
+    /// unsafe, the breaker or those limits do not allow it, or another process has taken over the node ID.
     pub(super) fn admit(&self, bytes: u64) -> Result<Admitted, IntakeRefusal> {
         let node = &self.parts.node;
         let state = node.breaker();
@@ -140,7 +147,7 @@ impl CoreLog {
             return Err(IntakeRefusal::Breaker);
         }
         if state == BreakerState::HalfOpen && node.has_probes() {
-            // The reconciler's republish is the probe.
+            // The republish of a carried hook will test the log, so no new hook has to.
             return Err(IntakeRefusal::Breaker);
         }
         if node.overlap.is_superseded() {
@@ -158,11 +165,11 @@ impl CoreLog {
         Ok(Admitted { is_probe })
     }
 
-    /// Admits a hook regardless of the breaker. Half of each pending limit stays free for the hooks that
-    /// arrive when the log returns.
+    /// Admits a hook of a source with `on_intake_down: keep`, although the breaker has refused it. Half of each
+    /// pending limit stays free for the hooks that arrive when the log returns.
     pub(super) fn admit_to_carry(&self, bytes: u64) -> Result<Admitted, IntakeRefusal> {
         let node = &self.parts.node;
-        // A superseded node could never complete the commit.
+        // Another process has taken over the node ID, so this one could never complete the commit.
         if node.overlap.is_superseded() {
             return Err(IntakeRefusal::Breaker);
         }
@@ -209,7 +216,7 @@ impl CoreLog {
             // A result from before the log lost records is invalid.
             let is_stale = token.epoch != Token::epoch_of(self.epoch.get());
             if is_stale && result.is_ok() {
-                // The publisher raised its known head to this stale position.
+                // This confirmation has raised the publisher's head to a position from before the loss.
                 self.parts.publisher.forget_head();
                 self.head_reported.set(0);
             }
@@ -279,7 +286,7 @@ impl CoreLog {
         }
     }
 
-    /// Raises the known head of the node and the publisher to a position that a replay has reached.
+    /// Raises the known head of the node and the publisher to `below`, up to which recovery has read the log.
     pub(super) fn has_read_below(&self, below: u64) {
         self.parts.node.has_read_below(below);
         self.follow_head();
@@ -347,8 +354,8 @@ const SEQ_BITS: u32 = 44;
 const EPOCH_BITS: u32 = 4;
 
 impl Token {
-    /// The low bits of an epoch. They are ambiguous only if an attempt stays in flight for 16
-    /// epochs.
+    /// The low bits of an epoch, which are all that a token has room for. They are ambiguous only if an attempt
+    /// stays in flight for 16 epochs.
     pub(super) fn epoch_of(epoch: u64) -> u8 {
         (epoch & ((1 << EPOCH_BITS) - 1)) as u8
     }

@@ -1,12 +1,18 @@
-//! Queues stored hooks that may be missing from the log for the reconciler to republish. At startup
-//! these are the hooks above the watermark. After the log lost records, they are all hooks.
+//! The *feeder* reads the stored hooks that may be missing from the intake log, and queues them for a republish as
+//! carried hooks. At startup, these are the hooks that the watermark does not cover and that recovery has not found
+//! in the log. After the log has lost records, they are all live hooks. Quarantined hooks are never published.
 //!
-//! The watermark is frozen until all are queued. After that, each unconfirmed one holds it back. A
-//! window limits how many are queued at a time, and the pending limits apply as for new hooks.
+//! The watermark must not advance until all these hooks are queued, because it would pass those that are not
+//! tracked yet. After that, it treats them like any other unconfirmed hook. They count against the limits of
+//! `intake.pending`, the *pending limits*, as new hooks do.
 //!
-//! Two rules guarantee progress. A hook that the log rejects permanently is parked at once
-//! (`shard_log/parked.rs`), and if other records fill the pending limits, one hook at a time may
-//! exceed them. Runs on the shard core.
+//! Two rules keep the feeder from waiting forever:
+//!
+//! - A hook that the log rejects permanently is *parked*: it leaves the queue, and stays in the store as an
+//!   exception of the watermark.
+//! - If other hooks fill the pending limits, one hook at a time may exceed them.
+//!
+//! Runs on the shard's core.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +43,7 @@ const POLL_GAP_MAX_US: u64 = 100_000;
 /// The number of attempts to read a hook from the store.
 const READS: u32 = 3;
 
-/// A round of retries of rejected hooks ends after this many are rejected again.
+/// A round of retries of the parked hooks ends when this many have been rejected again.
 const REFUSED_MAX: u64 = 64;
 
 /// The result of republishing stored hooks.
@@ -57,9 +63,10 @@ pub struct Republished {
 pub(crate) struct RepublishRequest<'a> {
     /// Only seqs below this are republished. Later hooks are published by their own groups.
     pub(crate) limit: Seq,
-    /// The epoch in which the replay read the log.
+    /// The node's *epoch* when recovery read the log. The epoch increases whenever the log is found to have lost
+    /// records.
     pub(crate) read_in: u64,
-    /// Whether the replay found this seq in the log.
+    /// Whether recovery found this seq in the log.
     pub(crate) seen: &'a dyn Fn(Seq) -> bool,
     /// Give up if no hook gets a result for this long. `None` waits indefinitely.
     pub(crate) timeout: Option<Duration>,
@@ -71,6 +78,7 @@ struct Feed<'a, D: Disk> {
     limit: Seq,
     mark: Watermark,
     seen: &'a dyn Fn(Seq) -> bool,
+    /// The queued hooks that are neither confirmed nor parked yet.
     open: BTreeSet<Seq>,
     counts: Republished,
     timeout_us: u64,
@@ -80,9 +88,9 @@ struct Feed<'a, D: Disk> {
     logged_us: u64,
 }
 
-/// Republishes every live hook below the limit that the watermark does not cover and the replay did
-/// not see, and lets the watermark advance again. Returns when each hook is confirmed or
-/// permanently rejected, or after the timeout.
+/// Republishes every live hook below the limit that the watermark does not cover and that recovery has not found in
+/// the log, and lets the watermark advance again. Returns when each hook is confirmed, parked or found unreadable,
+/// or after the timeout, or when the shard closes.
 ///
 /// The watermark and `seen` are valid only in the epoch `read_in`. If the log has lost records
 /// since, every live hook is republished.
@@ -173,7 +181,8 @@ impl<'a, D: Disk> Feed<'a, D> {
         self.work.log.is_closed() || (!self.open.is_empty() && self.silent_us > self.timeout_us)
     }
 
-    /// The next hook to republish. `Err` means that some hooks were skipped: call again.
+    /// The next hook to republish, searching the index from the position `from`. `Err` means that this step found
+    /// none but the search is not over, so that the caller can yield before it calls again.
     fn next(&self, from: &mut u32) -> Result<Option<(Seq, HookId)>, ()> {
         let state = self.work.store().state();
         let slot = match state.next_hook(*from) {
@@ -241,8 +250,8 @@ impl<'a, D: Disk> Feed<'a, D> {
             floor: LogOffset(0),
             quota_bytes: 0,
         };
-        // Other records may fill the pending limits indefinitely, so one hook may always exceed
-        // them.
+        // Other hooks may fill the pending limits indefinitely. If the feeder has no hook queued, this one may
+        // therefore exceed them.
         while !self
             .work
             .log
@@ -277,7 +286,8 @@ impl<'a, D: Disk> Feed<'a, D> {
         })
     }
 
-    /// Drops confirmed hooks, counts permanent rejections and logs progress.
+    /// Stops waiting for the hooks that are confirmed, parks and counts those that the log rejects permanently, and
+    /// logs the progress.
     fn poll_progress(&mut self) {
         let (log, counts) = (&self.work.log, &mut self.counts);
         let before = self.open.len();
@@ -303,7 +313,8 @@ impl<'a, D: Disk> Feed<'a, D> {
         }
     }
 
-    /// Waits until fewer than `below` queued hooks are unconfirmed, or the feed is over.
+    /// Waits until fewer than `below` queued hooks are unconfirmed, the timeout has expired, or the shard is
+    /// closed.
     async fn drain(&mut self, below: usize) {
         while self.open.len() >= below && !self.must_stop() {
             self.poll_progress();

@@ -1,8 +1,8 @@
-//! Computes a shard's two *marks*. The watermark is the seq up to which the log has the store's
-//! hooks. The offset is the log position up to which the store has the log's records.
+//! Computes a shard's two *marks*. The watermark is the seq up to which the intake log has the store's hooks. The
+//! offset is the log position up to which the store has the log's records.
 //!
-//! Both are pure functions of the incomplete records. A mark that is too low only costs a redundant
-//! republish or a longer replay. A mark that is too high can lose a hook, because a restart publishes
+//! Both are computed from the hooks that lack one of their two copies. A mark that is too low only costs a
+//! redundant republish or a longer recovery. A mark that is too high can lose a hook, because a restart publishes
 //! only the hooks that the watermark does not cover, and reads only the records after the offset.
 //!
 //! This file has no state. The shard's core calls it, and stores the marks in the WAL.
@@ -45,7 +45,8 @@ pub fn watermark(
     }
 }
 
-/// Whether `new` covers more than `old`. An old watermark stays valid unless the log loses records.
+/// Whether `new` has a higher seq than `old`, or the same seq and fewer exceptions. Otherwise it need not be
+/// written, because `old` stays valid unless the log loses records.
 pub fn is_ahead(new: &Watermark, old: &Watermark) -> bool {
     new.seq > old.seq || (new.seq == old.seq && new.exceptions.len() < old.exceptions.len())
 }
@@ -71,7 +72,7 @@ pub fn offset(
     end.0.checked_sub(1).map(LogOffset)
 }
 
-/// The offset record to write if `now` is beyond the stored offset. The offset only moves forward.
+/// The record to write if the computed offset `now` is beyond the stored one, `old`. It never lowers the offset.
 pub fn moved(now: Option<LogOffset>, old: &IntakeOffset) -> Option<IntakeOffset> {
     (now > old.offset).then_some(IntakeOffset {
         offset: now,

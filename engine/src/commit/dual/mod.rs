@@ -1,10 +1,10 @@
-//! The dual commit: publishes every group to the intake log, and completes records of which a half
-//! failed.
+//! The dual commit. A hook's commit has two *halves*, the write to the WAL and the publish to the intake log. This
+//! module publishes the hooks, and retries a half that has failed.
 //!
-//! A record with a failed half is *carried*: the shard's [`pending`] set keeps its bytes, its claim
-//! stays held, and the [`reconciler`] retries the missing half for as long as it takes. Nothing is
-//! rolled back. Records that are still in flight belong to [`crate::commit::group`] and count
-//! against the same pending limits.
+//! A record with a failed half is *carried*: the shard's [`pending`] set keeps its bytes, its claim stays held, and
+//! the [`reconciler`] retries the missing half for as long as it takes. The half that has succeeded is not undone.
+//! Records that are still in flight belong to [`crate::commit::group`] and count against the same limits,
+//! `intake.pending`.
 //!
 //! Invariants:
 //!
@@ -13,13 +13,14 @@
 //! - The offset never passes a position that may hold a record of this shard that is not locally
 //!   durable.
 //! - A claim is promoted only when both halves are complete.
-//! - An entry leaves the pending set only when it is complete, or when it is locally durable and
-//!   the log rejects it permanently. It then stays in the store, as an exception of the watermark.
+//! - An entry leaves the pending set only when it is complete, or when it is locally durable and the log rejects it
+//!   permanently or keeps timing out on it alone. In the second case it stays in the store, as an exception of the
+//!   watermark.
 //!
-//! There is one [`NodeLog`] per node, with atomics that the cores share, one [`CoreLog`] per core,
-//! with the publisher, and one [`ShardLog`] per shard. The decisions in [`breaker`], [`quota`],
-//! [`pending`], [`reconciler`] and [`marks`] are functions of state and time. No code here depends
-//! on a specific executor, socket or clock. Runs on shard cores.
+//! There is one [`NodeLog`] per node, with atomics that the cores share, one [`CoreLog`] per core, with the
+//! publisher, and one [`ShardLog`] per shard. The decisions in [`breaker`], [`quota`], [`pending`], [`reconciler`]
+//! and [`marks`] are functions of state and time. No code here depends on a specific executor, socket or clock. A
+//! `CoreLog` and its `ShardLog`s are used only on their own core.
 
 pub mod breaker;
 pub mod core_log;
@@ -56,7 +57,8 @@ pub use feeder::Republished;
 pub use node_log::{DualSettings, HeadAsked, NodeLog, PendingSums};
 pub use shard_log::{Halves, ShardFacts, ShardLog};
 
-/// The result of a record that the breaker ignores, because another result of the same write counts.
+/// A failure that the breaker does not count. One write to an intake log in a bucket has many records. If it fails,
+/// all but the first get this result, so that one failed write counts once.
 pub(crate) const UNCOUNTED_FAILURE: ankusa_intake::Failure = ankusa_intake::Failure {
     class: ankusa_intake::Class::Unavailable,
     reason: "a failed write to backup.store",

@@ -3,9 +3,13 @@
 //! The *head* is the position of the log's next record. The *epoch* increases each time the log is
 //! found to have lost records.
 //!
-//! The request path uses only atomics. Locks are taken only after a publish failed or the log lost
-//! records. The core that monitors the log writes readiness and the result of the topic check.
-//! Every core updates the breaker, the head and the epoch. Any thread may read the state.
+//! Admitting a hook uses only atomics. The two locks guard the last publish error and the identity of a replaced
+//! log. One core runs the *monitor*, which queries the log and reports here whether it is reachable and whether the
+//! topic's settings are safe. Every core updates the breaker, the head and the epoch. Any thread may read the
+//! state.
+//!
+//! A head from an earlier epoch must not be used. It may lie beyond the log's new end, and an offset that is
+//! computed from it would make recovery skip records.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -72,7 +76,8 @@ pub struct PendingSums {
     pub stuck: u64,
     /// The age of the oldest carried record, in milliseconds.
     pub oldest_ms: u64,
-    /// Carried records that keep failing alone, where either they or the log may be the cause.
+    /// Carried records whose publish has repeatedly timed out or failed in a batch of their own. It is not known
+    /// yet whether the record or the log is the cause.
     pub doubtful: u64,
 }
 
@@ -86,7 +91,7 @@ struct Slot {
     stuck: AtomicU64,
     oldest_ms: AtomicU64,
     doubtful: AtomicU64,
-    /// Carried records whose republish can probe the breaker.
+    /// Carried records whose republish can serve as the probe of a half-open breaker.
     probes: AtomicU64,
 }
 
@@ -122,7 +127,8 @@ pub struct NodeLog {
     head: AtomicU64,
     epoch: AtomicU64,
     identity: Mutex<Option<IntakeIdentity>>,
-    /// A monitor will query the log's identity after each loss of records.
+    /// The monitor is running, and will query the log's identity, such as the topic's ID, after each loss of
+    /// records.
     is_asked_for: AtomicBool,
     /// A loss was detected, and the identity query is outstanding.
     is_unsure: AtomicBool,
@@ -161,8 +167,7 @@ impl NodeLog {
         &self.settings
     }
 
-    /// Records the readiness that the log's client, its *adapter*, reports about once a second. A log
-    /// that is not ready opens the breaker.
+    /// Records a change in the readiness that the log's client reports. A log that is not ready opens the breaker.
     pub fn set_readiness(&self, readiness: Readiness) {
         self.readiness.store(readiness as u8, Ordering::Release);
         if !matches!(readiness, Readiness::Up | Readiness::Unknown) {
@@ -170,13 +175,13 @@ impl NodeLog {
         }
     }
 
-    /// Whether the adapter's last report was that the log is reachable, or there is no report yet.
+    /// Whether the client's last report was that the log is reachable, or there is no report yet.
     pub fn may_answer(&self) -> bool {
         let readiness = self.readiness.load(Ordering::Acquire);
         readiness == Readiness::Up as u8 || readiness == Readiness::Unknown as u8
     }
 
-    /// Whether the adapter's last report was that the log is reachable.
+    /// Whether the client's last report was that the log is reachable.
     pub fn is_up(&self) -> bool {
         self.readiness.load(Ordering::Acquire) == Readiness::Up as u8
     }
@@ -201,7 +206,7 @@ impl NodeLog {
         self.is_unsafe.load(Ordering::Acquire)
     }
 
-    /// Reports a failed publish to the breaker and keeps its error for `/ready` and the log.
+    /// Reports a failed publish to the breaker and keeps its error for `/ready` and for log messages.
     pub(super) fn publish_failed(&self, event: Event, error: &'static str) {
         *self.lock_last_error() = Some(error);
         self.breaker_on(event);
@@ -230,8 +235,11 @@ impl NodeLog {
     /// Captures the state to pass to [`NodeLog::note_head`]. Call it before querying the log's
     /// head.
     pub fn ask_head(&self) -> HeadAsked {
-        // Read the epoch first, or a head from the previous epoch could be attributed to the new
-        // one.
+        // Read the epoch first. In the other order, a loss would be reported twice:
+        //
+        // 1. This core reads the head 500.
+        // 2. Another core detects a loss and starts a new epoch, which this core then reads.
+        // 3. The reply is 10. It is below 500 within one epoch, which looks like another loss.
         let epoch = self.epoch();
         let known = self.head.load(Ordering::Acquire);
         HeadAsked { epoch, known }
@@ -253,8 +261,8 @@ impl NodeLog {
         true
     }
 
-    /// Records that the log confirmed a probe record, which belongs to no shard. That closes the
-    /// breaker, even if some hooks keep failing.
+    /// Records that the log has confirmed a probe record, which has no hook and only tests the log. Unless `head`
+    /// shows a loss of records, that closes the breaker, even if some hooks keep failing.
     pub fn note_confirmed(&self, head: u64, asked: HeadAsked) {
         if self.note_head(head, asked) {
             self.breaker_on(Event::Confirmed);
@@ -299,7 +307,8 @@ impl NodeLog {
             self.is_unsure.store(false, Ordering::Release);
         }
         if !is_known && epoch == self.epoch() && self.is_asked_for.load(Ordering::Acquire) {
-            // Set this before the epoch rises, so that a shard that sees the new epoch waits.
+            // Set this before the epoch rises, so that a shard that sees the new epoch waits for the check of the
+            // identity before it republishes.
             self.is_unsure.store(true, Ordering::Release);
         }
         let next = epoch.wrapping_add(1);
@@ -387,7 +396,7 @@ impl NodeLog {
             .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
     }
 
-    /// The totals of pending records, as of each core's last tick.
+    /// The totals over all cores, as each core last reported them from its timer.
     pub fn pending(&self) -> PendingSums {
         let mut sums = PendingSums::default();
         for slot in &self.slots {
@@ -402,8 +411,8 @@ impl NodeLog {
         sums
     }
 
-    /// Whether hooks are refused because carried hooks have filled a pending limit. Hooks that are only
-    /// in flight do not count, so that a burst of traffic does not make the node unready.
+    /// Whether a limit of `intake.pending` is reached and most of the hooks that count against it are carried. A
+    /// burst of hooks that are only in flight must not make the node unready.
     pub(crate) fn is_backlogged(&self) -> bool {
         let (sums, settings) = (self.pending(), &self.settings);
         let is_full = sums.records >= settings.pending_max_records

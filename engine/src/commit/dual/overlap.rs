@@ -16,9 +16,10 @@ use ankusa_wal::LogOffset;
 
 #[derive(Debug)]
 pub(crate) struct Overlap {
+    /// Another process has become the owner of the node ID.
     is_superseded: AtomicBool,
     offset_limit: AtomicU64,
-    /// See [`Overlap::note_unread`].
+    /// The lowest position that was passed to `note_unread` and is not taken yet, or `u64::MAX`.
     unread: AtomicU64,
 }
 
@@ -42,7 +43,8 @@ impl Overlap {
         self.is_superseded.load(Ordering::Acquire)
     }
 
-    /// Keeps shard offsets from advancing to `position`, so that the next replay reads it.
+    /// Keeps the offsets of all shards below `position`, so that the next recovery reads it. `None` removes the
+    /// limit.
     pub(crate) fn limit_offset(&self, position: Option<u64>) {
         let limit = position.unwrap_or(u64::MAX);
         self.offset_limit.store(limit, Ordering::Release);

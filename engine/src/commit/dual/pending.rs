@@ -1,9 +1,10 @@
 //! The carried records of one shard, and their retry queues.
 //!
-//! A record enters the set when one of its halves fails, or when the feeder queues it for a
-//! republish. It leaves when both halves are complete. The only exception is a locally durable
-//! record that the log rejects permanently: it may be parked, and the caller then tracks its
-//! seq.
+//! A record enters the set when one *half* of its commit fails: the *local* write to the WAL, or the publish to the
+//! intake log. A stored hook that may be missing from the log, for example after a restart, enters it too. A record
+//! leaves when both halves are complete. The only exception is a locally durable record that the log rejects
+//! permanently. It may be *parked*, which means that it is removed, and the caller must keep its seq as an
+//! exception of the watermark.
 //!
 //! Entries are indexed by seq, id and dedupe hash. Each has its own copy of the envelope, so that a
 //! small entry does not keep a whole group's buffer alive.
@@ -14,12 +15,15 @@
 //! | half log | log | write the local half |
 //! | both pending | neither | write the local half, then republish |
 //!
-//! A *stuck* entry is past its deadline or permanently rejected by the log. Its fleet claim is
-//! freed, but it is still counted and retried. A record that keeps timing out while the log
-//! confirms others, usually because it is too large for the link, is treated as rejected. Otherwise
-//! it would block other records, the breaker and startup indefinitely.
+//! A *stuck* entry is past its deadline or permanently rejected by the log. It is still retried, but its *fleet
+//! claim*, the copy of its dedupe claim in Redis, is freed so that another node can accept the provider's retry. A
+//! record that keeps timing out while the log confirms others, usually because it is too large for the link, is
+//! treated as rejected. Otherwise it would block other records, the breaker and startup indefinitely.
 //!
-//! The pending limits, checked at admission, bound the size of the set. No I/O.
+//! An entry is *busy* while a write or publish of it is in progress, and is then in no queue. The *head* is the
+//! known end of the log. A record's *floor* is the head at its first publish, so the record cannot lie below it.
+//!
+//! The caller bounds the size of the set with the limits of `intake.pending`. Does no I/O.
 //!
 //! Runs on the shard's core.
 
@@ -92,7 +96,8 @@ pub struct PendingSet {
     due_refused: BTreeSet<(u64, Seq)>,
     /// Where the next batch starts: after the record that failed last.
     from: Seq,
-    /// Records that failed alone so often that their failures no longer count against the log.
+    /// Records that have failed so often in a batch of their own that they may be the cause. Their further failures
+    /// do not count for the breaker.
     doubtful: BTreeSet<Seq>,
     /// The last republish was of a record alone, so a batch goes next.
     was_alone: bool,
@@ -105,7 +110,7 @@ pub struct PendingSet {
     /// Records that the log has not confirmed. The stuck ones are in `unconfirmed_stuck` instead.
     unconfirmed: BTreeSet<Seq>,
     unconfirmed_stuck: BTreeSet<Seq>,
-    /// Entries by age: `hopeful` has those that are not stuck yet, and `ages` has all.
+    /// Entries by their start time. `hopeful` has those that are not stuck yet, and `ages` has all.
     hopeful: BTreeSet<(u64, Seq)>,
     ages: BTreeSet<(u64, Seq)>,
     quota_bytes: u64,
@@ -286,15 +291,15 @@ impl PendingSet {
         refused
     }
 
-    /// Whether the record has failed alone so often that its failures no longer count against the
-    /// log.
+    /// Whether the record has failed so often in a batch of its own that its failures no longer count for the
+    /// breaker.
     pub fn is_doubtful(&self, seq: Seq) -> bool {
         let entry = self.entries.get(&seq);
         entry.is_some_and(|entry| entry.evidence.is_any())
     }
 
-    /// Marks a record that the log rejected earlier. It is republished alone, and its failures do
-    /// not count against the log.
+    /// Marks a record that the log rejected earlier. It is republished alone, and its failures do not count for the
+    /// breaker.
     pub fn was_refused(&mut self, seq: Seq) {
         let Some(entry) = self.entries.get_mut(&seq) else {
             return;
@@ -338,15 +343,16 @@ impl PendingSet {
         (released, true)
     }
 
-    /// Takes the next records to republish: a batch within the limits, or one record that must go
-    /// alone, in which case the flag is true. They stay busy until they are confirmed or fail.
+    /// Takes the next records to republish. These are a batch within the limits, or one record that must go alone,
+    /// in which case the flag is true. They stay busy until they are confirmed or fail.
     pub fn take_log(
         &mut self,
         now_us: u64,
         records_max: usize,
         bytes_max: usize,
     ) -> (Vec<Seq>, bool) {
-        // Alternate, or many repeatedly rejected records would starve the others.
+        // Single records and batches take turns. Otherwise many records that are rejected again and again would
+        // starve the others.
         let is_others_turn = std::mem::take(&mut self.was_alone) && !self.due_together.is_empty();
         if !is_others_turn && let Some(seq) = self.take_alone(now_us) {
             self.was_alone = true;
@@ -428,7 +434,7 @@ impl PendingSet {
         self.remove(seq)
     }
 
-    /// The released name of [`PendingSet::park`].
+    /// The name that earlier releases have for [`PendingSet::park`].
     #[doc(hidden)]
     pub fn set_aside(&mut self, seq: Seq) -> Option<Entry> {
         self.park(seq)
@@ -442,7 +448,8 @@ impl PendingSet {
         }
     }
 
-    /// Discards all confirmations and floors, because the log lost records.
+    /// Handles a loss of records in the log. Discards all confirmations, and lowers all floors to 0, because
+    /// positions from before the loss mean nothing.
     pub fn log_went_back(&mut self) {
         // Only an entry whose local half is missing can have a confirmation.
         for (seq, floor) in &mut self.local_missing {
@@ -537,14 +544,14 @@ impl PendingSet {
         oldest.find_map(|(_, seq)| is_late(seq).then_some(*seq))
     }
 
-    /// The number of records that keep failing alone, where either they or the log may be the
-    /// cause.
+    /// The number of records that keep failing in a batch of their own, while it is not known whether the record or
+    /// the log is the cause.
     pub fn doubtful(&self) -> usize {
         self.doubtful.len()
     }
 
-    /// The number of records whose republish can probe the breaker: those that are locally durable
-    /// and not permanently rejected.
+    /// The number of records whose republish can serve as the probe of a half-open breaker: those that are locally
+    /// durable and not permanently rejected.
     pub fn probes(&self) -> usize {
         let alone = self.entries.get(&self.alone);
         let is_out = alone.is_some_and(|entry| entry.busy && entry.is_refused());
@@ -561,6 +568,6 @@ impl PendingSet {
     }
 }
 
-/// The released name of [`FailureCause`].
+/// The name that earlier releases have for [`FailureCause`].
 #[doc(hidden)]
 pub use FailureCause as Whose;

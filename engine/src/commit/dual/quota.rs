@@ -1,7 +1,8 @@
 //! The node's budget for hooks that are not yet both durable in the WAL and confirmed by the intake log.
 //!
-//! Such hooks take memory, and pile up while the log is down. `intake.pending` limits their number and size for the whole
-//! node, and a hook that does not fit gets 503. Each core takes its share from counters that all cores use.
+//! Such hooks take memory, and pile up while the log is down. `intake.pending` limits their number and size for the
+//! whole node, and a hook that does not fit gets 503. All cores share the `PendingLimits`. Each core has its own
+//! `Lease`, which counts what that core has taken and must give back.
 
 use std::cell::{Cell, OnceCell};
 
@@ -40,9 +41,10 @@ impl Lease {
         fits
     }
 
-    /// Like [`Lease::take`], with half of each limit.
+    /// Like [`Lease::take`], but fails if the node would then use more than half of either limit.
     pub(super) fn take_within_half(&self, of: &PendingLimits, bytes: u64) -> bool {
-        // Take first, so that two cores cannot both get the last place.
+        // Take first and check afterwards. If two cores checked first, both could see room for one more record and
+        // take it.
         if !self.take(of, bytes) {
             return false;
         }
@@ -80,7 +82,7 @@ impl Lease {
     }
 }
 
-/// The released name of [`PendingLimits`].
+/// The name that earlier releases have for [`PendingLimits`].
 #[doc(hidden)]
 pub use PendingLimits as Ceilings;
 

@@ -1,11 +1,15 @@
-//! Decides which carried records of a shard to retry next, from the pending set and the time.
+//! The *reconciler* decides which carried records of a shard to retry next. A retry is a republish to the intake
+//! log, or a *local write* to the WAL.
 //!
-//! At most one republish and one local write are in progress, each with its own backoff. The
-//! backoff doubles from [`BACKOFF_MIN_US`] up to the probe interval while attempts fail, and a
-//! success resets it. If the log throttles the node, its requested delay is honoured. The breaker
-//! does not stop retries.
+//! At most one republish and one local write are in progress, each with its own backoff. The backoff doubles from
+//! [`BACKOFF_MIN_US`] up to `intake.probe_ms` while attempts fail, and a success resets it. If the log throttles
+//! the node, its requested delay is honoured. The breaker does not stop retries.
 //!
-//! No I/O. `work` carries out the decisions on the shard core.
+//! It also marks records as *stuck* once they have been carried past their deadline. A *fleet claim* is the copy of
+//! a hook's dedupe claim in Redis. It expires unless it is renewed. It is freed when the hook is stuck, so that
+//! another node can accept the provider's retry.
+//!
+//! Does no I/O. The task in `work.rs` calls it once per *turn* and carries out the decisions, on the shard's core.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +31,7 @@ const STUCK_MAX: usize = 256;
 /// The backoff after the first failure.
 pub const BACKOFF_MIN_US: u64 = 100_000;
 
-/// The interval between renewals of held claims, and the maximum number of entries per turn.
+/// The interval between renewals of the carried hooks' claims. One turn looks at no more than `RENEW_MAX` hooks.
 const RENEW_US: u64 = 5_000_000;
 const RENEW_MAX: usize = 256;
 
@@ -60,6 +64,7 @@ impl Pause {
 #[derive(Debug, Default)]
 struct Batch {
     records: usize,
+    /// The records that have no result yet.
     open: BTreeSet<Seq>,
     is_alone: bool,
     is_any_confirmed: bool,
@@ -77,7 +82,7 @@ pub struct Actions {
     pub complete_local: Vec<Seq>,
     /// Fleet claims to free: their records are stuck.
     pub release: Vec<CarriedClaim>,
-    /// Held claims to renew.
+    /// The claims of carried hooks to renew.
     pub renew: Vec<CarriedClaim>,
     /// More work is due. Yield, then decide again.
     pub more: bool,
@@ -179,7 +184,8 @@ impl Reconciler {
         self.end_batch(now_us, pause_max_us);
     }
 
-    /// Handles a failed republish of `seq`. `head` is the log's currently known head.
+    /// Handles a failed republish of `seq`. `head` is the known end of the log, which shows whether other records
+    /// are being confirmed.
     pub fn failed(
         &mut self,
         set: &mut PendingSet,
@@ -255,7 +261,7 @@ impl Reconciler {
         is_due
     }
 
-    /// The released name of [`Reconciler::is_warning_due`].
+    /// The name that earlier releases have for [`Reconciler::is_warning_due`].
     #[doc(hidden)]
     pub fn is_time_to_say(&mut self, why: Stuck, now_us: u64) -> bool {
         self.is_warning_due(why, now_us)

@@ -1,9 +1,14 @@
-//! The log half of one shard: publishes its groups, holds its carried records, and advances its
-//! watermark and offset.
+//! A shard's part of the dual commit. It publishes the shard's hooks to the intake log, keeps the carried ones in
+//! the *pending set*, and computes the watermark and the offset. A carried hook's claim is promoted only when both
+//! *halves* of its commit, the WAL write and the publish, are complete.
 //!
-//! The commit driver calls it through [`LogHalf`]. The reconciler task (`work`) and the
-//! feeder use the other methods. It never accesses the store, so it is not generic over the disk.
-//! Runs on the shard core. No `RefCell` borrow outlives a call.
+//! The shard's commit task calls it through [`LogHalf`]. The other methods serve the *reconciler*, which retries
+//! missing halves, and the *feeder*, which queues stored hooks that may be missing from the log. All run on the
+//! shard's core. It does no disk I/O, so it is not generic over the disk.
+//!
+//! The *epoch* increases whenever the log is found to have lost records. Confirmations and positions from an
+//! earlier epoch must not be used. A *parked* hook is one that the log rejects permanently or that cannot be read,
+//! and that is tracked outside the pending set. The *pending limits* are those of `intake.pending`.
 
 mod answered;
 mod half;
@@ -81,7 +86,7 @@ pub struct ShardLog {
     pending: RefCell<PendingSet>,
     reconciler: RefCell<Reconciler>,
     answers: RefCell<VecDeque<LogAnswer>>,
-    /// Wakes the commit driver.
+    /// Wakes the shard's commit task.
     waker: RefCell<Option<Waker>>,
     /// Wakes the shard's reconciler task.
     work_waker: RefCell<Option<Waker>>,
@@ -93,16 +98,15 @@ pub struct ShardLog {
     /// The watermark may advance, because every hook that may be missing from the log has been
     /// queued for a republish.
     watermark_on: Cell<bool>,
-    /// The offset may advance, because the log has been replayed.
+    /// The offset may advance, because recovery has read the log.
     offset_on: Cell<bool>,
     /// The log epoch that the stored watermark and offset refer to.
     pub(super) epoch: Cell<u64>,
     /// The epoch in which the shard was opened.
     opened_in: u64,
-    /// Seqs below this were assigned before the log last lost records. Their original confirmations
-    /// and floors are invalid.
+    /// Seqs below this were assigned before the log last lost records. Their original confirmations are invalid,
+    /// and so are the log positions that were noted at their publish.
     stale_below: Cell<Seq>,
-    /// Hooks that are missing from the log but not in the pending set.
     parked: Parked,
     closed: Cell<bool>,
 }
@@ -144,8 +148,8 @@ impl ShardLog {
         &self.core
     }
 
-    /// Records that a replay read the log up to position `below`. A later confirmation at a lower
-    /// position shows that the log lost records.
+    /// Records that recovery has read the log up to position `below`. A later confirmation at a lower position
+    /// shows that the log lost records.
     pub fn has_read_below(&self, below: u64) {
         // If the epoch has changed, the position refers to the log as it was before the loss.
         if self.is_in(self.core.node().epoch()) {
@@ -153,8 +157,7 @@ impl ShardLog {
         }
     }
 
-    /// Lets the offset advance, once the replay is complete. Until this call it keeps its stored
-    /// value.
+    /// Lets the offset advance, once recovery has read the log. Until this call it keeps its stored value.
     pub fn offset_may_move(&self) {
         self.offset_on.set(true);
     }
@@ -216,7 +219,7 @@ impl ShardLog {
         self.closed.get()
     }
 
-    /// Queues a publish result for the driver. The caller must then call [`ShardLog::wake`].
+    /// Queues a publish result for the commit task. The caller must then call [`ShardLog::wake`].
     pub(super) fn receive(&self, answer: LogAnswer) {
         self.answers.borrow_mut().push_back(answer);
     }
@@ -245,8 +248,8 @@ impl ShardLog {
         Poll::Pending
     }
 
-    /// Whether the shard has durably entered `epoch`, so that it relies on nothing from an earlier
-    /// one.
+    /// Whether the shard's stored watermark and offset belong to `epoch`. After a loss of records, that is true
+    /// only once their reset is durable.
     pub fn is_in(&self, epoch: u64) -> bool {
         self.epoch.get() == epoch
     }
@@ -274,7 +277,8 @@ impl ShardLog {
         }
     }
 
-    /// Adds this shard's counts to `sums`. Returns how many of its records can probe the breaker.
+    /// Adds this shard's counts to `sums`. Returns how many of its records can serve as the probe of a half-open
+    /// breaker.
     pub(super) fn add_to(&self, sums: &mut PendingSums, now_us: u64) -> u64 {
         let pending = self.pending.borrow();
         let parked = self.parked.refused();
@@ -319,7 +323,7 @@ impl ShardLog {
             let (seq, pending) = (Seq(record.seq), self.pending.borrow());
             match pending.get(seq).map(|entry| &entry.kept.sinks) {
                 Some(sinks) if !sinks.is_empty() => name_sinks(state, sinks.iter().copied(), out),
-                // The hook was read from the store.
+                // The feeder queues a hook without its sinks, so take its unfinished deliveries from the index.
                 _ => {
                     let rows = state
                         .slot_of_seq(seq)
@@ -366,7 +370,8 @@ impl ShardLog {
 
     fn hand_over(&self, records: &mut dyn Iterator<Item = Outgoing<'_>>, sinks: SinksOf<'_>) {
         let (now_us, settings) = (self.now_us(), self.core.node().settings());
-        // The log would permanently reject a record that its sinks make too large.
+        // Omit the names of the sinks if they would make the record too large, because the log would then reject it
+        // permanently.
         let if_they_fit = |record: &Outgoing<'_>, out: &mut Vec<u8>| {
             let before = out.len();
             sinks(record, out);
@@ -426,11 +431,13 @@ impl ShardLog {
         }
     }
 
-    /// Frees the fleet claims of hooks that have become stuck. This node keeps their keys and
-    /// answers retries with `intake_pending`: a second hook would only get stuck as well.
+    /// Frees the claims in Redis of hooks that have become stuck, so that another node can accept the provider's
+    /// retry. This node keeps its own claims and answers retries with `intake_pending`, because a second hook would
+    /// only get stuck as well.
     pub(super) fn release_fleet(&self, claims: &[CarriedClaim]) {
         for held in claims {
-            // The key of a hook that the log confirmed and then lost is still promoted.
+            // The claim of a hook that the feeder has queued may be promoted. Make it pending again, so that no
+            // retry is acknowledged as a duplicate of a hook with one copy.
             self.core.claims().carry(held.claim);
             self.core.claims().release_fleet(held.claim);
         }
@@ -467,8 +474,8 @@ impl ShardLog {
             pending.hold(id, held);
         }
         if refused.is_some() {
-            // Its fleet claim is already freed, and it must remain an exception of the
-            // watermark.
+            // The hook was parked as rejected. Its claim in Redis is already freed, and it must remain an exception
+            // of the watermark.
             pending.stick(seq);
             pending.was_refused(seq);
         }
@@ -483,7 +490,7 @@ impl ShardLog {
         self.watermark_on.set(false);
         self.stale_below.set(next_seq);
         self.pending.borrow_mut().log_went_back();
-        // Also discard confirmations that the driver has not processed yet.
+        // Also discard confirmations that the commit task has not processed yet.
         let mut answers = self.answers.borrow_mut();
         answers.retain(|answer| !answer.is_late);
         for answer in answers.iter_mut().filter(|answer| answer.result.is_ok()) {
@@ -491,8 +498,8 @@ impl ShardLog {
         }
     }
 
-    /// The lowest position that a record published at `head` can have. A head from before the log
-    /// lost records is meaningless, so the bound is then 0.
+    /// The lowest position that the record of `seq` can have, if the log's known end was `head` at its publish. A
+    /// head from before the log lost records is meaningless, so the bound is then 0.
     fn floor_of(&self, seq: Seq, head: LogOffset) -> LogOffset {
         match seq < self.stale_below.get() {
             true => LogOffset(0),
@@ -517,7 +524,8 @@ impl ShardLog {
     }
 }
 
-/// Attaches an incomplete hook's claim to its carried record. `half` is true if one half succeeded.
+/// Attaches an incomplete hook's claim to its carried record. `half` is true if one half has succeeded. Only a
+/// planted bug looks at that argument.
 pub(crate) fn settle_carried(
     log: &dyn LogHalf,
     id: HookId,

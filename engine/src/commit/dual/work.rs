@@ -1,8 +1,12 @@
-//! Carries out the decisions of a shard's reconciler: republishes records, writes missing local
-//! halves, and starts over when the log has lost records.
+//! The task that retries a shard's carried hooks. The *reconciler* decides what is due, and this task republishes
+//! those hooks to the intake log or writes them to the WAL.
 //!
-//! There is one task per shard, woken by a newly carried record, a publish result or the core's
-//! tick. Runs on the shard core.
+//! It also handles a new *epoch*, which begins whenever the log is found to have lost records. The watermark and
+//! the offset must then stop at once and be reset durably, or a restart would trust confirmations of records that
+//! are gone. After that, all live hooks are published again.
+//!
+//! There is one task per shard, woken by a newly carried record, a publish result or the core's timer. It and the
+//! tasks that it spawns run on the shard's core.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -33,6 +37,7 @@ pub(crate) struct Work<D: Disk> {
     pub(super) host: Rc<dyn Host>,
     /// The store's key for hashing dedupe keys.
     pub(super) hash_key: [u8; 16],
+    /// A `start_over` task is running.
     is_resetting: Cell<bool>,
     /// The latest epoch for which the watermark and offset were frozen.
     frozen_in: Cell<Option<u64>>,
@@ -91,7 +96,7 @@ impl<D: Disk> Work<D> {
         }
     }
 
-    /// Starts a retry of the permanently rejected hooks that were parked, if one is due.
+    /// Starts a retry of the *parked* hooks, which the log has rejected permanently, if one is due.
     fn retry_parked_if_due(self: &Rc<Self>) {
         if self.log.is_parked_retry_due() && !self.is_retrying_parked.replace(true) {
             let task = republish_parked(Rc::clone(self));
@@ -154,8 +159,8 @@ fn is_stored_durably(state: &State, seq: Seq, id: HookId) -> bool {
     is_stored(state, seq, id) && hook.is_none_or(|hook| hook.is_durable)
 }
 
-/// Writes the missing local halves of carried records in one group, under their original seqs. Each
-/// is looked up in the store with no yield before the write, so none can be applied twice.
+/// Writes carried hooks that are missing from the WAL in one group, under their original seqs. Each is looked up in
+/// the index with no yield before the write, so none can be applied twice.
 async fn complete_local<D: Disk>(work: Rc<Work<D>>, seqs: Vec<Seq>) {
     let kept: Vec<(Seq, Kept)> = {
         let pending = work.log.pending();
@@ -194,7 +199,8 @@ async fn complete_local<D: Disk>(work: Rc<Work<D>>, seqs: Vec<Seq>) {
 async fn start_over<D: Disk>(work: Rc<Work<D>>, epoch: u64, limit: Seq) {
     loop {
         let identity = work.log.core().node().identity();
-        // Keep the hold on records that only a newer release can read, unless the log was replaced.
+        // `hold` keeps the offset below a record that only a newer release can read. It still applies unless the
+        // log was replaced.
         let hold = match identity {
             None => work.store().state().meta().offset.hold,
             Some(_) => None,

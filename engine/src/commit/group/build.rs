@@ -1,12 +1,13 @@
 //! Builds a group by encoding queued hooks into the store's buffer.
 //!
-//! A group can stay open across turns. While the limit of groups in flight is reached, new hooks
-//! are encoded into the next group, so that it is ready when its turn comes. A large body is copied
-//! in steps, with yields in between. Hooks are published as soon as they are encoded, but nothing
-//! is applied or written until the group is submitted, and a fence may invalidate it before that.
+//! Building a group can take several polls of the commit task. While the limit of groups in flight is reached, new
+//! hooks are encoded into the next group, so that it is ready when one of them ends. A large body is copied in
+//! steps, with yields in between. In `dual` mode, hooks are published to the intake log as soon as they are
+//! encoded. Nothing is applied or written until the group is submitted, and a fence may invalidate it before that.
 //!
-//! Invariant: no hook is added while a sink name is in the store's queue. Names queued before the
-//! group began are part of it, but a later name may be one that the next hook refers to.
+//! A hook refers to its sinks by number, and must not reach the disk before the *sink name* records that define
+//! those numbers. A group takes the queued names when it begins. If another name is queued later, the next hook may
+//! need it, so a group that has records takes no further hook.
 //!
 //! Runs in the commit task on the shard core.
 
@@ -41,7 +42,7 @@ pub(super) struct NewBytes {
     pub(super) copied: Vec<u8>,
 }
 
-/// The first records of a group.
+/// The number and size of the first records of a group.
 #[derive(Clone, Copy)]
 struct Prefix {
     records: usize,
@@ -104,8 +105,9 @@ impl<D: Disk> Build<D> {
             let full = builder.records() + self.marks.records >= records_max
                 || !builder.fits(bytes + self.marks.bytes)
                 || store.has_names_queued();
-            // If queued records went in first, even the first hook may not fit, and it waits for
-            // the next group. An empty group always takes a hook, whatever the group size limit.
+            // Records from the store's queue, such as delivery results, go in first. Even the first hook may then
+            // not fit, and waits for the next group. An empty group always takes a hook, whatever the group size
+            // limit.
             if builder.records() > 0 && full {
                 return true;
             }

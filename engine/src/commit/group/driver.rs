@@ -1,6 +1,8 @@
-//! The interface of a shard's commit: submits hooks and internal groups, and waits for durability.
+//! The handle through which the rest of the engine writes to a shard. It queues the hooks of requests, and
+//! *internal groups*, whose records the caller encodes itself, for example during recovery.
 //!
-//! `task` does the work. Runs on the shard's core.
+//! The shard's commit task in `task.rs` builds and submits the groups. A queued hook is *settled*, which means that
+//! it gets its result, exactly once. All handles are used only on the shard's core.
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -27,13 +29,13 @@ pub trait Listener {
     /// The hook is durable and may now be delivered.
     fn durable(&self, seq: Seq);
 
-    /// Like [`Listener::durable`], for the hook of a request. Not offered to other programs.
+    /// Like [`Listener::durable`], for the hook of a request. Not part of the public API.
     #[doc(hidden)]
     fn accepted(&self, seq: Seq) {
         self.durable(seq);
     }
 
-    /// Whether deliveries are expected whose results will free slots.
+    /// Whether deliveries are still to come. Their results finish hooks, and so can free space in a full WAL.
     fn makes_room(&self) -> bool;
 
     /// A group was submitted to the store.
@@ -84,7 +86,7 @@ impl<D: Disk> Commit<D> {
         }
     }
 
-    /// Starts the commit task and the deadline sweep.
+    /// Starts the commit task, and the task that enforces the deadlines of requests.
     pub fn start(&self) {
         let host = &self.task.host;
         host.spawn(TaskClass::Commit, Box::pin(run(Rc::clone(&self.task))));
@@ -119,7 +121,8 @@ impl<D: Disk> Commit<D> {
         self.task.update_usage();
     }
 
-    /// Keeps `reservation` until the hook that was just submitted is in the store or is rejected.
+    /// Keeps `reservation`, which counts the hook that was just submitted in its tenant's backlog, until the store
+    /// counts the hook or it is refused.
     pub(crate) fn hold_until_stored(&self, reservation: Lease) {
         self.task.committer.borrow_mut().attach(reservation);
     }
@@ -169,7 +172,7 @@ impl<D: Disk> Commit<D> {
         Ok(())
     }
 
-    /// The log half, in `dual` mode.
+    /// The shard's interface to the intake log, in `dual` mode.
     pub fn log(&self) -> Option<&Rc<dyn LogHalf>> {
         self.task.log.as_ref()
     }
@@ -201,8 +204,9 @@ impl<D: Disk> Commit<D> {
         wait_until(&task.store, within, are_settled).await
     }
 
-    /// Makes a small group wait until none is in flight. On a disk with a volatile cache, an overlapping sync
-    /// ends no sooner, and delays the earlier group. In `dual` mode, waiting would also delay the publish.
+    /// Makes a small group wait until none is in flight. On a disk with a volatile cache, an overlapping sync ends
+    /// no sooner, and delays the earlier group. This does nothing in `dual` mode, where waiting would also delay
+    /// the publish.
     pub(crate) fn serialize_small_groups(&self) {
         self.task
             .timing
@@ -210,26 +214,29 @@ impl<D: Disk> Commit<D> {
             .set_serial(self.task.log.is_none());
     }
 
-    /// For a log that writes only a few times per second. Hooks wait for it anyway, so they can share a sync.
+    /// Keeps a minimum interval between small groups of hooks, so that they share a sync. This is for an intake log
+    /// in a bucket, which writes only a few times per second, so the hooks have to wait anyway.
     pub(crate) fn space_small_groups(&self) {
         self.task.timing.borrow_mut().enable_spacing();
     }
 
-    /// Says whether received requests wait for a later turn. While they do, call it in every turn.
+    /// Says whether the core is holding back received requests, so that its deliveries can keep up. A small group
+    /// waits briefly for their hooks. While there are any, call this in every round of the core's event loop.
     pub(crate) fn expect_more(&self, has_more: bool) {
         if self.task.timing.borrow_mut().expect_more(has_more) {
             self.task.wake();
         }
     }
 
-    /// Tells the driver that records were put in the store's queue.
+    /// Tells the commit task that records were put in the store's queue.
     pub fn nudge(&self) {
         if !self.task.timing.borrow().is_lingering() {
             self.task.wake();
         }
     }
 
-    /// Like [`Commit::nudge`], for one record that can wait for the next hook. The node has `shards` shards.
+    /// Like [`Commit::nudge`], for one record that can wait to share a sync with the next hook. The longest wait
+    /// grows with `shards`, the node's number of shards, because each of them gets fewer hooks.
     pub(crate) fn defer(&self, shards: u32) {
         if !self.task.defer(shards) {
             self.nudge();
@@ -244,9 +251,9 @@ impl<D: Disk> Commit<D> {
     /// `encode` must check [`GroupBuilder::fits`] before each record and keep the rest for another
     /// group. An empty group causes no write and resolves to [`Outcome::Durable`].
     ///
-    /// After [`Outcome::Fenced`], none of the group's hooks is in the store. The store rewrites its
-    /// other records, except offsets and watermarks. The result is also `Fenced` if the store was
-    /// already fenced or closed.
+    /// After [`Outcome::Fenced`], none of the group's hooks is in the store. The store writes its other records
+    /// again, except those that the documentation of that outcome lists as rolled back. The result is also `Fenced`
+    /// if the store was already fenced or closed.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the write.
@@ -313,8 +320,8 @@ impl<D: Disk> Commit<D> {
         wait_until(&task.store, within, has_ended).await && !was_fenced()
     }
 
-    /// Waits until all sink names assigned so far are durable. Returns false after the timeout
-    /// `within`. It does not wait for later writes, so it also completes under load.
+    /// Waits until the records that define all sink numbers assigned so far are durable. Returns false after the
+    /// timeout `within`. It does not wait for later writes, so it also completes under load.
     pub async fn flush(&self, within: Duration) -> bool {
         let store = &self.task.store;
         let is_open = self.task.is_building() || store.durable_lsn() < store.applied_lsn();

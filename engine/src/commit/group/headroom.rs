@@ -1,6 +1,8 @@
-//! Applies the node's [reserve for new hooks](crate::platform::budget::headroom) to other writes of a shard.
+//! Decides whether a shard has room for writes other than verified new hooks, such as quarantined requests and the
+//! copies that a replay makes. They must stop at a *reserve* of disk space and memory, so that they do not cause
+//! new hooks to be refused.
 //!
-//! Runs on the shard's core.
+//! Runs on the shard's core. All cores share the measurements, in `platform::budget::headroom`.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use crate::platform::budget::headroom::Shortage;
 use crate::platform::budget::{Budgets, Resource};
 
 impl<D: Disk> Commit<D> {
-    /// `None` if the shard is not part of a node.
+    /// The node's budgets, or `None` if `share_limits` was not called.
     fn budgets(&self) -> Option<Arc<Budgets>> {
         self.task
             .usage
@@ -30,21 +32,21 @@ impl<D: Disk> Commit<D> {
         }
     }
 
-    /// Whether unverified requests of this size fit above the reserve.
+    /// Whether `bytes` of quarantined requests fit on the disk without using the reserve.
     pub(crate) fn admits_unverified(&self, bytes: u64) -> bool {
         self.report_space();
         self.budgets()
             .is_none_or(|budgets| budgets.headroom.admits(bytes))
     }
 
-    /// Checks that `bytes` fit above the reserve.
+    /// Checks that `bytes` fit on the disk without using the reserve.
     fn check_disk(&self, bytes: u64) -> Result<(), Shortage> {
         self.report_space();
         self.budgets()
             .map_or(Ok(()), |budgets| budgets.headroom.check_disk(bytes))
     }
 
-    /// How many hooks a replay or a rescue may add now. At least 1.
+    /// How many hooks a replay or a rescue may add now. If they may add none, the error names what is short.
     pub(crate) async fn room_for_copies(&self) -> Result<u64, Shortage> {
         if self.check_disk(0).is_err() {
             free_finished_segments(self.store()).await;
@@ -56,7 +58,7 @@ impl<D: Disk> Commit<D> {
     }
 
     /// Checks that stored hooks may be replaced with copies. That is how dead letters and the quarantine are
-    /// emptied, so it continues within the reserve for as long as the old segments can be freed.
+    /// emptied, so that work may use the reserve for as long as the old segments can be freed.
     pub(crate) async fn room_for_moves(&self) -> Result<(), Shortage> {
         if self.check_disk(0).is_ok() || free_finished_segments(self.store()).await {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The groups that the commit task has submitted to the store, and that have not settled.
+//! The groups that the commit task has submitted to the store, and that are not yet reported as durable or fenced.
 //!
 //! Invariant: the store reports each of them exactly once, and in the order of their LSNs. The task acknowledges hooks
 //! in the order of these reports, so a report out of order could acknowledge a hook whose predecessor is not durable.
@@ -26,7 +26,8 @@ impl InFlightGroups {
         self.0.push_back(Submitted { lsn, at_us });
     }
 
-    /// Returns when the group was submitted, or `None` if a caller has submitted it directly to the store.
+    /// Removes the group, and returns the time of its submission. Returns `None` for a group that was submitted
+    /// directly to the store, and not by the commit task.
     pub(super) fn settled(&mut self, lsn: Lsn) -> Option<u64> {
         while let Some(group) = self.0.pop_front_if(|group| group.lsn <= lsn) {
             debug_assert_eq!(group.lsn, lsn, "groups settle in LSN order");

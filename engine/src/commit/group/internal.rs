@@ -1,10 +1,11 @@
-//! Internal groups: writes that do not come from the queue of hooks, such as replayed records.
+//! The queue of *internal groups*. These are commit groups whose records the caller encodes itself, such as the
+//! hooks that recovery reads from the intake log.
 //!
-//! They go through the same driver as hooks, so that one task begins, orders and settles all groups
-//! of a shard. Internal groups and groups of hooks alternate.
+//! The shard's commit task writes them, as it does the hooks of requests, so that one task orders both kinds and
+//! reports their outcomes. When both kinds are waiting they alternate, so that neither starves.
 //!
-//! A group is encoded only when its turn comes. The caller can therefore check whether a record is
-//! already stored and write it with no yield in between. Runs on the shard core.
+//! A group is encoded only when its turn comes. The caller can therefore check whether a record is already stored
+//! and write it with no yield in between. Runs on the shard's core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -139,7 +140,7 @@ impl<D: Disk> InternalGroups<D> {
         self.waiting.iter().position(|w| !is_held(w))
     }
 
-    /// Records that the queue of hooks has had its turn.
+    /// Records that the hooks of requests have had their turn, so that an internal group may go next.
     pub(super) fn queue_had_turn(&mut self) {
         self.was_last = false;
     }

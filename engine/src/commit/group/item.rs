@@ -1,6 +1,10 @@
 //! The interface of a hook during its commit, and the types that describe its result.
 //!
-//! Runs on the shard core.
+//! A commit has a *local half*, the write to the WAL. In `dual` mode it also has a *log half*, the publish to the
+//! intake log. A hook is *settled* exactly once, when it is refused or each of its halves has an outcome. The log's
+//! *head* is the position of its next record, as far as the node knows.
+//!
+//! These types are used only on the shard's core.
 
 use ankusa_wal::hook::HookDraft;
 use ankusa_wal::{LogOffset, Seq};
@@ -37,9 +41,9 @@ pub enum StoredState {
     },
 }
 
-/// A hook during its commit. It is one allocation, shared by the committer and the request handler.
+/// A hook during its commit. It is one allocation, shared by the commit task and the request handler.
 pub trait Item {
-    /// Calls `f` with the draft to encode.
+    /// Calls `f` with the hook's fields and body, for encoding.
     fn draft(&self, f: &mut dyn FnMut(&HookDraft<'_>));
 
     /// An upper bound on the size of the hook's record in a group.
@@ -51,28 +55,29 @@ pub trait Item {
         true
     }
 
-    /// Whether to store and carry the hook while the breaker is open. Not offered to other programs.
+    /// Whether to store and carry the hook while the breaker is open. Not part of the public API.
     #[doc(hidden)]
     fn is_kept_in_outage(&self) -> bool {
         false
     }
 
-    /// Whether a job has submitted the hook. A job limits its own hooks, so that the queue's limits are left to
-    /// requests. Not offered to other programs.
+    /// Whether a background job, and not a request, has submitted the hook. A job limits its own hooks, so that the
+    /// queue's limits are left to requests. Not part of the public API.
     #[doc(hidden)]
     fn is_background(&self) -> bool {
         false
     }
 
-    /// Loads what [`Item::settle`] will look up into the CPU cache. Called for a whole group in a tight
-    /// loop, so that the cache misses overlap. Not offered to other programs.
+    /// Loads what [`Item::settle`] will look up into the CPU cache. Called for a whole group in a tight loop, so
+    /// that the cache misses overlap. Not part of the public API.
     #[doc(hidden)]
     fn prefetch(&self) {}
 
     /// Reports the result, exactly once. Must wake the request and must not block.
     fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState);
 
-    /// Renews the hook's claim. Called every few seconds while the commit is open.
+    /// Renews the hook's claim. A claim in Redis expires otherwise. Called every few seconds until the hook is
+    /// settled, or until `cut` after a rollback.
     fn renew(&self) {}
 
     /// Called once after [`StoredState::Undone`], when the rollback is durable and the hook cannot
@@ -84,7 +89,7 @@ pub trait Item {
     fn abandon(&self, verdict: Verdict);
 }
 
-/// A record with a missing half, as passed to the log half just before its item is settled.
+/// A record with a missing half, as it is handed over for retries just before its item is settled.
 pub struct Carried<'a> {
     /// The hook. Its draft can be encoded again for either half.
     pub item: &'a dyn Item,
@@ -130,7 +135,7 @@ pub struct InFlight {
 /// The bounds that the groups in flight put on the watermark and the offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Open {
-    /// The lowest seq that the log has not confirmed.
+    /// The lowest seq in flight that the log has not confirmed.
     pub unconfirmed: Option<Seq>,
     /// The first seq of the oldest group that is not locally durable, and the log's known head when
     /// that group was published.

@@ -1,8 +1,8 @@
 //! The state of a group in flight, and the rule that combines the two halves of a hook's commit into its result.
 //!
-//! The local half is the write to the WAL, and the log half is the publish to the intake log. They can end in either order.
-//! A hook is settled when both have ended, and is acknowledged only if both have succeeded. [`decide`] is the table of the
-//! four outcomes.
+//! The local half is the write to the WAL, and the log half is the publish to the intake log. They can end in
+//! either order. A hook is *settled*, which means that it gets its result, when both have ended, and is
+//! acknowledged only if both have succeeded. [`decide`] is the table of the four outcomes.
 //!
 //! Does no I/O. Only the [`super::Committer`] changes this state, on the shard's core.
 
@@ -24,14 +24,16 @@ pub(super) enum Half {
     Failed,
 }
 
+/// One hook of a group.
 pub(super) struct Entry {
-    /// `None` once settled. Dropping the item frees the request's bytes, which no limit counts any
-    /// more.
+    /// `None` once the hook is settled. The request's bytes then count against no limit, so they must not stay in
+    /// memory until the rest of the group is settled.
     pub(super) item: Option<Rc<dyn Item>>,
     pub(super) bytes: usize,
     pub(super) since_us: u64,
     pub(super) seq: Seq,
     pub(super) log: Half,
+    /// The request has got an error at its deadline. Its commit continues.
     pub(super) abandoned: bool,
     /// When the record was published, relative to [`Group::begun_us`].
     pub(super) published_after_us: u32,
@@ -51,9 +53,10 @@ pub(super) struct Group {
     pub(super) confirmed: usize,
     /// The highest seq in this group or an earlier one.
     pub(super) last: Seq,
-    /// The log's known head when the group's first record was published.
+    /// The known end of the log when the group's first record was published.
     pub(super) floor: LogOffset,
     pub(super) begun_us: u64,
+    /// A publish of this group has already counted as a failure for the breaker.
     pub(super) has_failed: bool,
 }
 
@@ -81,7 +84,8 @@ pub(super) fn abandon_if_late(
     }
 }
 
-/// Notes that a hook no longer counts against the pending limits. Only a `logged` hook did.
+/// Adds a hook to `freed`, the capacity to return to the limits of `intake.pending`. Only a hook that was admitted
+/// to the intake log, a `logged` one, has counted against them.
 pub(super) fn free(freed: &mut Amount, logged: bool, bytes: usize) {
     if logged {
         *freed = freed.plus(Amount::new(1, bytes as u64));

@@ -1,8 +1,8 @@
 //! The interface between a shard's group commit and the intake log.
 //!
-//! The driver passes records in and polls for their results. The implementation publishes the
-//! records, carries those with a missing half, and computes the watermark and offset. Runs on the
-//! shard core.
+//! A hook's commit has two *halves*: the write to the WAL, and the publish to the log. The commit task passes
+//! records in and polls for their results. The implementation publishes the records, carries those with a missing
+//! half, and computes the watermark and the offset. Runs on the shard's core.
 
 use std::task::{Context, Poll};
 
@@ -20,8 +20,8 @@ pub trait LogHalf {
     /// bound on its record size, and `exact` computes the exact size of its envelope.
     fn admit(&self, bytes: usize, exact: &dyn Fn() -> usize) -> Result<Admitted, IntakeRefusal>;
 
-    /// Admits a hook that the breaker has refused, to be carried without a first publish. Not offered to
-    /// other programs.
+    /// Admits a hook that the breaker has refused, to be carried without a first publish. Not part of the public
+    /// API.
     #[doc(hidden)]
     fn admit_to_carry(&self, _bytes: usize) -> Result<Admitted, IntakeRefusal> {
         Err(IntakeRefusal::Breaker)
@@ -30,14 +30,16 @@ pub trait LogHalf {
     /// Reverses the admission of a hook that could not be queued.
     fn unadmit(&self, bytes: usize, admitted: Admitted);
 
-    /// Returns the pending-limit capacity of admitted hooks that are settled and not carried.
+    /// Gives back to the limits of `intake.pending` what admitted hooks have used, once they have their result and
+    /// are not carried.
     fn free(&self, records: u64, bytes: u64);
 
     /// Starts one publish attempt for each record. Every attempt gets a result from
     /// [`LogHalf::poll_answer`].
     ///
-    /// The records total at most `bytes`. They are copied into `copied`, which may already hold a
-    /// prefix of them. Returns the log's known head: none of these records can be stored below it.
+    /// The records total at most `bytes`. They are copied into `copied`, which may already hold a prefix of them.
+    /// `incarnation` is a number that each restore of the store increases. Returns the known end of the log. None
+    /// of these records can be stored below it.
     fn publish(
         &self,
         incarnation: u32,
@@ -46,8 +48,7 @@ pub trait LogHalf {
         records: &mut dyn Iterator<Item = (Seq, &[u8])>,
     ) -> LogOffset;
 
-    /// Like [`LogHalf::publish`], and names the sinks of each hook in its record. Not offered to other
-    /// programs.
+    /// Like [`LogHalf::publish`], and names the sinks of each hook in its record. Not part of the public API.
     #[doc(hidden)]
     fn publish_with_sinks(
         &self,
@@ -63,8 +64,7 @@ pub trait LogHalf {
     /// Polls for the next publish result.
     fn poll_answer(&self, cx: &mut Context<'_>) -> Poll<LogAnswer>;
 
-    /// Reports that the driver has handled a result. `in_flight` is set if a group was waiting for
-    /// it.
+    /// Reports that the commit task has handled a result. `in_flight` is set if a group was waiting for it.
     fn answered(&self, answer: &LogAnswer, in_flight: Option<InFlight>);
 
     /// Takes over a record with a missing half, to retry that half until it succeeds.
@@ -87,7 +87,7 @@ pub(crate) fn name_sinks(state: &State, sinks: impl Iterator<Item = SinkNo>, out
 /// Proof that [`LogHalf::admit`] accepted a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Admitted {
-    /// The hook is the probe of a half-open breaker.
+    /// The hook's publish is the one test of the log that a half-open breaker allows.
     pub is_probe: bool,
 }
 

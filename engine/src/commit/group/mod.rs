@@ -17,7 +17,9 @@
 //! the publish. If a fence invalidates such a group, the published hooks are carried like any other
 //! record without a local half. The others exist nowhere and are rejected.
 //!
-//! This file does no I/O. [`driver`] and `task` carry out its decisions on a shard core.
+//! The `Committer` in this file owns one shard's queue and groups in flight, and does no I/O. The commit task in
+//! `task.rs` carries out its decisions, on the shard's core. The *pending limits* are those of `intake.pending`, on
+//! the hooks that do not have both copies yet.
 
 mod build;
 pub mod driver;
@@ -40,7 +42,7 @@ use std::rc::Rc;
 use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, mutations};
 
 use crate::platform::budget::{Amount, Lease};
-/// The released name of [`StoredState`].
+/// The name that earlier releases have for [`StoredState`].
 #[doc(hidden)]
 pub use item::StoredState as Remains;
 pub use item::{Carried, Carry, InFlight, Item, LogOutcome, Open, StoredState, Verdict};
@@ -67,7 +69,8 @@ struct Waiting {
     since_us: u64,
     /// The hook was admitted to the intake log, and counts against the pending limits.
     logged: bool,
-    /// The breaker is open, so the publish is left to the reconciler.
+    /// The source has `on_intake_down: keep` and the breaker has refused the hook. It is carried without a first
+    /// publish.
     skips_publish: bool,
     /// Counts the hook in its tenant's backlog until the store does.
     reservation: Option<Lease>,
@@ -78,11 +81,13 @@ pub struct Committer {
     limits: QueueLimits,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
-    /// The waiting hooks of requests, to which the limits apply.
+    /// What the waiting hooks use of the queue's limits. Hooks of background jobs do not count.
     limited: Amount,
-    /// The backlog reservations of the group that is being built.
+    /// The reservations that count the hooks of the group being built in their tenants' backlogs, until the store
+    /// counts them.
     reservations: Vec<Lease>,
     groups: VecDeque<Group>,
+    /// The last group whose outcome the store has reported.
     last_local: Lsn,
     spare: Vec<Vec<Entry>>,
     /// Records and bytes that no longer count against the pending limits and are not yet returned.
@@ -287,8 +292,8 @@ impl Committer {
         entries.iter().map(|e| (e.seq, e.log == Half::Open))
     }
 
-    /// Records that all hooks of the group that is being built have been passed to the log. `floor`
-    /// is the log's known head at that time.
+    /// Records that all hooks of the group that is being built have been passed to the log. `floor` is the known
+    /// end of the log at that time, so their records cannot lie below it.
     pub fn published(&mut self, floor: LogOffset, now_us: u64) {
         let Some(group) = self.groups.back_mut().filter(|g| g.lsn == BUILDING) else {
             return;
@@ -413,9 +418,9 @@ impl Committer {
         }
     }
 
-    /// Handles the publish result of one record. Returns `None` if no group waits for it, as with a
-    /// late confirmation or a republish of a settled record. A confirmation that follows a failure
-    /// still counts while the local half is open.
+    /// Handles the publish result of one record. Returns `None` if no group waits for it, as with any result for a
+    /// hook that is already carried. A confirmation that follows a failure still counts while the local half is
+    /// open.
     pub fn log(&mut self, seq: Seq, outcome: LogOutcome, carry: Carry<'_>) -> Option<InFlight> {
         let at = self.groups.partition_point(|group| group.last < seq);
         let group = self.groups.get_mut(at)?;
@@ -469,7 +474,8 @@ impl Committer {
                 }
                 open.unconfirmed = group.entries.get(group.confirmed).map(|e| e.seq);
             }
-            // Floors rise from group to group, so the first is the lowest.
+            // A group's floor is the known end of the log at its first publish. That end only rises unless the log
+            // loses records, so the first floor is the lowest.
             let is_local_open = group.local != Half::Done && group.unsettled > 0;
             if is_local_open && open.floor.is_none() {
                 let first = group.entries.first().map_or(group.last, |e| e.seq);

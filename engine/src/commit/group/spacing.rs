@@ -1,8 +1,8 @@
 //! Keeps a minimum interval between small groups of hooks, so that they share a sync.
 //!
-//! The log in a bucket writes about ten times per second, and a hook waits for it anyway. Syncing the
-//! disk for each hook meanwhile would only wear it. The first group after a pause never waits. Runs in
-//! the commit task, on the shard's core.
+//! An intake log in a bucket writes about ten times per second, and a hook waits for it anyway. Syncing the disk
+//! for each hook meanwhile would only wear it. The first group after a pause never waits. Runs in the commit task,
+//! on the shard's core.
 
 use std::task::Context;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl Spacing {
         self.timer = None;
     }
 
-    /// If it returns true, the task is woken at the end of the interval.
+    /// Whether the interval since the previous group is still running. If so, the task is woken at its end.
     pub(super) fn must_wait(&mut self, host: &dyn Host, cx: &mut Context<'_>) -> bool {
         let left_us = self.next_group_us.saturating_sub(host.mono_us());
         debug_assert!(left_us <= INTERVAL_US, "the clock is monotonic");

@@ -1,5 +1,6 @@
-//! The commit task of a shard. It builds groups from the [`Committer`]'s queue, submits them to the store and the intake
-//! log, and passes the results back.
+//! The commit task of a shard. It builds groups from the [`Committer`]'s queue, submits them to the store and the
+//! intake log, and passes the results back. It also writes the *internal groups*, whose records a caller encodes
+//! itself, for example during recovery.
 //!
 //! There is one task per shard, on the shard's core, so one group is built at a time. Each poll is one *turn*:
 //!
@@ -50,12 +51,12 @@ const HAND_OVER_BYTES: usize = 64 << 10;
 /// The interval between checks of request deadlines.
 const SWEEP: Duration = Duration::from_millis(100);
 
-/// Claims are renewed once per this many sweeps, which is six times within a fleet claim's
-/// lifetime.
+/// Dedupe claims are renewed once per this many checks of the deadlines, which is six times before a claim in Redis
+/// would expire.
 const SWEEPS_TO_RENEW: u32 = 50;
 
-/// Warn after this many sweeps in which hooks wait for free space, then every [`SWEEPS_BETWEEN_WARNINGS`]
-/// sweeps.
+/// If an internal group with hooks waits for space in the WAL, the task warns after this many checks of the
+/// deadlines, and then every [`SWEEPS_BETWEEN_WARNINGS`] checks.
 const SWEEPS_HELD: u32 = 50;
 const SWEEPS_BETWEEN_WARNINGS: u32 = 600;
 
@@ -79,7 +80,7 @@ enum Phase<D: Disk> {
     /// A group can be begun.
     #[default]
     Ready,
-    /// The queued hooks wait for a new slot.
+    /// The queued hooks wait until a slot is prepared for the next segment.
     AwaitingSlot,
     /// A group of hooks is begun and not yet submitted.
     Building(Build<D>),
@@ -122,7 +123,8 @@ fn mark_bytes(mark: &Record) -> usize {
     }
 }
 
-/// Enforces the deadlines of requests and renews their claims. One sweep replaces a timer for each request.
+/// Periodically enforces the deadlines of requests and renews their claims, so that no request needs a timer of its
+/// own.
 pub(super) async fn sweep<D: Disk>(task: Rc<CommitTask<D>>) {
     let mut sweeps = 0;
     let mut held_for = 0;
@@ -286,7 +288,7 @@ impl<D: Disk> CommitTask<D> {
         };
         match slot {
             Poll::Pending => drop(self.phase.replace(Phase::AwaitingSlot)),
-            // No slot could be made, and the rest of the segment is reserved for delivery outcomes.
+            // No slot could be made, and the rest of the segment is reserved for delivery results.
             Poll::Ready(false) if had_no_slot => {
                 committer.refuse_waiting(Verdict::StoreUnavailable)
             }
@@ -339,8 +341,8 @@ impl<D: Disk> CommitTask<D> {
                 &mut |seq| self.listener.accepted(seq),
                 &mut |carried| self.carry(carried),
             );
-            // A fence settles all groups in flight at once, and each carried hook is copied. Yield
-            // between groups so that this does not stall the core.
+            // A fence fails all groups in flight at once, and each carried hook is copied. Yield between groups so
+            // that this does not stall the core.
             if self.host.must_yield() {
                 cx.waker().wake_by_ref();
                 return;
@@ -413,7 +415,8 @@ impl<D: Disk> CommitTask<D> {
         self.marks().iter().any(Option::is_some)
     }
 
-    /// Starts the timer after which queued records get a group of their own.
+    /// Starts the timer after which the records in the store's queue, such as delivery results, are written even if
+    /// no hook has arrived.
     fn linger(self: &Rc<Self>) {
         if !self
             .timing
@@ -431,7 +434,7 @@ impl<D: Disk> CommitTask<D> {
         self.host.spawn(TaskClass::Commit, Box::pin(timer));
     }
 
-    /// Lets the queued records get a group at once.
+    /// Ends that wait, so that the queued records are written with the next possible group.
     pub(super) fn stop_lingering(&self) {
         self.timing.borrow_mut().end_lingering();
         self.wake();

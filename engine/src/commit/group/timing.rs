@@ -1,19 +1,21 @@
 //! Decides when the commit task begins its next group.
 //!
-//! Normally a group begins as soon as a hook is queued. Each rule here delays a *small* group, so that more hooks or
-//! records share its sync. Invariant: every delay has a time limit or ends with a group in flight, and a group that is
-//! full never waits for one of these rules.
+//! Normally a group begins as soon as a hook is queued. Each rule here delays a *small* group, so that more hooks
+//! or records share its sync. Each rule has its own measure of small, and gathering counts only the hooks, not
+//! their bytes. Every delay must have a time limit, or end when a group in flight ends.
 //!
 //! | Rule | A small group waits | Because |
 //! |---|---|---|
-//! | Gathering | For requests that the core has received but holds back | They follow within this or the next turn. |
+//! | Gathering | Up to 5 ms, for requests that the core is holding back | Their hooks are about to be queued. |
 //! | Serial | For the group in flight | With a volatile write cache, overlapping syncs end no sooner. |
-//! | Spacing | Until 5 ms after the previous group | The log in a bucket writes only a few times per second. |
+//! | Spacing | Until 5 ms after the previous group | An intake log in a bucket writes only a few times per second. |
 //! | Lingering | For 10 ms, if it has no hook | No request waits for the result of a delivery. |
-//! | Deferring | For the next hook, if it has only results of successful deliveries | Without it, a shard with few hooks would sync twice for each. |
+//! | Deferring | For the next hook, if it only records deliveries that succeeded | Each hook would cost two syncs. |
 //!
-//! [`next_action`] is pure. [`GroupTiming`] keeps the state of the rules, and the commit task runs their timers. Runs
-//! on the shard's core.
+//! A core holds back requests that it has received while its deliveries are behind.
+//!
+//! [`next_action`] is pure. [`GroupTiming`] keeps the state of the rules, and the commit task runs their timers.
+//! Runs on the shard's core.
 
 use std::task::Context;
 use std::time::Duration;
@@ -34,9 +36,10 @@ const OVERLAP_BYTES: usize = 64 << 10;
 const GATHER_HOOKS: usize = 96;
 const GATHER_US_MAX: u64 = 5_000;
 
-/// The more shards share a node's hooks, the longer each waits for its next one, so the delay grows with them.
+/// A deferred record waits this long for each other shard of the node. The more shards share the traffic, the
+/// longer each waits for its next hook.
 const DEFER_US_PER_SHARD: u64 = 25_000;
-/// With [`LINGER`], this makes one second.
+/// The longest deferral. The record then waits for [`LINGER`], which makes one second in total.
 const DEFER_US_MAX: u64 = 990_000;
 /// A crash loses the deferred results, and their hooks are delivered again. This limits those duplicates.
 const DEFERRED_MAX: usize = 64;
@@ -55,7 +58,8 @@ pub(super) struct QueuedWork {
     pub(super) is_closing: bool,
 }
 
-/// Whether an internal group waits. Internal groups alternate with the others, so that neither kind starves.
+/// Whether an *internal group* waits, whose records a caller encodes itself, for example during recovery. These
+/// alternate with the others, so that neither kind starves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Internal {
     #[default]
@@ -126,7 +130,7 @@ enum Linger {
 /// What the caller of [`GroupTiming::defer`] must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Deferral {
-    /// The record must not wait.
+    /// The record is not deferred, and lingers like any other.
     Refused,
     /// Start a timer for [`GroupTiming::deferred_until_us`].
     NeedsTimer,
@@ -137,7 +141,7 @@ pub(super) enum Deferral {
 pub(super) struct GroupTiming {
     is_serial: bool,
     spacing: Option<Spacing>,
-    /// The core holds back requests that it has received.
+    /// The core is holding back requests that it has received.
     expects_more: bool,
     gathering_since_us: Option<u64>,
     linger: Linger,
@@ -181,7 +185,7 @@ impl GroupTiming {
         now_us < *self.gathering_since_us.get_or_insert(now_us) + GATHER_US_MAX
     }
 
-    /// If it returns true, the task is woken at the end of the interval.
+    /// Whether the spacing rule delays the next small group. If so, the task is woken at the end of the interval.
     pub(super) fn is_within_interval(&mut self, host: &dyn Host, cx: &mut Context<'_>) -> bool {
         let spacing = self.spacing.as_mut();
         spacing.is_some_and(|spacing| spacing.must_wait(host, cx))
@@ -235,7 +239,8 @@ impl GroupTiming {
         }
     }
 
-    /// This can move to a later time while the timer runs.
+    /// When the deferred records stop waiting. If a group takes them and others are deferred, this moves to a later
+    /// time while the timer runs.
     pub(super) fn deferred_until_us(&self) -> u64 {
         self.deferred_until_us
     }

@@ -1,7 +1,8 @@
 //! Counts one shard's hooks in the node's budgets: the commit queue, live hooks and tenant backlogs.
 //!
-//! A hook is reserved when it is queued. After each turn of the commit, the leases are set to what
-//! the committer and the store hold. That also covers hooks from a restart, a replay or a rollback.
+//! All cores share the budgets, and a *lease* is this shard's part of one. A hook is added to the leases when it is
+//! queued. Whenever the commit task has run, the leases are set to what the queue and the store really have. That
+//! also counts the hooks that a restart or a replay has added, and drops those that a fence has rolled back.
 //!
 //! Runs on the shard's core.
 
@@ -19,7 +20,7 @@ pub(super) struct Usage {
     pub(super) budgets: Arc<Budgets>,
     queue: Lease,
     live: Lease,
-    /// By the first sink of the hooks.
+    /// The store counts each hook under its first sink, which identifies the tenant.
     backlogs: BTreeMap<SinkNo, Backlog>,
 }
 
@@ -79,7 +80,8 @@ impl Usage {
             0,
         ));
         while let Some((sink, backlog)) = state.take_changed_backlog() {
-            // The name was freed, or a repair discarded it.
+            // The sink's number no longer has a name, because the sink was removed or a repair has discarded the
+            // record of its name.
             let Some(name) = state.names().get(sink) else {
                 self.backlogs.remove(&sink);
                 continue;
@@ -99,7 +101,8 @@ impl Usage {
             }
             entry.lease.set(Amount::new(backlog.hooks, backlog.bytes));
         }
-        // Last, so that a hook is never missing from its tenant's backlog.
+        // A reservation counts a hook in its tenant's backlog until the store does. Drop the reservations only
+        // after the leases are updated, so that the hook is counted at all times.
         if building == 0 {
             committer.reservations.clear();
         }

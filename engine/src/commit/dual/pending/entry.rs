@@ -1,4 +1,6 @@
-//! The state of one carried record: its data, its completed halves and how it is republished.
+//! The state of one carried record: its data, how it is republished, and which *halves* of its commit are complete.
+//! The local half is the write to the WAL, and the log half is the publish to the intake log. The log's *head* is
+//! its known end.
 //!
 //! Only [`super::PendingSet`] changes it.
 //!
@@ -44,13 +46,13 @@ pub struct Kept {
     pub dedupe_hash: Option<[u8; 16]>,
     /// Whether the hook must be archived.
     pub archive: bool,
-    /// When the request was fully received or the feeder queued the hook, in microseconds on the
+    /// When the request was fully received or the stored hook was queued for a republish, in microseconds on the
     /// core's monotonic clock.
     pub first_us: u64,
     /// The log's known head when the record was first published. No copy of it is below this
     /// position.
     pub floor: LogOffset,
-    /// The bytes counted against the pending limit, or 0 if the record is not counted at all.
+    /// The bytes counted against `intake.pending`, or 0 if the record was allowed to exceed those limits uncounted.
     pub quota_bytes: u64,
 }
 
@@ -73,7 +75,8 @@ pub(super) enum RetryMode {
     Together,
     /// Alone, because a batch that contained it was rejected permanently.
     Alone,
-    /// Alone at the given time, because it failed when it was published alone.
+    /// Alone, at the given monotonic time in microseconds. The log has rejected this record itself, or keeps timing
+    /// out on it while it confirms others.
     Refused(u64),
 }
 
@@ -109,7 +112,7 @@ impl Evidence {
         }
     }
 
-    /// Whether the record is suspect, so that its failures no longer count against the log.
+    /// Whether the record is suspect, so that its failures no longer count for the breaker.
     pub(super) fn is_any(&self) -> bool {
         self.failures >= EVIDENCE_MAX
     }
@@ -145,7 +148,8 @@ impl Entry {
         }
     }
 
-    /// Whether the record is past the reconcile deadline, or the log rejects it permanently.
+    /// Whether the record has been carried for longer than `intake.reconcile_deadline_ms`, or the log rejects it
+    /// permanently.
     pub fn is_stuck(&self) -> bool {
         self.stuck
     }

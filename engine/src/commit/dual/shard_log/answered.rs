@@ -1,6 +1,8 @@
-//! Applies a publish result to the metrics, the breaker and the carried record.
+//! Handles the intake log's result for a publish, by updating the metrics, the breaker and the carried record. A
+//! *late* confirmation is one that arrives after its attempt was reported as timed out. It still completes the
+//! publish.
 //!
-//! Runs on the shard core.
+//! Runs in the commit task, on the shard's core. All cores share the breaker.
 
 use ankusa_intake::{Class, PermanentAbout};
 
@@ -30,7 +32,8 @@ impl ShardLog {
         metrics.intake_failure(class);
     }
 
-    /// Reports the outcome of a publish to the breaker. A failure is counted only if `counts`.
+    /// Reports the outcome of a publish to the breaker. Denied access always opens it. Another failure counts only
+    /// if `counts`, which the caller sets for at most one failure of a group or batch.
     pub(super) fn report_to_breaker(&self, answer: &LogAnswer, counts: bool) {
         let node = self.core.node();
         match answer.result {

@@ -1,7 +1,8 @@
-//! The [`LogHalf`] implementation that the commit driver calls.
+//! The [`LogHalf`] implementation through which a shard's commit task admits and publishes hooks, hands over those
+//! that must be carried, and gets the watermark and the offset.
 //!
-//! This is on the path of every hook. On success, each record costs one copy into a buffer shared
-//! by its group, and no allocation of its own. Runs on the shard core.
+//! This is on the path of every hook. On success, each record costs one copy into a buffer shared by its group, and
+//! no allocation of its own. Runs on the shard's core.
 
 use std::task::{Context, Poll};
 
@@ -134,7 +135,8 @@ impl LogHalf for ShardLog {
         // A confirmation from before the log lost records does not count.
         let log = carried.log && carried.seq >= self.stale_below.get();
         let quota_bytes = kept.quota_bytes;
-        // The feeder may have parked this hook while its first attempt was still in flight.
+        // After a loss of log records, the republish of all stored hooks may have set this hook aside as rejected
+        // or unreadable while its first publish was in flight. It must not be tracked twice.
         self.parked.forget(carried.seq);
         let mut pending = self.pending.borrow_mut();
         let is_new = pending.carry(carried.seq, kept, carried.local, log);

@@ -1,10 +1,11 @@
-//! Tracks stored hooks that are missing from the log and are *parked*: the log rejects them
-//! permanently, or they could not be read for a republish.
+//! Tracks the *parked* hooks of a shard. These are in the store but missing from the intake log, because the log
+//! rejects them permanently or they could not be read for a republish. Unlike other carried hooks, they are not in
+//! the *pending set*, from which missing writes are retried.
 //!
-//! Their envelopes are not kept in memory and they do not count against the pending limits, so they
-//! block neither startup nor new hooks. The watermark lists them as exceptions, which keeps them in
-//! the store. Rejected hooks are retried periodically by [`super::super::feeder::republish_parked`]. Runs
-//! on the shard core.
+//! Their envelopes are not kept in memory and they do not count against `intake.pending`, the *pending limits*, so
+//! they block neither startup nor new hooks. The watermark must list them as exceptions or stay below them, which
+//! keeps them in the store. Rejected hooks are retried periodically by [`super::super::feeder::republish_parked`].
+//! Runs on the shard's core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,16 +31,16 @@ pub(super) struct Parked {
 /// A hook that the log rejects permanently.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refused {
-    /// The start time of its original pending entry.
+    /// When the hook began to wait for its second copy, in monotonic microseconds.
     pub(super) since_us: u64,
     /// The claim that this node still holds for the hook.
     held: Option<CarriedClaim>,
 }
 
-/// The state of a hook that the feeder queued for a republish.
+/// The state of a hook that was read from the store and queued for a republish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::commit::dual) enum RepublishState {
-    /// It is still pending.
+    /// It is still in the pending set.
     Open,
     /// It no longer needs publishing.
     Done,
@@ -120,7 +121,7 @@ impl ShardLog {
         })
     }
 
-    /// The released name of [`ShardLog::parked`].
+    /// The name that earlier releases have for [`ShardLog::parked`].
     #[doc(hidden)]
     pub fn aside(&self, seq: Seq) -> Option<Halves> {
         self.parked(seq)
@@ -135,8 +136,9 @@ impl ShardLog {
     /// Parks a permanently rejected hook if it is stuck. Otherwise rejected hooks could fill
     /// the pending limits, and every new hook would get 503.
     ///
-    /// The number is limited so that the watermark can list them all as exceptions. With more, the
-    /// watermark would stop, and every delivered hook would stay in the store.
+    /// This parks a hook only while the rejected ones take less than half of the watermark's exceptions. If the
+    /// exceptions ran out, the watermark would stop, and every later hook would stay in the store after its
+    /// delivery.
     pub(super) fn make_room(&self, seq: Seq) {
         let is_stuck = self.pending.borrow().get(seq).is_some_and(Entry::is_stuck);
         if is_stuck && self.parked.refused() < NAMED_MAX / 2 {
@@ -144,8 +146,8 @@ impl ShardLog {
         }
     }
 
-    /// Handles a late confirmation by promoting the claim. Returns false unless the hook was
-    /// parked as rejected.
+    /// Handles a confirmation that arrives after the hook was parked: stops tracking the hook and promotes its
+    /// claim. Returns false unless the hook was parked as rejected.
     pub(super) fn confirm_parked(&self, seq: Seq) -> bool {
         let Some(refused) = self.parked.forget(seq) else {
             return false;
@@ -179,8 +181,8 @@ impl ShardLog {
         self.parked.unreadable.borrow_mut().insert(seq);
     }
 
-    /// Stops tracking a hook that can no longer be read from the store. It will never be published,
-    /// so its key is freed for the provider's retry.
+    /// Stops tracking a hook that is gone from the store or unreadable. If it was parked as rejected, this also
+    /// frees its dedupe key, so that the provider's retry can be stored.
     pub(in crate::commit::dual) fn note_gone(&self, seq: Seq) {
         if let Some(held) = self.parked.forget(seq).and_then(|refused| refused.held) {
             let now_s = (self.core.host().steady_ms() / 1000) as u32;
@@ -188,8 +190,8 @@ impl ShardLog {
         }
     }
 
-    /// Whether a retry of the rejected hooks is due. None is due until the feeder has queued all
-    /// hooks.
+    /// Whether a retry of the rejected hooks is due. None is due while the stored hooks are still being queued for
+    /// a republish, at startup or after the log has lost records.
     pub(in crate::commit::dual) fn is_parked_retry_due(&self) -> bool {
         let is_any = !self.parked.refused.borrow().is_empty();
         is_any && self.watermark_on.get() && self.now_us() >= self.parked.again_us.get()

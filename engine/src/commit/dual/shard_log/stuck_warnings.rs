@@ -1,4 +1,5 @@
-//! Logs stuck hooks: one example per minute for each cause.
+//! Writes an error message about a stuck hook, which is a carried hook that is past its deadline or that the intake
+//! log does not accept. An outage can leave thousands, so each shard logs at most one per minute for each cause.
 //!
 //! Runs on the shard core.
 

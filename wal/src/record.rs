@@ -122,7 +122,8 @@ pub struct IntakeOffset {
     /// Every record of this shard up to this position is in the store. With `None`, a replay starts at the
     /// beginning of the intake log.
     pub offset: Option<LogOffset>,
-    /// The lowest position that a replay had to skip; the offset stays below it.
+    /// The position of the first record that recovery has skipped because only a newer release can read it. The offset
+    /// stays below it, so that the record is read again after an upgrade.
     pub hold: Option<LogOffset>,
 }
 

@@ -2,9 +2,9 @@
 //! and calls it from that core.
 //!
 //! The client takes records one at a time. Without a linger time (`linger.ms`), its broker thread would wake for the
-//! first record of a batch and send it alone. So the client lingers while the core queues the batch, and a flush then
-//! ends the wait. A flush applies only while its call blocks, which is why it needs a thread. If the flush is late, the
-//! client sends the records when the linger time ends.
+//! first record of a batch and send it alone. So the client lingers while the core queues the batch, and a *flush*
+//! (`rd_kafka_flush`) then ends the wait. A flush applies only while its call blocks, which is why it needs a thread.
+//! If the flush is late, the client sends the records when the linger time ends.
 //!
 //! The thread ends when its publisher is dropped.
 

@@ -103,7 +103,7 @@ impl SaslMechanism {
 const RECORD_MARGIN_BYTES: u32 = 65_536;
 /// The most records in one request of the intake log's producer.
 pub(super) const BATCH_RECORDS_MAX: usize = 10_000;
-/// How long that producer waits for more records, unless it is flushed.
+/// How long that producer waits for more records, unless the thread in `flusher` ends the wait.
 pub(super) const LINGER_MS: i32 = 1;
 
 impl KafkaSettings {
@@ -118,8 +118,8 @@ impl KafkaSettings {
         set("client.id", &format!("ankusa-{}-{role}", self.node));
         // An automatically created topic would get the brokers' defaults, usually one replica.
         set("allow.auto.create.topics", "false");
-        // Otherwise another producer's open transaction would hide all later records, also from
-        // queries of the head.
+        // Otherwise another producer's open transaction would hide all later records, also from queries of the
+        // partition's end.
         set("isolation.level", "read_uncommitted");
         set("socket.keepalive.enable", "true");
         // Covers TCP, TLS and SASL together.

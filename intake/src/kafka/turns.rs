@@ -24,7 +24,7 @@ pub(super) const LINGER: Duration = Duration::from_millis(2);
 /// could miss the batch.
 const JOIN_TIME: Duration = Duration::from_micros(1_500);
 const UNCONFIRMED_MAX: usize = 5;
-/// The client's `batch.size`, less the head of a request.
+/// The client's `batch.size`, less the header of a request.
 const BATCH_BYTES: usize = 990_000;
 /// Upper bounds on what the encoding adds to a record and to a header.
 const RECORD_OVERHEAD: usize = 100;

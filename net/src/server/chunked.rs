@@ -1,4 +1,5 @@
-//! An incremental decoder for the chunked transfer coding. Pure.
+//! An incremental decoder for the chunked transfer coding. It does no I/O, and runs on the caller's
+//! thread.
 //!
 //! Invariants: all input is consumed until the body ends. The output does not depend on how the input is
 //! split. Sizes never overflow. Only `CR LF` ends a line. Trailers are validated and discarded.

@@ -1,5 +1,7 @@
 //! The loop of one HTTP/1.1 connection: read a request, call the handler, write the response.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! Invariants: responses are sent in request order, and a request is parsed only after the previous response.
 //! Nothing is parsed after a refusal that leaves the framing ambiguous. An idle connection holds no receive
 //! buffer. Nothing is read while the handler runs. The stream is generic, so it can be TLS.

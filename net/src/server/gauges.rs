@@ -1,4 +1,6 @@
 //! Metrics of one core's server. Only that core writes them; any thread may read them.
+//!
+//! A request's *head* is its request line and its headers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

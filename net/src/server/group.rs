@@ -1,5 +1,7 @@
 //! Spreads connections evenly over the servers of one port.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! The kernel gives a connection to the server that accepts first, or chooses one by a hash of the addresses. Neither
 //! is even. If the accepting server has clearly more connections than another, it therefore hands the new one to the
 //! server with the fewest, before any byte is read. A connection never moves afterwards.

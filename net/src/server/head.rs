@@ -1,4 +1,7 @@
-//! Finds the end of a request head, parses it and determines the body's framing. Pure.
+//! Finds the end of a request head, parses it and determines the body's framing. It does no I/O, and runs on the
+//! caller's thread.
+//!
+//! A request's *head* is its request line and its headers.
 //!
 //! The parser is strict, because request smuggling exploits two parsers that read the same bytes differently.
 //! It refuses whatever another implementation might interpret in another way: bare LF, control bytes,

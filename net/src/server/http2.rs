@@ -1,5 +1,7 @@
 //! HTTP/2, used when TLS negotiates it. hyper does the framing; the handler and limits are those of HTTP/1.1.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! Each request head is converted to the equivalent HTTP/1.1 head and goes through the same strict parser, so
 //! the handler sees one kind of request. The handler runs in its own task, so a stream reset or a disconnect
 //! does not cancel it.

@@ -1,5 +1,7 @@
 //! The size limits, count limits and timeouts of one core's server, with their valid ranges. Pure.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! The server checks its timeouts every [`SWEEP_MS`], with a clock that advances only at those checks. A timeout can
 //! therefore fire up to two intervals late.
 

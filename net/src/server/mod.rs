@@ -1,6 +1,8 @@
 //! A strict HTTP/1.1 server: a parser, a connection loop and one listener per core. If TLS negotiates HTTP/2,
 //! hyper serves the connection and calls the same handler.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! The server enforces framing, limits and timeouts. If the framing of a request is ambiguous, the server
 //! refuses it and closes the connection, so no later byte is parsed as a request. Bodies reach the handler
 //! exactly as received. The server does not route, decompress or build error responses (see

@@ -1,4 +1,5 @@
-//! The client address behind a proxy: PROXY protocol headers and `X-Forwarded-For`. Pure.
+//! The client address behind a proxy: PROXY protocol headers and `X-Forwarded-For`. It does no I/O, and runs on the
+//! caller's thread.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

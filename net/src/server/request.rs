@@ -1,6 +1,8 @@
 //! The interface between the server and its user: the [`Handler`] trait, the request that it receives, and the reasons for
 //! which the server refuses a request by itself.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! The handler sees the head first and decides whether the body is read, so a refused request takes no memory for its body.
 //! All calls run on the connection's core.
 

@@ -1,4 +1,4 @@
-//! Responses and their encoding. Pure.
+//! Responses and their encoding. It does no I/O, and runs on the caller's thread.
 //!
 //! Header names and values are static strings or numbers, and a small body is stored inline. A typical
 //! response therefore needs no allocation and one write.

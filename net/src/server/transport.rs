@@ -1,5 +1,7 @@
 //! The steps before the first request of a connection: PROXY protocol header, then TLS handshake.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! Both share the timeout of a request head. A server that uses neither never calls this code.
 //! Runs on the connection's core.
 

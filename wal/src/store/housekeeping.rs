@@ -1,6 +1,6 @@
-//! The housekeeping task of a shard. It monitors free space, starts checkpoints and relocations, and deletes
-//! surplus slots. It keeps one *spare* slot ready for the next segment, and one more, because each open starts a
-//! new segment.
+//! The housekeeping task of a shard. It monitors free space, starts checkpoints and relocations, and deletes surplus
+//! slots. It keeps one *spare* slot ready for the next segment, and one more empty slot, because each open starts a new
+//! segment. `has_spare` is true only if both exist.
 //!
 //! A slot is *free* if its segment is no longer needed, and *suspect* if a write or sync of it has failed. A
 //! suspect slot is reused only with a new file descriptor, and after a test write, the *probe*. The *slot list*,

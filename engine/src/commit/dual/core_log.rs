@@ -1,6 +1,8 @@
 //! One core's access to the intake log. It owns the core's publisher, admits new hooks, and passes each publish
 //! result to its shard.
 //!
+//! A *probe* of the breaker is a publish that tests whether the intake log works again.
+//!
 //! It runs as two tasks on that core. One receives the results. The other wakes periodically to time out publishes
 //! and the breaker's state, to let the shards retry their carried hooks, and to report the core's totals. Only the
 //! `NodeLog` is shared with other cores.

@@ -1,5 +1,7 @@
 //! The intake log's state that all cores share: the breaker, reachability, the head and the epoch.
 //!
+//! A *probe* of the breaker is a publish that tests whether the intake log works again.
+//!
 //! The *head* is the position of the log's next record. The *epoch* increases each time the log is
 //! found to have lost records.
 //!

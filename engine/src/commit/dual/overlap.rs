@@ -67,8 +67,8 @@ impl Overlap {
         self.unread.fetch_min(position, Ordering::AcqRel);
     }
 
-    /// Passes a noted position to `watch`, and then clears it. `watch` must call `limit_offset` before
-    /// it returns, and the caller must then read the log to its head.
+    /// Passes a noted position to `watch`, and then clears it. `watch` must call `limit_offset` before it returns, and
+    /// the caller must then read the log to its end.
     ///
     /// A later position that is noted during the call is cleared too, but its records are still read:
     ///

@@ -1,5 +1,7 @@
 //! The carried records of one shard, and their retry queues.
 //!
+//! A *probe* of the breaker is a publish that tests whether the intake log works again.
+//!
 //! A record enters the set when one *half* of its commit fails: the *local* write to the WAL, or the publish to the
 //! intake log. A stored hook that may be missing from the log, for example after a restart, enters it too. A record
 //! leaves when both halves are complete. The only exception is a locally durable record that the log rejects

@@ -2,6 +2,8 @@
 //! the *pending set*, and computes the watermark and the offset. A carried hook's claim is promoted only when both
 //! *halves* of its commit, the WAL write and the publish, are complete.
 //!
+//! A *probe* of the breaker is a publish that tests whether the intake log works again.
+//!
 //! The shard's commit task calls it through [`LogHalf`]. The other methods serve the *reconciler*, which retries
 //! missing halves, and the *feeder*, which queues stored hooks that may be missing from the log. All run on the
 //! shard's core. It does no disk I/O, so it is not generic over the disk.

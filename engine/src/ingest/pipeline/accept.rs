@@ -1,4 +1,5 @@
-//! Deduplicates and commits one hook: a verified request, an element of a batch, or a hook from quarantine.
+//! Deduplicates and commits one hook: a verified request, an element of a request that `split` has divided, or a hook
+//! from quarantine.
 //!
 //! [`Ingest::submit`] extracts the dedupe key, claims it and queues the hook. [`Ingest::await_commit`] then waits for the
 //! result. They are separate so that a batch can queue many elements before it waits.

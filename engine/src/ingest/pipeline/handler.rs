@@ -1,5 +1,7 @@
 //! Connects the pipeline to the HTTP server: routes a request, and checks its head before the body is read.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! A request that is refused here has taken no memory for its body. Only what the head shows is checked: the path, the
 //! method, the announced length, the client's rate limit, and a credential in a header. Runs on the request's core.
 

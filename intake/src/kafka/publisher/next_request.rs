@@ -1,6 +1,10 @@
 //! Owns the records that a publisher has not passed to its librdkafka client yet. They wait until the previous produce
 //! request has its result or has stalled, or until they fill a request. No I/O; runs on the publisher's core.
 //!
+//! The client waits for more records before it sends any (`linger.ms`). After each batch, the publisher ends that wait
+//! with a *flush*, a blocking call on the thread in `flusher`. While that call runs, the client sends records without
+//! waiting.
+//!
 //! Invariant: it is empty when the publisher replaces its client. A `Key` identifies a record only for one client, and
 //! the new client uses the same keys for other records.
 
@@ -41,8 +45,14 @@ impl NextRequest {
         self.batch.is_empty()
     }
 
-    /// Whether to send the records now. `is_flushing` says whether the client's flush of the previous batch is still
-    /// running. It is called only if records are waiting and that batch has its result.
+    /// Whether to send the records now. `is_flushing` says whether the flush of the previous batch is still running.
+    /// That closure is called only if records are waiting and the previous batch has its result.
+    ///
+    /// A batch counts as in flight until its flush has returned. Otherwise this could happen:
+    ///
+    /// 1. The core takes the result of batch 1, but the flush has not returned yet on its own thread.
+    /// 2. The core begins to pass batch 2 to the client, one record at a time.
+    /// 3. The flush still applies, so the client sends the first records of batch 2 without the rest.
     pub(super) fn is_due(&self, is_flushing: impl FnOnce() -> bool, now_us: u64) -> bool {
         if self.is_empty() {
             return false;

@@ -1,6 +1,8 @@
 //! Counts the memory of a connection that has not had a request verified yet, and stops reading from a connection while
 //! it waits for memory.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! The buffers of TLS, HTTP/2 and the head parser grow with what the client sends, and each has a limit. A
 //! connection is therefore charged a fixed amount, and every byte that it receives up to those limits.
 //!

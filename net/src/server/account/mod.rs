@@ -1,5 +1,7 @@
 //! The *account*: limits the memory and the connections that clients can use before their requests are verified.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! *Work* is a connection or an HTTP/2 stream. To *drop* it is to make its task refuse the request or close. A client,
 //! identified by its address, is *verified* if one of its requests has recently passed verification.
 //!

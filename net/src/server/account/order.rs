@@ -1,6 +1,8 @@
 //! Decides which connections and HTTP/2 streams, called *work*, a core drops at a limit on memory or connections. Pure;
 //! each core calls it for its own work.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! Stalled work is dropped first. Among the rest, the work of *verified* clients, which have recently had a request
 //! pass verification, is dropped last. Within each class, the client that holds the most goes first. If the chosen work
 //! will probably end soon, the server waits for it instead.

@@ -1,5 +1,7 @@
 //! The memory and the connection count that one connection or HTTP/2 stream uses, and what it waits for.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! Anyone can open a connection, so these amounts are counted before a request is verified. Memory is counted in three
 //! places: here, in the total of the port, and for the client's address. Connections have no total here. The counts
 //! must change together, and dropping the [`ResourceGuard`] gives everything back.

@@ -1,6 +1,8 @@
 //! Reads the request heads and bodies of an HTTP/1.1 connection, and manages their buffers. Runs on the connection's
 //! core.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! Small requests are parsed in place in the *slab*, a receive buffer that the core's connections share. Any slice of a
 //! slab keeps all of it allocated. An incomplete request therefore moves to its own buffer before the connection waits
 //! for more, so that slow clients cannot pin many slabs.

@@ -1,4 +1,7 @@
-//! Reads the target and the headers of a request that cannot be served, so that the handler can tell who sent it. Pure.
+//! Reads the target and the headers of a request that cannot be served, so that the handler can tell who sent it. It
+//! does no I/O, and runs on the caller's thread.
+//!
+//! A request's *head* is its request line and its headers.
 //!
 //! IMPORTANT: this parser accepts ambiguous input. Its result must never be used to serve a request.
 

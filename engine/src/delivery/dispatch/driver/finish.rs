@@ -3,6 +3,9 @@
 //!
 //! A *row* is the delivery of one hook to one sink.
 //!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get
+//! its row IDs, but never its seq.
+//!
 //! Invariants:
 //!
 //! - A delivery is stored as successful only if its sink has confirmed the hook.

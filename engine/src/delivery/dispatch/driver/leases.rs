@@ -5,6 +5,9 @@
 //! task does before it lets other tasks run. The *store's queue* has the records that wait for a commit
 //! group, and that the index does not show yet.
 //!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get
+//! its row IDs, but never its seq.
+//!
 //! The consumer of a pull sink fetches its messages. A message that it has received is *leased*: no
 //! other consumer gets it until the lease ends. If the consumer deletes the message, the row is
 //! delivered. If the lease expires or is given back, the attempt has failed, and the row is retried or

@@ -9,6 +9,9 @@
 //! responsible for its next step: the scheduler, its group (with `debounce` or `ordered`), the lease of
 //! a consumer that has pulled it, or the list of unscheduled rows. The check changes nothing, and runs
 //! on the shard's core.
+//!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get its row IDs, but
+//! never its seq.
 
 use ankusa_wal::state::RowId;
 use ankusa_wal::{Seq, SinkNo};

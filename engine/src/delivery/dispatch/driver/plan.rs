@@ -121,8 +121,8 @@ pub(crate) struct Report {
     /// The hook is a test without the provider's signature. The handler is expected to reject it,
     /// so the result says nothing about the sink.
     pub(crate) is_unsigned_test: bool,
-    /// The hook's event type, if the handler was written for its provider. `status` names the types
-    /// that it rejects.
+    /// The hook's event type, if the handler was written for its provider. `ankusa status` names the types that it
+    /// rejects.
     pub(crate) event_type: Option<crate::routing::EventType>,
     /// The shard that makes the attempt. A pull sink puts it into the receipt with which a consumer
     /// deletes the message. The caller sets it.
@@ -172,7 +172,8 @@ impl Report {
 pub struct Plan {
     /// The destination of deliveries.
     pub target: Rc<dyn Target>,
-    /// Maximum concurrent attempts of all shards that share their limits.
+    /// The limit on the sink's concurrent attempts. A running node calls `share_limits` for each shard, so the limit
+    /// applies to all its shards together. Without that call, it applies to each shard separately.
     pub concurrency: u32,
     /// Retry settings.
     pub retry: RetryPolicy,
@@ -211,13 +212,15 @@ pub trait SinkTable {
     /// The sink of this name; `None` when it is not configured any more.
     fn plan(&self, name: &SinkName) -> Option<Plan>;
 
-    /// Not offered to other programs.
+    /// The sink's rules for `debounce` and `ordered`, and how to find the group of a hook. Not offered
+    /// to other programs.
     #[doc(hidden)]
     fn grouping(&self, _name: &SinkName) -> Option<Grouping> {
         None
     }
 
-    /// Whether the sink's plan is built on demand, and should not be requested before it is needed.
+    /// Whether the sink's plan is built on demand, as for the sinks of managed sources. The dispatcher normally does
+    /// not request such a plan until the sink is first used.
     fn is_on_demand(&self, _name: &SinkName) -> bool {
         false
     }

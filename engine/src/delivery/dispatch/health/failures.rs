@@ -32,9 +32,11 @@ pub(crate) struct Failures {
 pub(crate) struct Run {
     /// Rises when a run ends, so that a shard notices an end that it has not seen.
     pub(crate) number: u64,
-    /// The failed hooks of this run.
+    /// The failed hooks of this run. A hook normally counts once. If it holds up an ordered group, its
+    /// repeated failures count too, because the next hook of that group cannot be tried.
     hooks: u64,
-    /// How many of the earlier runs were outages.
+    /// How many of the earlier runs were outages. A shard that finds a new `number` compares this count
+    /// with its own copy, to learn whether an outage has ended meanwhile.
     pub(crate) outages_before: u64,
 }
 

@@ -3,6 +3,9 @@
 //! A *row* is the delivery of one hook to one sink. A *slice* is the limited amount of work that a task
 //! does before it lets other tasks run.
 //!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get its row IDs, but
+//! never its seq.
+//!
 //! A consumer that has received a message holds a *lease* on its row, during which no other consumer
 //! gets it, and a [`Receipt`] with which it can delete the message or change the lease. A leased row is
 //! outside the scheduler, so it uses none of the limits on attempts, and its body is not in memory.

@@ -1,5 +1,5 @@
 //! The identity of a delivery, for tables that can outlive its entry in the store's index. It is a
-//! plain value, which is valid only within one shard.
+//! plain value, which is valid only within one shard and is used on that shard's core.
 
 use ankusa_wal::{Seq, SinkNo};
 

@@ -2,6 +2,9 @@
 //!
 //! A *row* is the delivery of one hook to one sink.
 //!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get its row IDs, but
+//! never its seq.
+//!
 //! A row passes through up to three stages:
 //!
 //! 1. It is *unread* until the caller has read its hook and found its group.
@@ -9,8 +12,8 @@
 //!    enough, the newest hook of the burst goes on, and supersedes the others.
 //! 3. With `ordered`, it waits in the group's *chain*.
 //!
-//! Invariant: only the *head* of a chain, its first row, is in the scheduler. The next row follows
-//! when the head has ended. With several shards, `shared_order` also decides when a head may go.
+//! Invariant: only the *head* of a chain, its first row, is in the scheduler. The next row follows when the head has
+//! ended. A group can have hooks on several shards, so the module `shared_order` also decides when a head may go.
 //!
 //! Nothing here is stored. After a restart, the chains are built again from the seqs, and all rows
 //! of unfinished bursts are delivered. It does no I/O and reads no clock. Runs on the shard's core.
@@ -148,9 +151,13 @@ impl Sequence {
     /// suggests, so it must not supersede another.
     pub(crate) fn add(&mut self, seq: Seq, is_new: bool) {
         match self.members.get(&seq) {
-            // The row is a head already, but the scheduler may not have it. Either a replay has made it
-            // due again, or the scheduler has ignored it, because an erased hook with the same row ID
-            // was still in flight.
+            // The row is a head already, but the scheduler may not have it. Either a replay has made it due again, or
+            // this has happened:
+            //
+            // 1. An operator erases hook 7 while its attempt is in flight. Its row has the ID 3.
+            // 2. The store gives the ID 3 to the new hook 9, which becomes the head of its chain.
+            // 3. The scheduler ignores hook 9, because the ID 3 is still in flight.
+            // 4. The attempt for hook 7 ends, and the dispatcher adds hook 9 again.
             Some(key) if self.chains.get(key).is_some_and(|chain| chain.head == seq) => {
                 self.blocked.remove(&seq);
                 self.steps.push_back(Step::Deliver(seq));
@@ -374,8 +381,8 @@ impl Sequence {
         self.unread.len() + self.members.len() - self.chains.len() + self.steps.len()
     }
 
-    /// The number of rows that wait only for an earlier hook of their group. With `debounce`, rows
-    /// wait on purpose, so none is counted.
+    /// The number of rows that wait only for an earlier hook of their group. The scheduler uses it to notice a growing
+    /// backlog. With `debounce`, rows wait on purpose, so none is counted.
     pub(crate) fn followers(&self) -> usize {
         match self.rules.debounce {
             Some(_) => 0,

@@ -1,6 +1,8 @@
 //! Keeps the scheduler in step with the lanes' gates, and lets a sink's waiting rows be retried at
 //! once.
 //!
+//! A *gate* is one shard's copy of a sink's health, with the shard's own breaker.
+//!
 //! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard. A
 //! *slice* is the limited amount of work that a task does before it lets other tasks run.
 //!

@@ -77,7 +77,8 @@ pub trait Rows {
     }
 }
 
-/// The delivery limits of one shard or, if the schedulers share their limits, of all shards together.
+/// The limits on deliveries. A running node calls `share_limits` for each shard, so they apply to all its shards
+/// together. Without that call, they apply to one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Limit on rows in flight.

@@ -4,6 +4,9 @@
 //!
 //! A *row* is the delivery of one hook to one sink. A *lane* is the queue of one sink on one shard.
 //!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get
+//! its row IDs, but never its seq.
+//!
 //! The sink's [`Pacer`](crate::delivery::dispatch::pace::Pacer) decides for all shards when an
 //! attempt may start, and learns from each result. A delivery asks it last, after it has reserved
 //! its place in every limit on concurrent attempts.

@@ -4,6 +4,9 @@
 //! or a dead letter, even while it waits for a retry. The *store's queue* has the records that wait for
 //! a commit group, and that the index does not show yet.
 //!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get its row IDs, but
+//! never its seq.
+//!
 //! [`Backlog`] is the interface, and [`StoreBacklog`] implements it for a shard's [`Store`].
 //!
 //! Invariant: a row is returned as due only if its hook is durable. The store's index also shows hooks
@@ -185,8 +188,8 @@ impl<D: Disk> Rows for StoreBacklog<D> {
         if !matches!(row.state, RowState::Due { .. }) {
             return None;
         }
-        // IMPORTANT: never deliver a hook that is applied but not yet durable. A stale scheduler entry can
-        // refer to such a hook, because row ids are reused. The new hook is scheduled once it is durable.
+        // IMPORTANT: never deliver a hook that is applied but not yet durable. A stale scheduler entry can refer to
+        // such a hook, because row IDs are reused. The new hook is scheduled once it is durable.
         if !hook.is_durable {
             return None;
         }

@@ -1,7 +1,11 @@
 //! Estimates how long the elements of a large split request will take to commit, and sizes each *window*, the elements
 //! that are submitted together.
 //!
-//! Pure. A `Pace` belongs to one request. The cores share one `Estimate`, which the caller locks.
+//! A *batch* is a request that `split` divides into *elements*, each of which becomes a hook. If the estimate for a
+//! large batch exceeds the time that its request has left, the node stores the request whole, as one hook.
+//!
+//! Pure. A `Pace` belongs to one request, and stays on that request's core. The cores share one `Estimate`, which the
+//! caller locks.
 
 use std::ops::Range;
 
@@ -13,8 +17,8 @@ use crate::platform::budget::Amount;
 const ELEMENT_US: u64 = 40;
 /// The speed of a slow disk or link, 50 MB per second.
 const BYTES_PER_US: u64 = 50;
-/// How long a batch that overran its time raises the estimate. The higher estimate can keep every large batch from
-/// being split, so no faster batch could correct it, and it must expire.
+/// How long a batch that overran its time raises the estimate. With the higher estimate, the node may store every large
+/// batch whole. It would then never measure another one, so the higher estimate must expire.
 const LATE_BATCH_US: u64 = 600_000_000;
 /// The size of the first window, unless one element is larger.
 const FIRST_WINDOW_BYTES: u64 = 256 << 10;
@@ -30,7 +34,8 @@ pub(super) struct WindowLimits {
 }
 
 impl WindowLimits {
-    /// Two windows are in flight, so each gets a quarter of the commit queue and of `intake.pending`.
+    /// Each window gets at most a quarter of the commit queue and of `intake.pending`. Two windows are in flight, so a
+    /// batch takes at most half.
     pub(super) fn of(config: &Config) -> WindowLimits {
         let mut queue = Amount::new(config.queue.max_records, config.queue.max_bytes);
         let mut timeout_ms = config.wal.stall_ms;

@@ -1,6 +1,8 @@
 //! Describes each refused request as a [`Refusal`], and decides its response and its labels. [`record`] then writes the
 //! metrics, counts and logs. Every refusal passes through here, so that those records agree.
 //!
+//! A request's *head* is its request line and its headers.
+//!
 //! Runs on the core that received the request.
 
 pub(super) mod challenge;

@@ -9,7 +9,7 @@
 //! queue for a moment, during which the store still shows the row as due.
 //!
 //! Invariant: while its dead letter is in the store's queue, the row counts as dead. Otherwise its
-//! group could schedule it again, or `debounce` could discard other hooks in its favour.
+//! ordered group could schedule it again, or `debounce` could discard other hooks in its favour.
 //!
 //! Runs on the shard's core.
 

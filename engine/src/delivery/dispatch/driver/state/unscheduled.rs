@@ -5,6 +5,9 @@
 //! task does before it lets other tasks run. The *store's queue* has the records that wait for a commit
 //! group, and that the index does not show yet.
 //!
+//! A *row ID* is a row's place in the store's index. When a hook leaves the store, a new hook can get its row IDs, but
+//! never its seq.
+//!
 //! The commit task and the replay jobs only *report* a hook or a row, that is, add it here, which is
 //! cheap. The dispatcher's task later takes the rows out, a slice at a time. It takes one item per
 //! call, because scheduling a row can configure its sink, and that can add rows here.
@@ -153,8 +156,8 @@ impl Unscheduled {
         }
     }
 
-    /// Adds a hook again. The scheduler may have ignored its first report, because the attempt of an
-    /// erased hook with the same row ID was still in flight.
+    /// Adds a hook again. The scheduler may have ignored its first report, because the attempt of an erased hook with
+    /// the same row ID was still in flight. The header of `driver::finish` has an example.
     pub(crate) fn report_again(&mut self, seq: Seq) {
         self.reported
             .push_back(SeqRange::of_one(seq, Arrival::Copied));

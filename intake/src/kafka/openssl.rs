@@ -1,4 +1,5 @@
-//! Initializes the system's OpenSSL, which librdkafka uses for TLS and SCRAM.
+//! Initializes the system's OpenSSL, which librdkafka uses for TLS and SCRAM. Runs on whichever thread builds a
+//! client's configuration.
 
 /// Keeps OpenSSL from freeing its state when the process exits. Clients close on background threads, which
 /// would then use freed memory. This has an effect only before the first client is created.

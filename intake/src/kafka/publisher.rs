@@ -44,7 +44,8 @@ use crate::log::{Answer, Class, Failure, Outgoing, Publisher, Readiness};
 use crate::record::sinks::SinksOf;
 use crate::record::{HEADERS, HeaderRoom, OVERHEAD_BYTES_MAX};
 
-/// During a stall or failures, metadata is refreshed at this interval to find a new leader.
+/// During a stall or failures, metadata is refreshed at this interval to find a new leader. A *stall* is a wait in
+/// which the leader has confirmed nothing for much longer than a request usually takes.
 const METADATA_INTERVAL_US: u64 = 100_000;
 /// The minimum interval between log messages about a wrong clock.
 const CLOCK_WARNING_INTERVAL_US: u64 = 60_000_000;

@@ -2,6 +2,8 @@
 //!
 //! No configuration can make a client create a topic, or make the intake log's producer retry by
 //! itself or accept a confirmation from fewer than all in-sync replicas.
+//!
+//! A client's configuration is built on the caller's thread.
 
 use std::path::PathBuf;
 

@@ -43,7 +43,7 @@ impl StallClock {
         }
     }
 
-    /// Notes that the client has received a batch.
+    /// Notes that a batch was passed to the Kafka client, and starts timing it unless another is being timed.
     pub(super) fn sent(&mut self, last_record: Key, sent_us: u64) {
         self.timed.get_or_insert(Timed {
             last_record,

@@ -91,6 +91,7 @@ pub(super) fn facts(admin: &Admin) -> Result<TopicFacts, AskError> {
     ));
     let described = described.map_err(|code| admin.error(code as i32))?;
     // The library does not report a denial for a single topic. It returns no settings instead.
+    // `refused` is then the command that grants the node its permissions.
     let refused = described.entries.is_empty().then(|| admin.grant());
     let get = |name: &str| described.get(name).and_then(|entry| entry.value.clone());
     let facts = TopicFacts {

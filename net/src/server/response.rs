@@ -107,7 +107,8 @@ pub struct Response {
     owned: Option<Box<http::HeaderMap>>,
     body: Body,
     close: bool,
-    /// Whether its request has passed verification.
+    /// Whether its request has passed the handler's verification. The server then remembers the client as
+    /// verified, and drops its connections last at a limit on memory or connections.
     pub(crate) is_verified: bool,
 }
 

@@ -4,6 +4,10 @@
 //! relocated. Two checkpoints then free its slot, and the slot is filled with zeros. Only unused slots are
 //! overwritten, so a power cut at any step loses no hook.
 //!
+//! Invariant: no slot is overwritten until the header of the current segment is durable. Until then, an unused slot
+//! may have the newest header on disk, and that header keeps an open from reading the groups that a fence has rolled
+//! back.
+//!
 //! Until its slot is free, a rewritten segment takes its space twice. The caller limits that space, and at the
 //! limit the pass frees and reuses slots before it continues.
 //!
@@ -78,7 +82,8 @@ impl<D: Disk> Scrub<D> {
     /// Runs until no slot has a part of an erased hook. After an error, another call continues the work.
     ///
     /// # Cancel safety
-    /// Must not be dropped while the store is in use.
+    /// Must not be dropped while the store is in use. If it were dropped during a relocation, `is_relocating` would
+    /// stay set, and the shard would never start another relocation.
     pub async fn run(
         &mut self,
         is_erased: &dyn Fn(HookId) -> bool,
@@ -243,7 +248,8 @@ impl<D: Disk> Scrub<D> {
         inner.maintenance.borrow_mut().is_relocating = true;
         inner.run_relocation(segment).await;
         let copied = self.store.applied_lsn();
-        // A fence lowers the applied LSN.
+        // Wait until the copies are durable. A fence may roll them back instead, which lowers the applied LSN, so
+        // wait only for the lower of the two LSNs.
         let is_settled = || self.store.durable_lsn() >= copied.min(self.store.applied_lsn());
         self.wait(is_settled).await
     }
@@ -271,6 +277,8 @@ impl<D: Disk> Scrub<D> {
                 zeroed?;
                 self.slots.remove(&no);
             } else {
+                // The slot must wait until the current segment's header is durable. A new header is written with
+                // the segment's first group, so an idle shard needs an empty frame.
                 super::empty_frame::write_empty_frame(&self.store);
             }
         }
@@ -356,7 +364,8 @@ impl<D: Disk> OpenStore<D> {
                 (_, Some(from)) => from,
                 _ => self.zeros_from(&file, 0..bytes).await,
             };
-            // IMPORTANT: the header goes first. A header without its frames looks like a damaged segment.
+            // IMPORTANT: `probe` zeroes the header and syncs it before any frame is overwritten. Otherwise a power
+            // cut could leave the header without its frames, which looks like a damaged segment.
             self.probe(&file).await?;
             fill(&self.disk, &file, 0..end, self.fill_pace()).await?;
             self.disk.sync_in_background(&file).await

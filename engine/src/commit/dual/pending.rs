@@ -162,7 +162,8 @@ impl PendingSet {
         true
     }
 
-    /// Puts an entry in the queue for its next action. The entry must not be busy.
+    /// Puts an entry in the queue for its next action. The entry must not be busy, that is, have a republish or a
+    /// local write in progress.
     fn enqueue(&mut self, seq: Seq) {
         let Some(entry) = self.entries.get(&seq) else {
             return;

@@ -66,6 +66,8 @@ impl Usage {
     }
 
     /// Reserves room for one hook. If it is not queued after all, call [`Usage::update`].
+    ///
+    /// A background job limits its own hooks, so they take no room in the commit queue's budget.
     pub(super) fn reserve(&mut self, item: &dyn Item, bytes: usize) -> bool {
         (item.is_background() || self.queue.take(Amount::new(1, bytes as u64)))
             && self.live.take(ONE_HOOK)

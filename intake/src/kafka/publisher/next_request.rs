@@ -1,6 +1,8 @@
 //! Owns the records that a publisher has not passed to its librdkafka client yet. They wait until the previous produce
 //! request has its result or has stalled, or until they fill a request. No I/O; runs on the publisher's core.
 //!
+//! A request has *stalled* if the leader has confirmed nothing for much longer than a request usually takes.
+//!
 //! The client waits for more records before it sends any (`linger.ms`). After each batch, the publisher ends that wait
 //! with a *flush*, a blocking call on the thread in `flusher`. While that call runs, the client sends records without
 //! waiting.

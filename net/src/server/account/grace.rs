@@ -1,7 +1,8 @@
 //! Decides whether a core at its connection limit waits for a request to end, or closes its connection to admit a new
 //! one. A request for which the core waits has *grace*. Each core has its own state, and passes in the time.
 //!
-//! A request's *head* is its request line and its headers.
+//! A request's *head* is its request line and its headers. A connection is *stalled* if it has made no progress for
+//! some time. The module `order` sets that time.
 //!
 //! A provider's burst looks like a flood until one of its requests has passed verification, so each request starts with
 //! grace. But the core accepts nothing while it waits, which delays the providers in the kernel's accept queue: by a

@@ -302,7 +302,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             && self.rules(sink).blocks
     }
 
-    /// IMPORTANT: call it for each reported hook, before that hook is acknowledged.
+    /// IMPORTANT: call it for each reported hook, before that hook is acknowledged. Otherwise another shard
+    /// would not know of the hook, and could deliver a later hook of its group first.
     #[inline]
     pub(super) fn note_report_for_order(&self) {
         if let Some(order) = self.order.get() {

@@ -12,7 +12,8 @@
 
 /// The shortest cycle.
 const CYCLE_MS_MIN: u64 = 100;
-/// A cycle needs this many results, unless it lasts a second.
+/// A cycle needs this many results, unless it lasts a second. If the consumer often fails at random and
+/// the refusals have cost no time, the cycle needs four times as many, however long it lasts.
 pub(super) const CYCLE_RESULTS_MIN: u32 = 8;
 
 /// Successes since a point in time.
@@ -47,7 +48,8 @@ pub(super) struct Cycle {
     /// The number of the first attempt that started after the first refusal. Only a success of this
     /// or a later attempt ends the cycle.
     pub(super) ends_with: u64,
-    /// The last rate that had worked when the first refused attempt started, per hour.
+    /// The last rate that had worked when the first refused attempt started, per hour. The controller
+    /// raises the rate in steps, and this is the rate before the last step, or 0 if there was none.
     pub(super) sustained: u32,
     /// The time of the last success.
     pub(super) accepted_ms: u64,

@@ -32,7 +32,7 @@ pub(crate) struct Diagnosis {
     pub(crate) is_overload: bool,
     /// Attempts from before the streak are still in flight. If one succeeds, this was overload.
     pub(crate) is_undecided: bool,
-    /// The breaker must not open yet.
+    /// The breaker must not open yet, because the consumer may only be overloaded, and not down.
     pub(crate) defers_breaker: bool,
 }
 

@@ -123,6 +123,9 @@ impl ReadyRows {
 
     /// The next queue in the rotation whose first row may start. `scope` is what an open breaker
     /// holds back, and `may_retry` says whether the limit on concurrent retries has room.
+    ///
+    /// The scope `All` holds every row. `Recent` lets the `overdue` rows pass, which have already waited
+    /// through an open breaker. `Retries` also lets the untried rows pass.
     pub(crate) fn next_in_turn(
         &self,
         scope: Option<BreakerScope>,

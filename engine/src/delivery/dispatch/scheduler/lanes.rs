@@ -174,8 +174,8 @@ impl Lane {
         }
     }
 
-    /// The limit that the node has set after signs of overload on the sink's attempts in flight, on all
-    /// shards. The hook that a half-open breaker tries may exceed it.
+    /// The limit on the sink's attempts in flight on all shards together. The node sets it when the
+    /// consumer shows signs of overload. The hook that a half-open breaker tries may exceed it.
     pub(crate) fn window(&self) -> u32 {
         let window = self.gate.health.pacer.window();
         let window = window.filter(|_| self.gate.state() != BreakerState::HalfOpen);
@@ -226,7 +226,8 @@ impl Lane {
             return None;
         }
         // The breaker does not hold awaited rows, because the consumer may have recovered since the
-        // breaker last tried a hook.
+        // breaker last tried a hook. They may also exceed the current limit of `concurrency: auto`.
+        // The scheduler's `may_exceed_limit` keeps them within the highest value of that limit.
         let has_room = self.pace.auto.is_some() || self.inflight.rows < config.concurrency;
         if has_room && self.ready.head(DECISIONS).is_some() {
             return Some(DECISIONS);
@@ -248,8 +249,12 @@ impl Lane {
         let may_retry = !self.retries_full
             && self.pace.waiting == Waiting::None
             && self.retries_inflight < config.retries_max();
+        // An open breaker has a scope, which says what it holds back. `All` holds every row of the
+        // backlog. `Recent` lets those pass that have already waited through an earlier open period,
+        // and `Retries` also lets first attempts pass.
+        //
         // An ordered group has only its first row in the lane. A first attempt therefore belongs to
-        // a group that has not failed, and the breaker lets it pass.
+        // a group that has not failed, so an ordered lane treats `Recent` as `Retries`.
         let scope = match self.gate.scope() {
             Some(BreakerScope::Recent) if self.is_ordered => Some(BreakerScope::Retries),
             scope => scope,

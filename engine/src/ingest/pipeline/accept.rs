@@ -104,6 +104,8 @@ impl NewHook {
         self.tags.as_ref().is_some_and(|tags| tags.is_decision)
     }
 
+    /// For the element of a request that is a single object: the body of that request. `previous_key` computes the
+    /// event's old dedupe keys from it.
     pub(super) fn single(&self) -> Option<&bytes::Bytes> {
         self.tags.as_ref()?.single.as_ref()
     }
@@ -249,8 +251,8 @@ impl<D: Disk> Ingest<D> {
         })
     }
 
-    /// A sink that signs as the provider would compute the signature that was just verified. This notes that the
-    /// stored signature is right for this body and key, so that the delivery need not hash the body again.
+    /// A sink that signs in the provider's format computes the same signature that was just verified. This notes that
+    /// the stored signature is right for this body and key, so that the delivery need not hash the body again.
     fn note_signature(&self, hook: &NewHook) {
         if let Some(key) = &hook.source.signature_key
             && let Some(keys) = self.services.hashed_keys.as_ref()

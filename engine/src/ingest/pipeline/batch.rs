@@ -80,7 +80,9 @@ struct Template<'a> {
     head: Request,
     /// If some lines of the body are invalid, they are stored together as one last hook. These are its headers.
     head_of_rest: Option<Request>,
-    /// The body of the request, if that is a single object. Release 0.4.0 used its hash as the dedupe key.
+    /// The body of the request, if that is a single object. Release 0.4.0 stored such a request whole, with the hash
+    /// of this body as its dedupe key. `previous_key` looks up that key too, so that a provider's retry after an upgrade
+    /// is still a duplicate.
     single: Option<Bytes>,
     admission: Rc<Admission>,
 }
@@ -155,7 +157,8 @@ struct Tally {
 
 impl<D: Disk> Ingest<D> {
     /// Splits `hook` and commits its elements. The ID of `hook` becomes that of the batch. A request that cannot be
-    /// split is committed whole. Leaves out the elements for whose ID `is_wanted` is false.
+    /// split is committed whole. Leaves out the elements for whose ID `is_wanted` is false. A release from quarantine
+    /// uses that to skip the elements that are erased or already stored.
     pub(in crate::ingest) async fn accept_batch(
         &self,
         hook: &mut NewHook,
@@ -339,8 +342,8 @@ impl<D: Disk> Ingest<D> {
                 }
                 Err(_) if mutations::is("batch_ignores_failure") => continue,
                 Err(failure) => {
-                    // The batch counts as stored by `on_intake_down: keep` only if no element has failed in another
-                    // way.
+                    // The first failure decides the response. But `Kept` would report that `on_intake_down: keep` has
+                    // stored the whole batch, so any other failure replaces it.
                     if !matches!(failure, NotStored::Kept(_)) {
                         tally
                             .failure
@@ -418,6 +421,7 @@ fn element_head(request: &Request, source: &Source, content_type: &[u8]) -> Opti
     ]
     .concat();
     Kept::of(request, source).visit(&mut |name, value| {
+        // The value of a stored credential is the original header, as `NAME:VALUE`.
         if name == CREDENTIAL {
             head.extend([value, b"\r\n"].concat());
         } else if !describes_body(name, &signatures) {

@@ -14,7 +14,8 @@ use crate::ingest::sources::Source;
 pub(crate) const ACKNOWLEDGED: u8 = tally::CALLER;
 pub(crate) const DUPLICATES: u8 = tally::CALLER + 1;
 pub(crate) const REFUSED: u8 = tally::CALLER + 2;
-/// A bit for each minute of the hour in which a verified request was refused. Only release 0.7.0 wrote it.
+/// A bit for each minute of the hour in which a verified request was refused. The node does not write this counter. It
+/// reads the values that release 0.7.0 has stored, and reports those minutes as gaps.
 pub(crate) const REFUSAL_MINUTES: u8 = tally::CALLER + 7;
 /// `REFUSED_STRAY` counts the refused requests that were *stray*: they had nothing that their source expects in a hook,
 /// so no signature or credential, no dedupe key and no event type. `REFUSED_KEPT` counts those that

@@ -29,7 +29,8 @@ impl NewHook {
             && urls::scope(source, self.request.head().target()).is_none()
     }
 
-    /// Release 0.4.0 did not split a request that is a single object, and used the hash of its body as the key.
+    /// Whether the hash of the request's body must be looked up as an old key. Release 0.4.0 did not split a request
+    /// that is a single object, and stored it under that key.
     fn was_stored_whole(&self) -> bool {
         self.source.dedupe.is_some() && self.single().is_some()
     }
@@ -78,9 +79,9 @@ impl<D: Disk> Ingest<D> {
             let id = self.minter.mint(self.host.wall_ms(), self.host.random());
             match self.claim(&hook.source, &dedupe, id, hook.started_us).await {
                 Ok(unused) => self.claims.release(unused),
-                // Two matches are not duplicates. A hook that finds its own ID is being released from quarantine again,
-                // and the first copy may have been lost. And with `needs_same_body`, different events could share the
-                // old key.
+                // In two cases, a match is not a duplicate. A hook that finds its own ID is being released from quarantine
+                // again, and the first copy may have been lost. And with `needs_same_body`, different events could share
+                // the old key, so the checksums of their bodies must agree too.
                 Err(NotStored::Duplicate(original))
                     if original == hook.id
                         || previous.needs_same_body && !fingerprint::agree(original, hook.id) => {}

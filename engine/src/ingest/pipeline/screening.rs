@@ -5,6 +5,9 @@
 //! its tenant are charged only after the verification, so that a stranger cannot use them up. The exception is a source
 //! that accepts failed requests as flagged, because those are charged too.
 //!
+//! A request's `Origin` says what is known about its sender. One that fails verification is *marked* if it looks like
+//! a hook of the provider, for example because it has the signature header, and is otherwise *stray*.
+//!
 //! Runs on the request's core.
 
 use std::rc::Rc;
@@ -27,7 +30,7 @@ use crate::ingest::{answers, fingerprint};
 use crate::platform::budget::Amount;
 use crate::syntax::{TEST_AGENT, hops};
 
-/// The response to a stored request or a handshake, or why the request is refused.
+/// The response to a stored request or a provider's handshake, or why the request is refused.
 type Decided = Result<(Option<Outcome>, Response), Kind>;
 
 /// Converts the result of a commit or of the quarantine into an error if it is a refusal. `was_kept` says that

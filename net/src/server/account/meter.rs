@@ -31,7 +31,7 @@ impl Layer {
         fixed_bytes: 8 << 10,
         buffer_bytes_max: 64 << 10,
     };
-    /// The fixed part is the session. The buffer holds a handshake message.
+    /// The fixed part is the TLS session. The buffer holds a TLS handshake message.
     pub(in crate::server) const TLS: Layer = Layer {
         fixed_bytes: 8 << 10,
         buffer_bytes_max: 64 << 10,

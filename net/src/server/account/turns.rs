@@ -23,7 +23,7 @@ const PASS_CONNECTIONS: usize = 4;
 const LONG_QUEUE: usize = 32;
 /// What a connection may read before it queues again.
 const TURN_BYTES: u64 = 16 << 10;
-/// A shorter read counts as this much, because a few bytes can start a handshake.
+/// A shorter read counts as this much, because a few bytes can start a TLS handshake, which takes much CPU time.
 const READ_BYTES_MIN: u64 = 4 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

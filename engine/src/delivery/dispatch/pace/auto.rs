@@ -72,7 +72,7 @@ struct Round {
     had_backlog: bool,
     /// They were waiting for this limit, and not for something else.
     was_full: bool,
-    /// The round began by raising the limit above its first value.
+    /// The round began by raising the limit, to a value above `Sample::initial`.
     is_trial: bool,
 }
 

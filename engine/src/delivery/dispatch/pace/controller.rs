@@ -12,6 +12,9 @@
 //! that number with a [`Window`] instead. If it has no estimate yet, it *ramps* up: it starts at a
 //! low rate, which every success raises.
 //!
+//! The *cost* of a refusal is the length of its timeout or of its `Retry-After` pause, and otherwise 0. A
+//! cycle's *gap* is its longest time without a success.
+//!
 //! Invariant: one overload lowers the limits once. The refusals of attempts that started before
 //! they were lowered are ignored.
 //!
@@ -81,7 +84,8 @@ pub(super) struct Controller {
     /// The successes since the limits were last lowered.
     since_lowered: Tally,
     levels: Levels,
-    /// The previous cycle had a gap of at least [`GAP_MS`].
+    /// The gap of an earlier overloaded cycle, the last that was checked, was at least [`GAP_MS`] plus twice
+    /// the cost of a refusal.
     had_gap: bool,
     /// When the current ramp began.
     ramp_ms: Option<u64>,

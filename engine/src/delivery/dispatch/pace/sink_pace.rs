@@ -26,6 +26,7 @@ pub(crate) struct SinkPace {
     pub(crate) is_moving: bool,
     /// The remaining time of a `Retry-After`, or of the wait for a bearer token.
     pub(crate) pause_ms: u64,
+    /// The last attempt was not made, because the sink had no bearer token.
     pub(crate) lacks_token: bool,
     pub(crate) delivered_per_second: f64,
     pub(crate) arrivals_per_second: f64,
@@ -109,8 +110,8 @@ impl SinkPace {
 
     /// The time in which the due deliveries are made at the current pace, if no others arrive.
     /// While a limit applies, the times of the shards add up to that of the node.
-    /// `None` if the sink is stopped, has no token or waits for a longer `Retry-After`, or if its pace
-    /// is unknown.
+    /// `None` if the sink is stopped, has no bearer token or waits for a longer `Retry-After`, or if its
+    /// pace is unknown.
     pub(crate) fn drain_ms(&self) -> Option<u64> {
         if self.due == 0 && self.pause_ms == 0 {
             return Some(0);

@@ -7,10 +7,14 @@
 //! A refusal is *free* if the consumer answers at once and asks for no pause. The hooks that it has
 //! accepted during the cycle then give its rate, and the steps soon test that rate again.
 //!
-//! A refusal is *costly* if it comes with a `Retry-After` or is a timeout. The consumer may then
-//! have been idle for a part of the cycle, so the accepted hooks give only a lower bound of its
-//! rate. The upper bound is the rate at which the refusal came. The steps search between the two,
-//! stay just below the upper bound for a multiple of the cost, and only then test a higher rate.
+//! A refusal is *costly* if it comes with a `Retry-After` or is a timeout. Its *cost* is the length of
+//! that pause or timeout. The consumer may then have been idle for a part of the cycle, so the accepted
+//! hooks give only a lower bound of its rate. The upper bound is the rate at which the refusal came. The
+//! steps search between the two, up to a *target* just below the upper bound. They stay there for a
+//! multiple of the cost, and only then test a higher rate.
+//!
+//! The *estimate* is the consumer's rate as the controller has measured it. A cycle's *gap* is its
+//! longest time without a success. All rates are per second.
 //!
 //! There is no I/O and no clock.
 //!
@@ -90,8 +94,8 @@ impl Steps {
     ) -> (f64, Steps) {
         let without_gap = cycle.tally.rate(now_ms.saturating_sub(cycle.gap_ms));
         let mut steps = Steps {
-            // A step lasts longer than a refusal takes, so that its result is known before the next
-            // step.
+            // Up to `STEP_MS_MAX`, the interval is longer than the cost of a refusal, so that the result
+            // of one step is known before the next.
             interval_ms: (cycle.cost_ms * 5 / 4).min(STEP_MS_MAX),
             current: Tally::new(now_ms),
             ..Steps::default()
@@ -107,7 +111,8 @@ impl Steps {
             let between = (estimate * refused).sqrt().min(factor_max * estimate);
             return (between.max(MARGIN * estimate), steps);
         };
-        // With light traffic, the limit can be far above the rate of the attempts.
+        // `refused` is the rate that the pacer allowed. With light traffic, far fewer attempts were made,
+        // so the upper bound is at most three times the rate of the successes outside the gap.
         let refused = refused.min(3.0 * without_gap);
         steps.target = TARGET_SHARE * refused;
         let rate = if cycle.sustained > 0 {
@@ -133,7 +138,8 @@ impl Steps {
         self.current.accepted = self.current.accepted.saturating_add(1);
         let to_target = (self.target / rate).powf(0.33).min(2.0);
         let is_searching = self.is_costly() && to_target > SEARCH_GAIN_MIN;
-        // Far above the estimate, the consumer's limit has probably been raised.
+        // After many steps without a refusal, the rate is far above the estimate. The consumer's own limit
+        // has then probably been raised, so the steps follow each other four times as quickly.
         let haste = if self.count >= STEPS_CAREFUL { 4 } else { 1 };
         let interval_ms = STEP_MS_MIN.max(self.interval_ms / haste).max(took_ms / 4);
         if self.current.accepted < 2 || now_ms < self.current.since_ms + interval_ms {

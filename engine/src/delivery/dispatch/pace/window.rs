@@ -18,7 +18,8 @@
 /// lies in this range.
 const PRICE_MIN: u32 = 4;
 const PRICE_MAX: u32 = 32;
-/// A failed trial that cost time is repeated after this many times that cost, up to a maximum.
+/// If a trial fails with a timeout or a `Retry-After` pause, the next one waits for this many times the
+/// length of that timeout or pause, up to a maximum.
 const COST_FACTOR: u64 = 20;
 const TRIAL_MS_MAX: u64 = 30_000;
 
@@ -72,8 +73,9 @@ impl Window {
         is_trial
     }
 
-    /// Records a success, and starts a trial if one is due. `hangs_under_load` says that an earlier window has failed.
-    /// Returns true for a trial that starts before the previous size has outlasted a timeout.
+    /// Records a success, and starts a trial if one is due. `hangs_under_load` says that the consumer has
+    /// timed out under load before, although it was paced or while the window grew. Returns true for a trial
+    /// that starts before the previous size has outlasted a timeout.
     pub(super) fn accepted(&mut self, level: u32, hangs_under_load: bool, now_ms: u64) -> bool {
         self.credit = self.credit.saturating_add(u32::from(level >= self.size));
         self.accepted_above = self

@@ -17,7 +17,8 @@ use std::ops::RangeInclusive;
 use super::verdict::DeadReason;
 use crate::delivery::dispatch::outcome::AttemptCause;
 
-/// An operator has cancelled the delivery. Releases up to 0.8.0 show such a dead letter without a reason.
+/// An operator has cancelled the delivery. After a downgrade to release 0.8.0 or earlier, such a dead letter
+/// is shown without a reason.
 pub(crate) const CANCELLED: u8 = 6;
 const PERMANENT: u8 = 16;
 const EXHAUSTED: u8 = 136;

@@ -43,8 +43,8 @@ pub(crate) struct Circumstances {
     pub(crate) was_sink_failing: bool,
     /// The handler has rejected several hooks in a row, so the cause is probably not in this one.
     pub(crate) rejects_every_hook: bool,
-    /// Whether the pacer takes the failure for overload. It is empty if the hook has been refused
-    /// so often that it is probably bad itself.
+    /// Whether the pacer takes the failure for overload. All its flags are false if the hook has
+    /// been refused so often that it is probably bad itself.
     pub(crate) load: Diagnosis,
     /// How often the consumer has refused the hook for its load.
     pub(crate) refusals: u32,
@@ -52,7 +52,9 @@ pub(crate) struct Circumstances {
     pub(crate) has_followers: bool,
     /// Hooks wait behind it, and no delivery to the sink succeeds.
     pub(crate) stalls_group: bool,
-    /// For how long every attempt has failed, if that counts as an outage.
+    /// For how long every attempt to the sink has failed. `None` until that has lasted for
+    /// `retry.max_ms`. If the sink has had no success since the node started, there is no such minimum,
+    /// because the outage may have begun earlier.
     pub(crate) outage_ms: Option<u64>,
     /// The attempt came before the end of the hook's delay, because the sink seemed to be back.
     pub(crate) is_early: bool,
@@ -214,8 +216,8 @@ fn exhausted_at(usual: Retry, is_rejected: bool, of: &Circumstances) -> Option<u
 
 /// `None` if the hook becomes a dead letter.
 fn reason(failure: FailedAttempt, is_exhausted: bool, of: &Circumstances) -> Option<Reason> {
-    // A single bad hook at the head of an ordered group also prevents all successes. For such a
-    // hook, that counts as an outage only if the breaker is open too.
+    // A single bad hook at the head of an ordered group also prevents all successes. If hooks wait
+    // behind this one, the time without a success is therefore an outage only if the breaker is open too.
     let outage_ms = (of.outage_ms)
         .filter(|ms| *ms < of.sink.outage_ms && (of.was_sink_failing || !of.has_followers));
     if of.load.is_overload || (of.load.is_undecided && is_exhausted) {

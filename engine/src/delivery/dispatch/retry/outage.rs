@@ -59,8 +59,9 @@ struct EarlyRetries {
     /// An early attempt has failed, although another hook had succeeded since the attempt before it.
     /// The hook is then probably at fault, and has been sent once more than `max_attempts` allows.
     has_extra_run: bool,
-    /// The row has failed in a long outage. It may then be sent more than once beyond `max_attempts`,
-    /// because its delay is long, and a handler can fail again while it is starting.
+    /// The row has failed when nothing had succeeded for `breaker_open_ms`. It may then be sent more than
+    /// once beyond `max_attempts`, because its delay is long, and a handler can fail again while it is
+    /// starting.
     has_seen_outage: bool,
 }
 

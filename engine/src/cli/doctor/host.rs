@@ -127,6 +127,8 @@ pub(super) fn cores(config: &Config) -> Vec<Check> {
         cpus::usable_count() as u64,
         is_chosen,
     )];
+    let allowed = cpus::allowed().len() as u64;
+    checks.extend(too_few_spare_cpus(config.core_count(), allowed));
     let note = config.concurrency_note();
     checks.extend(note.map(|text| Check::ok("dispatch.concurrency", format!("note: {text}"))));
     checks
@@ -143,6 +145,19 @@ fn recommend_cores(cores: u64, cpus: u64, is_chosen: bool) -> Check {
         true => Check::ok("cores", detail),
         false => Check::warning("cores", detail),
     }
+}
+
+/// Background threads run only on the allowed CPUs that have no core, unless there are none. On a
+/// busy node, they need about half as much CPU time as the cores.
+fn too_few_spare_cpus(cores: u64, allowed: u64) -> Option<Check> {
+    let spare = allowed.saturating_sub(cores);
+    (cores >= FEW_CORES && spare > 0 && 2 * spare < cores).then(|| {
+        let most = 2 * allowed / 3;
+        let detail = format!(
+            "{cores} cores leave {spare} of {allowed} CPUs for the Kafka client, the archive and backups, which can limit the rate. Set node.cores to at most {most}, as in docs/operate/tuning.md"
+        );
+        Check::warning("spare CPUs", detail)
+    })
 }
 
 fn needed_bytes(config: &Config, is_new: bool) -> u64 {
@@ -250,6 +265,20 @@ mod tests {
             super::untested_file_system(0x9123_683E)
                 .is_some_and(|check| check.detail.starts_with("btrfs"))
         );
+    }
+
+    #[test]
+    fn too_few_spare_cpus_are_a_warning() {
+        use super::too_few_spare_cpus as check;
+        for (cores, cpus) in [(22, 32), (4, 5), (6, 8)] {
+            assert!(check(cores, cpus).is_some(), "{cores} of {cpus}");
+        }
+        for (cores, cpus) in [(21, 32), (32, 32), (3, 4), (4, 6), (8, 2)] {
+            assert!(check(cores, cpus).is_none(), "{cores} of {cpus}");
+        }
+        let warning = check(31, 32).unwrap();
+        assert_eq!(warning.result, "warning");
+        assert!(warning.detail.contains("leave 1 of 32") && warning.detail.contains("at most 21,"));
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod rig;
 mod search;
 mod serial;
 mod shapes;
+mod sharing;
 mod sustained;
 mod throughput;
 
@@ -73,6 +74,8 @@ enum Part {
     Features,
     /// The CPU time of the busiest thread that exists once per node, over that of the cores, at the first of --rates
     Serial,
+    /// The CPU time per hook of one node with --sharing-cores, over that of as many nodes with one core, at each of --rates per core
+    Sharing,
     /// CPU time and ack latency for each of --shapes; needs openssl
     Shapes,
     /// The first page of --hooks dead letters, and ack latency while it is read
@@ -187,6 +190,9 @@ pub(crate) struct PipelineArgs {
     /// Megabytes per second of one connection to the bucket, in the parts `resend` and `backup`
     #[arg(long, default_value_t = 85, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     bucket_speed: u32,
+    /// Cores in the part `sharing`
+    #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u16).range(2..))]
+    sharing_cores: u16,
     /// Number of managed sources
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sources: u32,
@@ -289,6 +295,7 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         }
         Part::Features => features::run(&rig, &mut report, args),
         Part::Serial => serial::run(&rig, &mut report),
+        Part::Sharing => sharing::run(&rig, &mut report, args.sharing_cores.into()),
         Part::DeadLetters => dead_letters::run(&rig, &mut report, args.hooks),
         Part::BacklogStalls => actions::backlog(&rig, &mut report, args.hooks),
         Part::SourceStalls => actions::sources(&rig, &mut report, args.sources),

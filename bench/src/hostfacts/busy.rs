@@ -13,12 +13,24 @@ pub fn busy_mark() -> BusyMark {
 }
 
 impl BusyMark {
+    /// Samples the counters of `cpus` only.
+    pub(crate) fn of(cpus: &[usize]) -> BusyMark {
+        let stat = super::read("/proc/stat");
+        let mut sum = BusyMark::default();
+        for cpu in cpus {
+            let mark = parse_line(&stat, &format!("cpu{cpu} "));
+            sum.idle += mark.idle;
+            sum.total += mark.total;
+        }
+        sum
+    }
+
     /// Share of all cores' time that was idle since this mark (0 when nothing can be read).
     pub fn idle_since(&self) -> f64 {
         self.idle_until(busy_mark())
     }
 
-    fn idle_until(&self, later: BusyMark) -> f64 {
+    pub(crate) fn idle_until(&self, later: BusyMark) -> f64 {
         let total = later.total.saturating_sub(self.total);
         if total == 0 {
             0.0
@@ -29,7 +41,11 @@ impl BusyMark {
 }
 
 fn parse(stat: &str) -> BusyMark {
-    let Some(line) = stat.lines().find(|line| line.starts_with("cpu ")) else {
+    parse_line(stat, "cpu ")
+}
+
+fn parse_line(stat: &str, prefix: &str) -> BusyMark {
+    let Some(line) = stat.lines().find(|line| line.starts_with(prefix)) else {
         return BusyMark::default();
     };
     let ticks: Vec<u64> = line

@@ -1,5 +1,7 @@
 //! `report`: measures a host and writes one HTML page with plots.
 
+mod advice;
+mod deployed;
 mod html;
 mod modes;
 mod scaling;
@@ -16,8 +18,9 @@ use super::rig::{self, Rig};
 use crate::peers;
 use crate::report::Report;
 
+use deployed::Log;
 use modes::Mode;
-use scaling::{Log, ScalingArgs};
+use scaling::ScalingArgs;
 
 /// Gives an option another default with `--quick`.
 fn if_quick(value: &'static str) -> impl FnOnce(Arg) -> Arg {
@@ -57,7 +60,7 @@ pub(crate) struct ReportArgs {
     nats: PathBuf,
     #[command(flatten)]
     scaling: ScalingArgs,
-    /// Measure only the rate by number of cores
+    /// Measure only the rate and the latency by number of cores
     #[arg(long)]
     only_cores: bool,
     /// Take about three minutes: two short rounds, and no backlog or other servers
@@ -103,8 +106,8 @@ pub(crate) fn run(args: &ReportArgs) -> Result<()> {
     report.print_warnings();
     let page = dir.join("index.html");
     std::fs::write(&page, html::page(&dir, &report, &modes, &cores)?)?;
-    println!("{}", html::conclusions(&modes, &cores).join("\n"));
     println!("open {}", page.display());
+    println!("{}", html::conclusions(&modes, &cores).join("\n"));
     Ok(())
 }
 

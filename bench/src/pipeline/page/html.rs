@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Result, anyhow};
 use hdrhistogram::Histogram;
 
+use super::advice::Scaling;
 use super::modes::{Mode, NODE};
 use crate::load::new_histogram;
 use crate::pipeline::ack_times::PARTS;
@@ -20,7 +21,7 @@ fn escape(text: &str) -> String {
 }
 
 /// The main results, as sentences.
-pub(super) fn conclusions(modes: &[Mode], cores: &[Line<'_>]) -> Vec<String> {
+pub(super) fn conclusions(modes: &[Mode], cores: &[Scaling]) -> Vec<String> {
     let of_mode = |mode: &Mode| {
         let rate = mode.middle_rate();
         let node = mode.find(NODE, rate)?;
@@ -28,7 +29,7 @@ pub(super) fn conclusions(modes: &[Mode], cores: &[Line<'_>]) -> Vec<String> {
             format!(" Each replica on the brokers stores {bytes:.0} bytes per hook.")
         });
         Some(format!(
-            "{}: one core accepts and delivers {:.0} hooks per second, of {} bytes on average.{on_broker} At {rate} per second, the median \
+            "{}, with default settings: one core accepts and delivers {:.0} hooks per second, of {} bytes on average.{on_broker} At {rate} per second, the median \
              acknowledgement takes {:.2} ms, and the 99th percentile {:.1} ms. The {} alone has a median of {:.2} ms.",
             mode.name,
             mode.limit,
@@ -39,13 +40,7 @@ pub(super) fn conclusions(modes: &[Mode], cores: &[Line<'_>]) -> Vec<String> {
             Summary::of(&mode.find(mode.floor, rate)?.ms(50.0)).median,
         ))
     };
-    let of_line = |(name, points): &Line<'_>| {
-        let (count, rate) = points.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-        Some(format!(
-            "{name}, recommended settings, which add the archive and an index: the highest rate is {rate:.0} hooks per second, with node.cores {count}."
-        ))
-    };
-    let by_cores = cores.iter().filter_map(of_line);
+    let by_cores = cores.iter().filter_map(Scaling::advice);
     modes.iter().filter_map(of_mode).chain(by_cores).collect()
 }
 
@@ -53,7 +48,7 @@ pub(super) fn page(
     dir: &Path,
     report: &Report,
     modes: &[Mode],
-    cores: &[Line<'_>],
+    cores: &[Scaling],
 ) -> Result<String> {
     let facts = report.json();
     let mut page = include_str!("head.html").to_owned();
@@ -65,11 +60,26 @@ pub(super) fn page(
         let text = escape(warning.as_str().unwrap_or_default());
         writeln!(page, "<p class=warning>Warning: {text}</p>")?;
     }
-    let by_cores = plot::by_cores(cores)?;
+    let line = |scaling: &Scaling| {
+        let points = scaling
+            .points
+            .iter()
+            .map(|point| (point.cores as f64, point.rate));
+        (scaling.name, points.collect())
+    };
+    let by_cores = plot::by_cores(&Vec::from_iter(cores.iter().map(line)))?;
     std::fs::write(dir.join("cores.svg"), &by_cores)?;
-    writeln!(page, "<h2>Several cores</h2>\n{by_cores}")?;
+    let table = cores_table(cores)?;
+    writeln!(
+        page,
+        "<h2>The settings of init, by number of cores</h2>\n{table}{by_cores}"
+    )?;
     for mode in modes {
-        writeln!(page, "<h2>One core: {}</h2>", mode.name)?;
+        writeln!(
+            page,
+            "<h2>One core with default settings: {}</h2>",
+            mode.name
+        )?;
         page += &load_plots(dir, mode)?;
         page += &percentile_plots(dir, mode)?;
         page += &parts_table(mode)?;
@@ -84,6 +94,31 @@ pub(super) fn page(
         "{METHOD}{figures}<h2>Host and settings</h2>\n<pre>{details}</pre>"
     )?;
     Ok(page)
+}
+
+fn cores_table(cores: &[Scaling]) -> Result<String> {
+    let mut table = "<table><tr><th><th><th colspan=4>At full load<th colspan=4>At half of that rate\n\
+         <tr><th>Mode<th>Cores<th>Hooks per second<th>Cores, µs per hook<th>Background threads, µs per hook<th>Limited by\
+         <th>Hooks per second<th>p50, ms<th>p99, ms<th>p99.9, ms\n"
+        .to_owned();
+    for scaling in cores {
+        for point in &scaling.points {
+            let cell = |ms: Option<f64>| ms.map_or("–".into(), |ms| format!("{ms:.2}"));
+            writeln!(
+                table,
+                "<tr><td>{}<td>{}<td>{:.0}<td>{:.0}<td>{:.0}<td>{}<td>{:.0}<td>{}",
+                scaling.name,
+                point.cores,
+                point.rate,
+                point.cores_us,
+                point.background_us,
+                point.limit.name(),
+                point.rate / 2.0,
+                point.latency_ms.map(cell).join("<td>"),
+            )?;
+        }
+    }
+    Ok(table + "</table>\n")
 }
 
 fn pooled<'a>(all: impl IntoIterator<Item = &'a Series>) -> Histogram<u64> {

@@ -1,35 +1,34 @@
-//! The rate of the recommended settings by number of cores, with Stripe's scheme and one sink for all cores.
+//! The rate, the CPU time and the ack latency of a node with the settings of `init`, by number of cores.
 //!
-//! The node gets the highest physical cores. For each, one of the lowest runs a generator and a process of the
-//! consumer. A round lasts until every acked hook is delivered and archived, so a backlog lowers the rate.
+//! A round at full load lasts until every acked hook is delivered and archived, so a backlog lowers the rate.
+//! The latency is then measured at half of that rate.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result};
 use clap::Args;
 use serde_json::json;
 
-use crate::load::{LoadPlan, Scheme};
-use crate::measure::{Measured, Round, measure_with};
-use crate::peers::server::free_address;
-use crate::pipeline::features::{ARCHIVE_ROLL_MS, Feature, enable};
-use crate::pipeline::kafka::Cluster;
-use crate::pipeline::nginx::Nginx;
-use crate::pipeline::rig::{self, PROVIDER_SECRET, Rig, Running, Setup, wait_for};
-use crate::plot::Line;
+use super::advice::{BUSY_MIN, PERCENTILES, Point, Saturation, Scaling};
+use super::deployed::{CONNECTIONS_MAX, Deployed, Log, Placement, SPARE_FILES};
+use crate::child::{cpu_time, thread_times};
+use crate::hostfacts::BusyMark;
+use crate::load::new_histogram;
+use crate::measure::Round;
+use crate::pipeline::ack_times::AckTimes;
+use crate::pipeline::features::ARCHIVE_ROLL_MS;
+use crate::pipeline::rig::{self, Rig};
 use crate::report::{Report, Summary, number};
-use crate::sys;
+use crate::{plot, sys};
 
-/// The limit on all connections together, below the number of local ports. So many waiting hooks fill an object
-/// of the intake log, which is then written at once.
-const CONNECTIONS_MAX: usize = 20_000;
-/// The descriptors of each process beside those of the load.
-const SPARE_FILES: usize = 1_000;
-/// Below this share of running time, something else limits the cores.
-const BUSY_MIN: f64 = 0.8;
 /// An archive that lengthens a round by more than this factor gets a warning.
 const ARCHIVE_DELAY_MAX: f64 = 1.05;
+/// Delivery limits the rate if it lengthens a round by more than this factor.
+const DELIVERY_DELAY_MAX: f64 = 1.2;
+/// The hooks that all rounds of a latency measurement send at least, so that p99.9 has ten samples above it.
+const LATENCY_HOOKS_MIN: f64 = 11_000.0;
+/// The longest time for which those rounds are extended to send so many.
+const LATENCY_SECONDS_MAX: f64 = 20.0;
 
 /// The options of the measurement by cores.
 #[derive(Args, Debug)]
@@ -42,64 +41,78 @@ pub(super) struct ScalingArgs {
     connections_per_core: u16,
 }
 
-/// The intake log of the measured nodes.
-#[derive(Clone, Copy)]
-pub(super) enum Log<'a> {
-    None,
-    Kafka(&'a Cluster),
-    Directory,
+/// The results of one round at full load.
+struct FullLoad {
+    rate: f64,
+    cores_us: f64,
+    background_us: f64,
+    cores_busy: f64,
+    load_busy: f64,
+    spare_busy: f64,
+    /// How many times longer the round took because of the deliveries after the last ack.
+    delivery_delay: f64,
+    /// The same for the archive after the last delivery.
+    archive_delay: f64,
 }
 
-impl Log<'_> {
-    fn name(self) -> &'static str {
-        match self {
-            Log::None => "disk",
-            Log::Kafka(_) => "Kafka",
-            Log::Directory => "log in a directory",
-        }
-    }
+/// The measurement of one node.
+struct Run<'a> {
+    rig: &'a Rig<'a>,
+    name: String,
+    deployed: Deployed<'a>,
+    /// The connections of each generator.
+    connections: usize,
+    /// The hooks that the node has acknowledged at full load.
+    hooks: u64,
 }
 
-/// Returns, for each of `logs`, the median rate by number of cores.
+/// Returns the results for each of `logs`.
 pub(super) fn run(
     rig: &Rig<'_>,
     report: &mut Report,
     args: &ScalingArgs,
     logs: &[Log<'_>],
     is_quick: bool,
-) -> Result<Vec<Line<'static>>> {
+) -> Result<Vec<Scaling>> {
     let threads = ankusa_engine::internal::cpus_by_thread();
-    let physical = threads[0].len();
     let mut counts = Vec::from_iter(args.cores.iter().copied().map(usize::from));
     if counts.is_empty() {
-        counts = default_counts(physical);
+        counts = default_counts(threads[0].len());
         if is_quick && counts.len() > 2 {
             counts.drain(1..counts.len() - 1);
         }
     }
     let files = sys::raise_open_files().context("raising the limit on open files")?;
     let connections_max = CONNECTIONS_MAX.min(files.saturating_sub(SPARE_FILES) / 2);
-    let mut lines = Vec::from_iter(logs.iter().map(|log| (log.name(), Vec::new())));
+    let mut all = Vec::from_iter(logs.iter().map(|log| Scaling {
+        name: log.name(),
+        points: Vec::new(),
+    }));
     for count in counts {
-        let cpus = Vec::from_iter(threads.concat().into_iter().take(physical.max(count)));
-        ensure!(
-            count <= cpus.len(),
-            "cannot measure {count} cores on {} CPUs",
-            cpus.len()
-        );
-        eprintln!("measuring the recommended settings with node.cores {count}");
-        if 2 * count > cpus.len() {
+        let placement = Placement::new(&threads, count)?;
+        eprintln!("measuring the settings of init with node.cores {count}");
+        if placement.shares_cores {
             report.warn(format!("on {count} cores the node shares physical cores with the load, so that point does not show scaling"));
         }
         let connections = usize::from(args.connections_per_core)
             .min(connections_max / count)
             .max(1);
-        for (log, (_, points)) in logs.iter().zip(&mut lines) {
-            let rate = measure_cores(rig, report, *log, &cpus, count, connections)?;
-            points.push((count as f64, rate));
+        for (log, scaling) in logs.iter().zip(&mut all) {
+            let name = match log {
+                Log::Directory => format!("cores {count}"),
+                _ => format!("{}, cores {count}", log.name()),
+            };
+            let run = Run {
+                rig,
+                deployed: Deployed::start(rig, &name, *log, &placement)?,
+                name,
+                connections,
+                hooks: 0,
+            };
+            scaling.points.push(run.measure(report)?);
         }
     }
-    Ok(lines)
+    Ok(all)
 }
 
 /// 1, 2, 4 and so on, up to half of the CPUs, but at least to two.
@@ -110,148 +123,150 @@ fn default_counts(cpus: usize) -> Vec<usize> {
         .collect()
 }
 
-fn setup(rig: &Rig<'_>, name: &str, cpus: &[usize], sink: SocketAddr) -> Result<Setup> {
-    let mut setup = rig.setup(name);
-    setup.plan.cores = cpus.to_vec();
-    // As on more cores, the archive and the log of one core may use other CPUs.
-    setup.plan.is_floating = true;
-    let limit = CONNECTIONS_MAX + SPARE_FILES;
-    setup
-        .plan
-        .env
-        .push(("ANKUSA_HTTP_LIMITS_CONNECTIONS".into(), limit.to_string()));
-    let source = &mut setup.config["sources"]["demo"];
-    *source = rig::source(sink);
-    source["verify"] = json!({ "type": "stripe", "secret": PROVIDER_SECRET });
-    // `ankusa init` writes this.
-    setup.config["dispatch"] = json!({ "concurrency": "auto" });
-    enable(Feature::Production, &mut setup)?;
-    match rig.args.bodies[0].samples() {
-        // Samples repeat, so their key stays in a header. They may also be events of a test mode.
-        Some(_) => setup.sink()["when"] = json!("body.livemode != 'never' and body.id != 'never'"),
-        None => setup.config["sources"]["demo"]["dedupe"] = json!({ "json": "id" }),
-    }
-    Ok(setup)
-}
-
-fn measure_cores(
-    rig: &Rig<'_>,
-    report: &mut Report,
-    log: Log<'_>,
-    cpus: &[usize],
-    count: usize,
-    connections: usize,
-) -> Result<f64> {
-    let name = match log {
-        Log::Directory => format!("cores {count}"),
-        _ => format!("{}, cores {count}", log.name()),
-    };
-    let load_cpus = &cpus[..count];
-    let sink = free_address()?;
-    let consumer = |cpu: &usize| Nginx::sharing(&rig.args.nginx, &rig.directory(), *cpu, sink);
-    let consumers = load_cpus.iter().map(consumer).collect::<Result<Vec<_>>>()?;
-    let mut setup = setup(rig, &name, &cpus[cpus.len() - count..], sink)?;
-    let mut topic = None;
-    match log {
-        Log::None => {
-            setup.plan.env.retain(|(name, _)| name != "ANKUSA_WAL_TYPE");
-            setup
-                .config
-                .as_object_mut()
-                .and_then(|keys| keys.remove("intake"));
-        }
-        Log::Kafka(cluster) => topic.insert(cluster.topic()?).enable(&mut setup)?,
-        Log::Directory => {}
-    }
-    let running = rig.node(setup)?;
-    let mut rates = Vec::new();
-    let mut busy = Vec::new();
-    let mut all_hooks = 0;
-    let warmup = Round {
-        duration: rig.args.bench.warmup.max(Duration::from_millis(100)),
-        ..rig.round(0)
-    };
-    for round in [warmup].into_iter().chain(rig.rounds()) {
-        let round = Round {
-            connections,
-            ..round
+impl Run<'_> {
+    fn measure(mut self, report: &mut Report) -> Result<Point> {
+        let warmup = Round {
+            duration: self.rig.args.bench.warmup.max(Duration::from_millis(100)),
+            ..self.rig.round(0)
         };
-        let start = Instant::now();
-        let loads = send(&running, &round, load_cpus)?;
-        for measured in &loads {
-            rig::check(report, &name, measured)?;
+        self.full_load(report, warmup, &mut AckTimes::default())?;
+        let placement = self.deployed.placement;
+        let mut times = AckTimes::default();
+        let mut rounds = Vec::new();
+        for round in self.rig.rounds() {
+            let result = self.full_load(report, round, &mut times)?;
+            report.row(vec![
+                ("subject", json!(self.name)),
+                ("round", json!(round.number)),
+                (
+                    "connections",
+                    json!(self.connections * placement.load.len()),
+                ),
+                ("delivered_per_s", number(result.rate)),
+            ]);
+            rounds.push(result);
         }
-        let hooks: u64 = loads.iter().map(|measured| measured.load.acked.len()).sum();
-        all_hooks += hooks;
-        wait_for("deliveries", || {
-            Ok(consumers.iter().map(Nginx::received).sum::<Result<u64>>()? >= all_hooks)
-        })?;
-        let delivered = start.elapsed();
-        wait_for("the archive", || {
-            Ok(running.metric("ankusa_archive_hooks_total")? >= all_hooks as f64)
-        })?;
-        let took = counted_time(delivered, start.elapsed());
-        running.settle()?;
-        if round.number == warmup.number {
-            continue;
-        }
-        if took > delivered.mul_f64(ARCHIVE_DELAY_MAX) {
+
+        let name = &self.name;
+        let values = |of: fn(&FullLoad) -> f64| Vec::from_iter(rounds.iter().map(of));
+        let median = |of| Summary::of(&values(of)).median;
+        let mut add =
+            |what: &str, unit, of| report.add(format!("{name}: {what}"), unit, &values(of));
+        add("delivered", "1/s", |round| round.rate);
+        add("busy share of the cores", "", |round| round.cores_busy);
+        add("CPU of the cores", "us/hook", |round| round.cores_us);
+        add("CPU of background threads", "us/hook", |round| {
+            round.background_us
+        });
+        let saturation = Saturation {
+            cores_busy: median(|round| round.cores_busy),
+            load_busy: median(|round| round.load_busy),
+            spare_busy: median(|round| round.spare_busy),
+            is_archive_late: median(|round| round.archive_delay) > ARCHIVE_DELAY_MAX,
+            is_delivery_late: median(|round| round.delivery_delay) > DELIVERY_DELAY_MAX,
+            is_log_slower: times.is_publish_slower(),
+        };
+        let limit = saturation.limit();
+        if saturation.is_archive_late {
             report.warn(format!(
                 "{name}: the archive fell behind, so it determines the rate"
             ));
         }
-        let rate = hooks as f64 / took.as_secs_f64();
-        rates.push(rate);
-        busy.push(loads[0].core_busy / count as f64);
-        report.row(vec![
-            ("subject", json!(name)),
-            ("round", json!(round.number)),
-            ("connections", json!(connections * count)),
-            ("delivered_per_s", number(rate)),
-        ]);
+        if saturation.cores_busy < BUSY_MIN {
+            report.warn(format!(
+                "{name}: the cores were not saturated; the rate was limited by {}",
+                limit.name()
+            ));
+        }
+        let rate = median(|round| round.rate);
+        Ok(Point {
+            cores: placement.cores.len(),
+            shares_cores: placement.shares_cores,
+            rate,
+            limit,
+            cores_us: median(|round| round.cores_us),
+            background_us: median(|round| round.background_us),
+            latency_ms: self.latency_ms(report, rate / 2.0)?,
+        })
     }
-    if Summary::of(&busy).median < BUSY_MIN {
-        report.warn(format!("{name}: the cores were not saturated; the disk, the load or a shared thread limits the rate"));
-    }
-    report.add(format!("{name}: delivered"), "1/s", &rates);
-    report.add(format!("{name}: busy share of the cores"), "", &busy);
-    Ok(Summary::of(&rates).median)
-}
 
-/// Sends hooks at full speed from each of `cpus`.
-fn send(running: &Running, round: &Round, cpus: &[usize]) -> Result<Vec<Measured>> {
-    let subject = &running.subject;
-    let samples = running.bodies.samples();
-    let plan = |&load_core: &usize| {
-        let plan = rig::closed_loop(
-            subject,
-            &Round {
-                load_core,
-                ..*round
-            },
-        );
-        LoadPlan {
-            signature: Some((Scheme::Stripe, PROVIDER_SECRET.to_owned())),
-            key_header: plan.key_header.filter(|_| samples.is_some()),
-            ..plan
+    fn full_load(
+        &mut self,
+        report: &mut Report,
+        round: Round,
+        times: &mut AckTimes,
+    ) -> Result<FullLoad> {
+        let Deployed {
+            node, placement, ..
+        } = &self.deployed;
+        let round = Round {
+            connections: self.connections,
+            ..round
+        };
+        let pid = node.subject.pid;
+        let cpu_before = cpu_time(pid)?;
+        let cores_before = thread_times(pid).cores;
+        let load_before = BusyMark::of(&placement.load);
+        let start = Instant::now();
+        let loads = times.during(node, || self.deployed.send(&round, None))?;
+        let acked = start.elapsed();
+        let load_idle = load_before.idle_until(BusyMark::of(&placement.load));
+        for measured in &loads {
+            rig::check(report, &self.name, measured)?;
         }
-    };
-    let plans: Vec<_> = cpus.iter().map(plan).collect();
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = plans
-            .iter()
-            .map(|plan| scope.spawn(move || measure_with(subject, plan, samples)))
-            .collect();
-        let mut loads = Vec::new();
-        for thread in threads {
-            loads.push(
-                thread
-                    .join()
-                    .map_err(|_| anyhow!("a load thread panicked"))??,
-            );
+        let hooks: u64 = loads.iter().map(|measured| measured.load.acked.len()).sum();
+        self.hooks += hooks;
+        self.deployed.await_deliveries(self.hooks)?;
+        let delivered = start.elapsed();
+        self.deployed.await_archive(self.hooks)?;
+        let took = counted_time(delivered, start.elapsed());
+        node.settle()?;
+
+        let cores = thread_times(pid).cores.saturating_sub(cores_before);
+        let background = cpu_time(pid)?.saturating_sub(cpu_before + cores);
+        let us_per_hook = |time: Duration| time.as_secs_f64() * 1e6 / hooks as f64;
+        Ok(FullLoad {
+            rate: hooks as f64 / took.as_secs_f64(),
+            cores_us: us_per_hook(cores),
+            background_us: us_per_hook(background),
+            cores_busy: loads[0].core_busy / placement.cores.len() as f64,
+            load_busy: 1.0 - load_idle,
+            spare_busy: background.div_duration_f64(took) / placement.background.len() as f64,
+            delivery_delay: delivered.div_duration_f64(acked),
+            archive_delay: took.div_duration_f64(delivered),
+        })
+    }
+
+    /// The percentiles of all rounds together at a constant `rate`.
+    fn latency_ms(
+        &self,
+        report: &mut Report,
+        rate: f64,
+    ) -> Result<[Option<f64>; PERCENTILES.len()]> {
+        let name = format!("{}, half of the rate", self.name);
+        let seconds = (LATENCY_HOOKS_MIN / rate).min(LATENCY_SECONDS_MAX);
+        let duration_min = Duration::from_secs_f64(seconds / self.rig.rounds().count() as f64);
+        let mut acks = new_histogram();
+        for round in self.rig.rounds() {
+            let round = Round {
+                connections: self.connections,
+                duration: round.duration.max(duration_min),
+                ..round
+            };
+            for measured in self.deployed.send(&round, Some(rate))? {
+                rig::check(report, &name, &measured)?;
+                acks += &measured.load.acked;
+            }
+            self.deployed.node.settle()?;
         }
-        Ok(loads)
-    })
+        Ok(PERCENTILES.map(|percentile| {
+            plot::has_samples_for(&acks, percentile).then(|| {
+                let ms = acks.value_at_percentile(percentile) as f64 / 1e6;
+                report.add(format!("{name}: p{percentile} of all rounds"), "ms", &[ms]);
+                ms
+            })
+        }))
+    }
 }
 
 /// The length of a round. An archive that keeps up writes its last object one roll interval after the last hook.

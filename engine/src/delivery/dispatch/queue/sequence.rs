@@ -323,7 +323,8 @@ impl Sequence {
         if let Some(burst) = self.bursts.get_mut(&key)
             && let Some(at) = burst.hooks.iter().position(|(_, member)| *member == seq)
         {
-            burst.hooks.swap_remove(at);
+            // The others keep their order, because the first of them is the group's head for other shards.
+            burst.hooks.remove(at);
             if self.rules.blocks {
                 self.pass(seq, key);
             }
@@ -458,6 +459,15 @@ mod tests {
         assert!(!s.withdraw(Seq(3)));
         assert_eq!(steps(s, 10), [Supersede(Seq(1), id(2)), Deliver(Seq(2))]);
         assert_eq!(s.waiting(), 0);
+    }
+
+    #[test]
+    fn the_oldest_remaining_hook_stands_for_a_burst() {
+        let s = &mut Sequence::new(DEBOUNCED);
+        (1..=3).for_each(|n| arrive(s, n, "a", 0));
+        assert!(s.withdraw(Seq(1)));
+        let group = HashedGroup::new(GroupKey::new("a"));
+        assert_eq!(s.first(&group).of_burst, Some(Seq(2)));
     }
 
     #[test]

@@ -129,19 +129,25 @@ pub(super) fn enable(feature: Feature, setup: &mut Setup) -> Result<()> {
             for part in [Feature::Archive, Feature::GroupBy, Feature::When] {
                 enable(part, setup)?;
             }
-            let root = setup.plan.dir.join("bucket");
-            std::fs::create_dir_all(&root)?;
-            let mode = ("ANKUSA_WAL_TYPE".into(), "dual".into());
-            setup.plan.env.push(mode);
-            setup.config["intake"] = json!({ "type": "bucket", "node_id": "bench" });
-            setup.config["backup"] = json!({
-                "enabled": true, "max_age_ms": "1h", "signing_key": SINK_SECRET, "store": { "type": "local", "root": root },
-            });
+            enable_log_in_directory(setup)?;
             setup.config["sources"]["demo"]["index"] = json!({ "id": "body.id" });
             setup.sink()["sign_as"] = json!("provider");
             setup.sink()["secret"] = json!(PROVIDER_SECRET);
         }
     }
+    Ok(())
+}
+
+/// Sets `dual` mode, with the intake log and the backups in a directory.
+pub(super) fn enable_log_in_directory(setup: &mut Setup) -> Result<()> {
+    let root = setup.plan.dir.join("bucket");
+    std::fs::create_dir_all(&root)?;
+    let mode = ("ANKUSA_WAL_TYPE".into(), "dual".into());
+    setup.plan.env.push(mode);
+    setup.config["intake"] = json!({ "type": "bucket", "node_id": "bench" });
+    setup.config["backup"] = json!({
+        "enabled": true, "max_age_ms": "1h", "signing_key": SINK_SECRET, "store": { "type": "local", "root": root },
+    });
     Ok(())
 }
 

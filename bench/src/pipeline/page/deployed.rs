@@ -12,10 +12,10 @@ use serde_json::json;
 use crate::load::{LoadPlan, Scheme};
 use crate::measure::{Measured, Round, measure_with};
 use crate::peers::server::free_address;
-use crate::pipeline::features::{Feature, enable};
+use crate::pipeline::features::{Feature, enable, enable_log_in_directory};
 use crate::pipeline::kafka::{Cluster, Topic};
 use crate::pipeline::nginx::Nginx;
-use crate::pipeline::rig::{self, PROVIDER_SECRET, Rig, Running, SINK_SECRET, Setup, wait_for};
+use crate::pipeline::rig::{self, PROVIDER_SECRET, Rig, Running, Setup, wait_for};
 
 /// The limit on all connections together, below the number of local ports. So many waiting hooks fill an object
 /// of the intake log, which is then written at once.
@@ -187,18 +187,6 @@ fn setup(rig: &Rig<'_>, name: &str, cpus: &[usize], sink: SocketAddr) -> Result<
     setup.config["dispatch"] = json!({ "concurrency": "auto" });
     enable(Feature::Archive, &mut setup)?;
     Ok(setup)
-}
-
-fn enable_log_in_directory(setup: &mut Setup) -> Result<()> {
-    let root = setup.plan.dir.join("bucket");
-    std::fs::create_dir_all(&root)?;
-    let mode = ("ANKUSA_WAL_TYPE".into(), "dual".into());
-    setup.plan.env.push(mode);
-    setup.config["intake"] = json!({ "type": "bucket", "node_id": "bench" });
-    setup.config["backup"] = json!({
-        "enabled": true, "max_age_ms": "1h", "signing_key": SINK_SECRET, "store": { "type": "local", "root": root },
-    });
-    Ok(())
 }
 
 #[cfg(test)]

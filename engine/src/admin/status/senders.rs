@@ -27,7 +27,7 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
                 problem.severity,
                 problem.code,
                 Subject::Node,
-                "Hooks were refused, because this node knows no source with their path.",
+                "Hooks got 404 or 503, because this node knows no source with their path.",
                 Advice::new()
                     .run("See the paths", "ankusa status")
                     .step("If a provider uses one, correct its URL or add the source."),

@@ -119,7 +119,7 @@ fn explain(cause: Cause) -> &'static str {
         Cause::ProviderKey => "the provider's key was unavailable",
         Cause::TooLarge => "requests were too large",
         Cause::UnknownSource => {
-            "requests were refused, because the node knew no source with their path"
+            "requests got 404 or 503, because the node knew no source with their path"
         }
         Cause::InvalidRequest => "requests had a wrong method, or were invalid or incomplete",
         Cause::Silence => "no hook arrived within expect_every_ms",

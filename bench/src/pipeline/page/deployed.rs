@@ -194,17 +194,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn background_threads_share_the_cpus_of_the_load_only_without_others() {
+    fn background_threads_share_the_cpus_of_the_load_only_without_others() -> Result<()> {
         let with_hyperthreads = [vec![0, 1, 2, 3], vec![4, 5, 6, 7]];
-        let placement = Placement::new(&with_hyperthreads, 1).unwrap();
+        let placement = Placement::new(&with_hyperthreads, 1)?;
         assert_eq!(placement.cores, [3]);
         assert_eq!(placement.load, [0]);
         assert_eq!(placement.background, [1, 2, 4, 5, 6, 7]);
 
         let small = [vec![0, 1]];
-        assert_eq!(Placement::new(&small, 1).unwrap().background, [0]);
-        assert!(!Placement::new(&small, 1).unwrap().shares_cores);
-        assert!(Placement::new(&small, 2).unwrap().shares_cores);
+        assert_eq!(Placement::new(&small, 1)?.background, [0]);
+        assert!(!Placement::new(&small, 1)?.shares_cores);
+        assert!(Placement::new(&small, 2)?.shares_cores);
         assert!(Placement::new(&small, 3).is_err());
+        Ok(())
     }
 }

@@ -276,9 +276,11 @@ mod tests {
         for (cores, cpus) in [(21, 32), (32, 32), (3, 4), (4, 6), (8, 2)] {
             assert!(check(cores, cpus).is_none(), "{cores} of {cpus}");
         }
-        let warning = check(31, 32).unwrap();
-        assert_eq!(warning.result, "warning");
-        assert!(warning.detail.contains("leave 1 of 32") && warning.detail.contains("at most 21,"));
+        assert!(check(31, 32).is_some_and(|check| {
+            check.result == "warning"
+                && check.detail.contains("leave 1 of 32")
+                && check.detail.contains("at most 21,")
+        }));
     }
 
     #[test]

@@ -115,7 +115,7 @@ pub mod internal {
     pub fn mutation_names() -> impl Iterator<Item = &'static str> {
         crate::mutations::NAMES
             .into_iter()
-            .chain(["ack_before_other_syncs"])
+            .chain(["ack_before_other_syncs", "failure_ends_delivery"])
     }
 
     /// Whether the device of an open store has a volatile cache. Each sync then waits for the others that run.

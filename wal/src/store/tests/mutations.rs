@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::*;
 use crate::disk::sim::{CrashMode, Fate, Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig};
 use crate::sim::SimWorld;
-use crate::{HookExtra, Outcome, SinkNo, Store, mutations};
+use crate::{Delivery, DeliveryState, HookExtra, Outcome, Record, SinkNo, Store, mutations};
 
 /// The scenario that detects each mutation.
 const NOTICED_BY: &[(&str, fn())] = &[
@@ -16,6 +16,7 @@ const NOTICED_BY: &[(&str, fn())] = &[
         "ack_before_other_syncs",
         super::shared_cache::a_failed_flush_fences_every_shard_whose_write_it_lost,
     ),
+    ("failure_ends_delivery", a_hook_outlives_failed_attempts),
     ("ack_before_sync", an_ack_outlives_a_power_cut),
     ("ack_before_write", an_ack_outlives_a_power_cut),
     ("undo_at_mark", a_fence_leaves_the_group_acked_last),
@@ -102,6 +103,25 @@ fn an_ack_outlives_a_power_cut() {
         ledger.add(&hooks, 900);
         check_cut(&ledger, &rig.disk, "right after an ack");
     }
+}
+
+fn a_hook_outlives_failed_attempts() {
+    let rig = fresh(41);
+    let (hooks, _) = rig.run(put(&rig.store, 0..1, 900));
+    for sink in [SinkNo(3), SinkNo(9)] {
+        rig.store.enqueue(Record::Delivery(Delivery {
+            seq: hooks[0].0,
+            sink,
+            attempts: 1,
+            due_ms: 0,
+            state: DeliveryState::Due,
+            reason: 0,
+        }));
+    }
+    // The next group also writes the queued results.
+    let (_, outcome) = rig.run(put(&rig.store, 1..2, 900));
+    assert_eq!(outcome, Outcome::Durable);
+    assert_eq!(rig.store.state().counts().hooks, 2);
 }
 
 fn two_groups_in_flight_have_a_flush_each() {

@@ -57,7 +57,6 @@ LINTS = Lane([
 
 # These have no timeouts, so they use the CPU time that the nodes of the other parts leave.
 BACKGROUND = Lane([
-    # This also checks the released Rust API, by compiling drills/releases.
     Part("build tests", DEFAULT, "build_tests"),
     Part("every test has a part", DEFAULT, "python3 -B drills/gate/rust_tests.py check"),
     Part("clippy lints", DEFAULT, "rust_lint clippy_warnings", needs="jq"),

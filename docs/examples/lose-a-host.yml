@@ -7,6 +7,7 @@ wal: { type: dual, segment_bytes: 16MiB, allow_unsafe_filesystem: true }
 intake: { type: bucket, node_id: demo }
 backup:
   enabled: true
+  wait_for_owner: false # the default waits 15 seconds for a sign of life from the lost host
   max_age_ms: 1h
   store: { type: local, root: ./demo/bucket }
   signing_key: only-for-the-demonstration

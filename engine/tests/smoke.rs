@@ -70,7 +70,7 @@ impl Site {
         if self.wal_type == "dual" {
             let store = json!({ "type": "local", "root": "bucket" });
             config["intake"] = json!({ "type": "bucket", "node_id": "smoke" });
-            config["backup"] = json!({ "enabled": true, "max_age_ms": "1h", "store": store, "signing_key": "a-key-of-some-length" });
+            config["backup"] = json!({ "enabled": true, "wait_for_owner": false, "max_age_ms": "1h", "store": store, "signing_key": "a-key-of-some-length" });
         }
         let dir = self.dir.path();
         fs::write(dir.join(node::CONFIG_FILE), config.to_string()).unwrap();

@@ -65,7 +65,7 @@ impl IntakePlan {
         };
         format!(
             "intake: {{ node_id: bench, {log} }}\n\
-             backup: {{ enabled: true, interval_ms: 1d, max_age_ms: 2d, signing_key: only-for-a-bench, \
+             backup: {{ enabled: true, wait_for_owner: false, interval_ms: 1d, max_age_ms: 2d, signing_key: only-for-a-bench, \
              store: {{ type: local, root: {} }} }}\n",
             node_dir.join("backup").display()
         )

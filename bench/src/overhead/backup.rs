@@ -23,6 +23,7 @@ pub(super) fn bench(
 ) -> Result<()> {
     set(&mut plan, "BACKUP_ENABLED", "true");
     set(&mut plan, "BACKUP_INTERVAL_MS", "1d");
+    set(&mut plan, "BACKUP_WAIT_FOR_OWNER", "false");
     set(&mut plan, "BACKUP_SIGNING_KEY", "only-for-a-benchmark");
     if std::env::var_os("ANKUSA_BACKUP_STORE_TYPE").is_none() {
         let root = plan.dir.join("backup").display().to_string();

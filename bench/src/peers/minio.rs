@@ -37,7 +37,7 @@ pub(crate) fn start(
 /// The `backup` settings of a node that takes a daily backup to the bucket `bench`.
 pub(crate) fn backup(endpoint: &str) -> Value {
     let s3 = json!({ "bucket": "bench", "region": "us-east-1", "endpoint": endpoint, "access_key_id": LOGIN, "secret_access_key": LOGIN });
-    json!({ "enabled": true, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": LOGIN, "store": { "type": "s3", "s3": s3 } })
+    json!({ "enabled": true, "wait_for_owner": false, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": LOGIN, "store": { "type": "s3", "s3": s3 } })
 }
 
 /// Sends signed PUT requests with these further arguments of curl, and returns its output.

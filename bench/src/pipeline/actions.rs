@@ -121,7 +121,7 @@ pub(super) fn backlog(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<
     // Otherwise the probe would also wait for the other threads of the node.
     setup.plan.is_floating = true;
     setup.config["backup"] = json!({
-        "enabled": true, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": "only-for-a-bench",
+        "enabled": true, "wait_for_owner": false, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": "only-for-a-bench",
         "store": { "type": "local", "root": setup.plan.dir.join("backup") },
     });
     let file = setup.plan.dir.join(CONFIG_FILE);

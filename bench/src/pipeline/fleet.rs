@@ -32,7 +32,7 @@ fn member(rig: &Rig<'_>, name: &str, store: &Path, is_shared: bool) -> Setup {
         .push(("ANKUSA_NODE_NAME".into(), name.into()));
     setup.config["fleet"] = json!({ "shared": is_shared, "rescue_after_ms": 0 });
     setup.config["backup"] = json!({
-        "enabled": true, "interval_ms": "24h", "signing_key": "only-for-a-benchmark",
+        "enabled": true, "wait_for_owner": false, "interval_ms": "24h", "signing_key": "only-for-a-benchmark",
         "store": { "type": "local", "root": store },
     });
     setup

@@ -258,7 +258,7 @@ impl Drill {
             keyed_paused: true,
             more: format!(
                 "intake: {{ type: kafka, node_id: {NODE}, topic: {}, kafka: {kafka} }}\n\
-                 backup: {{ enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: \
+                 backup: {{ enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 2h, signing_key: \
                  only-for-a-drill, store: {{ type: local, root: ./backup }} }}",
                 topic.name
             ),

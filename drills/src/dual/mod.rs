@@ -42,7 +42,7 @@ pub fn dual_node(plan: NodePlan) -> NodePlan {
 }
 
 const IN_FILES: &str = "intake: { type: memory, node_id: drill-1, publish_timeout_ms: 1000 }\n\
-     backup: { enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: only-for-a-drill, \
+     backup: { enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 2h, signing_key: only-for-a-drill, \
      store: { type: local, root: ./backup } }";
 
 /// The directory of a node's file-backed test log.

@@ -78,7 +78,7 @@ impl Host {
             "wal": { "type": "dual", "segment_bytes": 1 << 20, "group_max_bytes": 1 << 19 },
             "intake": { "type": "memory", "node_id": id },
             "backup": {
-                "enabled": true, "interval_ms": "1h", "max_age_ms": "2h",
+                "enabled": true, "wait_for_owner": false, "interval_ms": "1h", "max_age_ms": "2h",
                 "signing_key": "only-for-a-drill",
                 "store": { "type": "local", "root": root.join("backups") },
             },

@@ -75,7 +75,7 @@ impl Site<'_> {
             config["wal"]["type"] = "dual".into();
             config["intake"] = json!({ "type": "memory", "node_id": "drill" });
             config["backup"] = json!({
-                "enabled": true, "max_age_ms": "1h", "signing_key": "a-key-of-some-length",
+                "enabled": true, "wait_for_owner": false, "max_age_ms": "1h", "signing_key": "a-key-of-some-length",
                 "store": { "type": "local", "root": "./backup" },
             });
         }

@@ -118,7 +118,7 @@ pub(super) fn node_settings(at: usize, is_dual: bool, is_shared: bool) -> Value 
         "http": { "ip": "127.0.0.1", "max_body_bytes": "56 KiB" },
         "wal": { "type": mode, "segment_bytes": "1 MiB", "group_max_bytes": "64 KiB" },
         "backup": {
-            "enabled": true, "interval_ms": "20s", "max_age_ms": "30d", "bytes_per_s": "512 MiB",
+            "enabled": true, "wait_for_owner": false, "interval_ms": "20s", "max_age_ms": "30d", "bytes_per_s": "512 MiB",
             "signing_key": "a-key-of-some-length", "store": { "type": "local", "root": "/unused" },
         },
         "fleet": {
@@ -414,11 +414,7 @@ impl Source {
             self.replies(),
             json!({ "reply_timeout_ms": choices.pick("reply", &[10, 100]), "reply_headers": ["location"] }),
         );
-        add(
-            &mut source["retry"],
-            choices.has("on_duplicate"),
-            json!({ "on_duplicate": true }),
-        );
+        source["retry"]["on_duplicate"] = choices.has("on_duplicate").into();
         add(
             &mut source,
             choices.has("keep"),
@@ -526,11 +522,15 @@ impl Sink {
             !self.is_pull && choices.has("statuses"),
             statuses,
         );
-        add(
-            &mut sink,
-            !self.is_pull && choices.has("adopted"),
-            json!({ "adopted": true }),
-        );
+        // Each setting is drawn by itself, so none may follow from `sign_as` or `adopted`.
+        if !self.is_pull {
+            sink["adopted"] = choices.has("adopted").into();
+            add(
+                &mut sink,
+                !choices.has("statuses"),
+                json!({ "retry_statuses": [] }),
+            );
+        }
         sink
     }
 }

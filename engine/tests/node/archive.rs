@@ -13,7 +13,7 @@ const FOLDER: &str = "store: { type: local, root: archive }";
 const DISK: &str = "wal: { segment_bytes: 2 MiB }\n";
 const DUAL: &str = "wal: { type: dual, segment_bytes: 2 MiB }
 intake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }
-backup: { enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }\n";
+backup: { enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }\n";
 const NO_SINKS: &str = "  audit: { verify: { type: none }, dedupe: { json: id }, sinks: [] }\n";
 const SMALL_BODIES: (&str, &str) = ("ANKUSA_HTTP_MAX_BODY_BYTES", "65536");
 const PENDING: &str = "ankusa_archive_pending_hooks";

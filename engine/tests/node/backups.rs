@@ -39,7 +39,7 @@ fn configure(
          admin: {{ ip: 127.0.0.1, port: {} }}\n\
          wal: {{ segment_bytes: 2 MiB }}\n\
          egress: {{ allow_http: true, allow_private: true }}\n\
-         backup: {{ enabled: true, {backup}, store: {{ type: local, root: ./backups }}, signing_key: \"a key for the backups\" }}\n\
+         backup: {{ enabled: true, wait_for_owner: false, {backup}, store: {{ type: local, root: ./backups }}, signing_key: \"a key for the backups\" }}\n\
          sources:\n\
          \x20 app:\n\
          \x20   verify: {{ type: none }}\n\

@@ -53,7 +53,7 @@ fn config(ingest: SocketAddr, admin: SocketAddr, sink: SocketAddr, intake: &str)
          admin: {{ ip: 127.0.0.1, port: {admin} }}\n\
          wal: {{ type: dual, segment_bytes: 2 MiB }}\n\
          intake: {{ {intake} }}\n\
-         backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}\n\
+         backup: {{ enabled: true, wait_for_owner: false, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}\n\
          egress: {{ allow_http: true, allow_private: true }}\n\
          sources:\n\
          \x20 app:\n\

@@ -17,7 +17,7 @@ intake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }
 quarantine: { burst: 2000 }
 source_store: { type: persistent }
 archive: { roll_ms: 100, store: { type: local, root: ./archive } }
-backup: { enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }
+backup: { enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }
 ";
 const SIGNED: &str = "  signed: { verify: { type: github, secret: sixteen-byte-key }, \
                       on_verify_failure: quarantine, sinks: [ { type: log } ] }\n";

@@ -305,7 +305,7 @@ fn survives_host_loss(offline_commands: &[&str]) {
     let (sink, listener) = (Sink::start(200), Sink::start(200));
     let settings = format!(
         "{}intake: {{ type: memory, node_id: n-1, publish_timeout_ms: 10s }}\nlifecycle: {{ sinks: [{}] }}\n\
-         backup: {{ enabled: true, interval_ms: 30m, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}\n",
+         backup: {{ enabled: true, wait_for_owner: false, interval_ms: 30m, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}\n",
         SETTINGS.replace("wal: {", "wal: { type: dual,"),
         http_sink(&listener),
     );

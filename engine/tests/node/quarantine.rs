@@ -29,7 +29,7 @@ fn start_with(sink: &Sink, mode: &str, limits: &str, env: &[(&str, &str)]) -> No
     let settings = format!(
         "wal: {{ type: {mode}, segment_bytes: 1 MiB, group_max_bytes: 256 KiB }}\n{intake}\
          quarantine: {{ {limits} }}\nsource_store: {{ type: persistent }}\n\
-         backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, \
+         backup: {{ enabled: true, wait_for_owner: false, max_age_ms: 1h, signing_key: a-key-of-some-length, \
          store: {{ type: local, root: ./backup }} }}\n"
     );
     let source = |name: &str, scheme: &str| {

@@ -41,7 +41,7 @@ impl Fixture {
             "node: {{ name: {name}, data_dir: {data:?}, cores: 1 }}
 wal: {{ type: dual, segment_bytes: 1 MiB, group_max_bytes: 256 KiB }}
 intake: {{ type: memory, node_id: {name}, memory: {{ dir: {intake:?} }} }}
-backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: {backup:?} }} }}
+backup: {{ enabled: true, wait_for_owner: false, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: {backup:?} }} }}
 archive: {{ store: {{ type: local, root: {archive:?} }} }}
 fleet: {{ shared: true, heartbeat_ms: 200, rescue_after_ms: 0 }}
 source_store: {{ type: persistent }}

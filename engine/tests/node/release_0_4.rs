@@ -16,7 +16,7 @@ fn start_and_check(fixture: &Path) -> Node {
 pull: {{ port: {pull} }}
 wal: {{ type: dual, segment_bytes: 1 MiB, group_max_bytes: 256 KiB }}
 intake: {{ type: memory, node_id: writer, memory: {{ dir: '{at}/intake' }} }}
-backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: '{at}/backup' }} }}
+backup: {{ enabled: true, wait_for_owner: false, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: '{at}/backup' }} }}
 archive: {{ store: {{ type: local, root: '{at}/archive' }} }}
 fleet: {{ shared: true, heartbeat_ms: 200, rescue_after_ms: 0 }}
 source_store: {{ type: persistent }}

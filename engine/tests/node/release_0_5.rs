@@ -28,7 +28,7 @@ fn start_and_check(fixture: &Path) -> Node {
 pull: {{ port: {} }}
 wal: {{ type: dual, segment_bytes: 1 MiB, group_max_bytes: 256 KiB }}
 intake: {{ type: bucket, node_id: writer }}
-backup: {{ enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: '{at}/backup' }} }}
+backup: {{ enabled: true, wait_for_owner: false, max_age_ms: 1h, signing_key: a-key-of-some-length, store: {{ type: local, root: '{at}/backup' }} }}
 archive: {{ store: {{ type: local, root: '{at}/archive' }} }}
 ",
         queue.0.port()

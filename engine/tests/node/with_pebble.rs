@@ -185,7 +185,7 @@ fn a_fleet_gets_and_renews_one_certificate_although_the_ca_reaches_another_node(
     .unwrap();
     for (id, node) in [("a", &mut reached), ("b", &mut ordering)] {
         let fleet = format!(
-            "\nfleet: {{ shared: true }}\nbackup: {{ enabled: true, signing_key: a-key-of-some-length, store: {{ type: local, root: {:?} }} }}",
+            "\nfleet: {{ shared: true }}\nbackup: {{ enabled: true, wait_for_owner: false, signing_key: a-key-of-some-length, store: {{ type: local, root: {:?} }} }}",
             store.path()
         );
         crate::reload::edit(node, "name: tested", &format!("name: {id}"));

@@ -169,7 +169,7 @@ impl Topic<'_> {
                 self.cluster.args.compression().word().into();
         }
         setup.config["backup"] = json!({
-            "enabled": true, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": SINK_SECRET,
+            "enabled": true, "wait_for_owner": false, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": SINK_SECRET,
             "store": { "type": "local", "root": root },
         });
         Ok(())

@@ -171,7 +171,7 @@ impl Soak {
             more: format!(
                 "dedupe: {{ max_keys: {keys} }}\n\
                  archive: {{ roll_ms: 300, store: {{ type: local, root: ./archive }} }}\n\
-                 backup: {{ enabled: true, interval_ms: 10s, signing_key: only-for-a-drill, \
+                 backup: {{ enabled: true, wait_for_owner: false, interval_ms: 10s, signing_key: only-for-a-drill, \
                  store: {{ type: local, root: ./backup }} }}"
             ),
         };

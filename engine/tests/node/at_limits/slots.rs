@@ -14,7 +14,7 @@ fn a_store_with_deleted_slots_verifies_restarts_and_restores() {
     let min_free = block_on(disk.space()).unwrap().free_bytes / 10 * 7;
     let mut site = Site::start(&format!(
         "wal: {{ segment_bytes: 2 MiB, min_free_bytes: {min_free} }}
-backup: {{ enabled: true, interval_ms: 1s, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}"
+backup: {{ enabled: true, wait_for_owner: false, interval_ms: 1s, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}"
     ));
     let dir = site.node.dir.path().to_owned();
     let slots = || {

@@ -21,7 +21,7 @@ fn write_config(dir: &Path, ingest: SocketAddr, admin: SocketAddr, mode: &str, s
 http: {{ max_body_bytes: {body_mib} MiB, ip: 127.0.0.1, port: {ingest} }}
 admin: {{ ip: 127.0.0.1, port: {admin} }}
 {mode}
-backup: {{ enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, {stores} }}
+backup: {{ enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, {stores} }}
 sources:
   app: {{ verify: {{ type: none }}, sinks: [ {{ name: out, type: log, paused: true }} ] }}
 "

@@ -10,7 +10,8 @@ use crate::commands::expect;
 use crate::reload::{edit, problem};
 
 const RECORD: &str = "backup/n-1/configuration";
-const WAITS: &str = "wait_for_owner: true, enabled: true";
+const AT_ONCE: &str = "wait_for_owner: false,";
+const WAITS: &str = "wait_for_owner: true,";
 const SECRET: &str = "a-secret-of-the-provider";
 
 impl Move {
@@ -18,7 +19,7 @@ impl Move {
     fn start_spare(&self, copied: &[&str]) -> Dual {
         let sink = self.sink.address;
         Dual(Node::launch(sink, &[], |dir, ingest, admin| {
-            let text = config(ingest, admin, sink, BUCKET).replace("enabled: true", WAITS);
+            let text = config(ingest, admin, sink, BUCKET).replace(AT_ONCE, WAITS);
             fs::write(dir.path().join("ankusa.yml"), text).unwrap();
             std::os::unix::fs::symlink(self.path("backup"), dir.path().join("backup")).unwrap();
             for name in copied {
@@ -56,7 +57,7 @@ impl Move {
 
     /// A node that can store its configuration.
     fn with_key_file() -> Move {
-        let site = Move::with_bucket("enabled: true", WAITS);
+        let site = Move::with_bucket(AT_ONCE, WAITS);
         fs::write(site.path("key"), OLD_KEY).unwrap();
         edit(
             site.node(),
@@ -78,7 +79,7 @@ impl Move {
 #[test]
 fn an_empty_or_outdated_spare_waits_and_one_command_moves_the_id_with_the_hooks_of_both() {
     for copied in [&[][..], &["snapshot"]] {
-        let mut site = Move::with_bucket("enabled: true", WAITS);
+        let mut site = Move::with_bucket(AT_ONCE, WAITS);
         site.take_snapshot();
         site.ack_and_back_up();
         let mut spare = site.start_spare(copied);
@@ -116,7 +117,7 @@ fn an_empty_or_outdated_spare_waits_and_one_command_moves_the_id_with_the_hooks_
 
 #[test]
 fn a_node_that_a_copy_has_superseded_does_not_take_its_id_back_by_a_restart() {
-    let mut site = Move::with_bucket("enabled: true", WAITS);
+    let mut site = Move::with_bucket(AT_ONCE, WAITS);
     site.take_snapshot();
     site.dual.run_command(&["backup", "now"]);
     fs::write(site.path("snapshot/take-over"), "").unwrap();
@@ -360,7 +361,7 @@ fn a_pull_changes_the_file_of_a_node_that_cannot_finish_its_start() {
 
 #[test]
 fn a_late_start_after_take_over_is_told_to_repeat_it() {
-    let mut site = Move::with_bucket("enabled: true", WAITS);
+    let mut site = Move::with_bucket(AT_ONCE, WAITS);
     site.ack_and_back_up();
     site.dual.0.stop();
     let mut spare = site.start_spare(&[]);

@@ -61,7 +61,7 @@ wal: {{ segment_bytes: 2 MiB }}
 source_store: {{ type: persistent }}
 dispatch: {{ breaker_open_ms: 200, breaker_max_open_ms: 200, retry: {{ max_ms: 300, max_attempts: 4095 }} }}
 fleet: {{ {fleet} }}
-backup: {{ enabled: true, interval_ms: 1h, signing_key: {KEY}, store: {{ type: local, root: {:?} }} }}
+backup: {{ enabled: true, wait_for_owner: false, interval_ms: 1h, signing_key: {KEY}, store: {{ type: local, root: {:?} }} }}
 ",
             self.path("")
         );

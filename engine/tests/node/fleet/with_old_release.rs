@@ -11,10 +11,14 @@ use super::*;
 
 fn run_old(node: &mut Node) {
     let binary = PathBuf::from(std::env::var_os("ANKUSA_OLD_BINARY").unwrap());
+    // Releases before 0.7.0 do not know the key.
+    let text = fs::read_to_string(node.file()).unwrap();
+    fs::write(node.file(), text.replace("wait_for_owner: false, ", "")).unwrap();
     let dir = node.dir.path();
     let mut command = node::serve(&binary, dir, &dir.join("log")).unwrap();
     node.child = command.current_dir(dir).spawn().unwrap();
     node.until_ready();
+    fs::write(node.file(), text).unwrap();
 }
 
 #[test]

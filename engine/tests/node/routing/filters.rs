@@ -9,7 +9,7 @@ const INVOICES: &str = "events: ['invoice.*']";
 const LARGE: &str = "when: body.data.amount >= 100";
 const DUAL: &str = "wal: { type: dual, segment_bytes: 2 MiB }
 intake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }
-backup: { enabled: true, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }\n";
+backup: { enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: { type: local, root: ./backup } }\n";
 
 fn two_sinks(sink: &Sink) -> [String; 2] {
     [

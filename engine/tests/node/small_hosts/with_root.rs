@@ -144,7 +144,7 @@ fn an_erasure_on_a_small_volume_refuses_no_hook_and_evicts_none() {
     let sink = Sink::start(200);
     let backups = volume.0.path().join("backups");
     let settings = format!(
-        "\nbackup: {{ enabled: true, interval_ms: 1s, max_age_ms: 1h, keep: 1, bytes_per_s: 8MiB, signing_key: {SECRET}{SECRET}, store: {{ type: local, root: {backups:?} }} }}
+        "\nbackup: {{ enabled: true, wait_for_owner: false, interval_ms: 1s, max_age_ms: 1h, keep: 1, bytes_per_s: 8MiB, signing_key: {SECRET}{SECRET}, store: {{ type: local, root: {backups:?} }} }}
 sources:
   down: {{ verify: none, sinks: [{{ type: log, paused: true }}] }}
   up: {{ verify: none, sinks: [{{ type: log }}] }}"

@@ -28,7 +28,7 @@ fn start(server: &Valkey, sink: &Sink, mode: &str) -> Node {
     let settings = format!(
         "{}wal: {{ type: {mode}, segment_bytes: 2 MiB }}\n{intake}\
          dedupe: {{ scope: fleet }}\nfleet: {{ redis_url: '{}', timeout_ms: 10000 }}\n\
-         backup: {{ enabled: true, interval_ms: 1h, max_age_ms: 3h, \
+         backup: {{ enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 3h, \
          signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}\n",
         super::new_node(),
         server.url()

@@ -270,10 +270,12 @@ fn load_with_hint(file: Option<&Path>, env: &Env) -> Result<Loaded, Exit> {
 
 /// For a command that opens the store in place of the node.
 fn prepare_offline(mut loaded: Loaded) -> Result<Loaded, Exit> {
-    if let Err(error) = crate::node::tryout::check(&loaded.config) {
+    let fail = |error: &dyn std::error::Error| {
         eprintln!("ankusa: {error}");
-        return Err(Exit::Failure);
-    }
+        Exit::Failure
+    };
+    crate::node::tryout::check(&loaded.config).map_err(|error| fail(&error))?;
+    crate::node::hidden_store::check(&loaded.config).map_err(|error| fail(&error))?;
     loaded.config.fit_data_volume();
     Ok(loaded)
 }

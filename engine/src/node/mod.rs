@@ -12,6 +12,7 @@ mod certificate;
 mod drain;
 mod error;
 mod final_backup;
+pub(crate) mod hidden_store;
 mod host_limits;
 pub(crate) mod log_boot;
 mod open;
@@ -154,6 +155,7 @@ pub fn serve(config: Config, log: &Log) -> Exit {
 
 fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::error::Error>> {
     tryout::check(&config)?;
+    hidden_store::check(&config)?;
     boot::fit_to_host(&mut config);
     config.reset_catalog();
     let env = crate::config::Env::process();

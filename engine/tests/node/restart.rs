@@ -226,3 +226,45 @@ fn a_stop_under_traffic_leaves_no_acknowledged_hook() {
     node.stop();
     assert_eq!(sender.join().unwrap(), sink.ids().len());
 }
+
+#[test]
+fn another_working_directory_gets_no_store_while_one_is_beside_the_file() {
+    let sink = Sink::start(503);
+    let mut node = Node::start(sink.address);
+    let id = node.post("app", &serde_json::json!({}));
+    node.stop();
+    let (home, file) = (node.dir.path().to_owned(), node.file());
+    let other = home.join("other");
+    std::fs::create_dir(&other).unwrap();
+    let run_in_other = |line: &str| {
+        let mut command = binary();
+        command.args([line, "--config"]).arg(&file);
+        command.current_dir(&other);
+        command
+    };
+    for line in ["serve", "restore", "recover"] {
+        let mut command = run_in_other(line);
+        process::log_to(&mut command, &home.join(line)).unwrap();
+        node.child = command.spawn().unwrap();
+        let status = ankusa_harness::poll(WAIT_TIMEOUT, || node.child.try_wait().unwrap());
+        let said = std::fs::read_to_string(home.join(line)).unwrap();
+        assert_eq!(status.and_then(|own| own.code()), Some(1), "{said}");
+        for dir in [&home, &other] {
+            assert!(said.contains(dir.join("data").to_str().unwrap()), "{said}");
+        }
+        assert!(!other.join("data").exists());
+    }
+    node.start_again(&[]);
+    assert_eq!(node.get(&format!("/v1/hooks/{id}")).0, 200);
+    node.stop();
+
+    // An absolute path creates a second store, and a store that exists opens by its relative path too.
+    for dir in [other.join("data"), "./data".into()] {
+        let mut command = run_in_other("serve");
+        process::log_to(&mut command, &home.join("log")).unwrap();
+        node.child = command.env("ANKUSA_NODE_DATA_DIR", dir).spawn().unwrap();
+        node.until_ready();
+        assert_eq!(node.get(&format!("/v1/hooks/{id}")).0, 404);
+        node.stop();
+    }
+}

@@ -133,6 +133,8 @@ SERVERS = Lane([
          paths="engine/src/(config/providers|cli/init)|.*consumers/comparison"),
     Part("small volume", SECOND, "run_tests_as_root", ignored("small_hosts::with_root", NODE, skip="::slow::"),
          needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="engine/src/(config/fit|records/archive)|.*small_hosts"),
+    Part("declared mounts", SECOND, "run_tests_as_root", ignored("with_mounts", NODE),
+         permits=[Permit.MOUNTS], paths="engine/src/platform/(directory_store|mounts)|.*stores/directory"),
     Part("small memory", LONG, "run_tests_as_root", ignored("small_hosts::with_root::slow", NODE), needs=DISKS, permits=SMALL_HOST),
     Part("power-dm, spare devices", SECOND, "run_tests_as_root", ignored("dm::spare::"),
          needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="drills/src/dm/"),

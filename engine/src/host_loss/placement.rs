@@ -61,14 +61,14 @@ fn store_mount(config: &Config) -> Option<String> {
 }
 
 impl Placement {
-    /// Blocks until `backup.store` has its mark, so that an empty mount point is not judged in its place.
+    /// Blocks until `backup.store` is mounted, so that an empty mount point is not judged in its place.
     pub(crate) fn inspect_when_mounted(config: &Config) -> Placement {
         let store = config
             .store_identity("backup.store")
             .filter(|_| config.backup.enabled);
         while store
             .as_ref()
-            .is_some_and(|store| store.check_mark().is_err())
+            .is_some_and(|store| store.check_mounted().is_err())
         {
             std::thread::sleep(std::time::Duration::from_secs(1));
         }

@@ -1,8 +1,9 @@
 //! A store in a directory, which fails while that directory is not mounted. Blocking.
 //!
-//! An unmounted directory looks like an unused one, and what is written there is lost with the host. Two
-//! things tell them apart. A store with an `id` has a mark: a file in its root or in a parent. And the data
-//! directory records each root that the node has used, which is then never created again.
+//! An unmounted directory looks like an unused one, and what is written there is lost with the host. Three
+//! things tell them apart. A store with an `id` has a mark: a file in its root or in a parent. A store without
+//! one must not be below a mount point that the host declares and has not mounted. And the data directory
+//! records each root that the node has used, which is then never created again.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,6 +17,8 @@ use ankusa_recovery::backup::folder::{ReadFile, WriteFile};
 use ankusa_recovery::objects::{BackupStore, LocalStore};
 use ankusa_wal::disk::flush;
 use aws_lc_rs::digest;
+
+use super::mounts::{self, Declared};
 
 const MARK_PREFIX: &str = ".ankusa-store-";
 const ID_BYTES: usize = 8;
@@ -32,6 +35,12 @@ enum Unmounted {
         mark: String,
     },
     #[error(
+        "{key} is in {}, which {} declares as a mount point, but nothing is mounted there. Mount it. If \
+         the store belongs on this host's own disk, remove that declaration",
+        .mount.point.display(), .mount.file.display()
+    )]
+    Declared { key: &'static str, mount: Declared },
+    #[error(
         "{root} is missing, although this node has used it. Check that the directory of {key} is \
          mounted. To start an empty store instead, create the directory"
     )]
@@ -44,13 +53,16 @@ pub(crate) struct Identity {
     pub(crate) key: &'static str,
     pub(crate) root: PathBuf,
     pub(crate) id: Option<String>,
+    pub(crate) data_dir: PathBuf,
 }
 
 struct Guard {
     identity: Identity,
-    /// The empty file in the data directory that records the use of the root.
+    /// See [`Identity::record`].
     record: PathBuf,
     has_seen_root: AtomicBool,
+    /// The tables of mounts are too long to read for every operation, so they are checked only until this is set.
+    has_seen_mount: AtomicBool,
 }
 
 pub(crate) struct DirectoryStore {
@@ -111,8 +123,34 @@ fn create_empty(file: &Path) -> io::Result<()> {
 }
 
 impl Identity {
+    /// Fails if the directory is known not to be mounted.
+    pub(crate) fn check_mounted(&self) -> io::Result<()> {
+        self.check_mark().and_then(|()| self.check_declared_mount())
+    }
+
+    /// The empty file in the data directory that records the use of the root.
+    fn record(&self) -> PathBuf {
+        let root: PathBuf = self.root.components().collect();
+        let hash = digest::digest(&digest::SHA256, root.as_os_str().as_encoded_bytes());
+        let hash = hex::encode(&hash.as_ref()[..ID_BYTES]);
+        self.data_dir.join(format!("used-store-{hash}"))
+    }
+
+    /// Fails if the store has no `id`, and is below a declared mount point that is not mounted.
+    fn check_declared_mount(&self) -> io::Result<()> {
+        // A declaration can be obsolete, and must not stop a node that already keeps its store in that directory.
+        let has_content = || fs::read_dir(&self.root).is_ok_and(|mut own| own.next().is_some());
+        if self.id.is_some() || (self.record().exists() && has_content()) {
+            return Ok(());
+        }
+        mounts::missing_above(&self.root).map_or(Ok(()), |mount| {
+            let key = self.key;
+            Err(io::Error::other(Unmounted::Declared { key, mount }))
+        })
+    }
+
     /// Fails if the store has an `id`, and its mark is missing.
-    pub(crate) fn check_mark(&self) -> io::Result<()> {
+    fn check_mark(&self) -> io::Result<()> {
         let Some(mark) = self.id.as_deref().map(mark_name) else {
             return Ok(());
         };
@@ -149,6 +187,10 @@ impl Guard {
 
     fn check(&self) -> io::Result<()> {
         self.identity.check_mark()?;
+        if !self.has_seen_mount.load(Ordering::Relaxed) {
+            self.identity.check_declared_mount()?;
+            self.has_seen_mount.store(true, Ordering::Relaxed);
+        }
         // Backups, the log and the fleet find a missing root themselves, and have error codes for it.
         match self.identity.key {
             "archive.store" => self.check_root(),
@@ -166,18 +208,14 @@ impl Guard {
 
 impl DirectoryStore {
     /// Accesses no file.
-    pub(crate) fn new(identity: Identity, data_dir: &Path) -> DirectoryStore {
-        let root: PathBuf = identity.root.components().collect();
-        let hash = digest::digest(&digest::SHA256, root.as_os_str().as_encoded_bytes());
+    pub(crate) fn new(identity: Identity) -> DirectoryStore {
         DirectoryStore {
             store: LocalStore(identity.root.clone()),
             guard: Arc::new(Guard {
+                record: identity.record(),
                 identity,
-                record: data_dir.join(format!(
-                    "used-store-{}",
-                    hex::encode(&hash.as_ref()[..ID_BYTES])
-                )),
                 has_seen_root: AtomicBool::new(false),
+                has_seen_mount: AtomicBool::new(false),
             }),
         }
     }

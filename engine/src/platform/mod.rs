@@ -20,6 +20,7 @@ pub(crate) mod io_task;
 pub mod logging;
 pub mod mesh;
 pub mod metrics;
+mod mounts;
 pub(crate) mod names;
 pub(crate) mod objects;
 mod parallel;

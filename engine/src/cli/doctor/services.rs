@@ -101,7 +101,7 @@ fn bucket_log(
     let prefix = BucketLog::open(&System::REAL, config, intake)?.prefix();
     let place = prefix.describe();
     if let Some(identity) = config.store_identity("backup.store") {
-        identity.check_mark()?;
+        identity.check_mounted()?;
     }
     let is_directory = config.store_identity("backup.store").is_some();
     if is_directory && (prefix.check_mounted().is_err() || prefix.identity()?.is_none()) {

@@ -82,6 +82,7 @@ impl Config {
                 key,
                 root: root.clone(),
                 id: options.id.clone(),
+                data_dir: self.node.data_dir.clone(),
             }),
             ObjectStoreConfig::S3 { bucket: url, .. } if url.starts_with("gs://") => {
                 Store::Gcs { url }
@@ -127,7 +128,7 @@ impl Config {
         let variable = |name: &str| credentials.variable(name);
         Ok(match self.store(key) {
             Some(Store::Directory(identity)) => {
-                Box::new(DirectoryStore::new(identity, &self.node.data_dir))
+                Box::new(DirectoryStore::new(identity))
             }
             Some(Store::S3(settings, writes)) => {
                 Box::new(open_s3_with(&settings, writes, &variable, traffic)?)

@@ -86,3 +86,40 @@ fn with_strace_a_file_system_without_hard_links_is_named() {
     };
     Site::init("share", Vec::new()).assert_refuses(without_links, "does not support hard links");
 }
+
+/// The binary in a mount namespace whose `/etc/fstab` declares `share`. `source` is bound there.
+fn with_declared_share(source: &str) -> Command {
+    let script = format!(
+        "echo \"nas:/a $PWD/share nfs nofail\" > fstab; mount --bind fstab /etc/fstab; \
+         mount --bind {source} share; exec \"$0\" \"$@\""
+    );
+    let mut command = Command::new(process::find("unshare").unwrap());
+    command.args(["--mount", "sh", "-ec", &script]);
+    command.arg(binary().get_program());
+    command
+}
+
+#[test]
+#[ignore = "needs root"]
+fn with_mounts_a_store_without_an_id_waits_for_its_declared_mount() {
+    // systemd binds each of `ReadWritePaths=` onto itself.
+    let unmounted = || with_declared_share("share");
+    let mut site = Site::init("share", Vec::new());
+    edit(&site.node, "\", id: ", "\" } # ");
+    site.serve();
+    let ids = [site.post()];
+    site.run(binary(), "backup now", 0);
+
+    // An obsolete declaration does not stop a node whose store is in the directory.
+    site.launch(unmounted());
+    site.until_ready();
+    site.assert_has(&ids);
+
+    site.lose_host();
+    site.unmount();
+    site.assert_refuses(unmounted, "declares as a mount point");
+    assert_eq!(fs::read_dir(site.path("share")).unwrap().count(), 0);
+    site.launch(with_declared_share("volume"));
+    site.until_ready();
+    site.assert_has(&ids);
+}

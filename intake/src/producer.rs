@@ -21,6 +21,8 @@ use crate::kafka::{self, KafkaSettings};
 /// Begins the text of a [`SendError::Broker`] that is caused by throttling. The enum is released, so
 /// it cannot get a variant for this.
 pub(crate) const THROTTLED: &str = "the broker throttles this client";
+/// The result of a check has this text if the Kafka topic is compacted.
+pub const COMPACTED: &str = "cleanup.policy is compact";
 /// How long a check of a destination waits for the broker.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -30,6 +32,8 @@ pub struct Message<'a> {
     pub destination: Arc<str>,
     /// The Kafka record key. JetStream ignores it.
     pub key: Option<Vec<u8>>,
+    /// The name of the header whose value replaces `key` if the Kafka topic is compacted.
+    pub key_if_compacted: Option<&'static str>,
     /// Header names and values.
     pub headers: Vec<(&'static str, Cow<'a, [u8]>)>,
     /// The payload.
@@ -65,6 +69,7 @@ impl Message<'_> {
         Message {
             destination: self.destination,
             key: self.key,
+            key_if_compacted: self.key_if_compacted,
             headers: headers
                 .map(|(name, value)| (name, value.into_owned().into()))
                 .collect(),

@@ -1,6 +1,8 @@
-//! Makes the librdkafka client of a Kafka sink use its connection to one broker. The client sends a metadata request on
-//! the connection that it used last, so the next one goes to that broker, and not to a leader that has stopped
-//! answering. Blocking; runs on a background thread.
+//! Requests that the librdkafka client of a Kafka sink sends to one chosen broker. Blocking; runs on a background
+//! thread.
+//!
+//! [`answers`] makes the client use its connection to that broker. The client sends a metadata request on the
+//! connection that it used last, so the next one goes there, and not to a leader that has stopped answering.
 //!
 //! Only an admin request can be directed to a given broker. The result does not matter, but the choice of request does,
 //! because librdkafka 2.12.1 aborts the process on a valid response to several of them:
@@ -14,7 +16,7 @@
 //! `ListConsumerGroups` has no such fault, and needs no permission.
 #![expect(unsafe_code, reason = "these admin requests have no safe wrapper")]
 
-use std::ffi::{CString, c_int};
+use std::ffi::{CStr, CString, c_int};
 use std::ptr::null_mut;
 use std::time::Duration;
 
@@ -23,6 +25,7 @@ use rdkafka::client::NativeClient;
 use rdkafka::types::RDKafkaErrorCode as Code;
 
 const UNSUPPORTED: i32 = Code::UnsupportedFeature as i32;
+const UNKNOWN_TOPIC: i32 = Code::UnknownTopicOrPartition as i32;
 
 /// Returns whether the broker has answered. A refusal is an answer.
 pub(super) fn answers(client: &NativeClient, broker: i32, topic: &str, timeout: Duration) -> bool {
@@ -33,7 +36,31 @@ pub(super) fn answers(client: &NativeClient, broker: i32, topic: &str, timeout: 
         UNSUPPORTED => request(Operation::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS).describe(topic),
         code => code,
     };
-    // The client's own errors, such as a timeout, have codes below that of `Unknown`. The others come from the broker.
+    is_from_broker(code)
+}
+
+/// The broker has not answered, or does not know the topic yet.
+pub(super) struct Unanswered;
+
+/// The topic's `cleanup.policy`. `None` if the broker does not tell it, for example for lack of a permission.
+pub(super) fn cleanup_policy(
+    client: &NativeClient,
+    broker: i32,
+    topic: &str,
+    timeout: Duration,
+) -> Result<Option<String>, Unanswered> {
+    let operation = Operation::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS;
+    let request = Request::new(client, operation, broker, timeout);
+    match request.topic_setting(topic, c"cleanup.policy") {
+        Ok(policy) => Ok(policy),
+        Err(UNKNOWN_TOPIC) => Err(Unanswered),
+        Err(code) if code == UNSUPPORTED || is_from_broker(code) => Ok(None),
+        Err(_) => Err(Unanswered),
+    }
+}
+
+/// The client's own errors, such as a timeout, have codes below that of `Unknown`.
+fn is_from_broker(code: i32) -> bool {
     code >= Code::Unknown as i32
 }
 
@@ -104,6 +131,39 @@ impl Request<'_> {
             sys::rd_kafka_TopicCollection_destroy(topics);
         }
         self.wait()
+    }
+
+    /// Returns the value of one setting of a topic, or the error code.
+    fn topic_setting(mut self, topic: &str, name: &CStr) -> Result<Option<String>, i32> {
+        let topic = CString::new(topic).map_err(|_| Code::InvalidTopic as i32)?;
+        let kind = sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
+        let checked = |code| if code == 0 { Ok(()) } else { Err(code) };
+        // SAFETY: the resource copies the name, and the request copies the resource and the options. The arrays and
+        // texts belong to the result, which `self` owns. Only a value can be null.
+        unsafe {
+            let mut asked = sys::rd_kafka_ConfigResource_new(kind, topic.as_ptr());
+            if asked.is_null() {
+                return Err(Code::InvalidTopic as i32);
+            }
+            let client = self.client.ptr();
+            sys::rd_kafka_DescribeConfigs(client, &mut asked, 1, self.options, self.queue);
+            sys::rd_kafka_ConfigResource_destroy(asked);
+            checked(self.wait())?;
+            let mut count = 0;
+            let result = sys::rd_kafka_event_DescribeConfigs_result(self.result);
+            let resources = sys::rd_kafka_DescribeConfigs_result_resources(result, &mut count);
+            if count == 0 {
+                return Ok(None);
+            }
+            checked(sys::rd_kafka_ConfigResource_error(*resources) as i32)?;
+            let entries = sys::rd_kafka_ConfigResource_configs(*resources, &mut count);
+            let value = (0..count)
+                .map(|index| *entries.add(index))
+                .find(|entry| CStr::from_ptr(sys::rd_kafka_ConfigEntry_name(*entry)) == name)
+                .map(|entry| sys::rd_kafka_ConfigEntry_value(entry))
+                .filter(|value| !value.is_null());
+            Ok(value.map(|value| CStr::from_ptr(value).to_string_lossy().into()))
+        }
     }
 
     /// Waits for the result, and returns its error code.

@@ -20,6 +20,7 @@ use rdkafka::producer::Producer;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::admin::Admin;
+use super::compaction::{Policies, Policy, is_compacted};
 use super::id_retry::IdRetry;
 use super::settings::{ClientSettings, KafkaSettings};
 use super::sink_client::{
@@ -29,7 +30,7 @@ use super::sink_client::{
 use super::topic;
 use crate::ask::lock;
 use crate::internal::Destination;
-use crate::producer::{CHECK_TIMEOUT, Message, SendError};
+use crate::producer::{CHECK_TIMEOUT, COMPACTED, Message, SendError};
 
 const NO_ID: &str = "the brokers refuse a producer ID, so after a timeout an old record can follow newer ones of its key";
 
@@ -44,6 +45,7 @@ pub(crate) struct Client {
     permits: Option<Arc<Semaphore>>,
     /// How often the sink has asked for a producer ID again after a refusal; see [`IdRetry::tries`].
     id_tries: Arc<AtomicU32>,
+    policies: Policies,
 }
 
 impl Client {
@@ -54,17 +56,23 @@ impl Client {
             unbatched: OnceCell::new(),
             permits: is_ordered.then(|| Arc::new(Semaphore::new(PERMITS as usize))),
             id_tries: Arc::default(),
+            policies: Policies::default(),
         }
     }
 
     /// Sends from the calling thread, which saves two wake-ups per message. Returns `None` if the
-    /// message needs [`Client::send`]: no client is ready for it, or the broker rejected its batch.
+    /// message needs [`Client::send`]: no client is ready for it, its topic's policy must be read, or the broker
+    /// rejected its batch.
     pub(crate) async fn try_send(
         &self,
         message: &Message<'_>,
         timeout: impl Future<Output = ()>,
     ) -> Option<Result<(), SendError>> {
         let batched = lock(&self.batched).clone()?;
+        let policy = match message.key_if_compacted {
+            Some(_) => self.policies.current(&message.destination)?,
+            None => Policy::Other,
+        };
         let permits = match self.permits.clone() {
             Some(permits) => Some(SendPermits {
                 _client: permits.try_acquire_owned().ok()?,
@@ -74,7 +82,7 @@ impl Client {
         };
         tokio::select! {
             biased;
-            result = produce(&batched, message, permits) => match result {
+            result = produce(&batched, message, policy, permits) => match result {
                 Err(SendError::TooLarge(_) | SendError::Invalid(_)) => None,
                 Err(_) if is_outdated(&batched) => None,
                 result => Some(result),
@@ -86,9 +94,10 @@ impl Client {
     /// Sends a message, and opens the clients that it needs. Runs on the producer's thread.
     pub(crate) async fn send(&self, message: &Message<'_>) -> Result<(), SendError> {
         let attempt = async {
-            match self.send_batched(message, 1).await {
+            let policy = self.policy(message).await?;
+            match self.send_batched(message, policy, 1).await {
                 Err(SendError::TooLarge(_) | SendError::Invalid(_)) => {
-                    self.send_alone(message).await
+                    self.send_alone(message, policy).await
                 }
                 result => result,
             }
@@ -99,14 +108,24 @@ impl Client {
         result.unwrap_or_else(|_| Err(explain(&self.batched()?, Code::MessageTimedOut)))
     }
 
-    async fn send_alone(&self, message: &Message<'_>) -> Result<(), SendError> {
+    async fn policy(&self, message: &Message<'_>) -> Result<Policy, SendError> {
+        if message.key_if_compacted.is_none() {
+            return Ok(Policy::Other);
+        }
+        let native = self.batched()?;
+        let policy = self.policies.get(&native, &message.destination).await;
+        policy.map_err(|code| explain(&native, code))
+    }
+
+    async fn send_alone(&self, message: &Message<'_>, policy: Policy) -> Result<(), SendError> {
         if self.permits.is_some() {
-            return self.send_batched(message, PERMITS).await;
+            return self.send_batched(message, policy, PERMITS).await;
         }
         let unbatched = || async { open(&self.settings, Kind::Unbatched) };
         produce(
             self.unbatched.get_or_try_init(unbatched).await?,
             message,
+            policy,
             None,
         )
         .await
@@ -116,12 +135,16 @@ impl Client {
     async fn send_batched(
         &self,
         message: &Message<'_>,
+        policy: Policy,
         permit_count: u32,
     ) -> Result<(), SendError> {
         let native = self.batched()?;
-        match self.send_in_turn(&native, message, permit_count).await {
+        match self
+            .send_in_turn(&native, message, policy, permit_count)
+            .await
+        {
             Err(_) if is_outdated(&native) => {
-                self.send_in_turn(&self.batched()?, message, permit_count)
+                self.send_in_turn(&self.batched()?, message, policy, permit_count)
                     .await
             }
             result => result,
@@ -132,10 +155,11 @@ impl Client {
         &self,
         native: &Native,
         message: &Message<'_>,
+        policy: Policy,
         permit_count: u32,
     ) -> Result<(), SendError> {
         let Some(all) = self.permits.clone() else {
-            return produce(native, message, None).await;
+            return produce(native, message, policy, None).await;
         };
         // IMPORTANT: first wait for the turn, which is room in the record's partition, and only then for permits. A
         // record that waits for its partition must not keep permits from records that could be sent.
@@ -144,7 +168,7 @@ impl Client {
         };
         let taken = all.acquire_many_owned(permit_count).await.ok();
         let permits = taken.map(|_client| SendPermits { turn, _client });
-        produce(native, message, permits).await
+        produce(native, message, policy, permits).await
     }
 
     /// Opens or replaces the client if necessary. Runs only on the producer's thread.
@@ -258,14 +282,15 @@ fn check_settings(settings: &Arc<ClientSettings>, found: String) -> Destination 
         .ok()
         .and_then(|admin| topic::facts(&admin).ok());
     let Some(facts) = facts.filter(|facts| facts.refused.is_none()) else {
-        return Destination::Found(format!("{found}; its settings could not be read"));
+        return Destination::Found(format!(
+            "{found}; its settings could not be read, so it counts as not compacted"
+        ));
     };
-    let risk = if facts
-        .cleanup_policy
-        .is_some_and(|policy| policy.contains("compact"))
-    {
-        "cleanup.policy is compact, which keeps only the last record of each key"
-    } else if facts.unclean.as_deref() == Some("true") {
+    let found = match is_compacted(facts.cleanup_policy.as_deref()) {
+        true => format!("{found}; {COMPACTED}"),
+        false => found,
+    };
+    let risk = if facts.unclean.as_deref() == Some("true") {
         "with unclean.leader.election.enable, a failover can lose confirmed records"
     } else if facts.replicas == 1 || facts.min_insync.as_deref() == Some("1") {
         "one replica can confirm a record (min.insync.replicas), so the loss of a broker can lose it"

@@ -22,10 +22,11 @@ use rdkafka::producer::{
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use super::compaction::Policy;
 use super::epoch_watch::{EpochWatch, Partition};
 use super::leader_watch::{self, LeaderWatch};
 use super::settings::ClientSettings;
-use super::turns::{LINGER, Turn, Turns};
+use super::turns::{LINGER, Turn, Turns, partition_of_key};
 use super::{codes, token};
 use crate::ask::lock;
 use crate::attempts::Key;
@@ -206,9 +207,10 @@ pub(super) struct SendPermits {
 pub(super) async fn produce(
     native: &Native,
     message: &Message<'_>,
+    policy: Policy,
     permits: Option<SendPermits>,
 ) -> Result<(), SendError> {
-    let result = match enqueue(native, message, permits) {
+    let result = match enqueue(native, message, policy, permits) {
         Ok(report) => report.await.unwrap_or(Err(Code::Fail)),
         Err(code) => Err(code),
     };
@@ -218,6 +220,7 @@ pub(super) async fn produce(
 fn enqueue(
     native: &Native,
     message: &Message<'_>,
+    policy: Policy,
     permits: Option<SendPermits>,
 ) -> Result<oneshot::Receiver<Result<(), Code>>, Code> {
     if native.context().is_superseded.load(Ordering::Acquire) {
@@ -230,6 +233,7 @@ fn enqueue(
             value: Some(value),
         });
     }
+    let is_ordered = permits.is_some();
     let (sender, report) = oneshot::channel();
     let watch = &native.context().watch;
     let key = watch.sent(&message.destination);
@@ -242,6 +246,13 @@ fn enqueue(
         .payload(&message.value[..])
         .headers(headers);
     record.key = message.key.as_deref();
+    if let Policy::Compacted { partitions } = policy {
+        // Only a partition has an order, so the records of an ordered sink stay in that of their shared key.
+        let shared_key = record.key.filter(|_| is_ordered);
+        record.partition = shared_key.map(|key| partition_of_key(key, partitions));
+        let unique = headers_of(message).find(|(name, _)| Some(*name) == message.key_if_compacted);
+        record.key = Some(unique.expect("the message has the header that it names").1);
+    }
     native.send(record).map_err(|(error, _)| {
         watch.reported(key, false);
         code_of(&error)
@@ -293,7 +304,7 @@ pub(super) struct Context {
     lacks_tls_or_login: bool,
     logged_at: Mutex<Option<Instant>>,
     /// Notices a leader that has stopped answering, so that the client looks for a new one.
-    watch: LeaderWatch,
+    pub(super) watch: LeaderWatch,
     pub(super) kind: Kind,
     /// Holds back the records of an idempotent client while their partition has too many unconfirmed ones.
     pub(super) turns: Turns,

@@ -143,7 +143,6 @@ impl Turns {
         }
     }
 
-    #[expect(unsafe_code, reason = "rust-rdkafka does not wrap the partitioner")]
     fn partition_of(&self, message: &Message<'_>) -> Option<Arc<Mutex<Partition>>> {
         let key = message.key.as_deref()?;
         let topics = lock(&self.0);
@@ -151,19 +150,19 @@ impl Turns {
         let count = i32::try_from(partitions.len())
             .ok()
             .filter(|count| *count > 0)?;
-        // SAFETY: this partitioner reads only the key, and divides by the count.
-        let index = unsafe {
-            rd_kafka_msg_partitioner_murmur2(
-                null(),
-                key.as_ptr().cast(),
-                key.len(),
-                count,
-                null_mut(),
-                null_mut(),
-            )
-        };
-        partitions.get(index as usize).cloned()
+        partitions
+            .get(partition_of_key(key, count) as usize)
+            .cloned()
     }
+}
+
+/// The partition that the client chooses for a key.
+#[expect(unsafe_code, reason = "rust-rdkafka does not wrap the partitioner")]
+pub(super) fn partition_of_key(key: &[u8], count: i32) -> i32 {
+    assert!(count > 0, "a topic has a partition");
+    let (key, length) = (key.as_ptr().cast(), key.len());
+    // SAFETY: this partitioner reads only the key, and divides by the count.
+    unsafe { rd_kafka_msg_partitioner_murmur2(null(), key, length, count, null_mut(), null_mut()) }
 }
 
 impl Partition {

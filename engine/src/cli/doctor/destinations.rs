@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::mpsc;
 
 use ankusa_intake::internal::Destination;
+use ankusa_intake::producer::COMPACTED;
 use ankusa_net::client::{Client, ClientConfig, TlsClient};
 use ankusa_net::dns::{Resolver, ResolverThreads};
 use futures_util::{StreamExt, stream};
@@ -62,19 +63,40 @@ async fn check_one(
         sink.config.broker()?,
         format!("sink {}/{}", sink.source.name, sink.config.name),
     );
-    let key_note = if shares_one_key(&sink) {
-        "; all records share one key, so they go to one partition, and compaction keeps only the last (see key_from)"
-    } else {
-        ""
-    };
+    let destination = check_destination(broker, sink.clone(), config, context).await;
     Some(
-        match check_destination(broker, sink, config, context).await {
-            Ok(Destination::Found(text)) => Check::ok(&name, broker.about(text + key_note)),
-            Ok(Destination::Unknown(text)) => Check::warning(&name, broker.about(text + key_note)),
+        match destination.map(|found| with_key_note(found, &sink)) {
+            Ok(Destination::Found(text)) => Check::ok(&name, broker.about(text)),
+            Ok(Destination::Unknown(text)) => Check::warning(&name, broker.about(text)),
             Err(error) => Check::failed(&name, broker.about(error)),
         }
         .about(About::Consumer),
     )
+}
+
+/// Adds what follows from the constant key of a Kafka sink.
+fn with_key_note(destination: Destination, sink: &resolved::Sink<'_>) -> Destination {
+    if !shares_one_key(sink) {
+        return destination;
+    }
+    let (Destination::Found(text) | Destination::Unknown(text)) = &destination;
+    let is_chosen = sink.config.broker().is_some_and(|own| own.key.is_some());
+    let (note, loses_records) = match (text.contains(COMPACTED), is_chosen) {
+        (true, false) => ("each record's key is its idempotency key", false),
+        (true, true) => (
+            "the topic keeps only the last record, because all have the sink's key",
+            true,
+        ),
+        (false, _) => (
+            "all records share one key, so they go to one partition (see key_from)",
+            false,
+        ),
+    };
+    let text = format!("{text}; {note}");
+    match destination {
+        Destination::Found(_) if !loses_records => Destination::Found(text),
+        _ => Destination::Unknown(text),
+    }
 }
 
 /// Whether `sink` is a Kafka sink with a constant key. Records with an empty `key` have none.

@@ -9,7 +9,8 @@ pub(super) const NOTES: &str = "\nThe sink's topic must exist; `ankusa doctor` c
 pub(super) const NO_LOGIN: &str =
     "If the brokers need TLS or a login, add `ssl` and `sasl` to the sink.\n";
 
-pub(super) const SHARED_KEY: &str = "\nAll records share one key, so they go to one partition, and compaction would keep only the last.\n";
+pub(super) const SHARED_KEY: &str =
+    "\nAll records share one key, so they go to one partition, unless the topic is compacted.\n";
 
 #[derive(Clone, Debug)]
 pub(super) struct Topic {

@@ -127,9 +127,7 @@ impl Config {
         let credentials = self.credentials(key);
         let variable = |name: &str| credentials.variable(name);
         Ok(match self.store(key) {
-            Some(Store::Directory(identity)) => {
-                Box::new(DirectoryStore::new(identity))
-            }
+            Some(Store::Directory(identity)) => Box::new(DirectoryStore::new(identity)),
             Some(Store::S3(settings, writes)) => {
                 Box::new(open_s3_with(&settings, writes, &variable, traffic)?)
             }

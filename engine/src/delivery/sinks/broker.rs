@@ -187,6 +187,7 @@ impl BrokerSink {
         let mut message = Message {
             destination: Arc::clone(&self.destination),
             key: None,
+            key_if_compacted: None,
             headers,
             value: value.into(),
         };

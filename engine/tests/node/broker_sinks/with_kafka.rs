@@ -140,22 +140,67 @@ fn conforms() {
 #[ignore = "needs Kafka"]
 fn doctor_names_a_topic_that_loses_records() {
     let cases = [
-        ("compact", "cleanup.policy", "compact"),
-        ("single", "min.insync.replicas", "1"),
+        ("compact", "cleanup.policy=compact", ""),
+        ("keyed", "cleanup.policy=compact", ", key: k"),
+        ("single", "min.insync.replicas=1", ""),
     ];
-    let node = start(cases.map(|(name, key, value)| {
+    let node = start(cases.map(|(name, setting, key)| {
         let topic = format!("{name}-{}", std::process::id());
-        script(&["topic", "create", &topic, "1", &format!("{key}={value}")]);
+        script(&["topic", "create", &topic, "1", setting]);
         (
             name,
-            format!("type: kafka, brokers: '{PLAIN}', topic: {topic}"),
+            format!("type: kafka, brokers: '{PLAIN}', topic: {topic}{key}"),
         )
     }));
-    doctor(&node, cases.map(|(name, key, _)| (name, "warning", key)));
     doctor(
         &node,
-        cases.map(|(name, ..)| (name, "warning", "all records share one key")),
+        [
+            ("compact", "ok", "its idempotency key"),
+            ("keyed", "warning", "keeps only the last record"),
+            ("single", "warning", "min.insync.replicas"),
+            ("single", "warning", "all records share one key"),
+        ],
     );
+}
+
+#[test]
+#[ignore = "needs Kafka"]
+fn on_a_compacted_topic_only_the_default_key_becomes_the_idempotency_key() {
+    let [topic, wide] = ["unique", "wide"].map(|name| format!("{name}-{}", std::process::id()));
+    script(&["topic", "create", &topic, "1", "cleanup.policy=compact"]);
+    script(&["topic", "create", &wide, "2", "cleanup.policy=compact"]);
+    script(&["acl", "deny", &topic, "DescribeConfigs"]);
+    let tls = format!("{}/tls", script(&["where"]).trim());
+    let open =
+        |topic: &str, keys: &str| format!("type: kafka, brokers: '{PLAIN}', topic: {topic}{keys}");
+    let denied = format!(
+        "type: kafka, brokers: '{SECURE}', topic: {topic}, sasl: {{ mechanism: plain, username: ankusa, password: secret }}, \
+         ssl: {{ ca: {tls}/ca.crt, cert: {tls}/client.crt, key: {tls}/client.key }}"
+    );
+    // `None` is the idempotency key.
+    let cases = [
+        ("default", open(&topic, ""), None),
+        ("missing", open(&topic, ", key_from: body.other"), None),
+        ("fixed", open(&topic, ", key: k"), Some("k")),
+        ("chosen", open(&topic, ", key_from: body.a"), Some("A")),
+        ("denied", denied, Some("default/denied")),
+        // Its shared key belongs to partition 0, the only one that is read.
+        ("ordered", open(&wide, ", ordered: true"), None),
+    ];
+    let node = start(cases.clone().map(|(name, keys, _)| (name, keys)));
+    let body = json!({ "a": "A" });
+    let hooks = cases.map(|(name, _, key)| ([(); 10].map(|()| node.post(name, &body)), key));
+    node.until_is("/v1/status", "/counters/delivered", 60);
+    let messages = [&topic, &wide]
+        .map(|name| read(["kafka", PLAIN, name]))
+        .concat();
+    for (ids, key) in hooks {
+        for id in ids {
+            let message = message_of(&messages, &id, &body);
+            let unique = message["headers"]["ankusa_idempotency_key"].as_str();
+            assert_eq!(message["key"], key.or(unique).unwrap());
+        }
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The Kafka adapter against librdkafka's mock cluster, or against no broker at all.
 
 mod batches;
+mod compacted;
 mod foreign_header;
 mod missing_acl;
 mod no_group;

@@ -155,6 +155,12 @@ impl Scripted {
         state.requests.iter().filter(|own| **own == api).count()
     }
 
+    /// How many of the stored batches contain this text.
+    pub fn batches_with(&self, text: &str) -> usize {
+        let has_text = |batch: &&Batch| String::from_utf8_lossy(&batch.bytes).contains(text);
+        self.state().batches.iter().filter(has_text).count()
+    }
+
     pub fn disconnect(&self) {
         for connection in self.state().connections.drain(..) {
             // The client may have closed it.
@@ -288,7 +294,7 @@ impl State {
     }
 }
 
-fn string(text: &str) -> Vec<u8> {
+pub fn string(text: &str) -> Vec<u8> {
     [&fields![text.len() as i16], text.as_bytes()].concat()
 }
 

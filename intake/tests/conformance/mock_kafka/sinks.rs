@@ -40,6 +40,7 @@ impl Rig {
         let message = Message {
             destination: TOPIC.into(),
             key: Some(b"job".into()),
+            key_if_compacted: None,
             headers: Vec::new(),
             value: "{}".into(),
         };

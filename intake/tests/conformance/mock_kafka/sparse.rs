@@ -27,7 +27,8 @@ pub fn send(sink: &Producer) -> Result<(), SendError> {
     let message = Message {
         destination: TOPIC.into(),
         key: None,
-        headers: Vec::new(),
+        key_if_compacted: Some("id"),
+        headers: vec![("id", b"1".into())],
         value: "{}".into(),
     };
     wait_for(sink.send(message, std::future::pending()))

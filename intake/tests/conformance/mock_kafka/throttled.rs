@@ -37,6 +37,7 @@ fn a_sink_reports_throttling_and_does_not_send_the_record_again() {
         let message = Message {
             destination: TOPIC.into(),
             key: None,
+            key_if_compacted: None,
             headers: Vec::new(),
             value: "hook".into(),
         };

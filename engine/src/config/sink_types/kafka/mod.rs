@@ -16,7 +16,7 @@ pub(super) const TYPE: Registration = Registration {
     names: NAMES,
     keys: &[
         Key::texts("sources.*.sinks.#.brokers", &text::BROKER, "The bootstrap brokers.").required().types(NAMES).live(),
-        Key::text("sources.*.sinks.#.key", &text::FIELD, "The fixed key of every record, or with `key_from` of those that have no other. An empty string sends no key, which spreads the records over all partitions.").or_computed("<tenant>/<source>").types(NAMES).live(),
+        Key::text("sources.*.sinks.#.key", &text::FIELD, "The fixed key of every record, or with `key_from` of those that have no other. An empty string sends no key, which spreads the records over all partitions. On a compacted topic, the default is the idempotency key.").or_computed("<tenant>/<source>").types(NAMES).live(),
         Key::word("sources.*.sinks.#.compression", Compression::WORDS, "How the records are compressed. Every consumer of the topic needs the codec.").or("none").types(NAMES).live(),
         Key::map_or("sources.*.sinks.#.ssl", "enabled", "TLS settings. `true` uses the system's CA certificates.").types(NAMES).live(),
         Key::boolean("sources.*.sinks.#.ssl.enabled", "Whether to use TLS.").or("true").live(),
@@ -82,6 +82,7 @@ impl SinkType for KafkaSink {
 
     fn complete<'a>(&self, outgoing: &Outgoing<'a>, message: &mut Message<'a>) {
         message.key = Some(outgoing.key_or_source()).filter(|key| !key.is_empty());
+        message.key_if_compacted = outgoing.key.is_none().then_some("ankusa_idempotency_key");
     }
 
     fn transport(&self) -> Transport<'_> {

@@ -446,6 +446,7 @@ mod tests {
         let messages = ["id-a", "id-b", "id-c"].map(|id| Message {
             destination: "e".into(),
             key: Some(b"k".into()),
+            key_if_compacted: None,
             headers: vec![("ankusa_id", id.as_bytes().into())],
             value: Bytes::new(),
         });

@@ -10,7 +10,7 @@
 //! | Request | Fatal response |
 //! |---|---|
 //! | `DescribeCluster` | A null cluster ID, no brokers, or an error for the whole request |
-//! | `DescribeTopics` | An error for the whole request, which Metadata has since version 13 |
+//! | `DescribeTopics` | An error for the whole request, or neither brokers nor topics |
 //! | `ListConsumerGroupOffsets` | `NOT_COORDINATOR` |
 //!
 //! `ListConsumerGroups` has no such fault, and needs no permission.
@@ -27,16 +27,11 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 const UNSUPPORTED: i32 = Code::UnsupportedFeature as i32;
 const UNKNOWN_TOPIC: i32 = Code::UnknownTopicOrPartition as i32;
 
-/// Returns whether the broker has answered. A refusal is an answer.
-pub(super) fn answers(client: &NativeClient, broker: i32, topic: &str, timeout: Duration) -> bool {
-    let request = |operation| Request::new(client, operation, broker, timeout);
-    let code = match request(Operation::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS).list_groups() {
-        // A server that lacks `ListGroups`, from Kafka 0.9, is unlikely to have Metadata version 13, from Kafka 4.0.
-        // `DescribeTopics` is then safe.
-        UNSUPPORTED => request(Operation::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS).describe(topic),
-        code => code,
-    };
-    is_from_broker(code)
+/// Returns whether the broker has answered. A refusal is an answer. So is a lack of `ListGroups`, which the client has
+/// learned from that broker when it connected.
+pub(super) fn answers(client: &NativeClient, broker: i32, timeout: Duration) -> bool {
+    let operation = Operation::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS;
+    is_answer(Request::new(client, operation, broker, timeout).list_groups())
 }
 
 /// The broker has not answered, or does not know the topic yet.
@@ -54,14 +49,14 @@ pub(super) fn cleanup_policy(
     match request.topic_setting(topic, c"cleanup.policy") {
         Ok(policy) => Ok(policy),
         Err(UNKNOWN_TOPIC) => Err(Unanswered),
-        Err(code) if code == UNSUPPORTED || is_from_broker(code) => Ok(None),
+        Err(code) if is_answer(code) => Ok(None),
         Err(_) => Err(Unanswered),
     }
 }
 
-/// The client's own errors, such as a timeout, have codes below that of `Unknown`.
-fn is_from_broker(code: i32) -> bool {
-    code >= Code::Unknown as i32
+fn is_answer(code: i32) -> bool {
+    // The client's own errors, such as a timeout, have codes below that of `Unknown`. The others come from the broker.
+    code == UNSUPPORTED || code >= Code::Unknown as i32
 }
 
 /// Owns the library objects of one request to one broker.
@@ -117,20 +112,6 @@ impl Request<'_> {
                 _ => sys::rd_kafka_error_code(*errors) as i32,
             }
         }
-    }
-
-    /// Returns the error code, or 0.
-    fn describe(mut self, topic: &str) -> i32 {
-        let Ok(name) = CString::new(topic) else {
-            return Code::InvalidArgument as i32;
-        };
-        // SAFETY: the collection copies the name, and the request copies the collection and the options.
-        unsafe {
-            let topics = sys::rd_kafka_TopicCollection_of_topic_names(&mut name.as_ptr(), 1);
-            sys::rd_kafka_DescribeTopics(self.client.ptr(), topics, self.options, self.queue);
-            sys::rd_kafka_TopicCollection_destroy(topics);
-        }
-        self.wait()
     }
 
     /// Returns the value of one setting of a topic, or the error code.

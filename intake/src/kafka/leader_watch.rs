@@ -116,19 +116,12 @@ impl LeaderWatch {
 
     /// Requests metadata, through the chosen broker if there is one, and updates the list of brokers. Blocking.
     pub(super) fn refresh(&self, client: &Client<impl ClientContext>, refresh: Refresh) {
-        if let Some(broker) = refresh.broker
-            && !ask_broker::answers(
-                client.native_client(),
-                broker,
-                &refresh.topic,
-                ANSWER_TIMEOUT,
-            )
-        {
-            lock(&self.state).brokers.rotate_left(1);
-            return;
-        }
+        let answers = |broker| ask_broker::answers(client.native_client(), broker, ANSWER_TIMEOUT);
         // This goes to the connection that was used last.
-        let Ok(metadata) = client.fetch_metadata(Some(&refresh.topic), ANSWER_TIMEOUT) else {
+        let fetch = || client.fetch_metadata(Some(&refresh.topic), ANSWER_TIMEOUT);
+        let Some(Ok(metadata)) = refresh.broker.is_none_or(answers).then(fetch) else {
+            let brokers = &mut lock(&self.state).brokers;
+            brokers.rotate_left(brokers.len().min(1));
             return;
         };
         let mut brokers = Vec::from_iter(metadata.brokers().iter().map(|broker| broker.id()));

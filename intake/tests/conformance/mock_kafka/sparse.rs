@@ -64,6 +64,27 @@ fn a_sink_leaves_a_silent_leader_of_a_cluster_without_an_id() {
 }
 
 #[test]
+fn a_stalled_sink_survives_empty_metadata_from_brokers_without_list_groups() {
+    let cluster = Scripted::start(3);
+    cluster.state().missing_api = Some(scripted::LIST_GROUPS);
+    let sink = ordered_sink(KafkaSettings {
+        publish_timeout_ms: 4_000,
+        ..cluster.settings()
+    });
+    assert_eq!(send(&sink), Ok(()));
+    let requests = cluster.count(scripted::METADATA);
+    eventually("the list of brokers", || {
+        cluster.count(scripted::METADATA) > requests
+    });
+    cluster.set_rule(|request| (request.api == scripted::METADATA).then(|| metadata(&[1], 0)));
+    cluster.state().silent = Some(1);
+    assert!(send(&sink).is_err());
+    cluster.set_rule(|_| None);
+    cluster.state().leader = 2;
+    eventually("the sink", || send(&sink).is_ok());
+}
+
+#[test]
 fn every_request_works_with_null_fields() {
     let cluster = Scripted::start(1);
     let settings = KafkaSettings {

@@ -18,7 +18,7 @@ use rdkafka::error::KafkaError;
 
 use super::codes::failure_of;
 use super::settings::ClientSettings;
-use super::token;
+use super::{bootstrap, token};
 use crate::log::{AskError, Class, PermanentAbout};
 
 /// The maximum number of events read in one call.
@@ -26,7 +26,7 @@ const EVENTS_MAX: usize = 10_000;
 
 const SSL: i32 = -181;
 const AUTHENTICATION: i32 = -169;
-const TRANSPORT: i32 = -195;
+pub(super) const TRANSPORT: i32 = -195;
 const ALL_BROKERS_DOWN: i32 = -187;
 /// Appears in the client's error text when a broker accepts a connection and then closes it. The
 /// broker expected TLS, another SASL mechanism or a client certificate.
@@ -157,8 +157,13 @@ impl Admin {
     }
 
     /// Turns a request's error code into an error for the operator. The recorded client error tells
-    /// a broker that denies access from one that does not respond.
+    /// a broker that denies access from one that does not respond. If no broker was reached, the
+    /// next request also tries the bootstrap brokers.
     pub(super) fn error(&self, code: i32) -> AskError {
+        if code == TRANSPORT {
+            // SAFETY: the client lives as long as `self`.
+            unsafe { bootstrap::add_brokers(self.native(), &self.settings) };
+        }
         self.read_events();
         let failure = failure_of(code);
         let last_error = self.last_error.borrow();

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use atomic_waker::AtomicWaker;
 
+use super::admin::TRANSPORT;
 use super::raw::RawClient;
 use super::settings::ClientSettings;
 use crate::ask::lock;
@@ -181,7 +182,9 @@ pub(super) fn core_role(core: u16) -> String {
 pub(super) fn run(settings: &ClientSettings, job: BlockingJob) {
     match job {
         BlockingJob::RefreshMetadata { client, is_pending } => {
-            let _ = client.refresh(REFRESH_WAIT);
+            if client.refresh(REFRESH_WAIT) == Err(TRANSPORT) {
+                client.add_bootstrap_brokers(settings);
+            }
             is_pending.store(false, Ordering::Release);
         }
         BlockingJob::RefreshToken(client) => {

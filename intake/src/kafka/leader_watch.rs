@@ -44,6 +44,8 @@ struct State {
     /// The IDs of the brokers. A stall asks the first, which moves to the back if it does not answer.
     brokers: VecDeque<i32>,
     listed_us: u64,
+    /// A record has failed since the last refresh. A client without brokers can fail records at once, with no stall.
+    has_failed: bool,
 }
 
 /// A request for metadata that is due.
@@ -65,6 +67,7 @@ impl LeaderWatch {
                 topic: None,
                 brokers: VecDeque::new(),
                 listed_us: 0,
+                has_failed: false,
             }),
         }
     }
@@ -98,6 +101,7 @@ impl LeaderWatch {
         let mut state = lock(&self.state);
         assert!(state.open > 0, "more reports than records");
         state.open -= 1;
+        state.has_failed |= !is_confirmed;
         state.clock.reported(record, is_confirmed, now_us);
     }
 
@@ -111,23 +115,26 @@ impl LeaderWatch {
         let has_stalled = state.open > 0 && state.clock.has_stalled(state.open_since_us, now_us);
         let is_outdated = state.brokers.is_empty() || now_us >= state.listed_us + LIST_AGE_US_MAX;
         let broker = state.brokers.front().copied().filter(|_| has_stalled);
-        (has_stalled || is_outdated).then_some(Refresh { topic, broker })
+        let has_failed = std::mem::take(&mut state.has_failed);
+        (has_stalled || is_outdated || has_failed).then_some(Refresh { topic, broker })
     }
 
-    /// Requests metadata, through the chosen broker if there is one, and updates the list of brokers. Blocking.
-    pub(super) fn refresh(&self, client: &Client<impl ClientContext>, refresh: Refresh) {
+    /// Requests metadata, through the chosen broker if there is one, and updates the list of brokers. Returns
+    /// whether a response came. Blocking.
+    pub(super) fn refresh(&self, client: &Client<impl ClientContext>, refresh: Refresh) -> bool {
         let answers = |broker| ask_broker::answers(client.native_client(), broker, ANSWER_TIMEOUT);
         // This goes to the connection that was used last.
         let fetch = || client.fetch_metadata(Some(&refresh.topic), ANSWER_TIMEOUT);
         let Some(Ok(metadata)) = refresh.broker.is_none_or(answers).then(fetch) else {
             let brokers = &mut lock(&self.state).brokers;
             brokers.rotate_left(brokers.len().min(1));
-            return;
+            return false;
         };
         let mut brokers = Vec::from_iter(metadata.brokers().iter().map(|broker| broker.id()));
         brokers.sort_by_key(|id| Some(*id) != refresh.broker);
         let mut state = lock(&self.state);
         state.brokers = brokers.into();
         state.listed_us = self.now_us();
+        true
     }
 }

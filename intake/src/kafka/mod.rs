@@ -21,6 +21,7 @@ pub mod codes;
 mod admin;
 mod ask_broker;
 mod batch;
+mod bootstrap;
 mod compaction;
 mod epoch_watch;
 mod fetch_size;

@@ -24,8 +24,8 @@ use super::compaction::{Policies, Policy, is_compacted};
 use super::id_retry::IdRetry;
 use super::settings::{ClientSettings, KafkaSettings};
 use super::sink_client::{
-    IdRefusal, Kind, Native, PERMITS, SendPermits, Unusable, close, explain, is_outdated, open,
-    produce, unusable,
+    IdRefusal, Kind, Native, PERMITS, SendPermits, Unusable, add_bootstrap_brokers, close, explain,
+    is_outdated, open, produce, unusable,
 };
 use super::topic;
 use crate::ask::lock;
@@ -309,6 +309,7 @@ fn check_topic(
         .client()
         .fetch_metadata(Some(&settings.kafka.topic), CHECK_TIMEOUT);
     let metadata = metadata.map_err(|error| {
+        add_bootstrap_brokers(native, settings);
         let cause = native.context().connection_error();
         SendError::Connect(cause.unwrap_or_else(|| native.context().with_hint(&error.to_string())))
     })?;

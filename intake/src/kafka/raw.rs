@@ -23,7 +23,7 @@ use atomic_waker::AtomicWaker;
 use rdkafka::bindings as sys;
 
 use super::settings::{ClientSettings, LINGER_MS};
-use super::token;
+use super::{bootstrap, token};
 use crate::record::HEADERS;
 
 /// The code of a fatal client error. The event for such an error has the code of its cause and a
@@ -300,6 +300,12 @@ impl RawClient {
             code
         };
         if code == 0 { Ok(()) } else { Err(code) }
+    }
+
+    /// See [`bootstrap::add_brokers`].
+    pub(super) fn add_bootstrap_brokers(&self, settings: &ClientSettings) {
+        // SAFETY: the handle is valid.
+        unsafe { bootstrap::add_brokers(self.rk, settings) }
     }
 
     /// Gives the client a new token. Reads a file, so it must run on a background thread.

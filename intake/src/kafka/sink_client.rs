@@ -27,7 +27,7 @@ use super::epoch_watch::{EpochWatch, Partition};
 use super::leader_watch::{self, LeaderWatch};
 use super::settings::ClientSettings;
 use super::turns::{LINGER, Turn, Turns, partition_of_key};
-use super::{codes, token};
+use super::{bootstrap, codes, token};
 use crate::ask::lock;
 use crate::attempts::Key;
 use crate::log::{Class, PermanentAbout};
@@ -174,13 +174,13 @@ pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native,
             }
         });
     }
-    tokio::spawn(watch(Arc::downgrade(&native)));
+    tokio::spawn(watch(Arc::downgrade(&native), Arc::clone(settings)));
     Ok(native)
 }
 
 /// Until the client is closed, periodically refreshes its metadata if that is due, or fails its queued records if it is
 /// unusable.
-async fn watch(native: Weak<ThreadedProducer<Context>>) {
+async fn watch(native: Weak<ThreadedProducer<Context>>, settings: Arc<ClientSettings>) {
     loop {
         tokio::time::sleep(leader_watch::INTERVAL).await;
         let Some(native) = native.upgrade() else {
@@ -190,11 +190,23 @@ async fn watch(native: Weak<ThreadedProducer<Context>>) {
             // Its records can then go to the next client.
             native.purge(PurgeConfig::default().queue().non_blocking());
         } else if let Some(due) = native.context().watch.due() {
-            let refresh = move || native.context().watch.refresh(native.client(), due);
+            let settings = Arc::clone(&settings);
+            let refresh = move || {
+                if !native.context().watch.refresh(native.client(), due) {
+                    add_bootstrap_brokers(&native, &settings);
+                }
+            };
             // It fails only when the runtime stops.
             let _ = tokio::task::spawn_blocking(refresh).await;
         }
     }
+}
+
+/// See [`bootstrap::add_brokers`].
+#[expect(unsafe_code, reason = "the call has no safe wrapper")]
+pub(super) fn add_bootstrap_brokers(native: &Native, settings: &ClientSettings) {
+    // SAFETY: the client is borrowed.
+    unsafe { bootstrap::add_brokers(native.client().native_ptr(), settings) }
 }
 
 /// What the record of an ordered sink holds until its report, which can come after its sender's timeout: its place

@@ -4,6 +4,7 @@ mod batches;
 mod compacted;
 mod foreign_header;
 mod missing_acl;
+mod no_brokers;
 mod no_group;
 mod no_name;
 mod scripted;

@@ -35,7 +35,7 @@ pub fn send(sink: &Producer) -> Result<(), SendError> {
 }
 
 /// A Metadata response without brokers, with this list of topics and this error code.
-fn metadata(topics: &[u8], code: i16) -> Vec<u8> {
+pub fn metadata(topics: &[u8], code: i16) -> Vec<u8> {
     [&fields![0i32, 1u8, 0u8, -1i32], topics, &fields![code, 0u8]].concat()
 }
 

@@ -220,7 +220,7 @@ def follow_page() -> None:
         run_with_traffic(command)
         assert (run("systemctl show --property MainPID ankusa") == node) == (command == add)
     wait_for("every hook", lambda: acknowledged <= received)
-    run(f"SUDO_EDITOR='sed -i s/4d/5d/' {edit}; {reload}", "dispatch.retry.outage_ms")
+    run(f"SUDO_EDITOR='sed -i /concurrency:/s/auto/33/' {edit}; {reload}", "dispatch.concurrency")
     run(read_log, "configuration reloaded")
 
     run_with_traffic("tar -czf files.tgz -C /etc ankusa; sudo ankusa sink pause --source payments --sink app")

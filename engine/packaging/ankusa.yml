@@ -11,7 +11,6 @@ http:
 
 dispatch:
   concurrency: auto          # follows each consumer's response time
-  retry: { outage_ms: 4d }   # attempts do not run out while a consumer is down
 
 sources:
   demo:                      # POST /webhooks/demo

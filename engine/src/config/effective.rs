@@ -72,10 +72,11 @@ impl super::Config {
         self.fingerprint("sources.")
     }
 
-    /// A hash of the keys that are set below `prefix`, including secrets.
+    /// A hash of the keys that are set below `prefix`, including secrets. It leaves out defaults, so that nodes of
+    /// two releases agree about one file.
     pub(crate) fn fingerprint(&self, prefix: &str) -> Vec<u8> {
         let mut hash = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
-        let set = self.effective.iter().filter(|e| e.place != Place::Default);
+        let set = self.effective.iter().filter(|e| e.place.is_set());
         let mut entries: Vec<_> = set.filter(|e| e.path.starts_with(prefix)).collect();
         entries.sort_by_key(|entry| &entry.path);
         for entry in entries {
@@ -131,10 +132,7 @@ pub(super) fn entries(values: &Values) -> Vec<Entry> {
 
 /// The entries below `prefix` that are not defaults, as nested JSON.
 pub(super) fn explicit(entries: &[Entry], prefix: &str) -> Value {
-    nested(
-        entries.iter().filter(|entry| entry.place != Place::Default),
-        prefix,
-    )
+    nested(entries.iter().filter(|entry| entry.place.is_set()), prefix)
 }
 
 fn nested<'a>(entries: impl Iterator<Item = &'a Entry>, prefix: &str) -> Value {

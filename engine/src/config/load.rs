@@ -221,9 +221,11 @@ pub(super) fn build_where(
         return Err(ConfigError { file, problems });
     }
     let mut written = super::providers::written_keys(&mut root);
-    problems.extend(super::providers::expand_all(&mut root, env));
+    let expansion = super::providers::expand_all(&mut root, env);
+    problems.extend(expansion.problems);
     let ignored = super::compat::translate_keys(&mut root, env, &mut written);
     let mut values = walk(&root, env);
+    super::providers::defaults::supply(&mut values, &expansion.own_keys);
     values.warnings.extend(ignored);
     values.problems.borrow_mut().extend(problems);
     let mut config = read_all(origin, &Reader::new(&values));
@@ -243,6 +245,7 @@ pub(super) fn build_where(
         return Err(ConfigError { file, problems });
     }
     config.effective = effective::entries(&values);
+    config.show_preset_bodies();
     let sources = &config.catalog().in_file;
     let mut warnings = warnings::warnings(&config, sources, &values, env);
     let mut notes = notes::notes(&config, sources, &values, env);

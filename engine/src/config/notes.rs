@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::egress::managed::{SHARED, SHARED_STEP};
 use super::providers::{Retries, facts};
 use super::resolved::Source;
-use super::values::{Reader, Values};
+use super::values::Values;
 use super::{Config, DedupeScope, Env, IntakeType, Loaded, SinkKind, Warning};
 
 /// Collects the notes that depend only on the configuration. `check-config` adds those about the host.
@@ -39,12 +39,6 @@ pub(super) fn notes(
     {
         note("admin.oidc.groups_claim".into(), "a token without email_verified gets the role of its address; if users can edit their address, add email_verified: true to admin.oidc.claims".into());
     }
-    if config.intake.is_some() && !values.present("backup.wait_for_owner") {
-        note(
-            "backup.wait_for_owner".into(),
-            "is not set, so a second host that starts with this file stops this node from accepting hooks; set it to true".into(),
-        );
-    }
     if (config.intake.as_ref()).is_some_and(|intake| intake.kind == IntakeType::Kafka)
         && !values.present("intake.kafka.compression")
     {
@@ -60,20 +54,25 @@ pub(super) fn notes(
         );
     }
     for source in sources {
+        // A source without a preset lacks its default.
+        let on_fleet_down = format!("sources.{}.dedupe.on_fleet_down", source.name);
         if config.dedupe.scope == DedupeScope::Fleet
-            && matches!(facts(&source.options().sender).retries, Retries::Never)
-            && source
-                .dedupe
-                .as_ref()
-                .is_some_and(|dedupe| dedupe.on_fleet_down == super::OnFleetDown::Refuse)
+            && facts(&source.options().sender).retries == Retries::Never
+            && source.dedupe.is_some()
+            && !values.present(&on_fleet_down)
         {
             note(
-                format!("sources.{}.dedupe.on_fleet_down", source.name),
+                on_fleet_down,
                 "refuses hooks while Redis is down, and this provider does not retry; set it to node".into(),
             );
         }
+        // GitHub has a warning.
+        if let Some(text) = config.body_shortfall(&source.endpoint)
+            && source.options().sender != "github"
+        {
+            note(format!("sources.{}", source.name), text);
+        }
         sink_notes(config, source, env, &mut note);
-        super::providers::advice::note_missing(&Reader::new(values), source, &mut note);
     }
     out
 }

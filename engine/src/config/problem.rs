@@ -24,6 +24,19 @@ pub enum Place {
     Env(String),
     /// A default value, which has no location.
     Default,
+    /// The default that follows from another setting, which this text names.
+    Implied(String),
+}
+
+impl Place {
+    pub(super) fn of_provider(provider: &str) -> Place {
+        Place::Implied(format!("provider {provider}"))
+    }
+
+    /// Whether the operator has chosen the value.
+    pub(super) fn is_set(&self) -> bool {
+        matches!(self, Place::File(_) | Place::Env(_))
+    }
 }
 
 /// The kind of a configuration error.
@@ -147,7 +160,7 @@ pub(super) fn line(
 ) -> String {
     let file = file.map_or("try-out".to_string(), |f| f.display().to_string());
     let place = match place {
-        Place::File(At { line: 0, .. }) | Place::Default => file,
+        Place::File(At { line: 0, .. }) | Place::Default | Place::Implied(_) => file,
         Place::File(at) => format!("{file}:{}:{}", at.line, at.column),
         Place::Env(name) => name.clone(),
     };
@@ -181,6 +194,7 @@ impl fmt::Display for Place {
             Place::File(at) => write!(f, "line {}", at.line),
             Place::Env(name) => f.write_str(name),
             Place::Default => f.write_str("default"),
+            Place::Implied(cause) => write!(f, "default of {cause}"),
         }
     }
 }

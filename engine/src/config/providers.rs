@@ -1,13 +1,17 @@
 //! Expands `provider: NAME` into the ordinary source keys listed in `providers.yml`.
 //!
 //! The expansion edits the YAML tree before validation, so a preset can do nothing that a user could
-//! not write, and `print-config` shows the result. Runs at boot, on reload and offline.
+//! not write, and `print-config` shows the result. `defaults` has the settings that depend on other keys.
+//! Runs at boot, on reload and offline.
 
-pub(crate) mod advice;
+pub(crate) mod defaults;
 mod facts;
 #[cfg(test)]
 mod table;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 pub(crate) use self::facts::{
@@ -75,16 +79,28 @@ pub(super) fn written_keys(root: &mut Node) -> WrittenKeys {
     keys
 }
 
-/// Expands the preset of every source, and returns the problems found. A source with a problem is
-/// removed from the tree: its missing settings would only cause follow-up errors.
-pub(super) fn expand_all(root: &mut Node, env: &Env) -> Vec<Problem> {
-    let mut problems = Vec::new();
+/// The result of [`expand_all`].
+#[derive(Default)]
+pub(super) struct Expansion {
+    pub(super) problems: Vec<Problem>,
+    /// The sources that name their own dedupe key.
+    pub(super) own_keys: BTreeSet<String>,
+}
+
+/// Expands the preset of every source. A source with a problem is removed from the tree: its missing
+/// settings would only cause follow-up errors.
+pub(super) fn expand_all(root: &mut Node, env: &Env) -> Expansion {
+    let mut expansion = Expansion::default();
     let sources = entries(root).and_then(|root| entries(find_mut(root, "sources")?));
     let Some(sources) = sources else {
-        return problems;
+        return expansion;
     };
+    let Expansion { problems, own_keys } = &mut expansion;
     sources.retain_mut(|(name, _, source)| {
         let count = problems.len();
+        if member(source, "dedupe").is_some_and(names_key) {
+            own_keys.insert(name.clone());
+        }
         if let Some(source) = entries(source) {
             expand_source(source, env, &mut |key, at, fault| {
                 let (path, place) = (format!("sources.{name}.{key}"), Place::File(at));
@@ -93,7 +109,13 @@ pub(super) fn expand_all(root: &mut Node, env: &Env) -> Vec<Problem> {
         }
         problems.len() == count
     });
-    problems
+    expansion
+}
+
+/// Whether a source's `dedupe` says where the key is found.
+fn names_key(dedupe: &Node) -> bool {
+    let kinds = ["preset", "header", "json", "form", "body", "parts"];
+    scalar(dedupe).is_some() || kinds.iter().any(|kind| member(dedupe, kind).is_some())
 }
 
 fn expand_source(source: &mut Entries, env: &Env, report: &mut dyn FnMut(&str, At, Fault)) {
@@ -299,6 +321,7 @@ fn apply_overrides(key: &str, preset: &mut Node, source: &mut Entries) -> bool {
     let Some(own) = find_mut(source, key) else {
         return true;
     };
+    let has_own_key = names_key(own);
     let (Some(own), Some(preset)) = (entries(own), entries(preset)) else {
         return false;
     };
@@ -312,9 +335,7 @@ fn apply_overrides(key: &str, preset: &mut Node, source: &mut Entries) -> bool {
     preset.retain(|(name, _, _)| !(has(name) || replaces_keys && keys.contains(&name.as_str())));
     match key {
         "verify" => !has("type"),
-        "dedupe" => !["preset", "header", "json", "form", "body", "parts"]
-            .into_iter()
-            .any(has),
+        "dedupe" => !has_own_key,
         _ => false,
     }
 }

@@ -4,7 +4,7 @@
 # `event_type` is relative to an element.
 #
 # `about` describes the provider. docs/reference/providers.md defines `checked`, `timeout`, `retries` and `replies`;
-# omit what the provider does not document. `init` turns most of the other keys into settings:
+# omit what the provider does not document. providers/defaults.rs turns most of the other keys into defaults:
 #   body_mib          The largest body, if it exceeds the default limit. A comment marks an estimate.
 #   methods           The methods, if POST is not the only one.
 #   sub_paths         The provider calls several paths of one handler.

@@ -21,7 +21,7 @@ pub(super) struct Found {
     pub place: Place,
 }
 
-/// The values that were set, by concrete path.
+/// The values that were set, and the defaults of `providers::defaults`, by concrete path.
 #[derive(Debug, Default)]
 pub(super) struct Values {
     pub found: BTreeMap<String, Found>,
@@ -73,7 +73,8 @@ impl Values {
     pub fn place(&self, path: &str) -> Place {
         let mut path = path;
         loop {
-            if let Some(found) = self.found.get(path) {
+            let found = self.found.get(path);
+            if let Some(found) = found.filter(|own| !matches!(own.place, Place::Implied(_))) {
                 return found.place.clone();
             }
             match path.rfind(['.', '[']) {
@@ -146,6 +147,17 @@ impl<'a> Reader<'a> {
         self.values
             .found
             .contains_key(&table::join(&self.path, name))
+    }
+
+    /// Whether the key has a default that follows from another setting. [`Reader::has`] is then true too.
+    pub fn is_implied(&self, name: &str) -> bool {
+        let found = self.values.found.get(&table::join(&self.path, name));
+        found.is_some_and(|found| matches!(found.place, Place::Implied(_)))
+    }
+
+    /// Whether the operator has set the key.
+    pub fn is_chosen(&self, name: &str) -> bool {
+        self.has(name) && !self.is_implied(name)
     }
 
     /// The keys of the current map.

@@ -40,8 +40,10 @@ impl Endpoint {
         certificates: &Rc<Certificates>,
     ) -> Endpoint {
         let (prefix, name) = (config.http.prefix.trim_end_matches('/'), &source.name);
+        let mut own = EndpointConfig::clone(&source.endpoint);
+        own.max_body_bytes = config.own_body_bytes(&own);
         Endpoint {
-            config: EndpointConfig::clone(&source.endpoint),
+            config: own,
             verify: source.verify.clone(),
             certificates: Rc::clone(certificates),
             key_set: KeySet::default(),

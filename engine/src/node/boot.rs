@@ -21,6 +21,7 @@ pub struct Prepared {
 
 /// Fits the default limits to the memory and the data volume, and logs them.
 pub(super) fn fit_to_host(config: &mut Config) {
+    let short = Vec::from_iter(config.short_preset_bodies());
     config.fit_memory(crate::config::memory::limit());
     config.fit_data_volume();
     if let Some(lowered) = config.lowered_defaults() {
@@ -28,6 +29,13 @@ pub(super) fn fit_to_host(config: &mut Config) {
     }
     if let Some(raised) = config.raised_defaults() {
         tracing::info!("defaults raised for on_intake_down: keep: {raised}");
+    }
+    // Those that do not depend on the host have a note.
+    for (source, text) in config
+        .short_preset_bodies()
+        .filter(|own| !short.contains(own))
+    {
+        tracing::warn!(source, "{text}");
     }
     if let Some(excess) = config.memory_excess() {
         tracing::warn!("{excess}");

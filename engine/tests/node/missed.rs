@@ -420,7 +420,7 @@ fn a_hook_that_still_runs_after_the_wait_gives_75() {
 
 #[test]
 fn a_failing_sink_says_how_many_hooks_wait_and_until_when() {
-    for (retry, hours) in [("outage_ms: 4d", 95), ("jitter: true", 3)] {
+    for (retry, hours) in [("jitter: true", 95), ("max_attempts: 84", 3)] {
         let settings = format!("dispatch: {{ retry: {{ {retry} }} }}\n");
         let node = Node::start_as(free_port(), &[], &settings, "");
         (0..12).for_each(|n| drop(node.post("app", &json!(n))));

@@ -53,7 +53,6 @@ pub(in crate::cli) fn run(
         }
     }
     let mut secrets = Secrets::beside(&file.written);
-    let room_bytes = super::sizes::room_bytes(config);
     let base = file.path.with_file_name(name);
     let login =
         options
@@ -63,7 +62,6 @@ pub(in crate::cli) fn run(
         file.path,
         name,
         options,
-        room_bytes,
         Values::Files,
         &login,
         &mut secrets,
@@ -81,7 +79,7 @@ pub(in crate::cli) fn run(
         out,
         "{}{}",
         options.url_notes(config, name),
-        options.notes(room_bytes)
+        options.notes(config.preset_room_bytes())
     )?;
     Ok(())
 }

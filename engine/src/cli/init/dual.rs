@@ -289,8 +289,6 @@ impl DualArgs {
         }
         lines.fixed("backup: # an empty data directory is restored at startup");
         lines.fixed("  enabled: true");
-        lines
-            .fixed("  wait_for_owner: true # a second host with this ID waits while this one runs");
         lines.fixed("  max_age_ms: 1h # an older backup is reported as stale");
         lines.add(&format!("  store: {store}"), "");
         lines.add(&format!("  signing_key: {signing_key}"), "");

@@ -91,7 +91,6 @@ pub(super) fn configuration(
     }
     lines.fixed("dispatch:");
     lines.fixed("  concurrency: auto # follows each consumer's response time");
-    lines.fixed("  retry: { outage_ms: 4d } # hooks keep waiting while a consumer is down");
     args.dual
         .write(&mut lines, &signing_key, args.record_bytes(), &login);
     if is_system && args.dual.is_on() {
@@ -125,16 +124,7 @@ pub(super) fn configuration(
         lines.fixed("pull: { port: 4003 } # for `ankusa listen` and SQS clients");
     }
     lines.fixed("sources:");
-    Ok(lines.0
-        + &source(
-            file,
-            args.source(),
-            &args.options,
-            args.room_bytes(),
-            values,
-            &login,
-            secrets,
-        )?)
+    Ok(lines.0 + &source(file, args.source(), &args.options, values, &login, secrets)?)
 }
 
 /// Adds `lifecycle`, and returns the URL of the chat.
@@ -174,7 +164,6 @@ pub(super) fn source(
     file: &Path,
     source: &str,
     args: &SourceArgs,
-    room_bytes: u64,
     values: Values,
     login: &Login,
     secrets: &mut Secrets,
@@ -216,15 +205,6 @@ pub(super) fn source(
             lines.add(&format!("{setting}: {}", reference(&path)?), "");
         }
     }
-    if let Some(bytes) = args.body_bytes(room_bytes) {
-        let size =
-            super::sizes::whole_mib(bytes).map_or(bytes.to_string(), |mib| format!("{mib}MiB"));
-        lines.add(
-            &format!("    max_body_bytes: {size}"),
-            "this provider sends large bodies",
-        );
-    }
-    super::handler::write_source(&mut lines, args);
     if let Some(expression) = &args.order_by {
         lines.add(
             &format!("    group_by: {}", quoted(expression)),

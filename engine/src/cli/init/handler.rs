@@ -1,38 +1,36 @@
-//! Writes the settings that a provider's handler needs, and says what changes for it.
+//! Writes the settings that a provider's handler needs and that are not its defaults, and says what changes for it.
 
 use super::file::Lines;
 use super::{Destination, SourceArgs};
-use crate::config::providers::{Retries, about, advice, facts};
+use crate::config::providers::defaults::Decisions;
+use crate::config::providers::{Retries, about, facts};
 
 fn is_http(args: &SourceArgs) -> bool {
     matches!(args.to, Some(Destination::Http(_)))
 }
 
-pub(super) fn write_source(lines: &mut Lines, args: &SourceArgs) {
-    let facts = facts(args.provider());
-    // After a 503, the handler would act on a request whose reply nobody gets.
-    let needs_reply = is_http(args) && facts.reads_replies;
-    if facts.retries == Retries::Never && !needs_reply {
-        lines.fixed(
-            "    on_intake_down: keep # in dual mode, delivers hooks that get 503 in an outage",
-        );
-    }
-    for setting in advice::for_source(args.provider(), args.sign_as.is_some()) {
-        lines.add(&format!("    {}", setting.line()), setting.comment);
-    }
-}
-
+/// A sink with `sign_as: provider` has all of these settings by default.
 pub(super) fn write_sink(lines: &mut Lines, args: &SourceArgs) {
-    if is_http(args) {
-        for setting in advice::for_sink(args.provider(), args.sign_as.is_some()) {
-            let comment = match setting.key {
-                "adopted" if args.order_by.is_some() => {
-                    "a rejected hook is retried hourly, and its group waits"
-                }
-                _ => setting.comment,
-            };
-            lines.add(&format!("        {}", setting.line()), comment);
-        }
+    let is_adopted = args.forwards_signature();
+    if !is_http(args) || (args.sign_as.is_some() && !is_adopted) {
+        return;
+    }
+    if is_adopted {
+        lines.fixed("        adopted: true # a rejected hook is kept, and retried hourly");
+    }
+    let Some(decisions) = Decisions::of(args.provider()) else {
+        return;
+    };
+    if let Some(timeout_ms) = decisions.attempt_timeout_ms.filter(|_| !is_adopted) {
+        lines.add(&format!("        timeout_ms: {timeout_ms}"), "");
+    }
+    lines.fixed("        decisions: provider # requests that only your handler may answer");
+    lines.add(
+        &format!("        reply_timeout_ms: {}", decisions.wait_ms),
+        "just below the provider's timeout",
+    );
+    if let Some(names) = decisions.headers {
+        lines.add(&format!("        reply_headers: [{names}]"), "");
     }
 }
 
@@ -73,7 +71,7 @@ pub(super) fn notes(args: &SourceArgs) -> String {
     }
     if let Some(event) = about("awaited").filter(|_| is_http(args)) {
         notes += &format!(
-            "\nA person waits for the response to {event}, so the node delays it until your\nhandler has finished, for at most reply_timeout_ms. Raise that if your handler needs longer.\n"
+            "\nA person waits for the response to {event}, so the node delays it until your\nhandler has finished, for at most reply_timeout_ms. If your handler needs longer, set that\nhigher in the sink, together with `decisions: provider`.\n"
         );
     }
     let waits = facts.reads_replies || about("decisions").or(about("awaited")).is_some();

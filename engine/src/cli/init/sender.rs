@@ -156,11 +156,8 @@ impl SenderArgs {
         self.check(scheme)?;
         if let Some(EventId { location, name }) = &self.event_id {
             lines.add(
-                &format!(
-                    "    dedupe: {{ {location}: {}, per_url: true }}",
-                    literal(name)
-                ),
-                "set per_url to false if a retry changes the query",
+                &format!("    dedupe: {{ {location}: {} }}", literal(name)),
+                "the event's unique ID",
             );
         }
         let header = self.header.as_deref();
@@ -218,9 +215,7 @@ impl SenderArgs {
         };
         let repeats = match self.event_id {
             Some(_) => {
-                "A request with the ID of an earlier one is discarded, so no two events may share an ID.\n\
-                 With per_url: true, that holds only within one URL, including its query. If the sender changes\n\
-                 the query of a retry, set per_url to false."
+                "A request with the ID of an earlier one is not delivered, so no two events may share an ID."
             }
             None => "Without --event-id, a request that the sender repeats is delivered again.",
         };

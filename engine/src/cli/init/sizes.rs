@@ -3,7 +3,7 @@
 use super::{InitArgs, SourceArgs};
 use crate::cli::service::HOME;
 use crate::config::fit::volume::Volume;
-use crate::config::{Config, memory, providers};
+use crate::config::{memory, providers};
 
 /// A service has room for this body, which is GitHub's, so that `source add` rarely needs a restart.
 const COMMON_BODY_MIB: u64 = 25;
@@ -35,7 +35,7 @@ impl InitArgs {
     }
 
     /// The largest body for which the new node has room.
-    pub(super) fn room_bytes(&self) -> u64 {
+    fn room_bytes(&self) -> u64 {
         room(self.segment_mib() << 20, self.dual.max_record_bytes)
     }
 
@@ -62,14 +62,6 @@ impl InitArgs {
     }
 }
 
-/// The largest body for which an existing node has room.
-pub(super) fn room_bytes(config: &Config) -> u64 {
-    room(
-        config.wal.segment_bytes,
-        config.intake.as_ref().map(|intake| intake.max_record_bytes),
-    )
-}
-
 fn room(segment_bytes: u64, record_bytes: Option<u64>) -> u64 {
     let rounded = |bytes: u64| (bytes >> 20).saturating_sub(HEAD_MIB) << 20;
     // A small record has no whole mebibyte to spare.
@@ -82,13 +74,13 @@ fn room(segment_bytes: u64, record_bytes: Option<u64>) -> u64 {
 }
 
 /// The size in MiB, if that is exact.
-pub(super) fn whole_mib(bytes: u64) -> Option<u64> {
+fn whole_mib(bytes: u64) -> Option<u64> {
     bytes.is_multiple_of(1 << 20).then_some(bytes >> 20)
 }
 
 impl SourceArgs {
-    /// `max_body_bytes`, unless it keeps its default.
-    pub(super) fn body_bytes(&self, room_bytes: u64) -> Option<u64> {
+    /// The body limit of the preset, if it has one.
+    fn body_bytes(&self, room_bytes: u64) -> Option<u64> {
         Some((providers::body_mib(self.provider())? << 20).min(room_bytes))
     }
 

@@ -17,7 +17,7 @@ use crate::cli::output::escape;
 use crate::config::edit::{Action, Edit, items};
 use crate::config::managed::{SECRET_POINTERS, as_written};
 use crate::config::parse_url;
-use crate::config::providers::advice;
+use crate::config::providers::about;
 
 /// Not the provider's variable, which usually still has the old secret.
 const NEW_SECRET: &str = "NEW_SECRET";
@@ -210,7 +210,7 @@ impl Change {
                     return Err(ChangeError::LastSink.into());
                 }
                 plan.push(format!("/sinks/{index}"), Action::Remove);
-                plan.warning = lost_answers(&current.sinks()[index]);
+                plan.warning = current.lost_answers(index);
             }
             Change::RotateSecret(args) => plan.rotate(current, args, new_secret)?,
         }
@@ -231,19 +231,12 @@ fn header_key<'a>(sink: &'a Value, name: &str) -> Option<&'a str> {
     keys.find(|key| key.eq_ignore_ascii_case(name))
 }
 
-/// What the provider loses when `sink` is removed.
-fn lost_answers(sink: &Value) -> Option<String> {
-    let effect = match (&sink["decisions"], &sink["reply_timeout_ms"]) {
-        (Value::Null, Value::Null) => return None,
-        (Value::Null, _) => "the provider gets a fixed response",
-        _ => {
-            "the node answers every decision with a success, and other sinks retry it like an event"
-        }
-    };
-    Some(format!(
-        "sink {} answers the provider. Without it, {effect}. To move a handler, keep its sink and use `ankusa source set-url`",
-        sink_name(sink)
-    ))
+/// Whether a sink, as it is written, answers decisions if no other does.
+fn decides_by_default(sink: &Value) -> bool {
+    sink["type"] == "http"
+        && sink["sign_as"] == "provider"
+        && sink["decisions"] != "none"
+        && sink["debounce"].is_null()
 }
 
 fn changes_host(sink: &Value, to: &HandlerUrl) -> bool {
@@ -289,6 +282,35 @@ impl Current<'_> {
 
     fn sinks(&self) -> &[Value] {
         items(&self.settings["sinks"])
+    }
+
+    /// The sinks that can answer decisions without a setting for it, in their order.
+    fn default_deciders(&self) -> impl Iterator<Item = &Value> {
+        let has_decisions = about(&self.provider(), "decisions").is_some()
+            && [Value::Null, false.into(), "false".into()].contains(&self.settings["split"]);
+        (self.sinks().iter()).filter(move |sink| has_decisions && decides_by_default(sink))
+    }
+
+    /// The sink that answers the provider.
+    fn replying_sink(&self) -> Option<&Value> {
+        let is_chosen = |sink: &&Value| !sink["reply_timeout_ms"].is_null();
+        (self.sinks().iter().find(is_chosen)).or_else(|| self.default_deciders().next())
+    }
+
+    /// What changes for the provider when this sink is removed.
+    fn lost_answers(&self, index: usize) -> Option<String> {
+        let name = sink_name(&self.sinks()[index]);
+        let sink = (self.replying_sink()).filter(|sink| sink_name(sink) == name)?;
+        let decides = !(sink["decisions"].is_null() || sink["decisions"] == "none")
+            || self.default_deciders().any(|own| own == sink);
+        let effect = match self.default_deciders().find(|own| *own != sink) {
+            Some(next) => format!("sink {} answers its decisions", sink_name(next)),
+            None if decides => "the node answers every decision with a success, and other sinks retry it like an event".into(),
+            None => "the provider gets a fixed response".into(),
+        };
+        Some(format!(
+            "sink {name} answers the provider. Without it, {effect}. To move a handler, keep its sink and use `ankusa source set-url`"
+        ))
     }
 
     fn has_shared_secret(&self) -> bool {
@@ -431,7 +453,6 @@ impl Plan {
             "model".as_ref(),
             "model",
             &options,
-            u64::MAX,
             Values::Environment,
             &Default::default(),
             &mut Secrets::default(),
@@ -440,7 +461,7 @@ impl Plan {
             as_written(&format!("sources:\n{text}")).ok_or(InitError::Layout("sinks"))?;
         let mut sink = model["sources"]["model"]["sinks"][0].take();
         sink["name"] = args.sink.as_str().into();
-        // A further sink must not change what the provider is told.
+        // Only one sink of a source can reply, and one without `sign_as` was not written for the provider.
         if let Some(keys) = sink.as_object_mut().filter(|_| !current.sinks().is_empty()) {
             keys.retain(|key, _| !key.starts_with("reply") && key != "decisions");
         }
@@ -468,15 +489,18 @@ impl Plan {
                 ),
             };
         }
-        // `retry` belongs to the source, so writing it would change the other sinks.
-        let advised = advice::for_source(options.provider(), options.sign_as.is_some());
-        if let Some(retry) = advised.iter().find(|setting| setting.key == "retry")
-            && current.settings["retry"].is_null()
-        {
-            self.notes += &format!(
-                "The source keeps the node's default retries. For slower retries over at least three days, add this\nline to the source. It applies to all of its sinks:\n  {}\n",
-                retry.line()
-            );
+        let mut settings = current.settings.clone();
+        settings["sinks"] = Value::from_iter(current.sinks().iter().chain([&sink]).cloned());
+        let after = Current {
+            settings: &settings,
+            ..*current
+        };
+        if !current.sinks().is_empty() && after.replying_sink() == Some(&sink) {
+            self.warning = about(options.provider(), "decisions").map(|requests| {
+                format!(
+                    "the new sink answers {requests}. To prevent that, give it `decisions: none`"
+                )
+            });
         }
         if let Destination::Kafka(_) = args.to {
             self.notes += super::topic::NOTES;

@@ -15,11 +15,14 @@ use super::{EgressRule, SinkUrl};
 use crate::config::Secret;
 use crate::config::extensions::Extensions;
 use crate::config::problem::Fault;
+use crate::config::resolved::Source;
 use crate::config::text::{self, Rule, Show};
 use crate::config::values::Reader;
 use crate::expression::{Expression, Variable};
 use crate::syntax::field_scan::FieldSet;
 
+/// The default of `dispatch.retry.outage_ms`, which covers a long weekend.
+const OUTAGE_MS: u64 = 4 * 86_400_000;
 /// Largest certificate or key file.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
@@ -46,8 +49,9 @@ pub struct DeliveryOptions {
     pub(in crate::config) extensions: Extensions,
     /// `dispatch.concurrency` is `auto`.
     pub(crate) has_auto_concurrency: bool,
-    /// `dispatch.retry.outage_ms`.
+    /// `dispatch.retry.outage_ms`. [`DeliveryOptions::outage_ms_of`] returns that of a source.
     pub(crate) outage_ms: u64,
+    is_outage_chosen: bool,
     /// The operator has set when an open breaker probes.
     pub(crate) has_breaker_periods: bool,
 }
@@ -115,14 +119,28 @@ impl DeliveryOptions {
     pub(in crate::config) fn read(root: &Reader<'_>) -> DeliveryOptions {
         let proxy = ProxyConfig::read(&root.at("egress"));
         let brokers = root.texts("egress.brokers").unwrap_or_default();
+        let retry = root.at("dispatch.retry");
         DeliveryOptions {
             proxy,
             brokers,
             extensions: Extensions::read(root),
             has_auto_concurrency: root.is_auto("dispatch.concurrency"),
-            outage_ms: root.int_opt("dispatch.retry.outage_ms").unwrap_or(0),
+            outage_ms: retry.int_or("outage_ms", || match retry.has("max_attempts") {
+                true => 0,
+                false => OUTAGE_MS,
+            }),
+            is_outage_chosen: retry.has("outage_ms"),
             has_breaker_periods: root.has("dispatch.breaker_open_ms")
                 || root.has("dispatch.breaker_max_open_ms"),
+        }
+    }
+
+    /// For how long an outage suspends the `max_attempts` of a source. The default does not suspend a limit that
+    /// the operator has set.
+    pub(crate) fn outage_ms_of(&self, source: &Source) -> u64 {
+        match source.endpoint.limits_attempts && !self.is_outage_chosen {
+            true => 0,
+            false => self.outage_ms,
         }
     }
 

@@ -40,6 +40,8 @@ pub struct DispatchConfig {
     pub breaker_max_open_ms: u64,
     /// The retry settings of sources that have none of their own.
     pub retry: RetryConfig,
+    /// The operator has set a delay or the attempts in `retry`.
+    pub(in crate::config) has_retry_schedule: bool,
 }
 
 /// A block of addresses: those whose first `prefix_len` bits are those of `network`.
@@ -210,7 +212,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     )
     .or("true")
     .live(),
-    Key::int("dispatch.retry.outage_ms", 0, 365 * 86_400_000, Unit::Millis, "For how long an [outage](../guides/failed-deliveries.md#retry-schedule) of a sink suspends `max_attempts`. `init` writes `4d`.").or_computed("0").live(),
+    Key::int("dispatch.retry.outage_ms", 0, 365 * 86_400_000, Unit::Millis, "For how long an [outage](../guides/failed-deliveries.md#retry-schedule) of a sink suspends `max_attempts`.").or_computed("4d; 0 where max_attempts is set").live(),
     Key::int("history.max_bytes", 0, 1 << 30, Unit::Bytes, "Memory for the most recent delivery attempts, divided among the shards. 0 disables the whole [history](../guides/events.md#the-history), also on disk.").or("32 MiB"),
     Key::int("history.max_disk_bytes", 0, 1 << 40, Unit::Bytes, "Disk space for the history, in the data directory. The oldest events are deleted first. With 0, the history is kept only in memory.").or("1 GiB"),
     Key::int("history.retention_days", 1, 3650, Unit::Of("days"), "The age at which events are deleted from the history on disk.").or("7"),
@@ -291,11 +293,19 @@ impl DispatchConfig {
                 max_attempts: retry.small("max_attempts"),
                 jitter: retry.boolean("jitter"),
             },
+            has_retry_schedule: RetryConfig::has_schedule(&retry),
         }
     }
 }
 
 impl RetryConfig {
+    /// Whether the operator has set a delay or the attempts in this `retry`.
+    pub(in crate::config) fn has_schedule(retry: &Reader<'_>) -> bool {
+        ["base_ms", "max_ms", "max_attempts"]
+            .iter()
+            .any(|key| retry.is_chosen(key))
+    }
+
     /// Reads a source's retry settings, with `base` (`dispatch.retry`) as the defaults.
     pub(in crate::config) fn read_over(r: &Reader<'_>, base: &RetryConfig) -> RetryConfig {
         RetryConfig {

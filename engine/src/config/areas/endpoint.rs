@@ -9,7 +9,7 @@ use crate::config::key::{Key, Unit};
 use crate::config::resolved::{Source, SourceOptions};
 use crate::config::text::{self, Rule, rule};
 use crate::config::values::Reader;
-use crate::config::{Config, Secret};
+use crate::config::{Config, Secret, providers};
 use crate::syntax::may_be_set;
 use crate::syntax::template::{self, Field, Part};
 
@@ -19,8 +19,15 @@ const GITHUB_BODY_BYTES: u64 = 25_000_000;
 /// The HTTP behavior of one source. The default changes nothing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EndpointConfig {
+    /// As it is set. [`Config::body_bytes`] returns the limit in effect.
     pub(crate) max_body_bytes: Option<u64>,
+    /// The largest body that the provider sends, unless `max_body_bytes` is set or the usual limit suffices.
+    pub(in crate::config) preset_body_bytes: Option<u64>,
     pub(crate) sub_paths: bool,
+    /// `sub_paths` is the default of a preset, so it hides no managed source whose tenant has this source's name.
+    pub(crate) yields_sub_paths: bool,
+    /// The source sets `retry.max_attempts`.
+    pub(in crate::config) limits_attempts: bool,
     pub(crate) public_url: Option<String>,
     pub(crate) response: Option<SuccessResponse>,
     pub(crate) handshakes: Vec<Handshake>,
@@ -102,7 +109,7 @@ pub(super) static RESPONSE_HEADER: Rule = rule("a response header", "", |name| {
 });
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::word_from("sources.*.provider", || &crate::config::providers::NAMES, "A [provider preset](../guides/providers.md). It sets `verify`, `dedupe`, `event_type`, `response` and `handshakes`; the source's own keys override it.").live(),
+    Key::word_from("sources.*.provider", || &crate::config::providers::NAMES, "A [provider preset](../guides/providers.md). It sets `verify`, `dedupe`, `event_type`, `response` and `handshakes`, and the [defaults](../guides/providers.md#defaults-of-a-preset) of other keys; the source's own keys override it.").live(),
     Key::secrets("sources.*.secret", "With `provider`: the signing secret, or up to 8 during a rotation.").live(),
     Key::text("sources.*.username", &text::ANY, "With a `provider` that uses Basic authentication: the user name. `secret` is the password.").live(),
     Key::texts("sources.*.public_key", &text::ANY, "With `provider: discord`, `discord_interactions`, `sendgrid` or `telnyx`: the provider's public key.").live(),
@@ -114,10 +121,10 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("sources.*.service_account", &text::ANY, "With `provider: google_pubsub`: the email address of the subscription's service account.").live(),
     Key::texts("sources.*.allow_from", &super::http::NETWORK, "Up to 1024 [addresses or CIDR blocks](../guides/verification.md#sender-addresses) that may send to this source. A request from elsewhere fails verification. If absent: all.").live(),
     Key::text("sources.*.public_url", &PUBLIC_URL, "The URL of the source as registered with the provider, for signatures that cover it. If absent: `https://`, the `Host` header and the request path.").live(),
-    Key::int("sources.*.max_body_bytes", 1, 64 << 20, Unit::Bytes, "The largest request body of this source. It may be above or below `http.max_body_bytes`.").or_computed("http.max_body_bytes").live(),
+    Key::int("sources.*.max_body_bytes", 1, 64 << 20, Unit::Bytes, "The largest request body of this source. It may be above or below `http.max_body_bytes`.").or_computed("the preset's, or http.max_body_bytes").live(),
     Key::int("sources.*.expect_every_ms", 1000, 31 * 86_400_000, Unit::Millis, "The longest normal time between two hooks, such as `1h`. After a longer silence, `status` reports a problem.").live(),
-    Key::boolean("sources.*.sub_paths", "Accepts paths below the source's path.").or("false").live(),
-    Key::texts("sources.*.methods", &METHOD, "The methods of the requests that are stored as hooks.").or_computed("POST").live(),
+    Key::boolean("sources.*.sub_paths", "Accepts paths below the source's path.").or_computed("the preset's, or false").live(),
+    Key::texts("sources.*.methods", &METHOD, "The methods of the requests that are stored as hooks.").or_computed("the preset's, or POST").live(),
     Key::map("sources.*.response", "The response to a stored hook or a duplicate. It is sent only after the commit.").live(),
     Key::int("sources.*.response.status", 200, 204, Unit::Of(""), "The HTTP status.").or("201").live(),
     Key::text("sources.*.response.content_type", &CONTENT_TYPE, "The `Content-Type`. If absent: `text/plain` for a configured body.").live(),
@@ -147,7 +154,12 @@ impl EndpointConfig {
         let (response, list) = (r.at("response"), r.at("handshakes"));
         EndpointConfig {
             max_body_bytes: r.int_opt("max_body_bytes"),
+            preset_body_bytes: (providers::body_mib(&r.text("provider")))
+                .filter(|_| !r.has("max_body_bytes"))
+                .map(|mib| mib << 20),
             sub_paths: r.boolean("sub_paths"),
+            yields_sub_paths: r.is_implied("sub_paths"),
+            limits_attempts: r.is_chosen("retry.max_attempts"),
             public_url: r.text_opt("public_url"),
             response: response.present().then(|| SuccessResponse {
                 status: read_status(&response),
@@ -281,7 +293,7 @@ impl Condition {
 }
 
 impl Config {
-    /// The highest body limit of the node, and the key that sets it.
+    /// The highest body limit that a key sets, and that key. The limit of a preset can be higher, but always fits.
     pub(crate) fn largest_body(&self) -> (u64, String) {
         let limits = self.endpoints.iter();
         match limits
@@ -302,8 +314,7 @@ pub(in crate::config) fn provider_warnings(
     source: &Source,
     warn: &mut impl FnMut(String, String),
 ) {
-    let own_limit = source.endpoint.max_body_bytes;
-    let limit = own_limit.unwrap_or(config.http.max_body_bytes);
+    let limit = config.body_bytes(&source.endpoint);
     let is_api_key = |secret: &Secret| {
         [b"sk_", b"rk_", b"pk_"]
             .iter()

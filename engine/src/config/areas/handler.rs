@@ -18,23 +18,23 @@ pub(crate) struct HandlerRules {
 impl HandlerRules {
     pub(in crate::config) fn read(sink: &Reader<'_>, source: &Reader<'_>) -> HandlerRules {
         let replies = sink.has(reply::KEY);
-        for key in ["decisions", "reply_headers"] {
-            forbid(
-                sink,
-                key,
-                sink.has(key) && !replies,
-                "needs reply_timeout_ms",
-            );
+        let decides = reply::has_decisions(sink);
+        for (key, is_used) in [
+            ("decisions", decides),
+            ("reply_headers", sink.has("reply_headers")),
+        ] {
+            forbid(sink, key, is_used && !replies, "needs reply_timeout_ms");
         }
         let has_rare_replies = || {
             sink.text("decisions") == "provider"
+                && !reply::asks_for_all(sink)
                 && source.has("provider")
                 && providers::about(&source.text("provider"), "rare_decisions").is_some()
         };
         HandlerRules {
             is_adopted: sink.boolean("adopted"),
             signs_as_provider: sink.text("type") == "http" && sink_request::signs_as_provider(sink),
-            decides: sink.has("decisions"),
+            decides,
             is_interactive: replies && !has_rare_replies(),
         }
     }

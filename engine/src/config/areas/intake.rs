@@ -236,7 +236,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("backup.fallback_after_ms", 0, 86_400_000, Unit::Millis, "How long a node with an empty data directory waits for an unavailable backup store before it restores from the other store.").or("10000"),
     Key::int("backup.bytes_per_s", 64 << 10, 1 << 40, Unit::Bytes, "The copy rate limit per second for each store. The final backup at shutdown is not limited.").or("64 MiB").live(),
     Key::boolean("backup.configuration", "Whether the node [stores this file and its secrets](../operate/host-loss.md#the-stored-configuration) in `backup.store`. The signing key then unlocks them.").or("false").live(),
-    Key::boolean("backup.wait_for_owner", "Whether a starting node [waits](../operate/host-loss.md#two-nodes-with-one-id) while another host accepts hooks with its ID.").or("false").live(),
+    Key::boolean("backup.wait_for_owner", "Whether a starting node [waits](../operate/host-loss.md#two-nodes-with-one-id) while another host accepts hooks with its ID.").or("true").live(),
     Key::map("backup.store", "The primary backup store; required with `backup.enabled`."),
     Key::word("backup.store.type", OBJECTS, "`local` for a directory, or the service of a bucket.").required(),
     Key::text("backup.store.root", &text::PATH, "The directory. Put it on storage that survives the loss of this host.").required().types(&["local"]),

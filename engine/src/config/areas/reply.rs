@@ -10,6 +10,8 @@ use crate::expression::{Expression, Variable};
 use crate::syntax::field_scan::FieldSet;
 
 pub(in crate::config) const KEY: &str = "reply_timeout_ms";
+/// The value of `decisions` that turns its default off.
+pub(in crate::config) const NO_DECISIONS: &str = "none";
 pub(crate) const TIMEOUT_MS_MAX: u64 = 60_000;
 const HEADERS_MAX: usize = 16;
 
@@ -41,6 +43,8 @@ pub(crate) struct ReplyRule {
     pub(crate) timeout_ms: u64,
     pub(crate) headers: Vec<HeaderName>,
     pub(crate) decisions: Option<DecisionRule>,
+    /// `decisions` is a default, so the node itself answers a request that the sink's filter leaves out.
+    pub(crate) yields_to_filter: bool,
     /// Whether requests other than decisions wait too.
     pub(crate) replies_to_events: bool,
     pub(crate) awaited: Option<AwaitedEvent>,
@@ -74,7 +78,7 @@ pub(crate) struct DecisionRule {
 impl DecisionRule {
     fn read(sink: &Reader<'_>, provider: &str) -> Option<DecisionRule> {
         let refuse = |is_wrong, why: &str| forbid(sink, "decisions", is_wrong, why);
-        let mut text = sink.text_opt("decisions")?;
+        let mut text = sink.text_opt("decisions").filter(|_| has_decisions(sink))?;
         if text == "provider" {
             let known = providers::about(provider, "decisions_when");
             refuse(
@@ -96,9 +100,14 @@ impl DecisionRule {
     }
 }
 
-/// Whether a sink with replies gives them for events as well as for decisions.
-fn includes_events(sink: &Reader<'_>, source: &Reader<'_>) -> bool {
-    !sink.has("decisions") || providers::facts(&source.text("provider")).reads_replies
+pub(in crate::config) fn has_decisions(sink: &Reader<'_>) -> bool {
+    sink.text_opt("decisions")
+        .is_some_and(|text| text != NO_DECISIONS)
+}
+
+/// Whether the sink asks for the replies to all requests: it sets `reply_timeout_ms`, and selects no decisions itself.
+pub(super) fn asks_for_all(sink: &Reader<'_>) -> bool {
+    sink.is_chosen(KEY) && !(has_decisions(sink) && sink.is_chosen("decisions"))
 }
 
 impl ReplyRule {
@@ -140,7 +149,8 @@ impl ReplyRule {
                     .collect(),
                 decisions: DecisionRule::read(&sink, &provider),
                 awaited: AwaitedEvent::of(&provider),
-                replies_to_events: includes_events(&sink, source),
+                yields_to_filter: sink.is_implied("decisions"),
+                replies_to_events: asks_for_all(&sink) || providers::facts(&provider).reads_replies,
             });
         }
         rule

@@ -27,6 +27,7 @@ const PROCESS_BYTES: u64 = 64 * MIB;
 const CORE_BYTES: u64 = 48 * MIB;
 const INDEX_PERCENT: u64 = 30;
 const KEYS_PERCENT: u64 = 25;
+const QUEUE_PERCENT: u64 = 10;
 const PENDING_PERCENT: u64 = 5;
 /// After a restart, the node publishes its pending hooks before it accepts new ones.
 const PENDING_BYTES_MAX: u64 = 1024 * MIB;
@@ -55,10 +56,11 @@ impl Config {
             return;
         };
         self.extensions_mut().fit.memory = Some(limit);
-        for share in self.memory_shares() {
+        for share in self.memory_shares(limit) {
             let value = self.share_bytes(limit, share.percent) / share.unit_bytes;
             self.lower_default(share.setting, value.max(share.min));
         }
+        self.show_preset_bodies();
         // For these sources, the pending limits decide how long an outage loses no event.
         if self
             .catalog()
@@ -123,7 +125,7 @@ impl Config {
         let limit = self.memory_limit()?;
         let mut total = self.fixed_bytes();
         let mut keys = Vec::new();
-        for share in self.memory_shares() {
+        for share in self.memory_shares(limit) {
             let bytes = self.setting(share.setting) * share.unit_bytes;
             total += bytes;
             if !self.has_default(share.setting) && bytes > self.share_bytes(limit, share.percent) {
@@ -159,7 +161,7 @@ impl Config {
     }
 
     /// The shares leave room for a start, which needs the memory of the keys twice.
-    fn memory_shares(&self) -> Vec<Share> {
+    fn memory_shares(&self, limit: MemoryLimit) -> Vec<Share> {
         let table = |setting, percent, unit_bytes| Share {
             setting,
             percent,
@@ -172,10 +174,16 @@ impl Config {
             unit_bytes: 1,
             min,
         };
+        // The body limit of a preset shrinks to the queue's share, and the deliveries then need room for one such hook.
+        let preset_bytes = (self.wanted_hook_bytes()).min(self.share_bytes(limit, QUEUE_PERCENT));
         let mut shares = vec![
             table(Setting::DedupeKeys, KEYS_PERCENT, KEY_BYTES),
-            buffer(Setting::Queue, 10, self.largest_hook_bytes()),
-            buffer(Setting::Inflight, 5, self.largest_hook_bytes()),
+            buffer(Setting::Queue, QUEUE_PERCENT, self.largest_hook_bytes()),
+            buffer(
+                Setting::Inflight,
+                5,
+                self.largest_hook_bytes().max(preset_bytes),
+            ),
         ];
         if self.has_wal() {
             shares.push(table(Setting::LiveHooks, INDEX_PERCENT, HOOK_BYTES));

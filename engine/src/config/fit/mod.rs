@@ -2,6 +2,7 @@
 //!
 //! This happens at startup and not in a load, because a command's shell has other limits than the service.
 
+mod bodies;
 pub(crate) mod many_cores;
 pub(crate) mod memory;
 #[cfg(test)]
@@ -80,6 +81,7 @@ impl Config {
             self.raise_default(*setting, *value);
         }
         self.extensions_mut().fit = fit.clone();
+        self.show_preset_bodies();
     }
 
     pub(crate) fn core_count(&self) -> u64 {
@@ -108,8 +110,8 @@ impl Config {
     }
 
     fn is_unset(&self, path: &str) -> bool {
-        let mut entries = self.effective.iter();
-        entries.any(|entry| entry.path == path && entry.place == Place::Default)
+        let entry = self.effective.iter().find(|entry| entry.path == path);
+        entry.is_some_and(|entry| entry.place == Place::Default)
     }
 
     fn lower_default(&mut self, setting: Setting, value: u64) {

@@ -75,6 +75,7 @@ impl Config {
         let min = (self.largest_hook_bytes() + 1).max(2 * self.wal.group_max_bytes);
         let bytes = volume.segment_bytes(shards).max(min.next_multiple_of(MIB));
         self.lower_default(Setting::Segment, bytes);
+        self.show_preset_bodies();
     }
 
     fn min_free_bytes(&self, shards: usize) -> u64 {

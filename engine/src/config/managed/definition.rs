@@ -63,6 +63,8 @@ pub(crate) struct ManagedSource {
     pub(crate) has_preset_verification: bool,
     source: SourceConfig,
     inherits_jitter: bool,
+    /// The retry schedule is the default of an adopted handler, so one that the file sets replaces it.
+    has_implied_schedule: bool,
     pub(in crate::config) endpoint: Arc<EndpointConfig>,
     /// JSON text, which takes far less memory than a `Value`.
     redacted: String,
@@ -168,12 +170,17 @@ impl ManagedSource {
         let (env, prefix) = (Env::literal(), format!("sources.{name}."));
         let mut root = to_node(&json!({ "sources": { name: settings } }));
         let written = providers::written_keys(&mut root);
-        let mut problems = providers::expand_all(&mut root, &env);
+        let providers::Expansion {
+            mut problems,
+            own_keys,
+        } = providers::expand_all(&mut root, &env);
+        let mut values = Values {
+            is_managed: true,
+            ..walk::walk(&root, &env)
+        };
+        providers::defaults::supply(&mut values, &own_keys);
         let findings = Findings {
-            values: Values {
-                is_managed: true,
-                ..walk::walk(&root, &env)
-            },
+            values,
             written,
             prefix: prefix.clone(),
         };
@@ -208,6 +215,7 @@ impl ManagedSource {
             has_preset_verification: has_preset_verification(settings),
             source,
             inherits_jitter: !r.has("retry.jitter"),
+            has_implied_schedule: r.is_implied("retry.max_attempts"),
             endpoint: endpoint.into(),
             redacted: effective::explicit(&entries, &prefix).to_string(),
             written: Secret::new(settings.to_string().into_bytes()),
@@ -320,6 +328,12 @@ impl ManagedSource {
             }
         };
         let mut source = self.source.clone();
+        if self.has_implied_schedule && dispatch.has_retry_schedule {
+            source.retry = RetryConfig {
+                jitter: source.retry.jitter,
+                ..dispatch.retry
+            };
+        }
         inherit(&mut source.retry.base_ms, dispatch.retry.base_ms);
         inherit(&mut source.retry.max_ms, dispatch.retry.max_ms);
         if source.retry.max_attempts == u32::MAX {

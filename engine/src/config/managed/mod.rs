@@ -170,11 +170,12 @@ impl ManagedSources {
 impl Config {
     /// Whether a source of the file receives the requests for `tenant/name`.
     pub(crate) fn file_has_path(&self, tenant: &str, name: &str) -> bool {
+        let takes_path = |endpoint: &super::EndpointConfig| {
+            endpoint.sub_paths
+                && !(endpoint.yields_sub_paths && self.managed.get(tenant, name).is_some())
+        };
         let is_sub_path = self.http.routing == super::Routing::Path
-            && self
-                .endpoints
-                .get(tenant)
-                .is_some_and(|endpoint| endpoint.sub_paths);
+            && self.endpoints.get(tenant).is_some_and(takes_path);
         is_sub_path || self.source(tenant, name).is_some_and(|s| !s.is_managed())
     }
 

@@ -77,8 +77,11 @@ fn every_about_section_is_valid() {
         assert!(checks.contains(&about(name, "checked").unwrap()), "{name}");
         let has = |key| about(name, key).is_some();
         assert_eq!(has("decisions"), has("decisions_when"), "{name}");
-        // `init` writes `reply_timeout_ms` together with `decisions`.
-        assert!(has("decisions") || !has("replies"), "{name}");
+        // A sink gets `reply_timeout_ms` and `reply_headers` only together with `decisions`.
+        assert!(
+            has("decisions") || !(has("replies") || has("reply_headers")),
+            "{name}"
+        );
         assert_eq!(body_mib(name).is_some(), has("body_mib"), "{name}");
         let facts = facts(name);
         assert_eq!(

@@ -171,7 +171,7 @@ impl CoreSinks {
                 .map(|http| context.files.registry.auto_share(&key, http.url.origin()));
             let is_broker = matches!(built, Sink::Broker(_)) && sink.pull().is_none();
             let retry_options = RetryOptions {
-                outage_ms: config.delivery.outage_ms,
+                outage_ms: config.delivery.outage_ms_of(source),
                 // A handler that was written for its provider does not expect overlapping attempts.
                 timeout_delay_ms: http
                     .filter(|_| handler.expects_provider())

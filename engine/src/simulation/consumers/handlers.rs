@@ -76,6 +76,8 @@ struct Row {
     other_events: usize,
     /// A text in the file, and its replacement.
     edit: [&'static str; 2],
+    /// The source's `retry`, in place of its default. An outage still suspends its `max_attempts`.
+    retry: Option<&'static str>,
 }
 
 impl Row {
@@ -242,7 +244,16 @@ fn start_node(world: &World, row: Row) {
     );
     let text = std::fs::read_to_string(&file).unwrap();
     assert!(text.contains(row.edit[0]), "{text}");
-    std::fs::write(&file, text.replace(row.edit[0], row.edit[1])).unwrap();
+    let mut text = text.replace(row.edit[0], row.edit[1]);
+    if let Some(retry) = row.retry {
+        text = text
+            .replace("dispatch:", "dispatch:\n  retry: { outage_ms: 4d }")
+            .replace(
+                "    sinks:",
+                &format!("    retry: {{ {retry} }}\n    sinks:"),
+            );
+    }
+    std::fs::write(&file, text).unwrap();
     let secret = format!("{}_SECRET", row.provider.to_uppercase());
     let env = crate::config::Env::of(&[
         (&secret, SECRET),
@@ -379,6 +390,7 @@ const OUTAGE: Row = Row {
     event_type: "update",
     other_events: 0,
     edit: ["", ""],
+    retry: None,
 };
 const DEPLOY: Row = Row {
     provider: "github",
@@ -389,6 +401,7 @@ const DEPLOY: Row = Row {
     event_type: "update",
     other_events: 0,
     edit: ["", ""],
+    retry: None,
 };
 
 #[test]

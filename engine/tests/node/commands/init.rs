@@ -32,7 +32,7 @@ pub(crate) fn load_as_told(file: &std::path::Path, printed: &str, value: &str) -
 fn hooks_are_kept_if_the_provider_never_retries_and_needs_no_reply() {
     for (options, is_kept) in [
         ("github --to https://app.example/ --dual s3://hooks", true),
-        ("woocommerce", true),
+        ("woocommerce --to pull", true),
         ("twilio --to pull", true),
         ("twilio --to https://app.example/", false),
         ("stripe", false),
@@ -40,12 +40,11 @@ fn hooks_are_kept_if_the_provider_never_retries_and_needs_no_reply() {
         let dir = tempfile::tempdir().unwrap();
         let (code, text) = init(&dir, &format!("--provider {options}"));
         assert_eq!(code, Some(0), "{text}");
-        let file = fs::read_to_string(dir.path().join("ankusa.yml")).unwrap();
-        assert_eq!(
-            file.contains("\n    on_intake_down: keep "),
-            is_kept,
-            "{file}"
-        );
+        let file = dir.path().join("ankusa.yml");
+        let printed = load_as_told(&file, &text, "00112233445566778899aabb");
+        let printed = printed.config.to_yaml();
+        let line = "on_intake_down: \"keep\" # default of provider";
+        assert_eq!(printed.contains(line), is_kept, "{options}");
     }
 }
 

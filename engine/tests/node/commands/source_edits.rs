@@ -381,8 +381,14 @@ fn a_change_names_the_credentials_and_the_answers_that_it_affects() {
         &node,
         "source remove-sink bot --sink app",
         0,
-        &["answers every decision with a success", "set-url"],
+        &["sink new answers its decisions", "set-url"],
     );
+    let add = "source add-sink bot --sink plain --to http://127.0.0.1:1/";
+    assert!(!expect(&node, add, 0, &[]).contains("answers"));
+    let lost = "answers every decision with a success";
+    expect(&node, "source remove-sink bot --sink new", 0, &[lost]);
+    let add = format!("source add-sink bot --sink app {handler}");
+    expect(&node, &add, 0, &["the new sink answers commands"]);
     write(&node, "env", &format!("NEW_SECRET={NEW}\n"));
     assert!(
         !expect(&node, "source rotate-secret bot --env-file env", 0, &[])
@@ -396,7 +402,7 @@ fn a_change_fails_if_the_node_keeps_reading_the_old_content() {
     let node = start(&sink);
     // Like the mount of a single file, a hard link does not follow the replacement of the file.
     fs::hard_link(node.file(), node.dir.path().join("outside.yml")).unwrap();
-    crate::reload::edit(&node, "outage_ms: 4d", "outage_ms: 5d");
+    crate::reload::edit(&node, "concurrency: auto", "concurrency: 33");
     let line = "source rotate-secret git --tenant default --replace --env-file env -c outside.yml";
     let output = binary()
         .args(line.split(' '))

@@ -27,9 +27,10 @@ impl Move {
             );
             run(binary().args(line.split(' ')).current_dir(dir));
             // Each lost host would take 15 seconds. The tests of the stores keep that wait.
-            let written = fs::read_to_string(&path)
-                .unwrap()
-                .replace("wait_for_owner: true", "wait_for_owner: false");
+            let written = fs::read_to_string(&path).unwrap().replace(
+                "  enabled: true\n",
+                "  enabled: true\n  wait_for_owner: false\n",
+            );
             let is_port = |line: &&str| line.starts_with("http:") || line.starts_with("admin:");
             let is_setting = |line: &&str| !line.starts_with("sources:");
             let settings = written

@@ -11,7 +11,8 @@ use crate::reload::{edit, problem};
 
 const RECORD: &str = "backup/n-1/configuration";
 const AT_ONCE: &str = "wait_for_owner: false,";
-const WAITS: &str = "wait_for_owner: true,";
+/// Waiting is the default.
+const WAITS: &str = "";
 const SECRET: &str = "a-secret-of-the-provider";
 
 impl Move {

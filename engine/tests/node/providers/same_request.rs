@@ -273,7 +273,9 @@ fn init_writes_a_valid_file_for_every_preset_with_a_secret() {
 #[test]
 fn a_query_that_no_sink_receives_is_reported_until_it_is_forwarded() {
     let sink = Sink::start(200);
-    let source = json!({ "provider": "azure_event_grid", "secret": SECRET, "dedupe": "none", "sinks": [adopted(&sink)] });
+    let mut handler = adopted(&sink);
+    handler["forward"] = json!([]);
+    let source = json!({ "provider": "azure_event_grid", "secret": SECRET, "dedupe": "none", "sinks": [handler] });
     let node = start(&sink, &source);
     let deliver = |parameters: &str| {
         post(
@@ -289,7 +291,7 @@ fn a_query_that_no_sink_receives_is_reported_until_it_is_forwarded() {
     assert!(!is_reported());
     assert!(!deliver("&order=7").contains("order=7"));
     node.until("the warning", is_reported);
-    edit(&node, r#""sign_as""#, r#""forward":["query"],"sign_as""#);
+    edit(&node, r#","forward":[]"#, "");
     node.reload();
     assert!(deliver("&order=7").contains("order=7"));
     node.until("the end of the warning", || !is_reported());

@@ -149,7 +149,7 @@ fn an_hmac_is_verified_sent_and_rotated() {
 }
 
 #[test]
-fn an_event_id_deduplicates_and_a_new_sink_leaves_the_retries() {
+fn an_event_id_deduplicates_and_a_new_handler_gets_longer_retries() {
     let handler = Sink::start(200);
     let (node, notes) = init("--verify none --event-id json:id");
     assert!(
@@ -160,7 +160,8 @@ fn an_event_id_deduplicates_and_a_new_sink_leaves_the_retries() {
         "source add-sink sender --sink app --to http://{}/ --sign-as provider",
         handler.address
     );
-    expect(&node, &add, 0, &["  retry: { base_ms: 1s, max_ms: 10m"]);
+    expect(&node, &add, 0, &[]);
+    expect(&node, "print-config", 0, &["max_attempts: 880 # default"]);
     assert!(!fs::read_to_string(node.file()).unwrap().contains("base_ms"));
     let responses = [(); 2].map(|()| post_to(node.ingest, "/webhooks/sender", "", BODY).2);
     assert_eq!(
@@ -180,8 +181,9 @@ fn an_event_id_deduplicates_and_a_new_sink_leaves_the_retries() {
 
 #[test]
 fn status_names_per_url_if_retries_change_the_query_but_not_for_two_fixed_urls() {
-    let (node, notes) = init("--verify none --event-id json:uuid");
-    assert!(notes.contains("set per_url to false"), "{notes}");
+    let (node, _) = init("--verify none --event-id json:uuid");
+    crate::reload::edit(&node, r#""uuid" }"#, r#""uuid", per_url: true }"#);
+    node.reload();
     let committed =
         || node.metric(r#"ankusa_ingest_requests_total{source_id="sender",outcome="committed"}"#);
     let mut ids = 0..;
@@ -325,11 +327,6 @@ fn init_says_what_waits_behind_a_failing_hook_of_an_ordered_sink() {
         "init --provider stripe --to http://127.0.0.1:9/ --sign-as provider --order-by body.id";
     let notes = stdout_of(binary().current_dir(&dir).args(line.split(' ')));
     assert!(notes.contains("also waits for the earlier"), "{notes}");
-    let file = fs::read_to_string(dir.path().join("ankusa.yml")).unwrap();
-    assert!(
-        file.contains("its group waits") && !file.contains("delays no other"),
-        "{file}"
-    );
 }
 
 /// The rest of the code block that begins with `start`.

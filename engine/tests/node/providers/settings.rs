@@ -1,5 +1,7 @@
 //! Overrides of presets, errors and warnings, and the examples in the documentation.
 
+mod defaults;
+
 use ankusa_engine::config::DedupeKeyFrom;
 
 use super::*;
@@ -72,7 +74,7 @@ fn each_mistake_gets_one_message_that_names_its_cause() {
         provider: svix, secret: 'v1,whsec_dGVzdA==' => remove `v1,`
         verify: { type: hmac, secret: 0123456789abcdef, signature_header: s, signed: 'id:{query:id}' } => the body is not signed
         provider: stripe, secret: sk_test_0123456789 => looks like a Stripe API key
-        provider: github, secret: 0123456789abcdef => GitHub sends up to 25 MB
+        provider: github, secret: 0123456789abcdef, max_body_bytes: 8MB => GitHub sends up to 25 MB
         provider: github, secret: s, max_body_bytes: 32MiB => sources.a.max_body_bytes
         provider: zoom, secret: s, response: { status: 204, body: x } => must be empty
         provider: zoom, secret: s, response: { status: 302 } => 200 to 204

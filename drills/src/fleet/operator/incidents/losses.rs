@@ -99,18 +99,16 @@ fn silence(site: &mut Site) -> Result<()> {
 }
 
 /// Allows smaller queues and segments.
-fn limit_bodies(site: &mut Site) -> Result<()> {
+fn limit_bodies(site: &mut Site) {
     site.node
         .variables
         .insert("ANKUSA_HTTP_MAX_BODY_BYTES", "1MiB".into());
-    site.node
-        .edit("max_body_bytes: 25MiB", "max_body_bytes: 1MiB")
 }
 
 /// A new address of the provider sends more at once than the node's memory allows.
 fn dropped_burst(site: &mut Site) -> Result<()> {
     const FROM: &str = "x-forwarded-for: 192.0.2.7\r\n";
-    limit_bodies(site)?;
+    limit_bodies(site);
     site.node.variables.extend([
         ("ANKUSA_QUEUE_MAX_BYTES", "2000000".into()),
         ("ANKUSA_HTTP_TRUSTED_PROXIES", "127.0.0.1".into()),
@@ -139,7 +137,7 @@ fn full_disk(site: &mut Site) -> Result<()> {
     site.node
         .variables
         .insert("DRILL_BINARY", binary.display().to_string());
-    limit_bodies(site)?;
+    limit_bodies(site);
     site.node
         .edit("segment_bytes: 32MiB", "segment_bytes: 2MiB")?;
     site.start()?;

@@ -143,10 +143,7 @@ impl Sample {
             .headers
             .iter()
             .find(|[name, _]| name.eq_ignore_ascii_case("content-encoding"));
-        let body_bytes = source
-            .endpoint
-            .max_body_bytes
-            .unwrap_or(config.http.max_body_bytes);
+        let body_bytes = config.body_bytes(&source.endpoint);
         let encoding = encoding.map(|[_, value]| value.as_bytes());
         let mut limits = SplitLimits::REQUEST.of_request(body_bytes, encoding);
         if config.has_wal() {

@@ -70,7 +70,7 @@ fn a_lone_hook_that_fails_gets_only_its_attempts() {
         let row = Row {
             fault: Fault::StatusOfOne(status),
             fault_ms: 10 * MINUTE,
-            edit: ["max_attempts: 160", "max_attempts: 4"],
+            retry: Some("base_ms: 10s, max_ms: 60m, max_attempts: 4"),
             ..DEPLOY
         };
         let outcome = on_executor(|| through_node(row));
@@ -88,7 +88,7 @@ fn with_one_attempt_an_open_breaker_runs_no_hook_twice() {
         fault: Fault::Status(500),
         fault_ms: 25_000,
         interval_ms: 4_000,
-        edit: ["outage_ms: 4d", "max_attempts: 1"],
+        edit: ["dispatch:", "dispatch:\n  retry: { max_attempts: 1 }"],
         ..OUTAGE
     };
     let outcome = on_executor(|| through_node(row));
@@ -101,10 +101,7 @@ fn the_short_periods_of_the_breaker_use_no_attempts() {
     let row = Row {
         fault: Fault::Refused,
         fault_ms: 50_000,
-        edit: [
-            "base_ms: 10s, max_ms: 60m, max_attempts: 160",
-            "base_ms: 100, max_ms: 60m, max_attempts: 7",
-        ],
+        retry: Some("base_ms: 100, max_ms: 60m, max_attempts: 7"),
         ..DEPLOY
     };
     assert!(last_run_ms(row) < MINUTE);
@@ -117,7 +114,7 @@ fn the_delays_beyond_the_last_attempt_double() {
         let row = Row {
             fault: Fault::StatusOfAll(500),
             fault_ms,
-            edit: ["outage_ms: 4d", "outage_ms: 4d, max_attempts: 2"],
+            retry: Some("max_attempts: 2"),
             ..OUTAGE
         };
         let outcome = on_executor(|| through_node(row));
@@ -196,10 +193,7 @@ fn a_hook_with_few_attempts_keeps_its_schedule_after_an_error_of_the_handler() {
         fault: Fault::ErrorOfPairs,
         fault_ms: 150_000,
         interval_ms: 5_000,
-        edit: [
-            "base_ms: 10s, max_ms: 60m, max_attempts: 160",
-            "base_ms: 60s, max_ms: 60m, max_attempts: 3, jitter: false",
-        ],
+        retry: Some("base_ms: 60s, max_ms: 60m, max_attempts: 3, jitter: false"),
         ..DEPLOY
     };
     let outcome = on_executor(|| through_node(row));
@@ -231,7 +225,7 @@ fn probes_do_not_use_up_the_attempts_of_a_rejected_client_certificate() {
     let row = Row {
         fault: Fault::RejectedClientCertificate,
         fault_ms: 2 * MINUTE,
-        edit: ["max_attempts: 160", "max_attempts: 6"],
+        retry: Some("base_ms: 10s, max_ms: 60m, max_attempts: 6"),
         ..DEPLOY
     };
     let outcome = on_executor(|| through_node(row));
@@ -250,7 +244,7 @@ fn beside_successes_early_retries_add_at_most_one_run() {
             fault: Fault::StatusOfSix(status),
             fault_ms: 40_000,
             interval_ms: 1_000,
-            edit: ["max_attempts: 160", "max_attempts: 2"],
+            retry: Some("base_ms: 10s, max_ms: 60m, max_attempts: 2"),
             ..DEPLOY
         };
         let outcome = on_executor(|| through_node(row));

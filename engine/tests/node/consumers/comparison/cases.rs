@@ -6,7 +6,6 @@ use super::pair::{Handler, KEY, Pair, at, exchange, with_probes};
 use super::*;
 use crate::commands::{expect, init};
 use crate::providers::jwt;
-use crate::reload::problem;
 
 /// The presets that have decisions and a shared secret, each with a decision and an event.
 const DECISIONS: [(&str, &str, &str); 8] = [
@@ -48,14 +47,14 @@ const DECISIONS: [(&str, &str, &str); 8] = [
     ),
 ];
 
-/// The file as release 0.6.0 wrote it.
-fn without_new_keys(text: String) -> String {
-    let is_new = |line: &&str| {
-        ["adopted:", "per_url:", "decisions:", "reply_"]
-            .iter()
-            .any(|key| line.contains(key))
-    };
-    Vec::from_iter(text.lines().filter(|line| !is_new(line))).join("\n")
+/// The file with the settings that turn the defaults of a handler off.
+fn without_defaults(text: String) -> String {
+    let off = "        adopted: false\n        decisions: none\n        retry_statuses: [4xx]\n";
+    text.replace(
+        "        decisions: provider\n        reply_timeout_ms: 50s\n",
+        off,
+    )
+    .replace("    sinks:", "    dedupe: { per_url: false }\n    sinks:")
 }
 
 #[test]
@@ -83,21 +82,17 @@ fn unused_event_types_delay_nothing_and_are_named() {
 }
 
 #[test]
-fn an_older_file_keeps_its_responses_and_keys_but_delays_nothing_and_reports_what_it_lacks() {
-    let pair = Pair::start_with("stripe", without_new_keys);
+fn a_file_that_turns_the_defaults_off_keeps_its_responses_and_keys_but_delays_nothing() {
+    let pair = Pair::start_with("stripe", without_defaults);
     for _ in 0..6 {
         pair.event(&pair.of_type("issuing_authorization.request"), "400");
     }
     let request = pair.of_type("invoice.paid");
     pair.event(&at(&request, "?env=prod"), "200");
-    for (query, is_reported) in [("?env=prod", false), ("?env=staging", true)] {
+    for query in ["?env=prod", "?env=staging"] {
         let response = exchange(pair.node.ingest, &at(&request, query), "200");
         assert!(text(&response).contains("duplicate"));
-        let found = problem(&pair.node, "dedupe_mismatch").to_string();
-        assert_eq!(found.contains("dedupe.per_url"), is_reported, "{found}");
     }
-    let lacking = ["adopted: true", "decisions: provider", "per_url: true"];
-    expect(&pair.node, "check-config", 0, &lacking);
 }
 
 #[test]
@@ -285,13 +280,12 @@ fn a_signed_get_below_the_source_is_answered() {
 #[test]
 fn init_writes_or_says_what_the_provider_needs() {
     for (provider, expected) in [
-        ("customerio", "max_attempts: 2032"),
-        ("elevenlabs", "max_body_bytes"),
+        ("discord", "reply_timeout_ms: 2850"),
         ("stripe", "If you use Stripe Issuing"),
         ("fusionauth", "on your handler's own URL"),
         ("google_pubsub", "query, credentials]"),
         ("pusher", "X-Pusher-Key"),
-        ("telegram", "reply_timeout_ms: 59500"),
+        ("paypal", "adopted: true"),
         ("telnyx", "forwards the original signature"),
         ("twilio", "Relative URLs"),
     ] {
@@ -318,7 +312,6 @@ fn compare_drawn(seeds: impl Iterator<Item = u64>) {
         }
         // The handlers must see the same requests, so two failed hooks must not be retried early.
         let pair = Pair::start(provider);
-        assert!(!expect(&pair.node, "check-config", 0, &[]).contains("lacks"));
         let decision = DECISIONS.iter().find(|(name, ..)| *name == provider);
         let has_types = expect(&pair.node, "print-config", 0, &[]).contains("event_type");
         let mut undelivered = 0;

@@ -8,6 +8,8 @@ use super::*;
 
 /// Valid as text, hexadecimal and base64.
 pub(super) const KEY: &str = "00112233445566778899aabbccddeeff";
+/// The presets that have decisions and with which the node can sign.
+const DECIDING: &str = "fusionauth okta openai sentry slack stripe telegram twilio workos";
 const REPLY_HEADERS: &str = "content-type: text/xml\r\nstripe-version: 2025-01-27\r\n\
     location: https://app.example/next\r\nretry-after: 3600\r\n";
 
@@ -96,20 +98,26 @@ impl Pair {
         let [direct, adopted] = [free_port(), free_port()].map(Handler::start);
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let options = format!("--provider {provider} --source app --sign-as provider");
+        let decides = DECIDING.split(' ').any(|name| name == provider);
         let change = |line: &str| match line.trim_start().split_once(':') {
             Some(("node", _)) => "node: { cores: 1 }\n".into(),
-            Some(("dispatch", _)) => "dispatch:\n  breaker_open_ms: 5m\n".into(),
+            Some(("dispatch", _)) => {
+                "dispatch:\n  breaker_open_ms: 5m\n  retry: { outage_ms: 4d }\n".into()
+            }
+            Some(("sinks", _)) => {
+                "    retry: { base_ms: 10m, max_ms: 10m, max_attempts: 880 }\n    sinks:\n".into()
+            }
+            Some(("sign_as", _)) if decides => {
+                format!("{line}\n        decisions: provider\n        reply_timeout_ms: 50s\n")
+            }
             Some(("reply_timeout_ms", _)) => "        reply_timeout_ms: 50s\n".into(),
             Some((key, value)) if value.contains("${") => format!("    {key}: '{KEY}'\n"),
-            _ => {
-                line.replace("base_ms: 1s", "base_ms: 10m")
-                    .replace("base_ms: 10s", "base_ms: 10m")
-                    + "\n"
-            }
+            _ => format!("{line}\n"),
         };
         let node = Node::from_init(dir, adopted.address, &options, |text| {
             let text = edit(text.lines().map(change).collect());
-            match text.contains("max_body_bytes") {
+            // Only its test sends a large body.
+            match provider == "postmark" {
                 true => text,
                 false => text.replace("segment_bytes: 32MiB", "segment_bytes: 8MiB"),
             }

@@ -1,0 +1,84 @@
+//! Fits the body limit of a preset to the node. Pure.
+//!
+//! Such a limit is a default, so it follows the other limits, and never makes a configuration invalid.
+
+use super::super::rules::ENVELOPE_BYTES;
+use crate::config::{Config, EndpointConfig, Place};
+
+impl Config {
+    /// The largest body that a preset can allow on this node.
+    pub(crate) fn preset_room_bytes(&self) -> u64 {
+        let usual = self.http.max_body_bytes;
+        if !self.is_unset("http.max_body_bytes") {
+            return usual;
+        }
+        let segment = self.has_wal().then_some(self.wal.segment_bytes - 1);
+        let hook_bytes = (self.queue.max_bytes)
+            .min(self.dispatch.max_inflight_bytes)
+            .min(segment.unwrap_or(u64::MAX));
+        let record_bytes = (self.intake.as_ref()).map_or(u64::MAX, |own| own.max_record_bytes);
+        (hook_bytes.saturating_sub(self.http.limits.head_bytes))
+            .min(record_bytes)
+            .saturating_sub(ENVELOPE_BYTES)
+            .max(usual)
+    }
+
+    /// The body limit of a source, unless it is `http.max_body_bytes`.
+    pub(crate) fn own_body_bytes(&self, endpoint: &EndpointConfig) -> Option<u64> {
+        endpoint.max_body_bytes.or_else(|| {
+            let bytes = endpoint.preset_body_bytes?.min(self.preset_room_bytes());
+            (bytes > self.http.max_body_bytes).then_some(bytes)
+        })
+    }
+
+    /// The body limit of a source.
+    pub(crate) fn body_bytes(&self, endpoint: &EndpointConfig) -> u64 {
+        self.own_body_bytes(endpoint)
+            .unwrap_or(self.http.max_body_bytes)
+    }
+
+    /// The size of the largest hook that the preset of a source in the file asks for, or 0.
+    pub(super) fn wanted_hook_bytes(&self) -> u64 {
+        let endpoints = self.endpoints.values();
+        let wanted = endpoints.filter_map(|endpoint| endpoint.preset_body_bytes);
+        (wanted.max())
+            .filter(|_| self.is_unset("http.max_body_bytes"))
+            .map_or(0, |bytes| {
+                bytes + self.http.limits.head_bytes + ENVELOPE_BYTES
+            })
+    }
+
+    /// Updates the limits that `print-config` shows. Call it after a change of any limit that they follow.
+    pub(in crate::config) fn show_preset_bodies(&mut self) {
+        let presets = (self.endpoints.iter()).filter(|(_, own)| own.preset_body_bytes.is_some());
+        let limits = std::collections::HashMap::<_, _>::from_iter(presets.map(|(name, own)| {
+            let place = Place::of_provider(&own.options.sender);
+            let path = format!("sources.{name}.max_body_bytes");
+            (path, self.own_body_bytes(own).map(|bytes| (bytes, place)))
+        }));
+        // A reload compares the loaded data and not these values, so it sees no change.
+        for entry in &mut self.effective {
+            (entry.value, entry.place) = match limits.get(&entry.path) {
+                Some(Some((bytes, place))) => ((*bytes).into(), place.clone()),
+                Some(None) => (serde_json::Value::Null, Place::Default),
+                None => continue,
+            };
+        }
+    }
+
+    /// Describes each source of the file that refuses bodies which its provider can send, by its name.
+    pub(crate) fn short_preset_bodies(&self) -> impl Iterator<Item = (String, String)> {
+        self.endpoints
+            .iter()
+            .filter_map(|(name, endpoint)| Some((name.clone(), self.body_shortfall(endpoint)?)))
+    }
+
+    /// What to do if the node has no room for the bodies of a preset.
+    pub(in crate::config) fn body_shortfall(&self, endpoint: &EndpointConfig) -> Option<String> {
+        let (wanted, limit) = (endpoint.preset_body_bytes?, self.body_bytes(endpoint));
+        let (provider, mib) = (&endpoint.options.sender, wanted >> 20);
+        (limit < wanted).then(|| format!(
+            "{provider} can send bodies of {mib} MiB, but the node allows {limit} bytes: set `max_body_bytes: {mib}MiB`, and raise any limit that check-config then names"
+        ))
+    }
+}

@@ -232,7 +232,7 @@ groups:
         expr: increase(ankusa_source_dedupe_mismatches_total[1h]) > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.source_id }} on {{ $labels.instance }} discarded requests with a known dedupe key and a different body; change its key or set dedupe.on_mismatch, see `ankusa status`"
+          summary: "{{ $labels.source_id }} on {{ $labels.instance }} got requests with a known dedupe key and another body or URL, which it does not deliver; see `ankusa status`"
           runbook: "docs/operate/monitoring.md#ankusadedupemismatch"
       - alert: AnkusaDedupeKeyMissing
         expr: increase(ankusa_dedupe_key_missing_total[15m]) > 0

@@ -44,6 +44,8 @@ pub fn all() -> impl Iterator<Item = &'static Mutation> {
     MUTATIONS.iter().chain(ADDED).chain(&BUCKET_LOG)
 }
 
+const KEPT_MISMATCH: NoticedBy =
+    Test("simulation::mismatches::no_restart_restore_rescue_or_ordinary_replay_sends_a_mismatch");
 const BUCKET_WRITERS: NoticedBy =
     Test("simulation::bucket::tests::two_writers_and_a_trim_lose_no_confirmed_record");
 const BUCKET_FAULTS: NoticedBy =
@@ -350,6 +352,28 @@ const ADDED: &[Mutation] = &[
         "release_mints_element_ids",
         FLEET_SIM,
         "makes a batch that is released again a duplicate of its lost copy",
+    ),
+    of(
+        "mismatch_is_discarded",
+        FLEET_SIM,
+        "takes a different event with a known key for a duplicate",
+    ),
+    of(
+        "mismatch_is_delivered",
+        KEPT_MISMATCH,
+        "delivers a request with a known key and another body",
+    ),
+    of(
+        "replay_sends_mismatches",
+        KEPT_MISMATCH,
+        "sends a mismatch in a replay that does not name it",
+    ),
+    of(
+        "copy_for_other_url_is_discarded",
+        Test(
+            "simulation::mismatches::a_copy_for_another_sub_path_is_delivered_and_one_with_another_query_is_kept",
+        ),
+        "takes the copy for a second URL for a duplicate",
     ),
     of(
         "erasure_ignores_reserve",

@@ -114,6 +114,7 @@ async fn of_shard(
                 .status()
                 .map_or_else(|| cause.word().into(), |status| status.to_string()),
             None if code == dead_code::CANCELLED => "cancelled".to_owned(),
+            None if code == dead_code::MISMATCH => "mismatch".to_owned(),
             None => "unknown".to_owned(),
         };
         let names = Names::of(name);

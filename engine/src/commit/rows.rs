@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
+use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::internal::{CopyKind, add_copy};
 use ankusa_wal::{
@@ -217,8 +217,13 @@ impl Batch {
                         true => group.hook_again(seq, &bytes, &extra),
                         false => add_copy(group, seq, &bytes, &extra, CopyKind::TakenOver),
                     }
+                    // The store makes a mismatch a dead letter again, even if an operator has replayed it.
+                    let is_mismatch = mismatch::is_marked(&bytes);
                     for delivery in deliveries {
-                        if delivery.attempts > 0 || delivery.state != DeliveryState::Due {
+                        if is_mismatch
+                            || delivery.attempts > 0
+                            || delivery.state != DeliveryState::Due
+                        {
                             group.record(Record::Delivery(Delivery { seq, ..delivery }));
                         }
                     }

@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::platform::budget::headroom::Headroom;
 use crate::platform::gaps::Gaps;
 use crate::platform::names::SourceId;
+use crate::platform::recent_hooks::RecentHooks;
 use crate::platform::runtime::Backend;
 use crate::platform::system::{System, lock};
 use crate::routing::order::NodeOrder;
@@ -29,6 +30,8 @@ pub(crate) struct NodeState {
     pub(crate) retention: Arc<RetentionHold>,
     pub(crate) erased: Arc<ErasedIds>,
     pub(crate) gaps: Arc<Gaps>,
+    /// A checksum of the URL of each recent hook with a dedupe key.
+    pub(crate) recent_urls: Arc<RecentHooks>,
     /// Each erasure that has not yet requested the removal of its bytes holds a clone.
     pub(crate) running_erasures: Arc<()>,
     /// What last delayed the removal of erased bytes.
@@ -62,6 +65,7 @@ impl NodeState {
             retention: RetentionHold::new(config.backup.enabled && config.has_wal()).into(),
             erased: Arc::default(),
             gaps: Arc::default(),
+            recent_urls: Arc::default(),
             running_erasures: Arc::default(),
             erasure_delay: Mutex::default(),
             archive_erasures: AtomicU64::new(0),

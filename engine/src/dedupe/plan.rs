@@ -185,6 +185,18 @@ impl DedupeKey {
         }
     }
 
+    /// The key followed by a colon and `part`.
+    pub(crate) fn with(&self, part: &[u8]) -> DedupeKey {
+        let joined = [self.as_bytes(), b":", part].concat();
+        DedupeKey::of_bytes(&joined).expect("a key is not empty")
+    }
+
+    /// The key of a mismatch, given the hash of what differs. No corrected `dedupe` setting gives this key, so the
+    /// provider's resend after a correction is not taken for a duplicate of the mismatch.
+    pub(crate) fn of_mismatch(&self, hash: &[u8]) -> DedupeKey {
+        self.with(&[b"mismatch:", hash].concat())
+    }
+
     /// The bytes of the key.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

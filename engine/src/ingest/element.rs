@@ -1,10 +1,11 @@
 //! An element of a batch as a hook: its id, its dedupe key and its headers. Ingest, a release from quarantine
 //! and a replay all make them here.
 
-use ankusa_wal::format::envelope;
+use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::{Envelope, Headers, HookDraft, HookExtra, HookId, Host, Seq, Verification};
 use bytes::Bytes;
 
+use super::urls::Url;
 use super::{Source, fingerprint};
 use crate::config::split::Split;
 use crate::dedupe::{DedupeKey, KeyPlan, MissingKey};
@@ -64,10 +65,7 @@ impl Element {
     }
 
     pub(super) async fn id(&self, rule: &Split, host: &dyn Host) -> HookId {
-        let mut hash = None;
-        if rule.key.is_fingerprint_hashed {
-            hash = hash_of(self.body(), rule, host).await.ok();
-        }
+        let hash = self.hash(rule, host).await;
         let bytes = hash.as_ref().map_or(&self.body()[..], DedupeKey::as_bytes);
         element_id::derive(
             self.request,
@@ -95,6 +93,15 @@ impl Element {
         let context = hash_of(&self.piece.context, rule, host).await?;
         DedupeKey::of_bytes(&[key.as_bytes(), b":", context.as_bytes()].concat())
             .ok_or(MissingKey::Empty)
+    }
+
+    /// The hash of its body without the fields of `dedupe.except`, if the fingerprint leaves those out.
+    pub(super) async fn hash(&self, rule: &Split, host: &dyn Host) -> Option<DedupeKey> {
+        let hash = rule
+            .key
+            .is_fingerprint_hashed
+            .then(|| hash_of(self.body(), rule, host))?;
+        hash.await.ok()
     }
 
     /// A dedupe key that only this element of this request has.
@@ -220,7 +227,7 @@ impl<'a> StoredBatch<'a> {
         let signatures = source.endpoint.verify.signature_headers();
         let headers = Vec::from_iter(
             hook.headers()
-                .filter(|(name, _)| !describes_body(name, &signatures)),
+                .filter(|(name, _)| *name != mismatch::MARK && !describes_body(name, &signatures)),
         );
         let head_bytes: usize = headers
             .iter()
@@ -254,7 +261,12 @@ impl<'a> StoredBatch<'a> {
                     element.key(extracted, self.rule, host).await.ok()
                 }
             };
-            key = key.map(|key| super::urls::scoped(key, self.source, hook.target));
+            let url = Url::of(self.source, hook.target);
+            key = key.map(|key| url.scope(key, self.source));
+            // The key of a whole batch has the hash of its body, so only its URL can have differed.
+            if hook.is_mismatch() {
+                key = key.map(|key| key.of_mismatch(url.hash().as_bytes()));
+            }
         }
         if self.headers.iter().any(|(name, _)| *name == TEST_MARK) {
             key = key.map(super::test_hook::separate_key);

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use ankusa_net::server::{Head, Request};
+use ankusa_wal::format::mismatch;
 use ankusa_wal::hook::{Headers, HookDraft, HookExtra, Verification};
 use ankusa_wal::{HookId, Host, Seq, SinkNo, mutations};
 use smallvec::SmallVec;
@@ -33,6 +34,8 @@ pub struct Dedupe {
     pub hash: KeyHash,
     /// The time to live in seconds.
     pub ttl_s: u32,
+    /// A checksum of the request's URL, if another URL makes a request with this key a mismatch.
+    pub(super) url: Option<u32>,
 }
 
 /// A hook between its claim and its response.
@@ -83,6 +86,12 @@ impl IngestItem {
     pub(super) fn deciding_sink(&self) -> Option<&str> {
         self.tags.as_ref().filter(|tags| tags.is_decision)?;
         Some(&self.source.reply_rule()?.sink_name)
+    }
+
+    pub(super) fn is_mismatch(&self) -> bool {
+        self.tags
+            .as_ref()
+            .is_some_and(|tags| tags.mismatch_of.is_some())
     }
 
     fn now_s(&self) -> u32 {
@@ -156,7 +165,7 @@ pub(super) struct Kept<'a> {
     head: Head<'a>,
     set: HeaderSet,
     source: &'a Source,
-    element: Option<&'a Element>,
+    tags: Option<&'a Tags>,
     deciding_sink: Option<&'a str>,
 }
 
@@ -171,24 +180,28 @@ impl<'a> Kept<'a> {
             head: request.head(),
             set,
             source,
-            element: None,
+            tags: None,
             deciding_sink: None,
         }
     }
 
-    /// Adds the headers of an element.
+    /// Adds the headers of an element, and the mark of a mismatch.
     pub(super) fn with(self, tags: Option<&'a Tags>) -> Kept<'a> {
-        Kept {
-            element: tags.and_then(|tags| tags.element.as_ref()),
-            ..self
-        }
+        Kept { tags, ..self }
     }
 }
 
 impl Headers for Kept<'_> {
     fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
-        if let Some(name) = self.deciding_sink {
-            each(DECISION_MARK, name.as_bytes());
+        if let Some(tags) = self.tags {
+            // Each mark must be the first header. A decision has no dedupe key, so no hook has both.
+            if let Some(name) = self.deciding_sink {
+                each(DECISION_MARK, name.as_bytes());
+            } else if let Some(original) = tags.mismatch_of {
+                let mut text = [0; 36];
+                original.write_text(&mut text);
+                each(mismatch::MARK, &text);
+            }
         }
         for (at, (name, value)) in self.head.headers().enumerate() {
             if self.set.0[at / 64] >> (at % 64) & 1 == 1 {
@@ -200,7 +213,7 @@ impl Headers for Kept<'_> {
         if self.source.test.is_some() {
             each(TEST_MARK, b"true");
         }
-        if let Some(element) = self.element {
+        if let Some(element) = self.tags.and_then(|tags| tags.element.as_ref()) {
             element.visit(each);
         }
     }
@@ -213,10 +226,9 @@ impl Item for IngestItem {
             head,
             set: self.kept,
             source: &self.source,
-            element: None,
+            tags: self.tags.as_deref(),
             deciding_sink: self.deciding_sink(),
-        }
-        .with(self.tags.as_deref());
+        };
         let kept: SmallVec<[SinkNo; 64]>;
         let sinks = if self.skipped.is_empty() {
             &self.source.sinks[..]
@@ -268,6 +280,7 @@ impl Item for IngestItem {
             + self
                 .deciding_sink()
                 .map_or(0, |name| 8 + DECISION_MARK.len() + name.len())
+            + usize::from(self.is_mismatch()) * (8 + mismatch::MARK.len() + 36)
             + element.map_or(0, Element::record_bytes)
             + self.request.body.len()
             + self.source.tenant.len()

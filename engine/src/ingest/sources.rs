@@ -37,6 +37,8 @@ pub struct Source {
     pub on_verify_failure: OnVerifyFailure,
     /// The location of the dedupe key, and its TTL in seconds.
     pub dedupe: Option<(KeyPlan, u32)>,
+    /// A hash of the tenant and the name, under which the node remembers the URLs of its hooks.
+    pub(super) name_hash: u32,
     pub(super) previous_key: Option<PreviousKey<KeyPlan>>,
     /// What happens to its hooks while fleet dedupe is unavailable.
     pub on_fleet_down: OnFleetDown,
@@ -100,6 +102,7 @@ impl Source {
             index,
             tenant: tenant.into(),
             name: name.into(),
+            name_hash: super::urls::checksum(&[tenant, name].join(&b'/')),
             verifier,
             stores_credentials,
             signature_key,

@@ -6,11 +6,13 @@ use super::element::Element;
 use super::pipeline::admission::Admission;
 use crate::routing::GroupKey;
 
-/// Only the hooks of a source with `split` or `group_by` have this, and decisions.
+/// Only the hooks of a source with `split` or `group_by` have this, and decisions and mismatches.
 #[derive(Default)]
 pub(super) struct Tags {
     pub(super) group: GroupKey,
     pub(super) is_decision: bool,
+    /// For a mismatch, the hook that had its dedupe key.
+    pub(super) mismatch_of: Option<ankusa_wal::HookId>,
     pub(super) element: Option<Element>,
     /// Set in place of `element` for the invalid lines of a batch.
     pub(super) rest: Option<Box<Element>>,

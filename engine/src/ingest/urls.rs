@@ -12,33 +12,81 @@ use crate::config::resolved::url_repeats::Sighting;
 use crate::dedupe::DedupeKey;
 use crate::syntax::target;
 
-/// A hash of the sub-path and the query, which can contain secrets. `None` if there is neither.
-fn hash(source: &Source, target: &[u8]) -> Option<u128> {
-    let stored = source.endpoint.stored_target(target);
-    let stored = String::from_utf8_lossy(&stored);
-    let (path, query) = target::split(&stored);
-    let sub_path = source.endpoint.below(path).filter(|rest| *rest != "/");
-    if sub_path.is_none_or(str::is_empty) && query.is_empty() {
-        return None;
-    }
-    let text = format!("{}?{query}", sub_path.unwrap_or_default());
-    Some(u128::from_be_bytes(
-        *digest(&SHA256, text.as_bytes()).as_ref().first_chunk()?,
-    ))
+/// What a request's URL adds to that of its source. It can contain secrets, so only hashes of it leave this type.
+#[derive(Default)]
+pub(super) struct Url {
+    /// `SUB_PATH?QUERY`, or empty if there is neither.
+    text: String,
+    sub_path_bytes: usize,
 }
 
-/// What `dedupe.per_url` adds to the key of a request.
-pub(super) fn scope(source: &Source, target: &[u8]) -> Option<u128> {
-    match source.endpoint.config.options.urls {
-        UrlRule::Separate(_) => hash(source, target),
-        UrlRule::Merge | UrlRule::Report(_) => None,
+impl Url {
+    #[inline]
+    pub(super) fn of(source: &Source, target: &[u8]) -> Url {
+        match source.endpoint.config.sub_paths || memchr::memchr(b'?', target).is_some() {
+            true => Url::parse(source, target),
+            false => Url::default(),
+        }
+    }
+
+    fn parse(source: &Source, target: &[u8]) -> Url {
+        let stored = source.endpoint.stored_target(target);
+        let stored = String::from_utf8_lossy(&stored);
+        let (path, query) = target::split(&stored);
+        let sub_path = source.endpoint.below(path).filter(|rest| *rest != "/");
+        let sub_path = sub_path.unwrap_or_default();
+        if sub_path.is_empty() && query.is_empty() {
+            return Url::default();
+        }
+        Url {
+            text: [sub_path, "?", query].concat(),
+            sub_path_bytes: sub_path.len(),
+        }
+    }
+
+    /// The part that belongs to the dedupe key. It can be empty.
+    #[inline]
+    pub(super) fn part_of_key(&self, source: &Source) -> &str {
+        match source.endpoint.config.options.urls {
+            UrlRule::Separate(_) => &self.text,
+            UrlRule::SubPath if self.sub_path_bytes > 0 => &self.text[..=self.sub_path_bytes],
+            UrlRule::SubPath | UrlRule::Compare | UrlRule::Merge => "",
+        }
+    }
+
+    /// Adds to a key the part of the URL that belongs to it.
+    #[inline]
+    pub(super) fn scope(&self, key: DedupeKey, source: &Source) -> DedupeKey {
+        match self.part_of_key(source) {
+            "" => key,
+            part => key.with(hash(part).as_bytes()),
+        }
+    }
+
+    pub(super) fn hash(&self) -> String {
+        hash(&self.text)
+    }
+
+    /// What is remembered of the URL, if the source compares the URLs of requests with one key.
+    #[inline]
+    pub(super) fn checksum(&self, source: &Source) -> Option<u32> {
+        match source.endpoint.config.options.urls {
+            UrlRule::Separate(_) | UrlRule::Merge => None,
+            UrlRule::SubPath | UrlRule::Compare if self.text.is_empty() => Some(0),
+            UrlRule::SubPath | UrlRule::Compare => Some(checksum(self.text.as_bytes())),
+        }
     }
 }
 
-pub(super) fn scoped(key: DedupeKey, source: &Source, target: &[u8]) -> DedupeKey {
-    let extend =
-        |hash| DedupeKey::of_bytes(&[key.as_bytes(), format!(":{hash:032x}").as_bytes()].concat());
-    scope(source, target).and_then(extend).unwrap_or(key)
+/// It is part of stored keys, so its definition never changes.
+fn hash(text: &str) -> String {
+    hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16])
+}
+
+pub(super) fn checksum(bytes: &[u8]) -> u32 {
+    let mut crc = flate2::Crc::new();
+    crc.update(bytes);
+    crc.sum()
 }
 
 /// Lets `status` notice retries that `dedupe.per_url` takes for new events. `key` does not include the URL.
@@ -69,24 +117,4 @@ pub(super) fn watch_for_retries(hook: &NewHook, key: &DedupeKey) {
         names: names.finish() as u32,
     };
     repeats.note(request, hook.received_at_ms);
-}
-
-fn short_hash(hook: &NewHook) -> u32 {
-    hash(&hook.source, hook.request.head().target()).unwrap_or(0) as u32
-}
-
-pub(super) fn remember(hook: &NewHook) {
-    if let UrlRule::Report(recent) = &hook.source.endpoint.config.options.urls {
-        recent.insert(hook.id, short_hash(hook));
-    }
-}
-
-/// Whether `original` is known to have had another URL.
-pub(super) fn differs(hook: &NewHook, original: ankusa_wal::HookId) -> bool {
-    match &hook.source.endpoint.config.options.urls {
-        UrlRule::Report(recent) => recent
-            .get(original)
-            .is_some_and(|url| url != short_hash(hook)),
-        UrlRule::Merge | UrlRule::Separate(_) => false,
-    }
 }

@@ -442,6 +442,7 @@ async fn serve(
         metrics: Some(Rc::clone(metrics)),
         limiter: Some(core.limiter()),
         order: core.node.order().cloned(),
+        recent_urls: Arc::clone(&core.node.recent_urls),
         batch_memory: crate::routing::BatchMemory::new(
             config.queue.max_bytes / core.port.cores() as u64,
         ),

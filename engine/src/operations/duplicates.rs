@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::commit::rows::Batch;
 use crate::cores::{Core, ask};
 use crate::delivery::dispatch::LaneState;
-use crate::delivery::dispatch::dead_code::CANCELLED;
+use crate::delivery::dispatch::dead_code::{CANCELLED, MISMATCH};
 use crate::fleet::peers::{self, Message};
 use crate::shard::Shard;
 
@@ -117,14 +117,14 @@ pub(crate) async fn retry_here(core: &Rc<Core>, ids: Arc<[HookId]>) -> u64 {
     counts.await.into_iter().flatten().sum::<u64>()
 }
 
-/// Leaves out cancelled deliveries, and the sinks that are not configured.
+/// Leaves out cancelled deliveries, mismatches, and the sinks that are not configured.
 fn dead_letters<D: Disk>(shard: &Shard<D>, ids: &[HookId]) -> Vec<(Seq, SinkNo)> {
     let state = shard.store.state();
     let slots = ids.iter().filter_map(|id| state.slot_of_id(*id));
     slots
         .flat_map(|slot| state.rows(slot))
         .map(|row| state.row(row))
-        .filter(|row| matches!(row.state, RowState::Dead { reason, .. } if reason != CANCELLED))
+        .filter(|row| matches!(row.state, RowState::Dead { reason, .. } if ![CANCELLED, MISMATCH].contains(&reason)))
         .filter(|row| shard.dispatch.sink_state(row.sink) != LaneState::Gone)
         .filter_map(|row| Some((state.hook(row.slot)?.seq, row.sink)))
         .collect()

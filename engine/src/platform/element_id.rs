@@ -59,6 +59,15 @@ pub(crate) fn is_derived(id: HookId) -> bool {
     bits(id) & REQUEST_BIT == 0
 }
 
+/// The bits that an element has in common with the others of its request. For any other hook, all bits.
+#[inline]
+pub(crate) fn shared_bits(id: HookId) -> u128 {
+    match is_derived(id) {
+        true => bits(id) & (!LOWER_HALF | TAG),
+        false => bits(id),
+    }
+}
+
 /// The lowest 24 bits of the fingerprint in the id of an element or a request.
 pub(crate) fn fingerprint(id: HookId) -> u32 {
     match is_derived(id) {

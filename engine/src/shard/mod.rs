@@ -8,7 +8,6 @@ pub(crate) mod dedupe_files;
 mod durable;
 mod history;
 pub mod home;
-pub(crate) mod mismatches;
 pub mod observe;
 mod sink_names;
 #[cfg(test)]

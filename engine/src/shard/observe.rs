@@ -9,13 +9,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ankusa_net::server::MalformedPart;
-use ankusa_wal::{HookId, Outcome as GroupOutcome};
+use ankusa_wal::Outcome as GroupOutcome;
 
-use super::mismatches::{Mismatches, url_plan};
 use crate::config::Config;
 use crate::dedupe::{MissingKey, WindowMonitor};
+use crate::ingest::Observer;
 use crate::ingest::verify::Reason;
-use crate::ingest::{Observer, Source};
 use crate::platform::logging::Site;
 use crate::platform::metrics::added::AddedMetric;
 use crate::platform::metrics::recent::RecentLatency;
@@ -67,17 +66,9 @@ pub struct CoreObserver {
     pub(crate) acks: RefCell<RecentLatency>,
     pub(crate) stalls: StallMeter,
     pub(crate) dedupe_window: WindowMonitor,
-    pub(crate) mismatches: RefCell<Mismatches>,
 }
 
 impl CoreObserver {
-    fn count_mismatch(&self, source: &Source) {
-        let label = self.sources.borrow().get(source.index).map(|s| s.label);
-        let series = label.unwrap_or_default().index();
-        self.metrics
-            .add_at(AddedMetric::SourceDedupeMismatches, series, 1);
-    }
-
     /// Creates the observer of `core`. Fails if the core's metric cells are already taken.
     pub fn new(
         registry: &Arc<Registry>,
@@ -96,7 +87,6 @@ impl CoreObserver {
             acks: RefCell::default(),
             stalls: StallMeter::new(SWEEP, STALL_TOLERANCE),
             dedupe_window: WindowMonitor::default(),
-            mismatches: RefCell::default(),
         }))
     }
 
@@ -196,20 +186,12 @@ impl Observer for CoreObserver {
         );
     }
 
-    fn mismatched(&self) {
+    fn mismatched(&self, source_index: usize) {
         self.metrics.inc(Metric::DedupeMismatches);
-    }
-
-    fn mismatched_at(&self, source: &Source, key: &[u8], original: HookId, now_ms: u64) {
-        if let Some((plan, _)) = &source.dedupe {
-            self.count_mismatch(source);
-            (self.mismatches.borrow_mut()).record(source, plan, key, original, now_ms);
-        }
-    }
-
-    fn url_mismatched(&self, source: &Source, key: &[u8], original: HookId, now_ms: u64) {
-        self.count_mismatch(source);
-        (self.mismatches.borrow_mut()).record(source, &url_plan(), key, original, now_ms);
+        let label = self.sources.borrow().get(source_index).map(|s| s.label);
+        let series = label.unwrap_or_default().index();
+        self.metrics
+            .add_at(AddedMetric::SourceDedupeMismatches, series, 1);
     }
 
     fn key_missing(&self, source_index: usize, reason: MissingKey) {

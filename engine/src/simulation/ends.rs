@@ -36,6 +36,7 @@ impl End {
             End::Lost => "end: lost",
             End::Held(Stage::Quarantined) => "end: quarantined",
             End::Held(Stage::Dead) => "end: dead",
+            End::Held(Stage::Mismatch) => "end: mismatch",
             End::Held(_) => "end: blocked",
         }
     }
@@ -105,6 +106,7 @@ impl World {
                 Stage::Due => false,
                 Stage::Blocked => sink.blocks,
                 Stage::Dead => self.may_be_dead(event, sink),
+                Stage::Mismatch => seen.shares_id,
                 Stage::Quarantined => true,
             };
             rows.map(|row| row.stage).find(is_allowed).map(End::Held)

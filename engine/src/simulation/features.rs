@@ -38,6 +38,7 @@ const FEATURES: &[(&str, u64)] = &[
     ("quarantine", 50),
     ("flag", 15),
     ("dedupe", 70),
+    ("reused_keys", 40),
     ("split", 55),
     ("nested_split", 25),
     ("envelope", 25),

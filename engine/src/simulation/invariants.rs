@@ -128,7 +128,12 @@ impl World {
         let are_regular = [one, other]
             .iter()
             .all(|event| ledger.request_of(*event).is_regular(source));
+        // A mismatch has no place in a group.
+        let may_be_mismatch = [one, other]
+            .iter()
+            .any(|event| ledger.events[*event].shares_id);
         source.name == self.source_of(other).name
+            && !may_be_mismatch
             && (!source.has_groups
                 || (are_regular && ledger.events[one].group == ledger.events[other].group))
     }

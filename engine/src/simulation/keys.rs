@@ -14,7 +14,7 @@ const NOT_DRAWN: [(&str, &str); 8] = [
     ),
     (
         "they change only a response or a warning",
-        "response expect_every_ms dedupe.on_mismatch",
+        "response expect_every_ms",
     ),
     (
         "they stand for other keys",

@@ -83,6 +83,8 @@ pub(super) struct Event {
     pub(super) kind: Option<&'static str>,
     pub(super) group: Option<u8>,
     pub(super) has_id: bool,
+    /// Another event has the same ID, so either may be kept as a mismatch.
+    pub(super) shares_id: bool,
     pub(super) receipts: Vec<Receipt>,
     /// The operator has tried to erase it.
     pub(super) is_unwanted: bool,

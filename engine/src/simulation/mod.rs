@@ -22,6 +22,7 @@ mod invariants;
 mod keys;
 mod ledger;
 pub(crate) mod log;
+mod mismatches;
 mod mistakes;
 mod network;
 mod operator;

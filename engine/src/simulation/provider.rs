@@ -7,7 +7,7 @@ use ankusa_wal::{HookId, Host};
 use aws_lc_rs::hmac;
 use serde_json::{Value, json};
 
-use super::ledger::{Ack, Attempt, Event, Request, Shape};
+use super::ledger::{Ack, Attempt, Event, Ledger, Request, Shape};
 use super::process::Process;
 use super::setup::SECRET;
 use super::{World, world};
@@ -82,8 +82,10 @@ impl World {
         let events = first..first + 1 + source.split.map_or(0, |_| self.below(events_max) as usize);
         let mut items = Vec::new();
         for number in events.clone() {
+            let twin = self.twin(&ledger, at);
             let event = Event {
                 request,
+                shares_id: twin.is_some(),
                 kind: self
                     .pick(&["paid", "paid", "sent"])
                     .filter(|_| !is_wrong(8)),
@@ -92,7 +94,7 @@ impl World {
                 ..Event::default()
             };
             let mut item = json!({
-                "text": format!("<event {number}>{}", PADDING.repeat(padding)), "id": event.has_id.then_some(number),
+                "text": format!("<event {number}>{}", PADDING.repeat(padding)), "id": event.has_id.then_some(twin.unwrap_or(number)),
                 "type": event.kind, "shop": "s", "order": event.group,
             });
             item.as_object_mut()
@@ -100,6 +102,9 @@ impl World {
                 .retain(|_, value| !value.is_null());
             items.push(item);
             ledger.events.push(event);
+            if let Some(twin) = twin {
+                ledger.events[twin].shares_id = true;
+            }
         }
         let (mut shape, body) = match source.split {
             None => (Shape::Expected, items.remove(0)),
@@ -133,6 +138,22 @@ impl World {
             has_met_down_node: false,
         });
         request
+    }
+
+    /// Sometimes an earlier event of the source, whose ID the next event reuses. The checksum in the ID of an element
+    /// is too short to show every difference, so only sources without `split` have them.
+    fn twin(&self, ledger: &Ledger, source: usize) -> Option<usize> {
+        let own = &self.setup.sources[source];
+        if !own.choices.has("reused_keys") || own.split.is_some() || self.below(4) > 0 {
+            return None;
+        }
+        let requests = ledger
+            .requests
+            .iter()
+            .filter(|request| request.source == source);
+        self.pick(&Vec::from_iter(
+            requests.map(|request| request.events.start),
+        ))
     }
 
     /// Sends a request once, and returns whether it needs no retry.

@@ -174,6 +174,8 @@ impl World {
         let follows =
             |fault_ms, recovery_ms| fault_ms > 0 && send.began_ms <= fault_ms + recovery_ms;
         let in_progress = self.in_progress(send);
+        let ledger = self.ledger.borrow();
+        let shares_id = |request: &Request| ledger.events[request.events.start].shares_id;
         let is_possible = |excuse: &Excuse| match excuse {
             Excuse::Node => self.is_taken_down(process),
             Excuse::Disk => follows(process.device.fails_until_ms.get(), DISK_RECOVERY_MS),
@@ -192,11 +194,18 @@ impl World {
                     && follows(host.store.0.get(), SETTINGS_RECOVERY_MS)
             }
             Excuse::OtherAttempt => {
-                self.setup.has_fleet_dedupe
-                    && request
-                        .sends
-                        .iter()
-                        .any(|other| self.may_hold_key(other, send))
+                let has_same_key = |other: &&Request| {
+                    std::ptr::eq(*other, request)
+                        || (other.source == request.source
+                            && shares_id(other)
+                            && shares_id(request))
+                };
+                let mut sends = ledger
+                    .requests
+                    .iter()
+                    .filter(has_same_key)
+                    .flat_map(|own| &own.sends);
+                self.setup.has_fleet_dedupe && sends.any(|other| self.may_hold_key(other, send))
             }
             Excuse::WrongSecret => {
                 let rows = process.stored().into_iter();
@@ -219,8 +228,14 @@ impl World {
             Excuse::Quota => {
                 let backlog = conditions.backlog.plus(in_progress);
                 let quota = &file["rate_limits"]["default"];
-                exceeds(backlog.count, &quota["max_queue"])
-                    || exceeds(backlog.bytes, &quota["max_queue_bytes"])
+                // A mismatch gets 503 at half of the quota.
+                let factor = if status == 503 {
+                    2 * u64::from(shares_id(request))
+                } else {
+                    1
+                };
+                exceeds(factor * backlog.count, &quota["max_queue"])
+                    || exceeds(factor * backlog.bytes, &quota["max_queue_bytes"])
             }
             Excuse::RateLimit => self.exceeds_rate(send, &file["rate_limits"]["node"]),
             Excuse::Queue => exceeds(in_progress.count, &file["queue"]["max_records"]),
@@ -238,6 +253,7 @@ impl World {
                 Excuse::Settings,
                 Excuse::WrongSecret,
                 Excuse::Queue,
+                Excuse::Quota,
             ],
             _ => &[],
         };

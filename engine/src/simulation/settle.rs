@@ -183,8 +183,11 @@ impl World {
         let (mut faults, when) = (Vec::new(), if is_repairing { "after" } else { "before" });
         for (event, row) in stored {
             let sink = self.source_of(*event).sink(&row.sink);
-            let is_needless = row.stage == Stage::Dead
-                && sink.is_some_and(|sink| !self.may_be_dead(*event, sink));
+            let is_needless = match row.stage {
+                Stage::Dead => sink.is_some_and(|sink| !self.may_be_dead(*event, sink)),
+                Stage::Mismatch => !self.ledger.borrow().events[*event].shares_id,
+                _ => false,
+            };
             if is_repairing || is_needless || row.stage == Stage::Due {
                 let node = self.hosts[row.host].id;
                 faults.push((
@@ -356,6 +359,11 @@ impl World {
             if stored.iter().any(|(_, row)| row.stage == stage) {
                 self.replay(kind).await;
             }
+        }
+        if stored.iter().any(|(_, row)| row.stage == Stage::Mismatch) {
+            self.note("replay", "mismatches");
+            let job = json!({ "kind": "dlq", "reason": "mismatch" });
+            self.command("POST", "/v1/replays", job).await;
         }
         for request in requests {
             if let Some(process) = self.pick(&self.serving()) {

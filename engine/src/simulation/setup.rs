@@ -432,7 +432,17 @@ impl Source {
                 "key",
                 &keys[..keys.len() - usize::from(self.split.is_some())],
             );
-            source["dedupe"]["per_url"] = choices.pick("per_url", &[true, false]).into();
+            let per_url = choices.pick("per_url", &[Some(true), Some(false), None]);
+            add(
+                &mut source["dedupe"],
+                per_url.is_some(),
+                json!({ "per_url": per_url }),
+            );
+            add(
+                &mut source["dedupe"],
+                !choices.has("reused_keys"),
+                json!({ "on_mismatch": "ignore" }),
+            );
             let policy = json!({ "on_fleet_down": choices.pick("outage", &["refuse", "node"]) });
             add(&mut source["dedupe"], setup.has_fleet_dedupe, policy);
         }

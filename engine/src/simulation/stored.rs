@@ -8,6 +8,7 @@ use ankusa_wal::{Envelope, HookId, Seq, SinkNo};
 use super::World;
 use super::process::Process;
 use super::provider::events_in;
+use crate::delivery::dispatch::dead_code::MISMATCH;
 use crate::platform::budget::Amount;
 use crate::platform::disk::NodeDisk;
 use crate::shard::Shard;
@@ -18,6 +19,8 @@ pub(super) enum Stage {
     /// Behind a dead letter of its group.
     Blocked,
     Dead,
+    /// A dead letter that only a replay of mismatches sends.
+    Mismatch,
     Quarantined,
 }
 
@@ -131,6 +134,9 @@ impl Process {
                 for row in state.rows(slot).map(|row| state.row(row)) {
                     let stage = match row.state {
                         RowState::Finished => continue,
+                        RowState::Dead {
+                            reason: MISMATCH, ..
+                        } => Stage::Mismatch,
                         RowState::Dead { .. } => Stage::Dead,
                         _ if shard.dispatch.group_wait(hook.seq, row.sink)
                             == Some("dead_letter") =>

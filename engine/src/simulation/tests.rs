@@ -20,7 +20,7 @@ const REACHED: &str = "reply, probe, duplicate, limited, pulled, postponed, late
     exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \
     strict all-clear, kept, stall, small volume, slow upload, two replacements, cancelled, \
     show hit, list hit, resend hit, erase hit, tenant show hit, tenant list hit, tenant resend hit, tenant erase hit, \
-    end: delivered, end: erased, end: superseded, end: discarded, end: lost, end: quarantined, end: dead, end: blocked";
+    end: delivered, end: erased, end: superseded, end: discarded, end: lost, end: quarantined, end: dead, end: mismatch, end: blocked";
 
 pub(super) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))

@@ -13,7 +13,7 @@ use crate::harness::*;
 
 const SOURCES: &str = "  keyed:
     verify: { type: none }
-    dedupe: { parts: [ { form: id }, { form: status } ] }
+    dedupe: { parts: [ { form: id }, { form: status } ], on_mismatch: ignore }
     sinks: [ { type: log } ]
 ";
 

@@ -110,7 +110,7 @@ fn reset_at_any_moment_leaks_no_claim_and_never_makes_two_hooks() {
 }
 
 #[test]
-fn retry_with_another_body_is_the_first_hook_and_counted() {
+fn retry_with_another_body_is_another_hook_and_counted() {
     let sink = Sink::start(200);
     let mut node = keyed(&sink);
     let series = "ankusa_dedupe_mismatches_total";
@@ -119,15 +119,16 @@ fn retry_with_another_body_is_the_first_hook_and_counted() {
         assert_eq!(post_key(&node, "k", b"one"), (first.clone(), true));
     }
     assert_eq!(node.metric(series), 0.0);
-    assert_eq!(post_key(&node, "k", b"two"), (first.clone(), true));
+    let (second, is_duplicate) = post_key(&node, "k", b"two");
+    assert!(second != first && !is_duplicate);
     node.until("counted", || node.metric(series) == 1.0);
     // The key is still known after a restart, on both cores.
     node.stop();
     node.start_again(&[]);
     for _ in 0..4 {
-        assert_eq!(post_key(&node, "k", b"three"), (first.clone(), true));
+        assert_eq!(post_key(&node, "k", b"two"), (second.clone(), true));
     }
-    node.until("counted", || node.metric(series) == 4.0);
+    assert_eq!(node.metric(series), 0.0);
     node.stop();
 }
 

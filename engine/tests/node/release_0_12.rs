@@ -64,7 +64,7 @@ fn assert_duplicates(node: &Node) {
     assert_eq!(node.metric(MISMATCHES), 0.0);
 
     let changed = post_lines(node, r#"{"id":"wide-16400","changed":true}"#);
-    assert_eq!(changed["duplicates"], 1);
+    assert_eq!(changed["duplicates"], 0);
     node.until_metric(MISMATCHES, 1.0);
 }
 

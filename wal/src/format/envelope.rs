@@ -196,6 +196,22 @@ pub(crate) fn stated_len(bytes: &[u8]) -> Option<usize> {
     (fixed[..2] == ENVELOPE_VERSION.to_le_bytes()).then_some(ENVELOPE_FIXED_BYTES + rest)
 }
 
+/// Where a valid envelope has the name of its first header, if it has any.
+#[inline]
+pub(super) fn first_header_name(bytes: &[u8]) -> Option<std::ops::Range<usize>> {
+    let fixed = bytes.first_chunk::<ENVELOPE_FIXED_BYTES>()?;
+    let (lens, _) = fixed[60..84].as_chunks();
+    let before: usize = lens
+        .iter()
+        .map(|len| u32::from_le_bytes(*len) as usize)
+        .sum();
+    let header = ENVELOPE_FIXED_BYTES + before;
+    let name_bytes = bytes.get(header..)?.first_chunk()?;
+    let name = header + HEADER_FIXED_BYTES;
+    let has_headers = fixed[58..60] != [0, 0];
+    has_headers.then(|| name..name + u32::from_le_bytes(*name_bytes) as usize)
+}
+
 fn client_bytes(ip: IpAddr) -> [u8; 16] {
     match ip {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),

@@ -8,6 +8,7 @@ pub mod segment;
 
 pub mod frame;
 
+pub mod mismatch;
 pub mod record;
 
 pub mod row;

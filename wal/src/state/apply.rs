@@ -4,6 +4,7 @@
 //! effect. This is normal at startup, where the checkpoint can be newer than the record.
 
 use crate::format::envelope::writer_of;
+use crate::format::mismatch;
 use crate::format::record::RECORD_FLAG_QUARANTINED;
 use crate::hook::{HookExtra, HookFacts};
 use crate::ids::{Lsn, Seq, WriterId};
@@ -96,6 +97,24 @@ impl State {
         let inserted = self.apply_hook_of(writer_of(envelope), is_quarantined, facts, extra, at);
         if matches!(inserted, Inserted::New(_) | Inserted::Passed) {
             self.count_hook(envelope, flags, extra.sinks, is_release, at.lsn);
+        }
+        if let Inserted::New(slot) = inserted
+            && mismatch::is_marked(envelope)
+            && !crate::mutations::is("mismatch_is_delivered")
+        {
+            self.keep_as_mismatch(slot, facts.received_at_ms);
+        }
+    }
+
+    /// Makes the deliveries of a new hook dead letters, before anything can see them as due.
+    #[cold]
+    fn keep_as_mismatch(&mut self, slot: HookSlot, received_at_ms: u64) {
+        let dead = RowState::Dead {
+            at_s: u32::try_from(received_at_ms / 1000).unwrap_or(u32::MAX),
+            reason: mismatch::DEAD_REASON,
+        };
+        for row in Vec::from_iter(self.rows(slot)) {
+            self.set_row(row, 0, dead);
         }
     }
 

@@ -194,6 +194,13 @@ pub(crate) fn snapshot(state: &State) -> Snapshot {
             let of_sink = by_sink.entry(row.sink).or_default();
             of_sink.waiting += u64::from(matches!(row.state, RowState::Due { .. }));
             of_sink.dead += u64::from(matches!(row.state, RowState::Dead { .. }));
+            of_sink.mismatches += u64::from(matches!(
+                row.state,
+                RowState::Dead {
+                    reason: crate::format::mismatch::DEAD_REASON,
+                    ..
+                }
+            ));
             match row.state {
                 RowState::Due { .. } if row.attempts == 0 => counts.rows_pending += 1,
                 RowState::Due { .. } => counts.rows_scheduled += 1,

@@ -93,6 +93,13 @@ impl PackedRow {
     }
 }
 
+impl RowFields {
+    /// The reason of a dead row.
+    pub(super) fn dead_reason(self) -> u8 {
+        (self.value >> 32) as u8
+    }
+}
+
 struct Chunk {
     rows: Box<[PackedRow]>,
     run_rows: u32,

@@ -2,6 +2,7 @@
 
 use super::rows::{RowFields, RowTag};
 use super::{State, tally};
+use crate::format::mismatch;
 use crate::ids::SinkNo;
 
 const REPEATED_FAILURES_MIN: u16 = 3;
@@ -13,6 +14,8 @@ pub struct SinkCounts {
     pub waiting: u64,
     /// Dead letters.
     pub dead: u64,
+    /// Those of the dead letters that are [mismatches](crate::format::mismatch).
+    pub mismatches: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -48,6 +51,9 @@ impl State {
         sink.rows = sink.rows.saturating_add_signed(change);
         if row.attempts >= REPEATED_FAILURES_MIN && row.tag == RowTag::Due {
             sink.repeatedly_failed = sink.repeatedly_failed.saturating_add_signed(change);
+        }
+        if row.tag == RowTag::Dead && row.dead_reason() == mismatch::DEAD_REASON {
+            sink.unfinished.mismatches = sink.unfinished.mismatches.saturating_add_signed(change);
         }
         let count = match row.tag {
             RowTag::Due => &mut sink.unfinished.waiting,

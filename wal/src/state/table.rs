@@ -233,7 +233,7 @@ impl State {
             },
             RowTag::Dead => RowState::Dead {
                 at_s: self.dead.died_at_s(DeadPlace(fields.value as u32)),
-                reason: (fields.value >> 32) as u8,
+                reason: fields.dead_reason(),
             },
             RowTag::Finished => RowState::Finished,
         };

@@ -178,6 +178,8 @@ responses! {
         pub waiting: u64,
         pub in_flight: u64,
         pub dead: u64,
+        /// Those of the dead letters whose reason is `mismatch`.
+        pub mismatches: u64,
         #[cfg_attr(test, schemars(extend("enum" = super::BREAKER_STATES)))]
         pub breaker: Reported<SinkBreaker>,
         pub next_probe_at: Option<u64>,

@@ -20,7 +20,6 @@ use crate::platform::metrics::Metric;
 use crate::platform::system::lock;
 use crate::records::quarantine::by_source::Quarantined;
 use crate::routing::yield_if_due;
-use crate::shard::mismatches::Mismatch;
 
 /// What the checks need from the cores, apart from the status view.
 #[derive(Default)]
@@ -31,7 +30,6 @@ pub(super) struct Inputs {
     /// The newest hook whose dedupe key was evicted.
     pub(super) evicted: Option<ankusa_wal::HookId>,
     pub(super) traffic: Report,
-    pub(super) mismatches: Vec<Mismatch>,
     pub(super) drops: Vec<(Cause, Dropped)>,
     pub(super) quarantined: Vec<Quarantined>,
     /// The problems that each core finds in its own shards.
@@ -131,8 +129,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         .await;
     }
     set.extend(admin.watch.problems());
-    set.extend(mismatches::problems(&config, inputs.mismatches, now_ms));
-    // After the mismatches in memory, which have more detail.
+    set.extend(mismatches::kept(&config, &view.sinks));
     let dropped = drops::sum(inputs.drops)
         .into_iter()
         .filter_map(|row| super::drops::problem(&config, &nodes.node, row));

@@ -39,7 +39,7 @@ pub(super) fn problem(
             format!("If they were genuine, ask the provider to resend the events {period}."),
         ),
         Cause::Mismatched(names, key_digest) => {
-            return mismatches::before_restart(config, names.as_deref(), key_digest, &dropped);
+            return mismatches::discarded(config, names.as_deref(), key_digest, &dropped);
         }
     };
     Some(problem.with_loss(Loss {

@@ -288,7 +288,7 @@ fn of_backups(core: &Core) -> impl Iterator<Item = (Verdict, Problem)> {
     })
 }
 
-/// The sources that have discarded a different event as a duplicate. Only the first and last time are known.
+/// The sources of which an earlier release has discarded a mismatch. Only the first and last time are known.
 pub(in crate::admin) async fn of_sources(
     core: &Rc<Core>,
     who: &Principal,
@@ -304,25 +304,19 @@ pub(in crate::admin) async fn of_sources(
             && (last_ms < period.end || counts.is_some_and(|counts| counts.get(DUPLICATES) > 0))
     };
     let answers = ask::every_core(core, CORE_TIMEOUT, |core| {
-        let recent = core.observer.mismatches.borrow().snapshot();
-        Box::pin(async move { (recent, drops::kept_by(&core)) })
+        Box::pin(async move { drops::kept_by(&core) })
     });
-    let mut recent = Vec::new();
     let mut stored = Vec::new();
     for answer in answers.await {
-        let answer = answer?;
-        recent.extend(answer.0);
-        stored.extend(answer.1);
+        stored.extend(answer?);
     }
-    recent.retain(|own| applies(&own.names, own.first_ms, own.at_ms));
     let config = Arc::clone(&core.config.borrow());
-    let mut found = mismatches::problems(&config, recent, core.host.wall_ms());
+    let mut found = Vec::new();
     for (cause, dropped) in drops::sum(stored) {
         if let Cause::Mismatched(names, digest) = &cause
             && applies(names, dropped.from_ms, dropped.at_ms)
-            && !mismatches::is_ignored(&config, names.as_deref(), digest)
         {
-            found.push(mismatches::stored(
+            found.extend(mismatches::discarded(
                 &config,
                 names.as_deref(),
                 digest,

@@ -65,7 +65,6 @@ use crate::platform::metrics::recent::{self, RecentLatency};
 use crate::platform::metrics::{DeliveryResult, IngestOutcome, Metric, RefusedReason, Registry};
 use crate::platform::names::SinkId;
 use crate::records::quarantine::by_source;
-use crate::shard::mismatches::Mismatch;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most problems, and the most tenants at their quota, in a response.
@@ -79,7 +78,6 @@ struct CoreReport {
     hooks: u64,
     evicted: Option<ankusa_wal::HookId>,
     acks: Histogram<u64>,
-    mismatches: Vec<Mismatch>,
     archive_error: Option<String>,
     active: Vec<(SinkId, sinks::SinkRow)>,
     replays: Vec<(String, String)>,
@@ -111,12 +109,10 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     let reports = ask::every_core(core, CORE_TIMEOUT, |core| {
         Box::pin(async move {
             let acks = core.observer.acks.borrow().snapshot();
-            let mismatches = core.observer.mismatches.borrow().snapshot();
             let archive_error = core.archive_error.borrow().get();
             CoreReport {
                 hooks: stored_hooks(&core),
                 acks,
-                mismatches,
                 archive_error,
                 evicted: core.desk.oldest_and_evicted().1,
                 active: sinks::active(&core).await,
@@ -170,7 +166,6 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         quarantined.push(report.quarantined);
         replays.extend(report.replays);
         archive_error = archive_error.or(report.archive_error);
-        inputs.mismatches.extend(report.mismatches);
         inputs.of_cores.extend(report.problems);
         sink_groups.extend(report.groups);
     }

@@ -390,7 +390,7 @@ impl Problems {
             let response = remedy::last_response(view);
             self.0.push(Problem::new(
                 // Only a delivery closes the breaker, so without hooks the consumer may have recovered.
-                Severity::error_if(view.waiting + view.dead > 0),
+                Severity::error_if(view.waiting + view.dead > view.mismatches),
                 Code::SinkFailing,
                 Subject::sink(view.names()),
                 format!(
@@ -427,7 +427,8 @@ impl Problems {
                 ),
             ));
         }
-        if let dead @ 1.. = view.dead {
+        // A mismatch has its own problem, because it has not failed, and an ordinary replay leaves it out.
+        if let dead @ 1.. = view.dead - view.mismatches {
             let mut advice = Advice::new()
                 .run("See why they failed", format!("ankusa dlq list {options}"))
                 .run(

@@ -32,6 +32,7 @@ pub(super) struct SinkRow {
     repeatedly_failed: u64,
     has_failed_retry: bool,
     dead: u64,
+    mismatches: u64,
 }
 
 /// The sinks of this core's shards that are paused, have failed or have unfinished deliveries.
@@ -83,6 +84,7 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRo
         repeatedly_failed: ankusa_wal::internal::repeatedly_failed(&shard.store.state(), sink),
         has_failed_retry: shard.dispatch.has_failed_retry(sink),
         dead: counts.dead,
+        mismatches: counts.mismatches,
     };
     let state = shard.store.state();
     let name = state.names().get(sink)?;
@@ -106,6 +108,7 @@ pub(super) async fn views(
         sum.repeatedly_failed += row.repeatedly_failed;
         sum.has_failed_retry |= row.has_failed_retry;
         sum.dead += row.dead;
+        sum.mismatches += row.mismatches;
         yield_if_due(host).await;
     }
     let mut omitted = 0;
@@ -175,12 +178,13 @@ pub(super) async fn views(
             waiting: row.waiting,
             in_flight: row.load.in_flight,
             dead: row.dead,
+            mismatches: row.mismatches,
             breaker: row.load.breaker().into(),
             next_probe_at: row.load.next_probe_at_ms,
             retry_after_until: row.load.retry_after_until_ms,
             pace: row.load.pace(),
             rejecting: symptoms.is_refusing_decisions
-                || (symptoms.is_rejecting && row.waiting + row.dead > 0),
+                || (symptoms.is_rejecting && row.waiting + row.dead > row.mismatches),
             repeatedly_failed: row.repeatedly_failed,
             has_failed_retry: row.has_failed_retry,
             still_failing: symptoms.is_still_failing && row.waiting > 0,

@@ -11,7 +11,7 @@ use ankusa_wal::internal::{ShardSpace, free_finished_segments};
 
 use super::driver::Commit;
 use crate::platform::budget::headroom::Shortage;
-use crate::platform::budget::{Budgets, Resource};
+use crate::platform::budget::{Amount, Budgets, Resource};
 
 impl<D: Disk> Commit<D> {
     /// The node's budgets, or `None` if this shard shares no limits with others. Every check then passes.
@@ -40,6 +40,14 @@ impl<D: Disk> Commit<D> {
         self.report_space();
         self.budgets()
             .is_none_or(|budgets| budgets.headroom.admits(bytes))
+    }
+
+    /// Whether half of `wal.max_live_hooks` stays free with these hooks, and as much disk space as the shard uses.
+    pub(crate) fn stays_half_empty(&self, size: Amount) -> bool {
+        let used_bytes = self.store().state().live_bytes();
+        self.admits_unverified(used_bytes + size.bytes)
+            && (self.budgets())
+                .is_none_or(|budgets| budgets.get(Resource::LiveHooks).stays_half_empty(size))
     }
 
     /// Checks that `bytes` fit on the disk without using the reserve.

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use super::{DedupeKeyFrom, SourceConfig, VerifyConfig};
+use crate::config::providers::about;
 use crate::config::resolved::url_repeats::UrlRepeats;
 use crate::config::text::{Rule, rule};
 use crate::config::values::Reader;
-use crate::platform::recent_hooks::RecentHooks;
 use crate::syntax::split_path;
 
 /// `{ body: sha256 }`. A NUL and a path follow for each entry of `except`.
@@ -23,10 +23,13 @@ pub(crate) const GITHUB_KEY: &str = ":github";
 /// How a source treats equal keys at different URLs.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum UrlRule {
+    /// They are duplicates.
     #[default]
     Merge,
-    /// They are duplicates and mismatches. Holds a hash of each hook's URL, for all cores.
-    Report(Arc<RecentHooks>),
+    /// The second is a mismatch. For a sender whose signature can be reused with any URL, unless the key is known.
+    Compare,
+    /// Another sub-path makes another hook, and another query a mismatch.
+    SubPath,
     /// They are different hooks.
     Separate(Arc<UrlRepeats>),
 }
@@ -40,15 +43,12 @@ impl PartialEq for UrlRule {
 impl UrlRule {
     pub(in crate::config) fn read(source: &Reader<'_>) -> UrlRule {
         let dedupe = source.at("dedupe");
-        let sinks = source.at("sinks");
-        let forwarded = (0..sinks.len()).filter_map(|i| sinks.item(i).texts("forward"));
-        let forwards_url = forwarded
-            .flatten()
-            .any(|part| part == "query" || part == "sub_path");
+        let provider = source.text_opt("provider").unwrap_or_default();
         match dedupe.has("per_url") {
             true if dedupe.boolean("per_url") => UrlRule::Separate(Arc::default()),
-            false if forwards_url => UrlRule::Report(Arc::default()),
-            _ => UrlRule::Merge,
+            true => UrlRule::Merge,
+            false if about(&provider, "single_use_key").is_some() => UrlRule::Compare,
+            false => UrlRule::SubPath,
         }
     }
 }

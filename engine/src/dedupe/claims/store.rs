@@ -136,8 +136,15 @@ impl ClaimStore for ClaimRouter {
         let release = FreeOnDrop(self, claim);
         Some(Box::pin(async move {
             let answer = fleet.claim(claim.id, key).await;
-            if answer == FleetAnswer::Granted {
-                std::mem::forget(release);
+            match answer {
+                FleetAnswer::Granted => std::mem::forget(release),
+                // Redis has no claim to free. A release could arrive after the hook has claimed another key, as a
+                // mismatch does, and would free that one.
+                FleetAnswer::Duplicate(_) | FleetAnswer::Pending => {
+                    std::mem::forget(release);
+                    ClaimRouter::release(self, claim);
+                }
+                FleetAnswer::Unavailable => drop(release),
             }
             answer
         }))

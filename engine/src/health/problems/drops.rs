@@ -13,17 +13,16 @@ use serde_json::json;
 
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
-use crate::dedupe::KeyPlan;
 use crate::platform::names::{SinkId, SourceId};
 use crate::shard::Shard;
-use crate::shard::mismatches::REPORTED_MS;
 
-const INTERVAL: Duration = Duration::from_secs(1);
-/// A source with continual mismatches causes one write in this time.
-const REWRITE_MS: u64 = 60_000;
+/// How long `status` shows a drop.
+const REPORTED_MS: u64 = 24 * 3_600_000;
+const CLEANING_INTERVAL_MS: u64 = 60_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The report needs a mismatch for as long as it has the counts of its hour.
 const MISMATCH_KEPT_MS: u64 = 91 * 24 * 3_600_000;
-/// Rows that are written or deleted in one round.
+/// Rows that are deleted in one round.
 const ROWS_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,7 +32,8 @@ pub(crate) enum Cause {
     Discarded(SinkId),
     /// By `quarantine.retention_days`, of this tenant and source.
     Expired(SourceId),
-    /// As duplicates with another body, under the dedupe key with this [`key_digest`].
+    /// As duplicates with another body or URL, with a digest of the source's `dedupe` setting. Only releases up to
+    /// 0.12.0 have stored such rows.
     Mismatched(SourceId, String),
 }
 
@@ -72,11 +72,6 @@ pub(crate) fn sum(parts: impl IntoIterator<Item = (Cause, Dropped)>) -> Drops {
             .or_insert(part);
     }
     all
-}
-
-pub(crate) fn key_digest(plan: &KeyPlan) -> String {
-    use aws_lc_rs::digest::{SHA256, digest};
-    hex::encode(&digest(&SHA256, format!("{plan:?}").as_bytes()).as_ref()[..8])
 }
 
 fn key(cause: &Cause) -> String {
@@ -131,12 +126,11 @@ pub(crate) fn kept_by(core: &Core) -> Vec<(Cause, Dropped)> {
     all
 }
 
-/// Stores the dedupe mismatches of a core, and deletes old rows. A later round repeats a failed write.
+/// Deletes the old rows of a core. A later round repeats a failed write.
 pub(crate) async fn maintain(core: Rc<Core>) {
     let mut cleaned_ms = core.host.steady_ms();
     while !core.is_stopping() {
-        let _ = store_mismatches(&core).await;
-        if core.host.steady_ms() >= cleaned_ms + REWRITE_MS {
+        if core.host.steady_ms() >= cleaned_ms + CLEANING_INTERVAL_MS {
             cleaned_ms = core.host.steady_ms();
             let now_ms = core.host.expiry_ms();
             let shards = core.shards.borrow().clone();
@@ -145,7 +139,7 @@ pub(crate) async fn maintain(core: Rc<Core>) {
                 let _ = write(&shard, batch).await;
             }
         }
-        core.host.sleep(INTERVAL).await;
+        core.host.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -166,41 +160,6 @@ fn deletions(state: &State, now_ms: u64) -> Batch {
 /// The first row upgrades a store. Only an operator may cause that if release 0.1.0 can still open it.
 pub(crate) fn may_write_unasked(core: &Core) -> bool {
     core.node.is_recent_store || core.keeper.facts().format >= STORE_FORMAT
-}
-
-/// The stored count is a lower bound. The dedupe key is not stored, because an erasure would not find it.
-async fn store_mismatches(core: &Core) -> Result<(), RowError> {
-    let mismatches = core.observer.mismatches.borrow().snapshot();
-    if mismatches.is_empty() || !may_write_unasked(core) {
-        return Ok(());
-    }
-    let (home, now_ms) = (
-        core.home().map_err(|_| RowError::Unavailable)?,
-        core.host.wall_ms(),
-    );
-    let due = mismatches
-        .into_iter()
-        .filter(|own| own.is_recent(now_ms))
-        .filter_map(|own| {
-            let cause = Cause::Mismatched(own.names, key_digest(&own.plan));
-            let old = stored(&home.store.state(), &cause);
-            let is_due =
-                old.is_none_or(|old| old.at_ms < own.at_ms && old.at_ms + REWRITE_MS <= now_ms);
-            is_due.then_some((
-                cause,
-                Dropped {
-                    hooks: own.count,
-                    from_ms: old.map_or(own.first_ms, |old| old.from_ms.min(own.first_ms)),
-                    until_ms: own.at_ms,
-                    at_ms: own.at_ms,
-                },
-            ))
-        });
-    let mut batch = Batch::default();
-    for (cause, dropped) in due.take(ROWS_MAX) {
-        batch.put(table::DROPS, key(&cause), json!(dropped).to_string());
-    }
-    write(&home, batch).await
 }
 
 #[cfg(test)]

@@ -27,11 +27,12 @@ use crate::commit::group::Verdict;
 use crate::dedupe::claims::{Claim, Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{DedupeKey, dedupe_hash};
-use crate::ingest::element::{Element, bodies_differ, key_of_whole};
+use crate::ingest::element::{Element, key_of_whole};
 use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
+use crate::ingest::urls::Url;
 use crate::ingest::{answers, urls};
 use crate::platform::budget::Lease;
 use crate::platform::element_id;
@@ -52,7 +53,7 @@ pub(in crate::ingest) struct NewHook {
     pub(in crate::ingest) verification: Verification,
     /// The start of the request's deadline.
     pub(in crate::ingest) started_us: u64,
-    /// What only some hooks have: a `group_by` group, a place in a split request, or the mark of a decision.
+    /// What only some hooks have: a `group_by` group, a place in a split request, or a mark.
     pub(in crate::ingest) tags: Option<Box<Tags>>,
     /// Set if the request is refused, but `on_intake_down: keep` has stored all of it.
     pub(in crate::ingest) was_kept: bool,
@@ -107,6 +108,12 @@ impl NewHook {
     /// Whether the sender acts on the consumer's answer, as for a card authorization.
     pub(super) fn is_decision(&self) -> bool {
         self.tags.as_ref().is_some_and(|tags| tags.is_decision)
+    }
+
+    pub(super) fn is_mismatch(&self) -> bool {
+        self.tags
+            .as_ref()
+            .is_some_and(|tags| tags.mismatch_of.is_some())
     }
 
     /// For the element of a request that is a single object: the body of that request. An earlier release may have
@@ -178,17 +185,27 @@ impl<D: Disk> Ingest<D> {
         let decision = self.group_and_filter(hook, kept).await;
         self.note_signature(hook);
         let batch = hook.tags.as_mut().and_then(|tags| tags.admission.take());
-        let dedupe = match hook.is_keyless() {
+        let mut dedupe = match hook.is_keyless() {
             true => None,
             false => (self.dedupe_key(hook).await).or_else(|| self.quarantine_key(hook)),
         };
         let mut claim = None;
-        if let Some(dedupe) = &dedupe {
+        if let Some(dedupe) = &mut dedupe {
             let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
-            let refused = |why| self.without_claim(hook, dedupe, why);
-            claim = Some(claimed.await.map_err(refused)?);
-            // Note the hook's URL, so that a duplicate that is sent to another URL can be reported.
-            urls::remember(hook);
+            claim = Some(match claimed.await {
+                Ok(claim) => claim,
+                Err(why @ NotStored::Duplicate(original)) => match self
+                    .difference(hook, dedupe, original)
+                {
+                    // Boxed, so that its state does not enlarge the future of every other request.
+                    Some(difference) => {
+                        Box::pin(self.claim_as_mismatch(hook, dedupe, original, difference)).await?
+                    }
+                    None => return Err(self.without_claim(hook, why)),
+                },
+                Err(why) => return Err(self.without_claim(hook, why)),
+            });
+            self.remember_url(hook, dedupe);
         }
         if hook.may_have_legacy_key() {
             // Boxed, so that its state does not enlarge the future of every other request.
@@ -214,14 +231,9 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// The result for a hook whose key could not be claimed.
-    pub(super) fn without_claim(
-        &self,
-        hook: &NewHook,
-        dedupe: &Dedupe,
-        why: NotStored,
-    ) -> NotStored {
+    pub(super) fn without_claim(&self, hook: &NewHook, why: NotStored) -> NotStored {
         match why {
-            NotStored::Duplicate(original) => self.duplicate(hook, dedupe, original),
+            NotStored::Duplicate(original) => self.duplicate(hook, original),
             // The key belongs to a carried hook, so the node has this event already.
             NotStored::Unavailable(Outcome::IntakePending) if hook.is_kept_in_outage() => {
                 NotStored::Kept(Outcome::IntakePending)
@@ -353,27 +365,14 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Answers `hook` as a duplicate of `original`, and reports it if the bodies or the URLs differ.
-    fn duplicate(&self, hook: &NewHook, dedupe: &Dedupe, original: HookId) -> NotStored {
+    /// Answers `hook` as a duplicate of `original`.
+    fn duplicate(&self, hook: &NewHook, original: HookId) -> NotStored {
         let NewHook { ref source, id, .. } = *hook;
         self.count_duplicate(source, id);
         if source.endpoint.config.options.retries_on_duplicate
             && let Some(retry) = &self.services.on_duplicate
         {
             retry(original);
-        }
-        if bodies_differ(source, original, id) && !source.endpoint.config.options.ignores_mismatch {
-            let (key, now_ms) = (dedupe.key.as_bytes(), self.host.wall_ms());
-            self.observer.mismatched();
-            self.observer.mismatched_at(source, key, original, now_ms);
-        } else if urls::differs(hook, original) {
-            self.observer.mismatched();
-            (self.observer).url_mismatched(
-                source,
-                dedupe.key.as_bytes(),
-                original,
-                self.host.wall_ms(),
-            );
         }
         NotStored::Duplicate(original)
     }
@@ -433,9 +432,11 @@ impl<D: Disk> Ingest<D> {
         let key = key.inspect_err(|reason| self.observer.key_missing(source.index, *reason));
         let key = key.ok()?;
         urls::watch_for_retries(hook, &key);
-        // With `dedupe.per_url`, the URL becomes a part of the key.
-        let key = urls::scoped(key, source, head.target());
-        Some(self.hashed(source, key, *ttl_s))
+        let url = Url::of(source, head.target());
+        Some(Dedupe {
+            url: url.checksum(source),
+            ..self.hashed(source, url.scope(key, source), *ttl_s)
+        })
     }
 
     /// The key of an element from quarantine that has no key of its own. If the release from quarantine is interrupted,
@@ -459,11 +460,20 @@ impl<D: Disk> Ingest<D> {
             Some(_) => crate::ingest::test_hook::separate_key(key),
             None => key,
         };
-        let hash = dedupe_hash(&self.hash_key, &source.tenant, &source.name, key.as_bytes());
         Dedupe {
+            hash: self.hash_of(source, &key),
             key,
-            hash: KeyHash(hash),
             ttl_s,
+            url: None,
         }
+    }
+
+    pub(super) fn hash_of(&self, source: &Source, key: &DedupeKey) -> KeyHash {
+        KeyHash(dedupe_hash(
+            &self.hash_key,
+            &source.tenant,
+            &source.name,
+            key.as_bytes(),
+        ))
     }
 }

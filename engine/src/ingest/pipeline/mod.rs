@@ -5,7 +5,8 @@
 //! 1. `handler` routes it and checks its head.
 //! 2. `screening` verifies it, applies the limits and gives it an ID.
 //! 3. `batch` and `large_batch` split it, if its source has `split`.
-//! 4. `accept` claims the dedupe key, and `admission` queues the hook for its commit.
+//! 4. `accept` claims the dedupe key, `mismatch` handles a different request with a known key, and `admission` queues
+//!    the hook for its commit.
 //! 5. `reply` waits for the consumer's response, if the source returns that to the provider.
 //!
 //! A hook is acknowledged only when its commit, or that of the hook with the same key, is complete. A request can also
@@ -19,6 +20,7 @@ mod batch;
 pub(crate) mod counts;
 mod handler;
 pub(crate) mod large_batch;
+mod mismatch;
 mod previous_key;
 mod refusal;
 pub(crate) mod reply;
@@ -75,15 +77,8 @@ pub trait Observer {
     fn refused(&self, reason: &'static str);
     /// A request was refused as malformed. `doubt` names the invalid part.
     fn malformed(&self, doubt: MalformedPart);
-    /// A duplicate's body differed from that of the original hook.
-    fn mismatched(&self);
-    /// The details of a call to [`Observer::mismatched`]. Not part of the public API.
-    #[doc(hidden)]
-    fn mismatched_at(&self, _source: &Source, _key: &[u8], _original: HookId, _now_ms: u64) {}
-    /// The details of a call to [`Observer::mismatched`] for a duplicate that was sent to another URL. Not part of the
-    /// public API.
-    #[doc(hidden)]
-    fn url_mismatched(&self, _source: &Source, _key: &[u8], _original: HookId, _now_ms: u64) {}
+    /// A request had the dedupe key of another hook, but another body or URL.
+    fn mismatched(&self, source_index: usize);
     /// A request lacks the dedupe key that its source is configured with.
     fn key_missing(&self, _source_index: usize, _reason: MissingKey) {}
 }
@@ -158,6 +153,8 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) request_deadline: std::time::Duration,
     /// Without it, a batch beyond the ordinary limits is stored whole.
     pub(crate) large_batches: Option<large_batch::LargeBatches>,
+    /// A checksum of the URL of each recent hook with a dedupe key.
+    pub(crate) recent_urls: std::sync::Arc<crate::platform::recent_hooks::RecentHooks>,
     /// Gives the hooks of ordered sinks IDs that show their order across cores. Set only with several shards.
     pub(crate) order: Option<std::sync::Arc<crate::routing::order::NodeOrder>>,
 }
@@ -218,6 +215,7 @@ impl<D: Disk> Ingest<D> {
             arrivals: None,
             gaps: CoreGaps::default(),
             order: None,
+            recent_urls: Default::default(),
             large_batches: None,
             batch_memory: crate::routing::BatchMemory::unlimited(),
             request_deadline: std::time::Duration::from_secs(60),

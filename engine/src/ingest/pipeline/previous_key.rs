@@ -15,19 +15,23 @@ use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::KeyPlan;
 use crate::dedupe::claims::Claim;
 use crate::dedupe::claims::store::FreeOnDrop;
-use crate::ingest::{fingerprint, urls};
+use crate::ingest::fingerprint;
+use crate::ingest::urls::Url;
 use crate::syntax::Lookup;
 
 impl NewHook {
-    /// Whether an earlier release may have stored this event under another key. That is impossible if `dedupe.per_url`
-    /// has added the URL to the key, or if the hook holds the invalid lines of a split request, because the old keys
+    /// Whether an earlier release may have stored this event under another key. That is impossible if the key includes
+    /// the URL, or if the hook holds the invalid lines of a split request, because the old keys
     /// covered neither.
     pub(super) fn may_have_legacy_key(&self) -> bool {
         let source = &self.source;
         (source.previous_key.is_some() || self.was_stored_whole())
             && !self.is_keyless()
             && self.tags.as_ref().is_none_or(|tags| tags.rest.is_none())
-            && urls::scope(source, self.request.head().target()).is_none()
+            && !self.is_mismatch()
+            && Url::of(source, self.request.head().target())
+                .part_of_key(source)
+                .is_empty()
     }
 
     /// Whether the hash of the request's body must be looked up as an old key. Release 0.4.0 did not split a request

@@ -243,10 +243,11 @@ impl<D: Disk> Ingest<D> {
         };
         let item = &submitted.item;
         // A flagged request has failed verification. Anyone may have sent it, so it must not see the sink's response.
+        // A mismatch is not delivered, so it gets none.
         let rule = hook
             .source
             .reply_rule()
-            .filter(|_| waits && hook.verification != Verification::Flagged);
+            .filter(|_| waits && hook.verification != Verification::Flagged && !item.is_mismatch());
         let replier = self.services.replier.as_ref();
         let pending = rule.zip(replier).and_then(|(rule, replier)| {
             let sink = *item.source.sinks.get(rule.sink_index)?;

@@ -251,7 +251,9 @@ impl<D: Disk> Ingest<D> {
         };
         // Always put the body's checksum into the ID, because the source may have a dedupe key by the time the hook is
         // released.
-        let random = fingerprint::random_bits(&*self.host, &request.body).await;
+        let query = source.endpoint.query_as_body(request);
+        let body = query.as_deref().unwrap_or(&request.body);
+        let random = fingerprint::random_bits(&*self.host, body).await;
         let id = self.minter.mint(received_at_ms, random);
         let stored = quarantine.store(request, source, id, received_at_ms, reason, is_stray);
         match stored.await {

@@ -16,6 +16,7 @@ use super::split::{self, Splitter};
 use super::walk::Walk;
 use crate::cores::Core;
 use crate::delivery::dispatch::LaneState;
+use crate::delivery::dispatch::dead_code::MISMATCH;
 use crate::jobs::decisions::Finder;
 use crate::jobs::revive::Reviver;
 use crate::jobs::scan::dead_letters::{died_ms, received_ms};
@@ -178,5 +179,6 @@ pub(super) fn is_selected(state: &State, wanted: &Selection, started_at_ms: u64,
         && wanted.has_source(&name.tenant, &name.source)
         && wanted.has_sink(&name.name)
         && wanted.has_dead_code(reason)
+        && (reason != MISMATCH || wanted.names_mismatch(hook.id))
         && wanted.died_period().contains(&died_ms(at_s, &hook.id.0))
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::rc::Rc;
 
-use ankusa_wal::format::envelope;
+use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::RowId;
 use ankusa_wal::{Envelope, HookDraft, HookExtra, Host, ReadError, Record, Seq, SinkNo, State};
@@ -104,10 +104,14 @@ impl Redirect {
             if from.is_empty() {
                 continue;
             }
-            let Some(copy) = self.copy(seq, &page.selection).await? else {
+            let Some(mut copy) = self.copy(seq, &page.selection).await? else {
                 step.skipped += from.len() as u64;
                 continue;
             };
+            // A mismatch that was recovered without its source has another reason, so a job can select it unawares.
+            if !is_unrouted || page.selection.names_mismatch(envelope::peek(&copy).0) {
+                mismatch::release(&mut copy);
+            }
             let mut to = Vec::from_iter(to);
             if page.selection.skips_decisions {
                 let of_home = Finder::new(&self.core.config.borrow(), &self.home.store);

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::Wanted;
 use crate::config::is_name;
-use crate::delivery::dispatch::dead_code::{StatusFilter, reason_word};
+use crate::delivery::dispatch::dead_code::{MISMATCH, StatusFilter, reason_word};
 use crate::ingest::verify::reason_labels;
 use crate::jobs::NO_SOURCE;
 use crate::platform::element_id;
@@ -247,7 +247,12 @@ impl Selection {
                 status(v).filter(|status| {
                     kind == Kind::Dlq
                         || (is_search
-                            && !matches!(status, StatusFilter::Cancelled | StatusFilter::Unknown))
+                            && !matches!(
+                                status,
+                                StatusFilter::Cancelled
+                                    | StatusFilter::Mismatch
+                                    | StatusFilter::Unknown
+                            ))
                 })
             })?,
             to_source: member(members, "to_source", target)?,
@@ -413,6 +418,14 @@ impl Selection {
 
     pub(crate) fn has_reason(&self, reason: &[u8]) -> bool {
         matches(self.reason.as_deref(), reason)
+    }
+
+    /// Whether the job may send this hook if it is a mismatch. The operator must have named its ID or that reason.
+    pub(crate) fn names_mismatch(&self, id: HookId) -> bool {
+        self.ids.contains(&id)
+            || self.status == Some(StatusFilter::Mismatch)
+            || self.reason.as_deref() == reason_word(MISMATCH)
+            || ankusa_wal::mutations::is("replay_sends_mismatches")
     }
 
     /// Whether a dead letter with this stored reason code matches.

@@ -80,6 +80,13 @@ impl Budget {
         Amount::new(self.count.used(), self.bytes.used())
     }
 
+    /// Whether at most half of the limit is used after `amount` is added. Always true while nothing is used.
+    pub fn stays_half_empty(&self, amount: Amount) -> bool {
+        let (used, limit) = (self.used(), self.limit());
+        let half = Amount::new(limit.count / 2, limit.bytes / 2);
+        used.count == 0 || used.plus(amount).minus(half) == Amount::default()
+    }
+
     /// Assigns a holder the slot for its spare units.
     pub fn new_slot(&self) -> usize {
         self.next_slot.fetch_add(1, Ordering::Relaxed)

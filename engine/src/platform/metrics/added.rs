@@ -93,7 +93,7 @@ families! {
     DedupeFleetLastReset "ankusa_dedupe_fleet_last_reset_timestamp_seconds" GaugeMax(Whole), [], false,
         "When Redis was last found to have possibly lost keys, or 0.";
     SourceDedupeMismatches "ankusa_source_dedupe_mismatches_total" Counter, [Sources], false,
-        "Requests discarded as duplicates although their body differed, by source.";
+        "Requests that had the dedupe key of another hook, but another body or URL, by source.";
     WalSyncWait "ankusa_wal_sync_wait_seconds_total" Counter, [], false,
         "Time that completed syncs have waited for other syncs on a disk with a volatile write cache.";
     SinkRateLimit "ankusa_sink_rate_limit" GaugeMax(Milli), [SourceSinks], false,

@@ -352,7 +352,7 @@ families! {
     DedupeEvicted "ankusa_dedupe_evicted_total" Counter, [], false,
         "Dedupe keys evicted before their TTL because dedupe.max_keys was reached.";
     DedupeMismatches "ankusa_dedupe_mismatches_total" Counter, [], false,
-        "Duplicates whose body differed from that of the original hook.";
+        "Requests that had the dedupe key of another hook, but another body or URL.";
     DedupeKeyMissing "ankusa_dedupe_key_missing_total" Counter, [Sources], false,
         "Requests that lacked the dedupe key configured for their source.";
     DedupeWindow "ankusa_dedupe_window_seconds" GaugePerCore(Whole), [], false,

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use ankusa_wal::format::envelope;
+use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::hook::Headers;
 use ankusa_wal::{Envelope, HookDraft, HookExtra, HookId, Seq, Verification};
 use base64::Engine as _;
@@ -64,7 +64,7 @@ impl<'a> Line<'a> {
         let kept = hook.headers().filter(|(name, _)| {
             is_kept(name)
                 || BATCH_HEADERS.contains(name)
-                || [BATCH_SINGLE, DECISION_MARK, TEST_MARK].contains(name)
+                || [BATCH_SINGLE, DECISION_MARK, mismatch::MARK, TEST_MARK].contains(name)
         });
         let mut headers = Vec::with_capacity(hook.headers().count());
         headers.extend(kept.map(|(name, value)| (text(name), text(value))));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_recovery::objects::BackupStore;
-use ankusa_wal::format::envelope;
+use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Envelope, HookId, Host, SinkNo};
 
@@ -218,7 +218,8 @@ impl Target {
         Ok(())
     }
 
-    /// Adds the envelopes `hooks` to a step, and counts those that no sink wants as skipped.
+    /// Adds the envelopes `hooks` to a step, and counts as skipped those that no sink wants, and the mismatches
+    /// that the job does not name.
     pub(crate) async fn add(
         &self,
         hooks: Vec<Vec<u8>>,
@@ -230,7 +231,12 @@ impl Target {
         }
         self.sinks.borrow_mut().clear();
         let finder = Finder::new(&self.core.config.borrow(), &self.shard.store);
-        for hook in hooks {
+        for mut hook in hooks {
+            if mismatch::is_marked(&hook) && !page.selection.names_mismatch(envelope::peek(&hook).0)
+            {
+                step.skipped += 1;
+                continue;
+            }
             let mut sinks = self.sinks_of(&hook, &page.selection);
             crate::jobs::redrive::apply_filters(&self.core, &self.shard, &hook, &mut sinks).await;
             let others = finder
@@ -250,6 +256,7 @@ impl Target {
                 step.moved += 1;
                 self.sinks.borrow_mut().extend(&sinks);
                 if !self.split(&hook, &sinks, page, step).await? {
+                    mismatch::release(&mut hook);
                     step.batch.hook(hook, sinks);
                 }
             }

@@ -25,6 +25,7 @@ use super::{HistoryError, Writers};
 use crate::cores::{Core, ask};
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::LaneState;
+use crate::delivery::dispatch::dead_code::MISMATCH;
 use crate::jobs::decisions::{Finder, Tally};
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::redrive::split::Splitter;
@@ -338,15 +339,16 @@ async fn retry(
         return Ok(());
     }
     let count = ids.len();
-    let sink = page.selection.sink.clone();
+    let selection = Arc::new(Selection::clone(&page.selection));
     let replay = page.replay;
     let handling = page.decisions();
     let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
-        let (ids, sink, shards) = (Arc::clone(&ids), sink.clone(), core.shards.borrow().clone());
+        let (ids, selection) = (Arc::clone(&ids), Arc::clone(&selection));
+        let shards = core.shards.borrow().clone();
         Box::pin(async move {
             let mut done = Retried::default();
             for shard in shards {
-                let mut letters = dead_letters(&shard, &ids, sink.as_deref());
+                let mut letters = dead_letters(&shard, &ids, &selection);
                 done.selected.extend(letters.iter().map(|(id, ..)| id));
                 let mut finder = Finder::new(&core.config.borrow(), &shard.store);
                 finder
@@ -380,11 +382,11 @@ async fn retry(
     Ok(())
 }
 
-/// The dead letters of `ids` whose sink is configured.
+/// The dead letters of `ids` whose sink is configured, without the mismatches that the job does not name.
 fn dead_letters(
     shard: &Shard<NodeDisk>,
     ids: &[HookId],
-    sink: Option<&str>,
+    selection: &Selection,
 ) -> Vec<(HookId, Seq, SinkNo)> {
     let state = shard.store.state();
     let rows = ids
@@ -393,8 +395,11 @@ fn dead_letters(
         .flat_map(|slot| state.rows(slot));
     let selected = rows.map(|row| state.row(row)).filter_map(|row| {
         let (hook, name) = (state.hook(row.slot)?, state.names().get(row.sink)?);
-        let is_selected = matches!(row.state, RowState::Dead { .. })
-            && sink.is_none_or(|sink| *sink.as_bytes() == *name.name)
+        let RowState::Dead { reason, .. } = row.state else {
+            return None;
+        };
+        let is_selected = (reason != MISMATCH || selection.names_mismatch(hook.id))
+            && selection.has_sink(&name.name)
             && shard.dispatch.sink_state(row.sink) != LaneState::Gone;
         is_selected.then_some((hook.id, hook.seq, row.sink))
     });

@@ -419,15 +419,34 @@ fn a_retired_node_leaves_no_hook_in_the_log() {
 }
 
 #[test]
-fn a_dedupe_mismatch_fails_the_report_of_its_day_after_a_month_and_a_restore() {
+fn a_discarded_mismatch_fails_the_report_of_its_day_after_a_month_and_a_restore() {
+    use crate::health::problems::drops::{self, Cause, Dropped};
     const DAY_MS: u64 = 86_400_000;
     with_nodes(1, "1s", |world, _| {
-        let day_ms = Handle(0).process().wall_ms() - DAY_MS / 2;
-        // A simulated store has the first format, without rows, until an operator's change.
-        let source = json!({ "name": "s", "verify": { "type": "none" }, "sinks": [http_sink("out", json!({}))] });
-        wait(world.command("POST", "/v1/tenants/acme/sources", source)).unwrap();
+        let process = Handle(0).process();
+        let at_ms = process.wall_ms();
+        let day_ms = at_ms - DAY_MS / 2;
         ack(0, 1);
-        assert!(post(0, &json!({ "n": 1, "type": "other" })) < 300);
+        // The row that release 0.12.0 has stored for such a request.
+        let cause: Cause =
+            serde_json::from_str(r#"{"mismatched":[["default","app"],"0123456789abcdef"]}"#)
+                .unwrap();
+        let (from_ms, until_ms) = (at_ms, at_ms);
+        let row = [(
+            cause,
+            Dropped {
+                hooks: 1,
+                from_ms,
+                until_ms,
+                at_ms,
+            },
+        )]
+        .into();
+        let shard = process.shards().remove(0);
+        wait(process.call(async move { drops::record(&shard, &row).await }))
+            .unwrap()
+            .unwrap();
+        wait(world.command("POST", "/v1/backups", json!({}))).unwrap();
         pass_ms(4_000);
         world.lose(0);
         world.sim.shift_wall_ms(30 * DAY_MS as i64);

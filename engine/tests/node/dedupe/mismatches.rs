@@ -1,18 +1,13 @@
-//! Requests with a known key and a different body.
+//! Requests with a known key and a different body or URL.
 
 use serde_json::{Value, json};
 
 use super::send;
+use crate::commands::expect;
 use crate::harness::*;
+use crate::reload::{edit, problem};
 
 const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\nsource_store: { type: persistent }\n";
-
-const SOURCES: &str =
-    "  pay: { verify: none, tenant: acme, dedupe: { json: id }, sinks: [ { type: log } ] }
-  large: { verify: none, dedupe: { json: id, ttl_seconds: 1h }, sinks: [ { type: log } ] }
-  quiet: { verify: none, dedupe: { json: id, on_mismatch: ignore }, sinks: [ { type: log } ] }
-  stripe: { verify: none, dedupe: stripe, sinks: [ { type: log } ] }
-";
 
 pub(super) fn count(node: &Node, source: &str) -> f64 {
     node.metric(&format!(
@@ -20,71 +15,127 @@ pub(super) fn count(node: &Node, source: &str) -> f64 {
     ))
 }
 
-/// The messages of the `dedupe_mismatch` problems.
-pub(super) fn reported(node: &Node) -> Vec<String> {
-    let status = node.get("/v1/status").1;
-    let problems = status["problems"].as_array().unwrap().iter();
-    problems
-        .filter(|problem| problem["code"] == "dedupe_mismatch")
-        .map(|problem| problem["message"].as_str().unwrap().to_owned())
-        .collect()
-}
-
 fn event(state: &str) -> Value {
     json!({ "id": "p1", "state": state })
 }
 
+/// A node whose sources deliver to `sink`. Each source is a name and its keys.
+fn start(sink: &Sink, settings: &str, sources: &[(&str, &str)]) -> Node {
+    let source = |(name, keys): &(&str, &str)| {
+        let url = format!("http://{}/{name}", sink.address);
+        format!(
+            "  {name}: {{ verify: none, {keys}, sinks: [{{ type: http, url: '{url}', allow_unsigned: true }}] }}\n"
+        )
+    };
+    let sources = String::from_iter(sources.iter().map(source));
+    Node::start_as(sink.address, &[], settings, &sources)
+}
+
+/// The idempotency keys of the deliveries, once nothing waits.
+fn delivered(node: &Node, sink: &Sink) -> Vec<String> {
+    node.until("the deliveries", || {
+        let status = node.get("/v1/status").1;
+        let mut sinks = status["sinks"].as_array().unwrap().iter();
+        sinks.all(|sink| sink["waiting"] == 0)
+    });
+    let key = |(head, _): &(String, Vec<u8>)| {
+        assert!(!head.contains("x-ankusa-mismatch") && !head.contains("x-ankusa-released"));
+        let rest = head.split("x-ankusa-idempotency-key: ").nth(1).unwrap();
+        rest.lines().next().unwrap().to_owned()
+    };
+    sink.seen.lock().unwrap().iter().map(key).collect()
+}
+
+fn kept(node: &Node) -> usize {
+    let letters = node.get("/v1/dlq?status=mismatch").1;
+    let letters = letters["items"].as_array().unwrap();
+    assert!(letters.iter().all(|letter| letter["reason"] == "mismatch"));
+    letters.len()
+}
+
+/// Runs a replay to its end, and returns the number of hooks that it has sent.
+fn replay(node: &Node, job: &Value) -> Value {
+    let (status, job) = node.order("POST", "/v1/replays", job);
+    assert_eq!(status, 201, "{job}");
+    let path = format!("/v1/replays/{}", job["id"].as_str().unwrap());
+    node.until_is(&path, "/state", "done");
+    node.get(&path).1["moved"].take()
+}
+
 #[test]
-fn a_mismatch_is_reported_until_the_key_changes_and_a_retry_is_not() {
-    let mut node = Node::start_as(free_port(), &[], SETTINGS, SOURCES);
+fn a_different_event_is_kept_once_and_sent_by_the_advised_command_under_its_own_key() {
+    let sink = Sink::start(200);
+    let keys = "tenant: acme, dedupe: { json: id }, retry: { on_duplicate: true }";
+    let mut node = start(&sink, SETTINGS, &[("pay", keys)]);
     let first = node.post("pay", &event("paid"));
+    assert_eq!(delivered(&node, &sink), ["acme:pay:p1"]);
     node.stop();
     node.start_again(&[]);
     assert_eq!(node.post("pay", &event("paid")), first);
-    for source in ["quiet", "stripe"] {
+    assert!(problem(&node, "dedupe_mismatch").is_null());
+
+    let refund = node.post("pay", &event("refunded"));
+    assert_ne!(refund, first);
+    assert_eq!(node.post("pay", &event("refunded")), refund);
+    assert_eq!(count(&node, "pay"), 1.0);
+    node.until_logged("is kept as a dead letter");
+    node.kill();
+    node.start_again(&[]);
+    assert_eq!(node.post("pay", &event("refunded")), refund);
+    assert_eq!(replay(&node, &json!({ "kind": "dlq" })), 0);
+    assert_eq!((kept(&node), delivered(&node, &sink).len()), (1, 1));
+    assert!(problem(&node, "dead_letters").is_null());
+    expect(&node, "report --check", 1, &["dead"]);
+
+    let advised = "replay start --tenant acme --source pay --status mismatch";
+    let found = problem(&node, "dedupe_mismatch").to_string();
+    assert!(found.contains(advised), "{found}");
+    expect(&node, &format!("{advised} --yes"), 0, &[]);
+    node.until("the replay", || kept(&node) == 0);
+    let keys = delivered(&node, &sink);
+    assert!(
+        keys.len() == 2 && keys[1].starts_with("acme:pay:p1:mismatch:"),
+        "{keys:?}"
+    );
+    assert!(problem(&node, "dedupe_mismatch").is_null());
+}
+
+#[test]
+fn one_byte_of_a_large_body_is_a_mismatch_and_the_advised_purge_deletes_it() {
+    let sink = Sink::start(200);
+    let node = start(&sink, SETTINGS, &[("pay", "dedupe: { json: id }")]);
+    let padding = "x".repeat(400_000);
+    for middle in ["a", "b"] {
+        let body = event(&[&padding, middle, &padding].concat()).to_string();
+        assert_eq!(send(&node, "pay", body.as_bytes()).0, 201);
+    }
+    let advised = "dlq purge --source pay --status mismatch";
+    let found = problem(&node, "dedupe_mismatch").to_string();
+    assert!(found.contains(advised), "{found}");
+    expect(&node, &format!("{advised} --yes"), 0, &[]);
+    assert!(problem(&node, "dedupe_mismatch").is_null());
+    assert_eq!(delivered(&node, &sink).len(), 1);
+}
+
+#[test]
+fn a_source_that_ignores_mismatches_discards_them() {
+    let sink = Sink::start(200);
+    let sources = [
+        ("quiet", "dedupe: { json: id, on_mismatch: ignore }"),
+        ("stripe", "dedupe: stripe"),
+    ];
+    let node = start(&sink, SETTINGS, &sources);
+    for (source, _) in sources {
         let id = node.post(source, &event("paid"));
         assert_eq!(node.post(source, &event("refunded")), id);
     }
     assert_eq!(node.metric("ankusa_dedupe_mismatches_total"), 0.0);
-    assert_eq!(reported(&node), [""; 0]);
-
-    for _ in 0..4 {
-        assert_eq!(node.post("pay", &event("refunded")), first);
-    }
-    assert_eq!((count(&node, "pay"), count(&node, "quiet")), (4.0, 0.0));
-    node.until_logged("discarded as a duplicate");
-    let log = node.log();
-    let lines: Vec<_> = log.lines().filter(|l| l.contains("discarded")).collect();
-    assert!(lines.len() <= 2, "at most one line per core: {log}");
-    for field in [r#""tenant":"acme""#, r#""source":"pay""#, r#""key":"p1""#] {
-        assert!(lines[0].contains(field), "{log}");
-    }
-    node.reload();
-    let messages = reported(&node);
-    assert_eq!(messages.len(), 1);
-    for text in ["source acme/pay ", ": 4.", "\"p1\"", &first] {
-        assert!(messages[0].contains(text), "{messages:?}");
-    }
-
-    let parts = "{ parts: [ { json: id }, { body: sha256 } ] }";
-    crate::reload::edit(&node, "{ json: id }", parts);
-    node.reload();
-    assert_eq!(reported(&node), [""; 0]);
-    let ids = ["paid", "refunded", "paid"].map(|state| node.post("pay", &event(state)));
-    assert!(ids[0] != ids[1] && ids[0] == ids[2], "{ids:?}");
-
-    // One byte differs, in the middle of a large body.
-    let padding = "x".repeat(400_000);
-    for middle in ["a", "b"] {
-        let body = event(&[&padding, middle, &padding].concat()).to_string();
-        assert_eq!(send(&node, "large", body.as_bytes()).0, 201);
-    }
-    assert!(reported(&node)[0].contains("source large "));
+    assert_eq!((kept(&node), delivered(&node, &sink).len()), (0, 2));
 }
 
 #[test]
 fn a_managed_source_is_named_and_can_ignore_mismatches() {
-    let node = Node::start_as(free_port(), &[], SETTINGS, SOURCES);
+    let node = Node::start_as(free_port(), &[], SETTINGS, "");
     let mut source = json!({
         "name": "pay", "verify": "none", "dedupe": { "json": "id" }, "sinks": [{ "type": "log" }],
     });
@@ -93,33 +144,108 @@ fn a_managed_source_is_named_and_can_ignore_mismatches() {
         node.post("b/pay", &event(state));
     }
     let series = r#"ankusa_source_dedupe_mismatches_total{tenant="b",source_id="b/pay"}"#;
-    assert_eq!((node.metric(series), count(&node, "pay")), (1.0, 0.0));
-    assert!(reported(&node)[0].contains("source b/pay "));
+    assert_eq!(node.metric(series), 1.0);
+    assert!(
+        problem(&node, "dedupe_mismatch")
+            .to_string()
+            .contains("source b/pay ")
+    );
 
     source["dedupe"]["on_mismatch"] = "ignore".into();
     let (status, answer) = node.order("PUT", "/v1/tenants/b/sources/pay", &source);
     assert_eq!(status, 200, "{answer}");
     node.post("b/pay", &event("disputed"));
-    assert_eq!((node.metric(series), reported(&node).len()), (1.0, 0));
+    assert_eq!((node.metric(series), kept(&node)), (1.0, 1));
 }
 
 #[test]
-fn a_mismatch_is_still_reported_after_a_restart() {
-    let mut node = Node::start_as(free_port(), &[], SETTINGS, SOURCES);
-    assert_eq!(
-        node.post("pay", &event("paid")),
-        node.post("pay", &event("refunded"))
+fn a_search_or_the_archive_sends_a_mismatch_only_by_its_id() {
+    let sink = Sink::start(200);
+    let settings = format!(
+        "{SETTINGS}archive: {{ store: {{ type: local, root: ./archive }}, roll_ms: 100 }}\n"
     );
-    let mut grep = std::process::Command::new("grep");
-    grep.args(["-rqa", "mismatched"])
-        .arg(node.dir.path().join("data"));
-    node.until_some("the stored row", || {
-        grep.status().unwrap().success().then_some(())
-    });
-    node.stop();
-    node.start_again(&[]);
-    assert!(reported(&node)[0].contains("at least 1"));
-    crate::managed::edit(&node, "{ json: id }", "{ json: state }");
-    node.reload();
-    assert_eq!(reported(&node), [""; 0]);
+    let node = start(&sink, &settings, &[("pay", "dedupe: { json: id }")]);
+    let [_, refund] = ["paid", "refunded"].map(|state| node.post("pay", &event(state)));
+    delivered(&node, &sink);
+    let refunds = || {
+        let keys = delivered(&node, &sink);
+        keys.iter().filter(|key| key.contains(":mismatch:")).count()
+    };
+    for kind in ["archive", "events"] {
+        assert_eq!(
+            replay(&node, &json!({ "kind": kind, "source": "pay", "since": 0 })),
+            1
+        );
+        assert_eq!((kept(&node), refunds()), (1, 0), "{kind}");
+    }
+    // The first takes the dead letter, and the second a copy from the archive.
+    for (kind, sent) in [("events", 1), ("archive", 2)] {
+        assert_eq!(replay(&node, &json!({ "kind": kind, "ids": [&refund] })), 1);
+        assert_eq!((kept(&node), refunds()), (0, sent), "{kind}");
+    }
+}
+
+#[test]
+fn retries_that_all_differ_leave_half_of_the_store_and_of_the_quota_to_other_hooks() {
+    let store = "wal: { segment_bytes: 2 MiB, max_live_hooks: 1000 }\n";
+    let quota = format!("{SETTINGS}rate_limits: {{ default: {{ max_queue: 20 }} }}\n");
+    for (settings, half) in [(store, 500), (&quota, 10)] {
+        let sink = Sink::start(200);
+        let sources = [
+            ("pay", "dedupe: { json: id }"),
+            ("other", "dedupe: { json: id }"),
+        ];
+        let node = start(&sink, settings, &sources);
+        let retry = |n: usize| send(&node, "pay", event(&n.to_string()).to_string().as_bytes()).0;
+        let accepted = (0..2 * half).take_while(|n| retry(*n) == 201).count();
+        assert!((half - 2..=half + 2).contains(&accepted), "{accepted}");
+        assert_eq!([retry(2 * half), retry(1)], [503, 201]);
+        node.post("other", &event("paid"));
+    }
+}
+
+#[test]
+fn without_a_wal_a_mismatch_is_refused() {
+    let sink = Sink::start(200);
+    let node = start(
+        &sink,
+        "wal: { type: none }\n",
+        &[("pay", "dedupe: { json: id }")],
+    );
+    let post = |state| send(&node, "pay", event(state).to_string().as_bytes()).0;
+    assert_eq!(["paid", "refunded", "paid"].map(post), [201, 503, 201]);
+    assert_eq!(sink.ids().count(), 1);
+}
+
+#[test]
+fn another_sub_path_is_delivered_and_another_query_is_kept_unless_per_url_decides() {
+    let sink = Sink::start(200);
+    let node = start(
+        &sink,
+        SETTINGS,
+        &[("pay", "sub_paths: true, dedupe: { json: id }")],
+    );
+    let urls = ["", "/created", "/paid", "/paid?retry_count=1"];
+    // The setting, and then the hooks that are delivered and kept.
+    for (at, (per_url, expected)) in [
+        ("", (3, 1)),
+        (", per_url: true", (7, 1)),
+        (", per_url: false", (8, 1)),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        edit(&node, "{ json: id }", &format!("{{ json: id{per_url} }}"));
+        node.reload();
+        for url in [urls, urls].concat() {
+            node.post(&format!("pay{url}"), &json!({ "id": at }));
+        }
+        assert_eq!(
+            (delivered(&node, &sink).len(), kept(&node)),
+            expected,
+            "{per_url}"
+        );
+        edit(&node, &format!("{{ json: id{per_url} }}"), "{ json: id }");
+    }
+    assert!(delivered(&node, &sink).contains(&"default:pay:0".into()));
 }

@@ -78,9 +78,9 @@ fn an_event_sent_to_both_nodes_at_once_becomes_one_hook() {
     a.stop();
     assert_eq!(b.post("refuse", &json!({ "id": 20 })), last);
     assert_eq!(b.metric("ankusa_dedupe_mismatches_total"), 0.0);
-    assert_eq!(b.post("refuse", &json!({ "id": 20, "state": 2 })), last);
+    let [kept, retry] = [(); 2].map(|()| b.post("refuse", &json!({ "id": 20, "state": 2 })));
+    assert!(kept != last && retry == kept);
     assert_eq!(mismatches::count(&b, "refuse"), 1.0);
-    assert!(mismatches::reported(&b)[0].contains(&last));
 
     server.cli("CONFIG SET requirepass other");
     a.child = a.run_again_with(&[("ANKUSA_FLEET_PASSWORD", "hunter2")]);

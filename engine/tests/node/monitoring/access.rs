@@ -100,7 +100,7 @@ fn populate(node: &Node, name: &'static str) -> Tenant {
         );
     }
     node.until("the dead letter", || {
-        node.get(&format!("/v1/dlq?tenant={name}")).1["total"] == 1
+        node.get(&format!("/v1/dlq?tenant={name}")).1["total"] == 3
     });
     node.until("the archive", || {
         node.get(&format!("/v1/archive/hooks/{dead}")).0 == 200

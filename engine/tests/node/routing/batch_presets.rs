@@ -87,8 +87,8 @@ fn an_absent_or_reused_id_neither_repeats_an_event_nor_drops_one_silently() {
                 }
             }
         }
-        until_finished(&node);
-        let expected = if has_hash { (8, 0.0) } else { (7, 2.0) };
+        node.until_is("/v1/status", "/queue/waiting", 0);
+        let expected = if has_hash { (8, 0.0) } else { (7, 1.0) };
         assert_eq!(
             (requests(&sink, name).len(), mismatches() - before),
             expected,

@@ -82,7 +82,7 @@ fn a_batch_whose_elements_a_wrong_key_has_discarded_can_be_sent_again() {
     let node = start(PATIENT_MS, DISK, "");
     let body = stack_traces(70, 20_000);
     let right = "dedupe: { json: id }";
-    let wrong = "dedupe: { json: trace }";
+    let wrong = "dedupe: { json: trace, on_mismatch: ignore }";
     for (from, to, hooks) in [(right, wrong, 1), (wrong, right, 71)] {
         edit(&node, from, to);
         node.reload();

@@ -75,7 +75,7 @@ fn the_method_sub_path_and_query_pass_through_a_sink_and_listen() {
         ],
         [405, 405, 404]
     );
-    let duplicates = ["ids?id=1", "ids?id=2", "ids?try=2&id=1", "ids", "ids"]
+    let duplicates = ["ids?id=1", "ids?id=2", "ids?id=1", "ids", "ids"]
         .map(|target| call("GET", target).1.contains("duplicate"));
     assert_eq!(duplicates, [false, false, true, false, false]);
     for target in ["s/..;/admin", "s/%252e%252e/admin"] {

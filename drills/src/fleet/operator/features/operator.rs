@@ -122,9 +122,14 @@ impl Operator {
                 host.until_nothing_waits()?;
                 let status = host.status()?;
                 let is_open = |code| problem(&status, code).is_some();
-                is_done &= !["dead_letters", "quarantined", "replay_restored"]
-                    .into_iter()
-                    .any(is_open);
+                is_done &= ![
+                    "dead_letters",
+                    "dedupe_mismatch",
+                    "quarantined",
+                    "replay_restored",
+                ]
+                .into_iter()
+                .any(is_open);
             }
             if is_done {
                 if self.was_down {
@@ -198,12 +203,6 @@ impl Operator {
             ["paid", "refunded"].map(|state| events::order(&self.serial.to_string(), state));
         for event in &events {
             self.post(Node::Main, event)?;
-        }
-        let status = self.fleet.main.status()?;
-        let name = self.fleet.settings.source_name(Source::Orders);
-        if problem(&status, "dedupe_mismatch").is_some_and(|text| text.contains(&name)) {
-            // After a loss, the provider may resend either event first.
-            self.ledger.name_loss(&events, 1);
         }
         Ok(())
     }
@@ -324,6 +323,10 @@ impl Operator {
             }
             until_jobs_end(host)?;
             host.command(&words)?;
+            if dead["mismatches"].as_u64() > Some(0) {
+                until_jobs_end(host)?;
+                host.command(&format!("{words} --status mismatch"))?;
+            }
         }
         Ok(())
     }

@@ -229,14 +229,16 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         None
     }
 
-    /// `None` if the hook cannot be parsed.
+    /// `None` if the hook has no place in a group, because it cannot be parsed or is a mismatch. A mismatch may be
+    /// forged, so it must neither block nor supersede another hook.
     async fn read_group(
         &self,
         sequenced: &Sequenced,
         seq: Seq,
     ) -> Result<Option<Placement>, ReadError> {
         let bytes = self.backlog.read(seq).await?;
-        let Ok(hook) = Envelope::parse(&bytes) else {
+        let hook = Envelope::parse(&bytes).ok();
+        let Some(hook) = hook.filter(|hook| !hook.is_mismatch()) else {
             return Ok(None);
         };
         let request = routing::Request::stored(&hook);

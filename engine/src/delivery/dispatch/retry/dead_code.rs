@@ -20,6 +20,7 @@ use crate::delivery::dispatch::outcome::AttemptCause;
 /// An operator has cancelled the delivery. The code is no `DeadReason`, because that public enum cannot gain
 /// a variant. Releases up to 0.8.0 show such a dead letter without a reason after a downgrade.
 pub(crate) const CANCELLED: u8 = 6;
+pub(crate) const MISMATCH: u8 = ankusa_wal::format::mismatch::DEAD_REASON;
 const PERMANENT: u8 = 16;
 const EXHAUSTED: u8 = 136;
 
@@ -100,16 +101,18 @@ pub(crate) enum StatusFilter {
     Class(u16),
     NoResponse(AttemptCause),
     Cancelled,
+    Mismatch,
     Unknown,
 }
 
 impl StatusFilter {
-    /// Parses `404`, `5xx`, a cause such as `timeout`, `cancelled` or `unknown`. Rejects a status that is never
-    /// stored, because it could not match.
+    /// Parses `404`, `5xx`, a cause such as `timeout`, `cancelled`, `mismatch` or `unknown`. Rejects a status that
+    /// is never stored, because it could not match.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         match (text.as_bytes(), text.parse::<u16>()) {
             (b"cancelled", _) => Some(Self::Cancelled),
+            (b"mismatch", _) => Some(Self::Mismatch),
             (b"unknown", _) => Some(Self::Unknown),
             ([digit @ b'3'..=b'5', b'x', b'x'], _) => Some(Self::Class(u16::from(digit - b'0'))),
             (_, Ok(status)) => STATUSES
@@ -131,7 +134,8 @@ impl StatusFilter {
             Self::Class(class) => status.is_some_and(|status| status / 100 == class),
             Self::NoResponse(wanted) => cause == Some(wanted),
             Self::Cancelled => code == CANCELLED,
-            Self::Unknown => cause.is_none() && code != CANCELLED,
+            Self::Mismatch => code == MISMATCH,
+            Self::Unknown => cause.is_none() && !matches!(code, CANCELLED | MISMATCH),
         }
     }
 }
@@ -143,7 +147,7 @@ impl StatusFilter {
             Self::Status(wanted) => status == Some(wanted),
             Self::Class(class) => status.is_some_and(|status| status / 100 == class),
             Self::NoResponse(wanted) => failure == wanted.word(),
-            Self::Cancelled | Self::Unknown => false,
+            Self::Cancelled | Self::Mismatch | Self::Unknown => false,
         }
     }
 }
@@ -155,6 +159,7 @@ impl fmt::Display for StatusFilter {
             Self::Class(class) => write!(f, "{class}xx"),
             Self::NoResponse(cause) => write!(f, "{cause}"),
             Self::Cancelled => f.write_str("cancelled"),
+            Self::Mismatch => f.write_str("mismatch"),
             Self::Unknown => f.write_str("unknown"),
         }
     }
@@ -202,6 +207,7 @@ mod tests {
         let cases = [
             (1, "unknown"),
             (6, "cancelled"),
+            (7, "mismatch"),
             (45, "404"),
             (136, "timeout"),
             (139, "connect"),

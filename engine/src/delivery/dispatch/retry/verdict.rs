@@ -101,6 +101,8 @@ pub enum DeadReason {
     SourceUnknown,
     /// The message exceeds the size limit of a broker sink.
     TooLarge,
+    /// Another hook had the same dedupe key, but another body or URL.
+    Mismatch,
 }
 
 impl DeadReason {
@@ -112,6 +114,7 @@ impl DeadReason {
             DeadReason::SinkGone => 3,
             DeadReason::SourceUnknown => 4,
             DeadReason::TooLarge => 5,
+            DeadReason::Mismatch => super::dead_code::MISMATCH,
         }
     }
 
@@ -123,6 +126,7 @@ impl DeadReason {
             DeadReason::SinkGone,
             DeadReason::SourceUnknown,
             DeadReason::TooLarge,
+            DeadReason::Mismatch,
         ]
         .into_iter()
         .find(|reason| reason.code() == super::dead_code::reason_code(code))
@@ -136,6 +140,7 @@ impl DeadReason {
             DeadReason::SinkGone => "sink_gone",
             DeadReason::SourceUnknown => "source_unknown",
             DeadReason::TooLarge => "too_large",
+            DeadReason::Mismatch => "mismatch",
         }
     }
 }

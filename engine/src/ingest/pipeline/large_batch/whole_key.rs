@@ -53,8 +53,15 @@ impl<D: Disk> Ingest<D> {
             return Ok(None);
         };
         let claimed = self.claim(&hook.source, &dedupe, hook.id, hook.started_us);
-        let refused = |why| self.without_claim(hook, &dedupe, why);
-        let claim = claimed.await.map_err(refused)?;
+        let claim = match claimed.await {
+            Ok(claim) => claim,
+            // The elements, or the whole request, are kept as mismatches.
+            Err(NotStored::Duplicate(first)) if self.has_other_url(hook, &dedupe, first) => {
+                return Ok(None);
+            }
+            Err(why) => return Err(self.without_claim(hook, why)),
+        };
+        self.remember_url(hook, &dedupe);
         Ok(Some(WholeKey {
             claim: FreeOnDrop(&*self.claims, claim),
             ttl_s: dedupe.ttl_s,

@@ -1,0 +1,177 @@
+//! Keeps a *mismatch*: a request that has the dedupe key of another hook, but another body or URL.
+//!
+//! The node cannot tell a different event from a retry with a counter, or from a forged body under a captured
+//! signature. It therefore neither discards nor delivers the request. It commits it with a mark, for which the store
+//! makes it a dead letter, and with a key of its own, so that its retries are duplicates and no consumer skips it.
+//!
+//! Runs on the request's core.
+
+use std::time::Duration;
+
+use ankusa_wal::{Disk, HookId, mutations};
+
+use super::accept::{NewHook, NotStored};
+use super::{Ingest, Outcome};
+use crate::config::dedupe_key::BODY_SHA256_KEY;
+use crate::dedupe::claims::Claim;
+use crate::dedupe::{DedupeKey, KeyPlan};
+use crate::ingest::element::bodies_differ;
+use crate::ingest::item::Dedupe;
+use crate::ingest::urls::Url;
+use crate::platform::budget::Amount;
+use crate::routing::yield_if_due;
+use crate::syntax::{Lookup, TEST_AGENT, TEST_FIELD};
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How a request differs from the hook that has its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Difference {
+    Body,
+    Url,
+}
+
+impl NewHook {
+    /// Whether `ankusa send` has made up the body. Two such bodies differ in their time.
+    fn is_generated_test(&self) -> bool {
+        self.request.head().header("user-agent") == Some(TEST_AGENT.as_bytes())
+            && memchr::memmem::find(&self.request.body, TEST_FIELD.as_bytes()).is_some()
+    }
+
+    /// Whether a request with this body and a known key is kept.
+    pub(super) fn compares_bodies(&self) -> bool {
+        !self.source.endpoint.config.options.ignores_mismatch
+            && !self.is_generated_test()
+            && !mutations::is("mismatch_is_discarded")
+    }
+}
+
+impl<D: Disk> Ingest<D> {
+    /// Notes the URL of a hook that has got its key.
+    #[inline]
+    pub(super) fn remember_url(&self, hook: &NewHook, dedupe: &Dedupe) {
+        if let Some(url) = dedupe.url {
+            (self.services.recent_urls).insert(hook.source.name_hash, hook.id, url);
+        }
+    }
+
+    /// How `hook` is known to differ from `original`. `None` if it is a duplicate.
+    pub(super) fn difference(
+        &self,
+        hook: &NewHook,
+        dedupe: &Dedupe,
+        original: HookId,
+    ) -> Option<Difference> {
+        if bodies_differ(&hook.source, original, hook.id) && hook.compares_bodies() {
+            return Some(Difference::Body);
+        }
+        self.has_other_url(hook, dedupe, original)
+            .then_some(Difference::Url)
+    }
+
+    pub(super) fn has_other_url(&self, hook: &NewHook, dedupe: &Dedupe, original: HookId) -> bool {
+        let first = || (self.services.recent_urls).get(hook.source.name_hash, original);
+        dedupe.url.is_some_and(|own| first().is_some_and(|first| first != own))
+            // The query of such a request is compared as its body.
+            && hook.source.endpoint.query_as_body(&hook.request).is_none()
+            && !mutations::is("copy_for_other_url_is_discarded")
+    }
+
+    /// Replaces `dedupe` with the mismatch's own key, claims that, and marks the hook. `original` has the old key.
+    pub(super) async fn claim_as_mismatch(
+        &self,
+        hook: &mut NewHook,
+        dedupe: &mut Dedupe,
+        original: HookId,
+        mut difference: Difference,
+    ) -> Result<Claim, NotStored> {
+        let claim = loop {
+            let key = self.key_of_mismatch(hook, &dedupe.key, difference).await;
+            dedupe.hash = self.hash_of(&hook.source, &key);
+            dedupe.key = key;
+            match self
+                .claim(&hook.source, dedupe, hook.id, hook.started_us)
+                .await
+            {
+                Ok(claim) => break claim,
+                // This body was kept before, but for another URL.
+                Err(NotStored::Duplicate(first))
+                    if difference == Difference::Body
+                        && self.has_other_url(hook, dedupe, first) =>
+                {
+                    difference = Difference::Url;
+                }
+                Err(why) => return Err(self.without_claim(hook, why)),
+            }
+        };
+        self.observer.mismatched(hook.source.index);
+        let has_room = self.has_room_for_mismatch(hook);
+        log(hook, &dedupe.key, original, difference, has_room);
+        if !has_room {
+            self.claims.release(claim);
+            return Err(NotStored::Unavailable(Outcome::StoreFull));
+        }
+        hook.tags.get_or_insert_default().mismatch_of = Some(original);
+        Ok(claim)
+    }
+
+    pub(super) async fn key_of_mismatch(
+        &self,
+        hook: &NewHook,
+        key: &DedupeKey,
+        difference: Difference,
+    ) -> DedupeKey {
+        let (source, request, host) = (&hook.source, &hook.request, &*self.host);
+        if difference == Difference::Url {
+            return key.of_mismatch(Url::of(source, request.head().target()).hash().as_bytes());
+        }
+        if let Some((element, rule)) = hook.element().zip(source.split())
+            && let Some(hash) = element.hash(rule, host).await
+        {
+            return key.of_mismatch(hash.as_bytes());
+        }
+        let query = source.endpoint.query_as_body(request);
+        let body = query.as_deref().unwrap_or(&request.body);
+        let plan = KeyPlan::Headers([BODY_SHA256_KEY.into()].into());
+        // An empty body has no hash.
+        let hash = plan
+            .extract(|_| Lookup::Absent, body, || yield_if_due(host))
+            .await;
+        key.of_mismatch(hash.as_ref().map_or(b"empty", DedupeKey::as_bytes))
+    }
+
+    /// Mismatches stay until an operator acts, and a sender whose retries all differ never stops adding them. They may
+    /// therefore use only half of the store and of their tenant's quota. Without a WAL, none can be kept.
+    pub(super) fn has_room_for_mismatch(&self, hook: &NewHook) -> bool {
+        let size = Amount::new(1, hook.request.body.len() as u64);
+        let limiter = self.services.limiter.as_ref();
+        let backlog = limiter.and_then(|limiter| limiter.backlog(&hook.source));
+        self.commit
+            .wal()
+            .is_some_and(|wal| wal.stays_half_empty(size))
+            && backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(size))
+    }
+}
+
+fn log(hook: &NewHook, key: &DedupeKey, original: HookId, difference: Difference, is_kept: bool) {
+    let (part, remedy) = match difference {
+        Difference::Body => (
+            "body",
+            "change the source's dedupe key, or set dedupe.on_mismatch: ignore",
+        ),
+        Difference::Url => ("URL", "set the source's dedupe.per_url"),
+    };
+    let fate = match is_kept {
+        true => "is kept as a dead letter",
+        false => "gets 503, because the node has no room to keep it as a dead letter",
+    };
+    crate::log_limited!(
+        warn,
+        LOG_INTERVAL,
+        tenant = %hook.source.tenant.escape_ascii(),
+        source = %hook.source.name.escape_ascii(),
+        key = %String::from_utf8_lossy(key.as_bytes()),
+        %original,
+        "a request with a known dedupe key and another {part} {fate}; {remedy}"
+    );
+}

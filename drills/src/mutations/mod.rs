@@ -376,6 +376,13 @@ const ADDED: &[Mutation] = &[
         "takes the copy for a second URL for a duplicate",
     ),
     of(
+        "acknowledged_quarantine_expires",
+        Test(
+            "simulation::quarantine::only_requests_without_a_signature_or_without_a_2xx_expire_by_default",
+        ),
+        "deletes a quarantined request that got 202, although no retention is set",
+    ),
+    of(
         "erasure_ignores_reserve",
         FLEET_SIM,
         "fills a small volume during an erasure, so that new hooks are refused",

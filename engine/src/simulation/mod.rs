@@ -30,6 +30,7 @@ mod order;
 mod process;
 mod provider;
 mod pull;
+mod quarantine;
 mod redis;
 mod refusals;
 mod replacements;

@@ -16,6 +16,8 @@ pub struct QuarantineConfig {
     pub max_hooks: u64,
     /// Days until a hook is deleted; 0 disables deletion.
     pub retention_days: u64,
+    /// The file sets no retention, so a request that may be a provider's acknowledged event never expires.
+    pub keeps_acknowledged: bool,
 }
 
 #[rustfmt::skip]
@@ -24,7 +26,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("quarantine.burst", 1, 1_000_000, Unit::Of("hooks"), "Hooks that a source may add at once before `rate` applies.").or("100").live(),
     Key::int("quarantine.max_bytes", 1 << 10, 1 << 40, Unit::Bytes, "Maximum stored size of the node's quarantined hooks. Further requests get 503.").or("1073741824").live(),
     Key::int("quarantine.max_hooks", 1, 1_000_000, Unit::Of("hooks"), "Maximum number of the node's quarantined hooks. Further requests get 503.").or("250000").live(),
-    Key::int("quarantine.retention_days", 0, 3650, Unit::Of("days"), "Days after which a quarantined hook is deleted. With 0, it stays until it is released or purged.").or("14").live(),
+    Key::int("quarantine.retention_days", 0, 3650, Unit::Of("days"), "Days after which a quarantined hook is deleted; with 0, never. If absent, only stray requests and decisions are deleted.").or("14").live(),
 ];
 
 impl QuarantineConfig {
@@ -35,6 +37,7 @@ impl QuarantineConfig {
             max_bytes: r.int("max_bytes"),
             max_hooks: r.int("max_hooks"),
             retention_days: r.int("retention_days"),
+            keeps_acknowledged: !r.has("retention_days"),
         }
     }
 }

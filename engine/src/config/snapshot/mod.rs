@@ -21,6 +21,8 @@ use super::{Config, Env};
 
 pub(crate) const ARCHIVE_RETENTION: &str = "archive.retention_days";
 pub(crate) const QUARANTINE_RETENTION: &str = "quarantine.retention_days";
+/// The retention of quarantined requests that may be a provider's acknowledged events.
+pub(crate) const ACKNOWLEDGED_RETENTION: &str = "quarantine.retention_days, acknowledged";
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
@@ -28,6 +30,9 @@ pub(crate) struct Snapshot {
     parts: BTreeMap<String, String>,
     /// By key. 0 means no limit.
     pub(crate) retention_days: BTreeMap<String, u64>,
+    /// The file sets no `quarantine.retention_days`.
+    #[serde(default)]
+    keeps_acknowledged: bool,
     /// The sinks that deliver only to the node's own host.
     pub(crate) local_sinks: Vec<String>,
     /// Only with `backup.configuration`.
@@ -76,10 +81,21 @@ impl Snapshot {
         {
             snapshot.retention_days.insert(key.into(), reader.int(key));
         }
+        snapshot.keeps_acknowledged = config.quarantine.keeps_acknowledged;
         if reader.boolean("backup.configuration") {
             snapshot.bundle = Some(Bundle::collect(bytes, &root, &config.origin, values, env));
         }
         snapshot
+    }
+
+    /// The retentions that a node with another configuration must not shorten, by key.
+    pub(crate) fn held_days(&self) -> BTreeMap<String, u64> {
+        let mut days = self.retention_days.clone();
+        days.extend(
+            self.keeps_acknowledged
+                .then(|| (ACKNOWLEDGED_RETENTION.into(), 0)),
+        );
+        days
     }
 
     fn add(&mut self, name: String, mut settings: Value) {
@@ -116,6 +132,9 @@ impl Snapshot {
             if own != Some(days) {
                 found.push(format!("{key} is {} instead of {days}", period(own)));
             }
+        }
+        if stored.keeps_acknowledged && !self.keeps_acknowledged {
+            found.push(format!("{QUARANTINE_RETENTION} is set"));
         }
         found.extend(compare(&self.parts, &stored.parts));
         match (&self.bundle, &stored.bundle) {

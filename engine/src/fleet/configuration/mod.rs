@@ -106,11 +106,7 @@ impl Service {
             "This node differs from {stored}: {}",
             differences.join("; ")
         );
-        self.set_outdated(
-            Hold::Days(stored.snapshot.retention_days.clone()),
-            cause,
-            remedy,
-        );
+        self.set_outdated(Hold::Days(stored.snapshot.held_days()), cause, remedy);
     }
 }
 
@@ -216,9 +212,7 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
         return Ok(());
     }
     // A retention that a reload has raised may be in effect only after a restart.
-    service
-        .retention
-        .set(Hold::Days(snapshot.retention_days.clone()));
+    service.retention.set(Hold::Days(snapshot.held_days()));
     lock(&service.outdated).take();
     // With this file, a replacement would not find the hooks.
     if !config.extensions().pending_restart.unsafe_keys.is_empty() {

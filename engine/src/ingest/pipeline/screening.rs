@@ -24,6 +24,7 @@ use super::reply::Answer;
 use super::{Ingest, Outcome};
 use crate::ingest::limits::Limited;
 use crate::ingest::marks::Origin;
+use crate::ingest::quarantine::Entry;
 use crate::ingest::screen::Screening;
 use crate::ingest::sources::Source;
 use crate::ingest::verify::Reason;
@@ -255,13 +256,23 @@ impl<D: Disk> Ingest<D> {
         let body = query.as_deref().unwrap_or(&request.body);
         let random = fingerprint::random_bits(&*self.host, body).await;
         let id = self.minter.mint(received_at_ms, random);
-        let stored = quarantine.store(request, source, id, received_at_ms, reason, is_stray);
-        match stored.await {
+        let entry = Entry {
+            id,
+            received_at_ms,
+            size: request.body.len() as u64,
+            tenant: &source.tenant,
+            source: &source.name,
+            reason: reason.as_bytes(),
+            is_copy: false,
+            is_stray,
+            is_decision: self.is_decision(source, request).await,
+        };
+        match quarantine.store(request, source, entry).await {
             Outcome::Quarantined => {
                 if let Some(arrivals) = &self.services.arrivals {
                     arrivals.quarantined(id, source, &request.body, reason);
                 }
-                if self.is_decision(source, request).await {
+                if entry.is_decision {
                     *reply = Some(Answer::Decision(None));
                 }
                 (Some(Outcome::Quarantined), answers::quarantined(id, reason))

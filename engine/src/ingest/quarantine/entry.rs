@@ -12,10 +12,11 @@ use crate::syntax::RAW_HEAD;
 
 const COPY: &[u8] = b"copy";
 const STRAY: &[u8] = b"stray";
+const DECISION: &[u8] = b"decision";
 
 /// A row of the index. Its value is the time of receipt (8), the body size (8), and the text
-/// `tenant/source/reason`, followed by `/copy` if the hook was rescued from another node, and by `/stray` if it
-/// has no mark of its source.
+/// `tenant/source/reason`, followed by `/copy` if the hook was rescued from another node, by `/stray` if it has
+/// no mark of its source, and by `/decision` if it is a decision, which gets no 2xx.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Entry<'a> {
     pub id: HookId,
@@ -26,12 +27,18 @@ pub(crate) struct Entry<'a> {
     pub reason: &'a [u8],
     pub is_copy: bool,
     pub is_stray: bool,
+    pub is_decision: bool,
 }
 
 impl<'a> Entry<'a> {
     /// The tenant and the source.
     pub(crate) fn names(&self) -> SourceId {
         SourceId::lossy(self.tenant, self.source)
+    }
+
+    /// Whether a provider may have got a 2xx for it, and so will not send it again.
+    pub(crate) fn may_be_acknowledged_event(&self) -> bool {
+        !self.is_stray && !self.is_decision
     }
 
     pub(crate) fn value(&self) -> Vec<u8> {
@@ -41,6 +48,7 @@ impl<'a> Entry<'a> {
         let mut names = vec![self.tenant, self.source, self.reason];
         names.extend(self.is_copy.then_some(COPY));
         names.extend(self.is_stray.then_some(STRAY));
+        names.extend(self.is_decision.then_some(DECISION));
         value.extend(names.join(&b'/'));
         value
     }
@@ -60,7 +68,8 @@ impl<'a> Entry<'a> {
                 source: names.next()?,
                 reason: names.next()?,
                 is_copy: names.clone().any(|flag| flag == COPY),
-                is_stray: names.any(|flag| flag == STRAY),
+                is_stray: names.clone().any(|flag| flag == STRAY),
+                is_decision: names.any(|flag| flag == DECISION),
             })
         };
         parse().unwrap_or(Entry {

@@ -223,10 +223,7 @@ impl<D: Disk> Quarantine<D> {
         self: &Rc<Self>,
         request: &Request,
         source: &Source,
-        id: HookId,
-        received_at_ms: u64,
-        reason: &str,
-        is_stray: bool,
+        entry: Entry<'_>,
     ) -> Outcome {
         let config = (self.config)();
         if !limits::admit(
@@ -245,16 +242,6 @@ impl<D: Disk> Quarantine<D> {
             Ok(()) if self.queue_bytes.get() >= QUEUE_BYTES_MAX => return Outcome::Overload,
             Ok(()) => {}
         }
-        let entry = Entry {
-            id,
-            received_at_ms,
-            size: request.body.len() as u64,
-            tenant: &source.tenant,
-            source: &source.name,
-            reason: reason.as_bytes(),
-            is_copy: false,
-            is_stray,
-        };
         if !self.leaves_room(entry.size, &config) {
             return Outcome::QuarantineFull;
         }

@@ -4,17 +4,18 @@ pub(crate) mod by_source;
 mod release;
 pub(crate) mod unprotected;
 
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::internal::tally;
-use ankusa_wal::{Disk, HookId, Host, State, TaskClass};
+use ankusa_wal::{Disk, HookId, Host, State, TaskClass, mutations};
 
 pub(crate) use release::{Release, pending_release};
 
 use crate::commit::rows::{Batch, RowError, table};
-use crate::config::snapshot::QUARANTINE_RETENTION;
+use crate::config::snapshot::{ACKNOWLEDGED_RETENTION, QUARANTINE_RETENTION};
 use crate::cores::Core;
 use crate::delivery::end::{End, Ending};
 use crate::health::problems::drops::{self, Cause, Dropped, Drops};
@@ -83,22 +84,51 @@ async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
     }
 }
 
-/// Deletes hooks that are older than `quarantine.retention_days`.
+/// The times of receipt before which quarantined requests expire.
+#[derive(Clone, Copy)]
+struct Expiry {
+    /// For a request that may be a provider's acknowledged event. Never later than `others_ms`.
+    acknowledged_ms: u64,
+    others_ms: u64,
+}
+
+impl Expiry {
+    fn of(core: &Core) -> Expiry {
+        let config = core.config.borrow().quarantine;
+        let until_ms = |key, own_days| {
+            let days = core.node.retention.days(key, own_days);
+            days.map_or(0, |days| {
+                core.host.expiry_ms().saturating_sub(days * DAY_MS)
+            })
+        };
+        let others_ms = until_ms(QUARANTINE_RETENTION, config.retention_days);
+        let acknowledged_ms =
+            match config.keeps_acknowledged && !mutations::is("acknowledged_quarantine_expires") {
+                true => 0,
+                false => until_ms(ACKNOWLEDGED_RETENTION, config.retention_days).min(others_ms),
+            };
+        Expiry {
+            acknowledged_ms,
+            others_ms,
+        }
+    }
+}
+
+/// Deletes the hooks whose retention has ended.
 async fn expire(core: Rc<Core>) {
+    // By shard: the last hook that was examined. The oldest hooks may never expire, so each round continues there.
+    let mut cursors = HashMap::new();
     while !core.is_stopping() {
-        let own_days = core.config.borrow().quarantine.retention_days;
-        let days = core.node.retention.days(QUARANTINE_RETENTION, own_days);
-        let until_ms = days.map_or(0, |days| {
-            core.host.expiry_ms().saturating_sub(days * DAY_MS)
-        });
+        let expiry = Expiry::of(&core);
         let shards = core.shards.borrow().clone();
         for shard in shards {
-            let (ids, dropped) = older_than(&shard.store.state(), until_ms, core.host.wall_ms());
+            let cursor = cursors.entry(shard.id).or_default();
+            let (ids, dropped) = expired(&shard.store.state(), expiry, cursor, core.host.wall_ms());
             if drops::record(&shard, &dropped).await.is_err() {
                 continue;
             }
             add_gaps(&core, &shard.store.state(), &ids);
-            // A failed deletion is repeated in the next round.
+            // A failed deletion is repeated in the next pass over the index.
             if let Ok(Usage {
                 hooks: hooks @ 1.., ..
             }) = delete(&core, &shard, &ids, End::Expired).await
@@ -133,10 +163,26 @@ fn add_gaps(core: &Core, state: &State, expired: &[HookId]) {
     }
 }
 
-fn older_than(state: &State, until_ms: u64, at_ms: u64) -> (Vec<HookId>, Drops) {
-    let rows = state.table(table::QUARANTINE).iter().take(SLICE_ROWS);
-    let entries = rows.map(|(key, value)| Entry::read(key, value));
-    let expired = Vec::from_iter(entries.take_while(|entry| entry.received_at_ms < until_ms));
+/// The expired hooks among the next rows after `cursor`, which returns to the start after the last old hook.
+fn expired(
+    state: &State,
+    expiry: Expiry,
+    cursor: &mut Option<HookId>,
+    at_ms: u64,
+) -> (Vec<HookId>, Drops) {
+    let after = cursor.take();
+    let rows = state
+        .table(table::QUARANTINE)
+        .after(after.as_ref().map(|id| &id.0[..]));
+    let entries = rows
+        .take(SLICE_ROWS)
+        .map(|(key, value)| Entry::read(key, value));
+    let mut expired =
+        Vec::from_iter(entries.take_while(|entry| entry.received_at_ms < expiry.others_ms));
+    *cursor = expired.get(SLICE_ROWS - 1).map(|last| last.id);
+    expired.retain(|entry| {
+        !entry.may_be_acknowledged_event() || entry.received_at_ms < expiry.acknowledged_ms
+    });
     let dropped = expired.iter().map(|entry| {
         let (from_ms, until_ms) = (entry.received_at_ms, entry.received_at_ms);
         (

@@ -1,0 +1,69 @@
+//! A quarantined request that got 202 expires only if the file sets a retention.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_net::dns::ResolverThreads;
+use ankusa_net::server::{Handler, HeadDecision, Request};
+use serde_json::json;
+
+use super::groups::{Fault, file_with};
+use super::setup::http_sink;
+use super::tests::on_executor;
+use super::{World, hosts, provider};
+
+const DAY_MS: i64 = 86_400_000;
+
+/// Quarantines a signed event, a decision and a stray request. Returns how many remain after 15 days.
+fn remaining(settings: &str) -> usize {
+    let handler = json!({ "decisions": "body.n == 1", "reply_timeout_ms": 500 });
+    let sinks = json!([http_sink("handler", handler)]);
+    let file = file_with(0, Fault::DiskCrash, "on_verify_failure: quarantine", &sinks).replace(
+        "verify: none",
+        "verify: { type: github, secret: an-outdated-secret }",
+    );
+    let config = hosts::parse_text(&format!("{settings}\n{file}"));
+    let resolver = ResolverThreads::start().unwrap();
+    on_executor(|| {
+        let (world, _) = World::with_nodes(1, &resolver, &[config]);
+        let process = Rc::clone(&world.serving()[0]);
+        let core = Rc::clone(&process.cores.borrow()[0]);
+        let signed = |n: u64| {
+            let (process, request) = (
+                Rc::clone(&process),
+                provider::post(&core, "app", json!({ "n": n }).to_string()),
+            );
+            let response = world
+                .sim
+                .block_on(async move { process.call(request).await });
+            response.unwrap().unwrap().status()
+        };
+        assert_eq!([signed(0), signed(1)], [202, 503]);
+        let head = "POST /webhooks/app HTTP/1.1\r\nhost: node\r\ncontent-length: 1\r\n\r\n";
+        let stray = Request::of(head.into(), "x".into(), ([127, 0, 0, 1], 1).into()).unwrap();
+        let ingest = core.ingest.borrow().clone().unwrap();
+        let HeadDecision::Body { admitted, .. } = ingest.on_head(&stray.head()) else {
+            panic!("the stray request is refused");
+        };
+        world
+            .sim
+            .block_on(async move { ingest.handle(stray, admitted).await })
+            .unwrap();
+        assert_eq!(process.stored().len(), 3);
+        // The node distrusts a clock that jumps by more than a day.
+        for _ in 0..30 {
+            world.sim.shift_wall_ms(DAY_MS / 2);
+            world.sim.run_for(Duration::from_secs(2));
+        }
+        let remaining = world.serving()[0].stored().len();
+        world.leave();
+        remaining
+    })
+}
+
+#[test]
+fn only_requests_without_a_signature_or_without_a_2xx_expire_by_default() {
+    assert_eq!(remaining(""), 1);
+    assert_eq!(remaining("quarantine: { retention_days: 14 }"), 0);
+    assert_eq!(remaining("quarantine: { retention_days: 0 }"), 3);
+}

@@ -278,3 +278,32 @@ fn a_refused_row_delays_no_other() {
         doctor(&node, [("s", "ok", "")]);
     }
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_row_with_the_same_key_and_another_body_is_a_dead_letter_where_the_node_may_compare() {
+    let server = Postgres::start();
+    let grant = "GRANT SELECT (id, body) ON ankusa_inbox TO u";
+    for (id, statement, dedupe, dead) in [
+        ("narrow grant", "SELECT 1", "{ json: id }", 0),
+        ("ignored", grant, "{ json: id, on_mismatch: ignore }", 0),
+        ("compared", grant, "{ json: id }", 1),
+    ] {
+        server.sql(statement);
+        let [sink] = server.sink("");
+        let sources = format!("  s: {{ verify: none, dedupe: {dedupe}, sinks: [{{ {sink} }}] }}\n");
+        // Each node knows only its own keys.
+        for (state, dead) in [("paid", 0), ("paid", 0), ("refunded", dead)] {
+            let node = Node::start_as(free_port(), &[], SETTINGS, &sources);
+            node.post("s", &json!({ "id": id, "state": state }));
+            node.until_is("/v1/status", "/queue/waiting", 0);
+            let letters = node.get("/v1/dlq").1["items"].to_string();
+            assert_eq!(
+                letters.matches("another body").count(),
+                dead,
+                "{id} {letters}"
+            );
+        }
+    }
+    assert_eq!(server.sql("SELECT count(*) FROM ankusa_inbox"), "3");
+}

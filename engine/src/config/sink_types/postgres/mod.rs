@@ -9,6 +9,7 @@ use self::parameters::Parameters;
 use super::server::Server;
 use super::{Registration, SinkType, Transport};
 use crate::config::broker_sinks::BrokerSinkConfig;
+use crate::config::dedupe_key::ignores_mismatch;
 use crate::config::key::Key;
 use crate::config::problem::Fault;
 use crate::config::text::{self, Rule};
@@ -43,6 +44,8 @@ pub(crate) struct Postgres {
     /// The hosts after the first. They differ from it only in their address.
     pub(crate) others: Vec<Server>,
     pub(crate) parameters: Parameters,
+    /// Whether a row with the hook's idempotency key and another body fails the delivery.
+    pub(crate) compares_bodies: bool,
 }
 
 fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
@@ -61,10 +64,21 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
             server,
             others,
             parameters,
+            compares_bodies: !ignores_mismatch(&source_of(r).at("dedupe")),
         },
         r.text("table"),
     )
     .into_kind()
+}
+
+/// A reader at the map that has the list with this sink.
+fn source_of<'a>(sink: &Reader<'a>) -> Reader<'a> {
+    let owner = |path: &str| path[..path.rfind(".sinks").unwrap_or(0)].to_owned();
+    Reader {
+        values: sink.values,
+        path: owner(&sink.path),
+        pattern: owner(&sink.pattern),
+    }
 }
 
 fn read_host(r: &Reader<'_>, url: Option<String>) -> (Server, Parameters) {

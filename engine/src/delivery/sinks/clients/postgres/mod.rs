@@ -6,6 +6,7 @@
 
 mod check;
 mod login;
+mod mismatch;
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -49,6 +50,8 @@ pub(super) struct Connection {
     server: Server,
     begin: String,
     insert: String,
+    /// The quoted name of the table.
+    table: String,
     slot: Arc<Slot>,
     /// Set when the server has stopped waiting for a standby. The commit then succeeds with a warning.
     is_unreplicated: Arc<AtomicBool>,
@@ -127,6 +130,13 @@ impl Protocol for Postgres {
                 _ => parts.extend(part.chunks(part.len().div_ceil(2)).rev()),
             }
         }
+        if self.compares_bodies {
+            rows.retain(|(index, _)| matches!(results[*index], Ok(Stored::Skipped)));
+            let found = mismatch::among(&connection.client, &connection.table, &rows).await;
+            for index in found.map_err(|error| connection.of_table(&error))? {
+                results[index] = Err(SendError::Invalid(mismatch::ERROR.into()).into());
+            }
+        }
         Ok(results)
     }
 
@@ -188,6 +198,7 @@ impl Postgres {
                  unnest($7)::json, unnest($8) ON CONFLICT (idempotency_key) DO NOTHING \
                  RETURNING idempotency_key::text"
             ),
+            table,
             slot: Arc::clone(slot),
             is_unreplicated,
             io: IoTask::spawn(io),

@@ -9,7 +9,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use super::access::Principal;
 use super::reply::Refused;
 use crate::config::access::{Credential, Role};
-use crate::config::{Config, Secret};
+use crate::config::{Config, Secret, placeholder};
 
 /// The configured tokens.
 #[derive(Clone, Copy, Default)]
@@ -49,8 +49,15 @@ pub fn check<B>(request: &Request<B>, tokens: Tokens<'_>) -> Result<Principal, R
             false => Err(Refused::new(StatusCode::FORBIDDEN, "forbidden_host")),
         };
     };
+    let given = bearer_token(headers).ok_or_else(unauthorized)?;
+    if let Some(form) = str::from_utf8(given).ok().and_then(placeholder::in_secret) {
+        let reason = format!(
+            "the token looks like {form}, so it verifies nothing; if the node has this token, replace it and send SIGHUP"
+        );
+        return Err(unauthorized().with("reason", reason));
+    }
     // Compare hashes, so that timing reveals neither a token's bytes nor its length.
-    let given = digest(&SHA256, bearer_token(headers).ok_or_else(unauthorized)?);
+    let given = digest(&SHA256, given);
     let is_given = |token: &Secret| {
         verify_slices_are_equal(given.as_ref(), digest(&SHA256, token.expose()).as_ref()).is_ok()
     };

@@ -89,7 +89,8 @@ pub(super) fn check(
     strict: bool,
     out: &mut impl Write,
 ) -> io::Result<Exit> {
-    let loaded = config::load(file, env).map(|mut loaded| {
+    let loaded = config::load(file, env).and_then(config::Loaded::refuse_unsafe);
+    let loaded = loaded.map(|mut loaded| {
         let missing = config::files::missing(&loaded.config);
         loaded.warnings.extend(missing);
         loaded.add_notes(placement_warnings(&loaded.config));

@@ -51,6 +51,7 @@ mod table;
 mod tests;
 mod text;
 mod tree;
+mod unsafe_settings;
 mod values;
 mod walk;
 mod warnings;

@@ -2,7 +2,7 @@
 //! that nothing expanded, a reference to a secret store, a file path or sample text. Anyone could guess
 //! such a secret.
 //!
-//! The admin API refuses these values, so a generated secret must practically never match. Pure.
+//! These values verify nothing, so a generated secret must practically never match. Pure.
 
 use super::problem::Place;
 

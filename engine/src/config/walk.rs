@@ -379,7 +379,7 @@ impl<'a> Walker<'a> {
         key: &'static Key,
         path: &str,
         place: Place,
-        given: Vec<Given>,
+        mut given: Vec<Given>,
         listed: bool,
     ) {
         if matches!(key.kind, Kind::Secret | Kind::Secrets)
@@ -418,6 +418,11 @@ impl<'a> Walker<'a> {
                 place: place.clone(),
                 text: text.into(),
             });
+        }
+        // The real secrets of a list keep working.
+        let is_real = |g: &Given| !g.text.is_empty() && placeholder::in_secret(&g.text).is_none();
+        if super::unsafe_settings::is_source_secret(path) && given.iter().any(is_real) {
+            given.retain(|g| placeholder::in_secret(&g.text).is_none());
         }
         let data = match read(key, &given, listed) {
             Ok(data) => data,

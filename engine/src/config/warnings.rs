@@ -14,6 +14,7 @@ use super::load::FILE_VARIABLE;
 use super::problem::Place;
 use super::resolved::{Log, Source};
 use super::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
+use super::unsafe_settings::{VERIFIES_NOTHING, admits_callers};
 use super::values::Values;
 use super::{Compat, Config, Secret, Warning, suggest, table};
 use super::{cpus, egress};
@@ -46,8 +47,12 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         path: found.path.clone(),
         place: found.place.clone(),
         text: format!(
-            "looks like {}, but is used literally{}",
+            "looks like {}, {}{}",
             found.form,
+            match admits_callers(&found.path, values) {
+                true => VERIFIES_NOTHING,
+                false => "but is used literally",
+            },
             match &found.origin {
                 Some(origin) => format!("; put the real value into {origin}"),
                 None if env.is_literal() => String::new(),

@@ -76,6 +76,10 @@ pub(super) fn provider_unavailable() -> Response {
     Response::fixed(503, "{\"error\":\"provider_unavailable\"}").retry_after(5)
 }
 
+pub(super) fn source_closed() -> Response {
+    Response::fixed(503, r#"{"error":"source_closed"}"#).retry_after(60)
+}
+
 /// The response to a stored decision that its sink has not answered.
 pub(super) fn unanswered(has_timed_out: bool) -> Response {
     let status = if has_timed_out { 504 } else { 502 };

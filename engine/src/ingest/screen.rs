@@ -37,6 +37,8 @@ pub enum Screening {
     Respond(Box<Response>),
     /// A request to the provider failed; respond with 503 so that the provider retries.
     Unavailable,
+    /// The source's settings verify nothing; respond with 503 so that the provider retries.
+    Closed,
 }
 
 /// Why a request was not accepted.
@@ -75,12 +77,17 @@ impl Source {
     ) -> Screening {
         let endpoint = &self.endpoint;
         if !endpoint.allows(request.peer.ip()) {
-            let fields = Fields::new(request);
-            let is_hook = endpoint.accepts(fields.head.method())
-                && handshake::find(&endpoint.config.handshakes, &fields).is_none();
-            return match is_hook {
+            return match self.is_hook(request) {
                 true => self.on_failure(Reason::NoMatch),
                 false => Screening::Reject(Reason::NoMatch),
+            };
+        }
+        if self.is_closed() {
+            // A source that keeps failed requests keeps these too, because its provider may never retry.
+            return match self.on_failure(Reason::BadSecret) {
+                Screening::Reject(_) => Screening::Closed,
+                kept if self.is_hook(request) => kept,
+                _ => Screening::Closed,
             };
         }
         if matches!(endpoint.verify, VerifyConfig::Custom(_))
@@ -91,6 +98,17 @@ impl Source {
         }
         let result = self.verify_headers(request, now_s, host, hasher).await;
         self.conclude(request, result.map_err(Rejection::Invalid))
+    }
+
+    fn is_closed(&self) -> bool {
+        self.endpoint.config.options.closed.is_some()
+    }
+
+    /// Whether the request has a hook's method, and is not a handshake.
+    fn is_hook(&self, request: &Request) -> bool {
+        let fields = Fields::new(request);
+        self.endpoint.accepts(fields.head.method())
+            && handshake::find(&self.endpoint.config.handshakes, &fields).is_none()
     }
 
     /// Why a request gets 401 whatever its body is, if the body can be large. A small one costs less than a second
@@ -106,7 +124,7 @@ impl Source {
         if !self.endpoint.allows(head.peer().ip()) {
             return Some(Reason::NoMatch);
         }
-        if matches!(self.endpoint.verify, VerifyConfig::Custom(_)) {
+        if self.is_closed() || matches!(self.endpoint.verify, VerifyConfig::Custom(_)) {
             return None;
         }
         let headers = |name: &str| Lookup::of(name, head.headers());

@@ -7,8 +7,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 
+use super::commands::expect;
 use super::described::agrees;
 use super::harness::*;
+use super::managed::edit;
+use super::reload::problem;
 
 const SOURCES: &str = "/v1/tenants/acme/sources";
 const SETTINGS: &str = "wal: { segment_bytes: 2 MiB }\nsource_store: { type: persistent }\n";
@@ -90,6 +93,120 @@ fn the_file_warns_about_every_form() {
     }
     let lines = messages("admin: { token: '{{admin_token}}' }", "");
     assert!(lines[0].contains("admin.token: looks like"), "{lines:?}");
+}
+
+/// Sends a hook that is signed as Shopify signs it, and returns the status.
+fn send_signed(node: &Node, source: &str, secret: &str) -> u16 {
+    let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, secret.as_bytes());
+    let signature = STANDARD.encode(aws_lc_rs::hmac::sign(&key, b"{}"));
+    let header = format!("x-shopify-hmac-sha256: {signature}\r\n");
+    post_to(node.ingest, &format!("/webhooks/{source}"), &header, b"{}").0
+}
+
+fn shopify(name: &str, settings: &str) -> String {
+    format!("  {name}: {{ provider: shopify, {settings}, sinks: [ {{ type: log }} ] }}\n")
+}
+
+#[test]
+fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
+    let placeholders = [
+        "{{ shopify_secret }}",
+        "$(SHOPIFY_SECRET)",
+        "/run/secrets/shopify",
+        "changeme",
+        "undefined",
+    ];
+    let real = ["/k9Xq+Lm2/aZ7bT0pWc4Yh==", "p@ss/w0rd!{x}%Tz#9(Lq)"];
+    let mut sources = String::new();
+    for (i, secret) in placeholders.iter().chain(&real).enumerate() {
+        sources += &shopify(&format!("s{i}"), &format!("secret: '{secret}'"));
+    }
+    sources += &shopify("rotated", &format!("secret: [changeme, '{SECRET}']"));
+    sources += &shopify("kept", "secret: changeme, on_verify_failure: quarantine");
+    let node = Node::start_as(Sink::start(200).address, &[], "", &sources);
+    for (i, secret) in placeholders.iter().enumerate() {
+        let source = format!("s{i}");
+        assert_eq!(send_signed(&node, &source, secret), 503, "{secret}");
+        assert_eq!(send_signed(&node, &source, SECRET), 503, "{secret}");
+    }
+    let large = vec![b' '; 100_000];
+    assert_eq!(post_to(node.ingest, "/webhooks/s3", "", &large).0, 503);
+    assert_eq!(send_signed(&node, "s5", real[0]), 200);
+    assert_eq!(send_signed(&node, "s6", real[1]), 200);
+    assert_eq!(send_signed(&node, "rotated", "changeme"), 401);
+    assert_eq!(send_signed(&node, "rotated", SECRET), 200);
+    send_signed(&node, "kept", "changeme");
+    assert_eq!(
+        node.get("/v1/quarantine").1["items"][0]["reason"],
+        "bad_secret"
+    );
+    assert_eq!(problem(&node, "source_closed")["severity"], "error");
+    for command in ["check-config", "reload"] {
+        let errors = ["s0.secret: looks like", "rotated.secret: looks like"];
+        expect(&node, command, 78, &errors);
+    }
+
+    node.config(&shopify("s3", &format!("secret: '{SECRET}'")));
+    expect(&node, "reload", 0, &[]);
+    assert_eq!(send_signed(&node, "s3", SECRET), 200);
+    assert!(problem(&node, "source_closed").is_null());
+    edit(&node, SECRET, "changeme");
+    expect(&node, "reload", 78, &["verifies nothing"]);
+    assert_eq!(send_signed(&node, "s3", SECRET), 200);
+}
+
+#[test]
+fn a_placeholder_opens_neither_the_admin_port_nor_a_queue() {
+    const TOKEN: &str = "$(ANKUSA_ADMIN_TOKEN)";
+    const QUEUE_SECRET: &str = "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx";
+    let port = free_port();
+    let sources = format!(
+        "  q: {{ verify: none, sinks: [ {{ name: dev, type: pull, secret: [{QUEUE_SECRET}, {SECRET}] }} ] }}\n"
+    );
+    let settings = format!("pull: {{ port: {} }}\n", port.port());
+    let mut node = Node::start_as(Sink::start(200).address, &[], &settings, &sources);
+    expect(&node, "check-config", 78, &["sinks[0].secret: looks like"]);
+    let log = node.dir.path().join("listen.log");
+    let mut listen = binary();
+    listen.args(["listen", "--queue", &format!("http://{port}/default/q/dev")]);
+    listen.args(["--forward-to", &format!("http://{}/", node.sink)]);
+    listen.stderr(std::fs::File::create(&log).unwrap());
+    let mut listen = listen.env("PULL_SECRET", QUEUE_SECRET).spawn().unwrap();
+    let printed = || std::fs::read_to_string(&log).unwrap();
+    let is_refused = || printed().to_lowercase().contains("signature").then_some(());
+    let refusal = ankusa_harness::poll(WAIT_TIMEOUT, is_refused);
+    let _ = ankusa_harness::process::kill(&mut listen);
+    assert!(refusal.is_some(), "{}", printed());
+
+    node.stop();
+    edit(&node, "admin: {", &format!("admin: {{ token: '{TOKEN}',"));
+    node.child = node.run_again();
+    node.until("ready", || {
+        node.call(node.ingest, "GET", "/ready", None).0 == 200
+    });
+    node.post("app", &json!({}));
+    let header = format!("authorization: Bearer {TOKEN}\r\n");
+    let (status, _, body) = post_to(node.admin, "/v1/access/links", &header, b"");
+    assert!(status == 401 && body.contains("verifies nothing"), "{body}");
+    expect(&node, "check-config", 78, &["admin.token: looks like"]);
+}
+
+#[test]
+fn a_placeholder_as_the_signing_key_still_restores() {
+    let sink = Sink::start(503);
+    let backups = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let settings = format!(
+        "backup: {{ enabled: true, signing_key: changeme, store: {{ type: local, root: {:?} }} }}\n",
+        backups.path()
+    );
+    let mut node = Node::start_as(sink.address, &[], &settings, "");
+    expect(&node, "check-config", 0, &["is used literally"]);
+    let id = node.post("app", &json!({}));
+    node.stop();
+    node.lose_disk();
+    expect(&node, "restore", 0, &[]);
+    node.start_again(&[]);
+    assert_eq!(node.get(&format!("/v1/hooks/{id}")).0, 200);
 }
 
 #[test]

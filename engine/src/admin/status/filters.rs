@@ -25,6 +25,7 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
     for source in config.catalog().iter() {
         yield_if_due(host).await;
         let names = source.id();
+        found.extend(super::closed::of_source(&source));
         found.extend(dropped_query(names, source.options(), since_ms));
         found.extend(missing_key(names, source.options(), since_ms));
         found.extend(changing_urls(names, source.options(), since_ms));

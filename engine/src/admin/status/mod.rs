@@ -9,6 +9,7 @@ mod blocked;
 mod capacity;
 mod checks;
 mod circumstances;
+mod closed;
 mod counts;
 mod credentials;
 mod drops;

@@ -20,6 +20,8 @@ use crate::config::{SinkConfig, SinkKind, SourceConfig};
 pub(crate) struct SourceOptions {
     /// The name of the preset, or else the value of `verify.type`.
     pub(crate) sender: String,
+    /// Why the source can verify no request, if its settings would let anyone pass.
+    pub(crate) closed: Option<String>,
     /// `dedupe.on_mismatch: ignore`.
     pub(crate) ignores_mismatch: bool,
     pub(crate) previous_key: Option<PreviousKey>,
@@ -65,6 +67,7 @@ impl SourceOptions {
             ignores_mismatch: crate::config::dedupe_key::ignores_mismatch(&r.at("dedupe")),
             previous_key: (r.text_opt("provider").zip(source.dedupe.as_ref()))
                 .and_then(|(provider, dedupe)| previous_keys::of(&provider, &dedupe.key)),
+            closed: crate::config::unsafe_settings::why_closed(&r.at("verify")),
             expect_every_ms: r.int_opt("expect_every_ms"),
             reply: ReplyRule::read(r).map(Arc::new),
             urls: UrlRule::read(r),

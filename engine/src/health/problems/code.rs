@@ -165,6 +165,7 @@ codes! {
     QuarantineRefusing = "quarantine_refusing", Source, Own, Gap(Verification);
     Quarantined = "quarantined", Source, General, Counted;
     RequestsDropped = "requests_dropped", Source, General, Gap(Dropped);
+    SourceClosed = "source_closed", Source, General, Gap(Verification);
     SourceOnSeveralNodes = "source_on_several_nodes", Source, General, Harmless;
     SourceOnlyRefuses = "source_only_refuses", Source, General, Harmless;
     SourceQuarantining = "source_quarantining", Source, General, Counted;

@@ -160,6 +160,7 @@ impl<D: Disk> Ingest<D> {
             }
             Screening::Respond(response) => return Ok((None, *response)),
             Screening::Unavailable => return Err(Kind::ProviderUnavailable),
+            Screening::Closed => return Err(Kind::Closed),
         };
         self.admit_verified(request, &source)?;
         let query = source.endpoint.query_as_body(request);

@@ -49,7 +49,7 @@ pub enum Reason {
     NoMatch,
     /// The header uses a different scheme or version than the source is configured for.
     BadScheme,
-    /// The source's secret cannot be used (see [`Verifier::refusing`]).
+    /// The source's secret cannot be used, for example because it is a placeholder.
     BadSecret,
     /// The signed timestamp is older than the tolerance.
     TimestampTooOld,

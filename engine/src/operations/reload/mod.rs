@@ -73,7 +73,8 @@ pub(crate) fn read_with(
     });
     let edited = env_file.as_ref().map(|file| file.apply(env.clone()));
     let env = edited.as_ref().unwrap_or(env);
-    let loaded = config::load(file, env).map_err(|mut error| {
+    let loaded = config::load(file, env).and_then(Loaded::refuse_unsafe);
+    let loaded = loaded.map_err(|mut error| {
         error
             .problems
             .extend(warning.clone().map(|text| config::Problem {

@@ -150,6 +150,7 @@ impl Receiver {
                 String::from_utf8_lossy(response.body())
             ),
             Screening::Unavailable => "unavailable".into(),
+            Screening::Closed => "closed".into(),
         }
     }
 }

@@ -9,6 +9,7 @@ use ankusa_intake::producer::Message;
 use super::{Outgoing, Registration, SinkType, Transport};
 use crate::config::broker_sinks::BrokerSinkConfig;
 use crate::config::key::{Key, Unit};
+use crate::config::placeholder;
 use crate::config::problem::Fault;
 use crate::config::values::Reader;
 use crate::config::{
@@ -44,7 +45,7 @@ pub(super) const TYPE: Registration = Registration {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Pull {
-    /// As written. Each is a secret access key.
+    /// As written, without placeholders. Each is a secret access key.
     pub(crate) secrets: Vec<Secret>,
     pub(crate) lease: Duration,
     pub(crate) leases_max: usize,
@@ -77,8 +78,9 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
             Fault::Rule("pull is not supported for lifecycle events".into()),
         );
     }
+    let is_real = |secret: &Secret| placeholder::in_secret(secret.expose_str()).is_none();
     let pull = Pull {
-        secrets,
+        secrets: secrets.into_iter().filter(is_real).collect(),
         lease: Duration::from_millis(r.int("visibility_timeout_ms")),
         leases_max: r
             .int_opt("concurrency")

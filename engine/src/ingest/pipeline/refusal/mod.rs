@@ -42,6 +42,8 @@ pub(super) enum Kind {
     Unverified(Reason),
     /// The verification needed a request to the provider, for example for its keys, and that has failed.
     ProviderUnavailable,
+    /// The source's settings verify nothing.
+    Closed,
     /// Nodes have delivered this event too often, as its header `x-ankusa-hops` shows.
     DeliveryLoop,
     /// The commit, the quarantine or a tenant's limit has refused it.
@@ -139,6 +141,7 @@ impl<'a> Refusal<'a> {
             Kind::Unreadable(error) => (Unrouted::Http(error).reason(), Metric::None, None, Cause::InvalidRequest),
             Kind::AddressLimit(_) => ("rate_limited", Requests(Outcome::RateLimited), Some(As::RateLimited), Cause::RateLimited),
             Kind::ProviderUnavailable => ("provider_unavailable", Metric::None, Some(As::ProviderUnavailable), Cause::ProviderKey),
+            Kind::Closed => ("source_closed", Metric::None, Some(As::Unavailable), Cause::Verification),
             Kind::DeliveryLoop => ("delivery_loop", Requests(Outcome::Rejected), Some(As::DeliveryLoop), Cause::Refused),
             Kind::Unverified(reason) => {
                 let reason = self.client.map_or(reason.as_str(), |client| failure_label(self.source, client, reason));
@@ -166,7 +169,7 @@ impl<'a> Refusal<'a> {
             .head
             .is_some_and(|head| self.source.trusts(head.peer().ip()));
         match self.kind {
-            Kind::ProviderUnavailable => Sender::Unchecked,
+            Kind::ProviderUnavailable | Kind::Closed => Sender::Unchecked,
             Kind::NotStored { .. } if self.origin == Origin::Verified => Sender::Verified,
             Kind::Unverified(Reason::MissingSignature) if lacks_signature => Sender::Unsigned,
             Kind::Unverified(_) => Sender::Unverified,
@@ -189,6 +192,7 @@ impl<'a> Refusal<'a> {
                 endpoint.has_empty_401(),
             ),
             Kind::ProviderUnavailable => answers::provider_unavailable(),
+            Kind::Closed => answers::source_closed(),
             Kind::DeliveryLoop => answers::delivery_loop(),
             Kind::NotStored { response, .. } => *response,
             Kind::Unreadable(error) => answers::refusal(error),

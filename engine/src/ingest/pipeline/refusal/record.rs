@@ -262,10 +262,11 @@ impl<D: Disk> Ingest<D> {
                     self.report_failure(source, client, reason);
                 }
             }
-            // These are logged where they arise: by the limiter, the download of the provider's keys, the sink or the
-            // store.
+            // These are logged where they arise: by the limiter, the download of the provider's keys, the
+            // configuration, the sink or the store.
             Kind::AddressLimit(_)
             | Kind::ProviderUnavailable
+            | Kind::Closed
             | Kind::DeliveryLoop
             | Kind::NotStored { .. } => {}
         }

@@ -11,6 +11,9 @@ use super::{ConfigError, Fault, Loaded, Origin, Problem};
 /// The words by which the warning about such a setting is recognized.
 pub(super) const VERIFIES_NOTHING: &str = "so it verifies nothing";
 
+const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
+pub(super) const ANY_GOOGLE_ACCOUNT: &str = "every Google account can get a token with its issuer and audience, and verify.claims names no account";
+
 /// Whether the key at `path` has the secrets with which a source verifies requests.
 pub(super) fn is_source_secret(path: &str) -> bool {
     path.starts_with("sources.")
@@ -26,8 +29,20 @@ pub(super) fn admits_callers(path: &str, values: &Values) -> bool {
         || path.strip_suffix(".secret").is_some_and(is_pull_sink)
 }
 
+/// Whether the section `verify` accepts the ID token of any Google account, which can have any audience.
+pub(super) fn accepts_any_google_account(verify: &Reader<'_>) -> bool {
+    let is_google = |issuer: &String| GOOGLE_ISSUERS.contains(&issuer.as_str());
+    let mut claims = verify.pairs("claims").into_iter();
+    verify.texts("issuer").iter().flatten().any(is_google)
+        && !verify.has("body_hash_claim")
+        && claims.all(|(name, _)| name == "email_verified")
+}
+
 /// Why the source with the section `verify` is closed, as the end of a sentence.
 pub(super) fn why_closed(verify: &Reader<'_>) -> Option<String> {
+    if accepts_any_google_account(verify) {
+        return Some(ANY_GOOGLE_ACCOUNT.into());
+    }
     // A list that also has a real secret was read without its placeholders.
     let secret = verify.secret("secret").or(verify.secret("password"))?;
     let form = placeholder::in_secret(secret.expose_str())?;

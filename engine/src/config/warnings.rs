@@ -14,8 +14,8 @@ use super::load::FILE_VARIABLE;
 use super::problem::Place;
 use super::resolved::{Log, Source};
 use super::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
-use super::unsafe_settings::{VERIFIES_NOTHING, admits_callers};
-use super::values::Values;
+use super::unsafe_settings::{self, ANY_GOOGLE_ACCOUNT, VERIFIES_NOTHING, admits_callers};
+use super::values::{Reader, Values};
 use super::{Compat, Config, Secret, Warning, suggest, table};
 use super::{cpus, egress};
 use crate::syntax::may_never_go;
@@ -141,6 +141,18 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
             warn(
                 format!("sources.{}", source.name),
                 "serves only the tenant `default`, and URLs with other tenants get 404; create a managed source for each tenant".into(),
+            );
+        }
+        let verify = Reader::new(values)
+            .at("sources")
+            .named(&source.name)
+            .at("verify");
+        if unsafe_settings::accepts_any_google_account(&verify) {
+            warn(
+                verify.path,
+                format!(
+                    "{ANY_GOOGLE_ACCOUNT}, {VERIFIES_NOTHING}; add the sender's email or sub to claims"
+                ),
             );
         }
         if let Some(text) = super::areas::dedupe_key::preset_mismatch(source) {

@@ -72,6 +72,9 @@ pub(crate) struct Change {
 pub(crate) fn validate(source: &Arc<ManagedSource>, config: &Config) -> Result<(), InvalidSource> {
     source.check(config)?;
     let source = config.catalog().resolve_managed(Arc::clone(source));
+    if let Some(why) = &source.options().closed {
+        return Err(InvalidSource::new("verify", why));
+    }
     Verifier::build(&source.verify).map_err(|error| InvalidSource::new("verify", error))?;
     if let Some(dedupe) = &source.dedupe {
         KeyPlan::build(&dedupe.key).map_err(|error| InvalidSource::new("dedupe", error))?;

@@ -210,6 +210,29 @@ fn a_placeholder_as_the_signing_key_still_restores() {
 }
 
 #[test]
+fn a_source_that_accepts_any_google_account_is_closed() {
+    let keys = format!("http://{}/keys", free_port());
+    let verify = json!({ "type": "jwt", "jwks_url": keys, "issuer": "accounts.google.com", "audience": "a" });
+    let mut source = json!({ "verify": verify, "sinks": [{ "type": "log" }] });
+    let sources = format!("  any: {source}\n");
+    let node = Node::start_as(Sink::start(200).address, &[], SETTINGS, &sources);
+    assert_eq!(post_to(node.ingest, "/webhooks/any", "", b"{}").0, 503);
+    let error = ["sources.any.verify: every Google account"];
+    expect(&node, "check-config", 78, &error);
+    source["name"] = "any".into();
+    let (status, answer) = node.order("POST", SOURCES, &source);
+    assert_eq!((status, &answer["key"]), (400, &json!("verify")));
+
+    edit(
+        &node,
+        "\"audience\"",
+        "\"claims\":{\"sub\":\"1\"},\"audience\"",
+    );
+    expect(&node, "reload", 0, &[]);
+    assert_eq!(post_to(node.ingest, "/webhooks/any", "", b"{}").0, 401);
+}
+
+#[test]
 fn generated_secrets_are_not_taken_for_placeholders() {
     let mut state = 1u64;
     let mut byte = || {

@@ -9,9 +9,9 @@ use serde_json::Value;
 use super::{Principal, forbidden};
 use crate::admin::guard::unauthorized;
 use crate::admin::reply::Refused;
-use crate::config::Config;
 use crate::config::access::{Oidc, TENANTS_MAX};
 use crate::config::jwt::JwtKeys;
+use crate::config::{Config, Secret};
 use crate::cores::Core;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::ingest::verify::{KeySet, Reason, bearer_claims, has_value};
@@ -23,6 +23,8 @@ const ADDRESSES: [(&str, &str); 3] = [
     ("email", "xms_edov"),
     ("phone_number", "phone_number_verified"),
 ];
+/// As the value of such a claim in `admin.oidc.claims`, it accepts a token that lacks the claim.
+const OPTIONAL: &[u8] = b"optional";
 const UNAVAILABLE: &str =
     "the key of this token is not known, and admin.oidc.jwks_url cannot be read now";
 
@@ -96,7 +98,11 @@ fn lacks_expiry(token: &[u8]) -> bool {
 }
 
 fn check_required(oidc: &Oidc, claims: &Value) -> Result<(), Refused> {
-    let mut required = oidc.required.iter();
+    let is_optional = |name: &str, wanted: &Secret| {
+        wanted.expose() == OPTIONAL && ADDRESSES.iter().any(|(_, flag)| *flag == name)
+    };
+    let required = oidc.required.iter();
+    let mut required = required.filter(|(name, wanted)| !is_optional(name, wanted));
     let Some((name, _)) =
         required.find(|(name, wanted)| !has_value(claim(claims, name), wanted.expose()))
     else {
@@ -121,6 +127,28 @@ fn check_required(oidc: &Oidc, claims: &Value) -> Result<(), Refused> {
     Err(unauthorized().with("reason", reason))
 }
 
+fn is_true(value: &Value) -> bool {
+    has_value(value, b"true") || has_value(value, b"1")
+}
+
+/// If `groups_claim` is an address, the token must say that the issuer has verified it. Otherwise a user could enter an
+/// admin's address. An entry of `claims` for that statement replaces this rule.
+fn check_address(oidc: &Oidc, claims: &Value) -> Result<(), Refused> {
+    let own = ADDRESSES
+        .iter()
+        .filter(|(address, _)| *address == oidc.groups_claim);
+    let flags = Vec::from_iter(own.map(|(_, flag)| *flag));
+    let is_settled =
+        |flag: &&str| is_true(&claims[*flag]) || oidc.required.iter().any(|(name, _)| name == flag);
+    match flags.first() {
+        Some(flag) if !flags.iter().any(is_settled) => Err(forbidden(format!(
+            "the address in the claim {} is not verified ({flag}); see admin.oidc.claims",
+            oidc.groups_claim
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// The claim that marks `group` as an unverified address. Some issuers send no such claim.
 fn unverified_by(claims: &Value, group: &Value) -> Option<&'static str> {
     let group = group.as_str()?;
@@ -128,9 +156,7 @@ fn unverified_by(claims: &Value, group: &Value) -> Option<&'static str> {
         claims[address]
             .as_str()
             .is_some_and(|own| own.eq_ignore_ascii_case(group))
-            && claims
-                .get(flag)
-                .is_some_and(|value| !has_value(value, b"true") && !has_value(value, b"1"))
+            && claims.get(flag).is_some_and(|value| !is_true(value))
     });
     found.map(|(_, flag)| flag)
 }
@@ -154,6 +180,7 @@ fn without_grant(name: &str, claims: &Value, groups: &[Value]) -> Refused {
 /// The first grant that matches decides the role. Later grants of that role add their tenants. Pure.
 fn principal(oidc: &Oidc, claims: &Value) -> Result<Principal, Refused> {
     check_required(oidc, claims)?;
+    check_address(oidc, claims)?;
     let is_name = |name: &&str| {
         (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
     };

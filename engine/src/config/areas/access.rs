@@ -34,7 +34,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("admin.oidc.jwks", &KEY_SET, "The key set itself, usually as `${file:PATH}`.").live(),
     Key::text("admin.oidc.name_claim", &CLAIM, "The claim that names the caller in the audit log.").or("sub").live(),
     Key::text("admin.oidc.groups_claim", &CLAIM, "The claim that has the caller's groups, as a string or a list. It can be a path, such as `realm_access.roles`.").or("groups").live(),
-    Key::pairs("admin.oidc.claims", &CLAIM, "Further claims and the values that they must have, such as `email_verified: true`.").live(),
+    Key::pairs("admin.oidc.claims", &CLAIM, "Further claims and the values that they must have, such as `hd: example.com`. `email_verified: optional` is for an issuer that verifies addresses [without saying so](access.md#oidc).").live(),
     Key::list("admin.oidc.grants", 1, 1000, "The access of each group. A caller in none of these groups is refused.").required().live(),
     Key::text("admin.oidc.grants.#.group", &text::ANY, "A value of `groups_claim`.").required().live(),
     Key::word("admin.oidc.grants.#.role", ROLES, "The group's [role](access.md#roles).").required().live(),

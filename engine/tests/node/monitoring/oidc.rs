@@ -121,3 +121,29 @@ fn groups_decide_the_access_and_an_unreachable_issuer_is_reported() {
             .contains("issuer_unavailable")
     );
 }
+
+#[test]
+fn an_address_gives_a_role_only_if_it_is_verified() {
+    let node = Node::start(Sink::start(200).address);
+    let oidc = json!({
+        "issuer": "i", "audience": "a", "jwks": key_set(&[1]), "groups_claim": "email",
+        "grants": [{ "group": "ops@example.com", "role": "admin" }],
+    });
+    protect(&node, &format!("oidc: {oidc}"));
+    let expires = jiff::Timestamp::now().as_second() + 3600;
+    let status = |flag: &str, value: bool| {
+        let claims = json!({ "iss": "i", "aud": "a", "exp": expires, "sub": "u1", "email": "ops@example.com", flag: value });
+        with_token(&node, &sign(1, &claims), "GET /v1/access", &Value::Null).0
+    };
+    assert_eq!(status("other", true), 403);
+    assert_eq!(status("email_verified", false), 403);
+    assert_eq!(status("email_verified", true), 200);
+    assert_eq!(status("xms_edov", true), 200);
+
+    let claims = r#""claims":{"email_verified":"optional"},"groups_claim""#;
+    edit(&node, r#""groups_claim""#, claims);
+    let reload = ask(&node, "root", "POST /v1/config/reload", &Value::Null);
+    assert_eq!(reload.0, 200);
+    assert_eq!(status("other", true), 200);
+    assert_eq!(status("email_verified", false), 403);
+}

@@ -125,8 +125,14 @@ fn pubsub_needs_the_service_account_and_the_configured_algorithm() {
     vector["source"] = json!({ "verify": {
         "type": "jwt", "public_key": vector["public_key"],
         "issuer": "https://accounts.google.com", "audience": vector["source"]["audience"],
+        "claims": { "email": vector["source"]["service_account"] },
     } });
     assert_eq!(outcome(&vector), "Verified");
+
+    for claims in [json!({}), json!({ "email_verified": true })] {
+        vector["source"]["verify"]["claims"] = claims;
+        assert_eq!(outcome(&vector), "closed");
+    }
 }
 
 #[test]
@@ -270,6 +276,7 @@ fn an_rsa_key_may_have_a_leading_zero_and_padding() {
     vector["source"] = json!({ "verify": {
         "type": "jwt", "jwks": vector["jwks"].to_string(),
         "issuer": "https://accounts.google.com", "audience": vector["source"]["audience"],
+        "claims": { "email": vector["source"]["service_account"] },
     } });
     assert_eq!(outcome(&vector), "Verified");
 }

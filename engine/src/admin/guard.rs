@@ -1,8 +1,9 @@
-//! Authenticates admin requests: the tokens of the file, cross-site requests and DNS rebinding. Pure.
+//! Authenticates admin requests: the tokens of the file, local users, cross-site requests and DNS rebinding. Pure.
 
 use std::net::IpAddr;
 
 use ankusa_net::types::{HeaderMap, Request, StatusCode};
+use ankusa_net::web::LocalUser;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 
@@ -33,6 +34,16 @@ impl Tokens<'_> {
     }
 }
 
+/// As an extension of a request: it comes from root or the node's own user, or from a console that one of them opened.
+#[derive(Clone, Copy)]
+pub struct Owner;
+
+/// The actor of every request to a node without a token.
+pub const LOCAL_ACTOR: &str = "loopback";
+
+/// The paths that have no data of hooks, and that every local user may read if there is no token.
+const OPEN_PATHS: [&str; 4] = ["/health", "/ready", "/metrics", "/openapi.json"];
+
 /// Returns the sender of a request.
 pub fn check<B>(request: &Request<B>, tokens: Tokens<'_>) -> Result<Principal, Refused> {
     let (headers, is_read) = (
@@ -44,10 +55,7 @@ pub fn check<B>(request: &Request<B>, tokens: Tokens<'_>) -> Result<Principal, R
         return Err(Refused::new(StatusCode::FORBIDDEN, "cross_site").with("reason", why));
     }
     let Some(admin) = tokens.admin else {
-        return match host_is_an_address(headers) {
-            true => Ok(Principal::unlimited("loopback", Role::Admin)),
-            false => Err(Refused::new(StatusCode::FORBIDDEN, "forbidden_host")),
-        };
+        return check_local_user(request, is_read);
     };
     let given = bearer_token(headers).ok_or_else(unauthorized)?;
     if let Some(form) = str::from_utf8(given).ok().and_then(placeholder::in_secret) {
@@ -73,6 +81,25 @@ pub fn check<B>(request: &Request<B>, tokens: Tokens<'_>) -> Result<Principal, R
         .find(|named| is_given(&named.token))
         .ok_or_else(unauthorized)?;
     Ok(Principal::new(named.name.clone(), named.grant.clone()))
+}
+
+/// The rule for a node without `admin.token`, which listens only on loopback.
+fn check_local_user<B>(request: &Request<B>, is_read: bool) -> Result<Principal, Refused> {
+    if !host_is_an_address(request.headers()) {
+        return Err(Refused::new(StatusCode::FORBIDDEN, "forbidden_host"));
+    }
+    let extensions = request.extensions();
+    if extensions.get::<Owner>().is_some() {
+        return Ok(Principal::unlimited(LOCAL_ACTOR, Role::Admin));
+    }
+    if is_read && OPEN_PATHS.contains(&request.uri().path()) {
+        return Ok(Principal::unlimited(LOCAL_ACTOR, Role::Viewer));
+    }
+    let reason = match extensions.get::<LocalUser>() {
+        Some(_) => "without admin.token, only root and the node's own user are admins; use sudo",
+        None => "the kernel did not name the user of this connection; set admin.token",
+    };
+    Err(unauthorized().with("reason", reason))
 }
 
 pub fn unauthorized() -> Refused {

@@ -98,6 +98,8 @@ pub struct Admin {
     watch: status::Watch,
     trail: Trail,
     issuer: access::Issuer,
+    /// The user ID of the process.
+    own_user: u32,
     tickets: RefCell<sign_in::Tickets>,
     is_changing: Cell<bool>,
     /// Held while a managed source is changed.
@@ -127,6 +129,7 @@ impl Admin {
             watch: status::Watch::default(),
             trail: Trail::default(),
             issuer: access::Issuer::default(),
+            own_user: rustix::process::geteuid().as_raw(),
             tickets: RefCell::default(),
             is_changing: Cell::new(false),
             sources_lock: Default::default(),
@@ -333,6 +336,8 @@ impl Admin {
 }
 
 impl WebService for Admin {
+    const NEEDS_LOCAL_USER: bool = true;
+
     async fn call(&self, request: Request<Bytes>) -> Response<Full<Bytes>> {
         if let Some(reply) = fleet::peer::respond(self, &request).await {
             return reply;

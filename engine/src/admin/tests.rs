@@ -103,7 +103,10 @@ fn body_must_be_declared_json_with_known_members() {
 
 fn request(line: &str, headers: &[(&str, &str)]) -> Request<()> {
     let (method, uri) = line.split_once(' ').unwrap();
-    let mut request = Request::builder().method(method).uri(uri);
+    let mut request = Request::builder()
+        .method(method)
+        .uri(uri)
+        .extension(guard::Owner);
     for (name, value) in headers {
         request = request.header(*name, *value);
     }

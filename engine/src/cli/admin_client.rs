@@ -78,7 +78,7 @@ impl CallError {
 /// An error code of the admin API, with the next step where there is a usual one.
 fn explain(code: &str, detail: Option<&str>) -> String {
     let next = match code {
-        "unauthorized" => {
+        "unauthorized" if detail.is_none() => {
             "; pass the node's configuration with --config, or a token with --token or ANKUSA_CLIENT_TOKEN"
         }
         "backup_disabled" => "; set backup.enabled and backup.store, and restart the node",

@@ -176,7 +176,7 @@ fn listeners(c: &Config, r: &Rules<'_>) {
     if c.admin_read_token.is_some() {
         let keys = ["admin.read_token", "admin.token"];
         r.check(&keys, c.admin.token.is_some(), || {
-            "requires admin.token; without it, every request has full access".into()
+            "requires admin.token; without it, the node checks no token".into()
         });
         r.check(&keys, c.admin.token != c.admin_read_token, || {
             "must differ from admin.token".into()

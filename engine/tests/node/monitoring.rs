@@ -1,6 +1,7 @@
 //! What a team and its monitoring see: credentials, metrics, notifications and traces.
 
 pub(crate) mod access;
+mod local_users;
 mod notifications;
 mod oidc;
 mod risks;

@@ -5,6 +5,8 @@
 //! Each connection checks its own deadline twice a second. The handler has no timeout. Runs on a reactor
 //! core.
 
+mod socket_owner;
+
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
@@ -41,6 +43,9 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
     reason = "single-threaded: the future needs no Send bound"
 )]
 pub trait WebService: 'static {
+    /// Whether requests to a listener on loopback get a [`LocalUser`].
+    const NEEDS_LOCAL_USER: bool = false;
+
     /// Returns the response to a request.
     async fn call(&self, request: Request<Bytes>) -> Response<Full<Bytes>>;
 
@@ -51,6 +56,17 @@ pub trait WebService: 'static {
 /// The client's address, stored in the extensions of each request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer(pub SocketAddr);
+
+/// The user ID of a client on this host. It is in the extensions of each request if the kernel could name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LocalUser(pub u32);
+
+/// What is known about the other end of a connection.
+#[derive(Clone, Copy)]
+struct Client {
+    peer: Peer,
+    user: Option<LocalUser>,
+}
 
 /// Limits of a [`WebServer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -186,7 +202,8 @@ async fn accept<S: WebService>(shared: Rc<Shared>, listener: Rc<Listener>, servi
         match listener.accept().await {
             Ok(stream) => {
                 let entry = Entry::new(&shared);
-                ankusa_ring::spawn(serve(entry, stream, Rc::clone(&service)));
+                let address = listener.local_addr();
+                ankusa_ring::spawn(serve(entry, stream, address, Rc::clone(&service)));
             }
             Err(_) if shared.stopping.get() => return,
             Err(error) => {
@@ -238,18 +255,35 @@ impl Drop for Entry {
     }
 }
 
-async fn serve<S: WebService>(entry: Entry, stream: TcpStream, service: Rc<S>) {
+/// The user at the other end of `stream`, which the listener at `server` has accepted.
+fn local_user(stream: &TcpStream, client: SocketAddr, server: SocketAddr) -> Option<LocalUser> {
+    let user = socket_owner::user_of(client, server).inspect_err(|error| {
+        tracing::debug!(%error, "cannot ask the kernel for the user of a connection");
+    });
+    // IMPORTANT: after a reset, another user's connection can have the same addresses, so this one must still exist.
+    stream.peer_addr().ok()?;
+    user.ok()?.map(LocalUser)
+}
+
+async fn serve<S: WebService>(entry: Entry, stream: TcpStream, server: SocketAddr, service: Rc<S>) {
     let Ok(peer) = stream.peer_addr() else { return };
-    let peer = Peer(SocketAddr::new(peer.ip().to_canonical(), peer.port()));
+    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    let client = Client {
+        peer: Peer(peer),
+        user: match S::NEEDS_LOCAL_USER && server.ip().is_loopback() {
+            true => local_user(&stream, peer, server),
+            false => None,
+        },
+    };
     let Some(identity) = &entry.shared.identity else {
-        return serve_http(entry, stream, peer, service).await;
+        return serve_http(entry, stream, client, service).await;
     };
     let late = async {
         Timer::new(Duration::from_millis(entry.shared.limits.phase_ms)).await;
         Err(std::io::ErrorKind::TimedOut.into())
     };
     match identity.http1_acceptor().accept(stream).or(late).await {
-        Ok(stream) => serve_http(entry, stream, peer, service).await,
+        Ok(stream) => serve_http(entry, stream, client, service).await,
         Err(error) => tracing::debug!(%error, "admin TLS handshake failed"),
     }
 }
@@ -257,12 +291,15 @@ async fn serve<S: WebService>(entry: Entry, stream: TcpStream, service: Rc<S>) {
 async fn serve_http<S: WebService>(
     entry: Entry,
     stream: impl futures_lite::AsyncRead + futures_lite::AsyncWrite + Unpin,
-    peer: Peer,
+    client: Client,
     service: Rc<S>,
 ) {
     entry.restart();
     let answer = service_fn(|mut request: Request<Incoming>| {
-        request.extensions_mut().insert(peer);
+        request.extensions_mut().insert(client.peer);
+        if let Some(user) = client.user {
+            request.extensions_mut().insert(user);
+        }
         let (service, entry) = (&service, &entry);
         async move {
             let response = answer(entry, &**service, request).await;

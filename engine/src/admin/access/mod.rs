@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ankusa_net::types::{Request, StatusCode};
+use ankusa_net::web::LocalUser;
 use ankusa_wal::Host;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,11 @@ impl Admin {
         let config = Arc::clone(&self.core.config.borrow());
         let now_ms = self.core.host.steady_ms();
         self.tickets.borrow_mut().resolve(request, now_ms);
+        if let Some(&LocalUser(user)) = request.extensions().get()
+            && (user == 0 || user == self.own_user)
+        {
+            request.extensions_mut().insert(guard::Owner);
+        }
         let known = guard::check(request, guard::Tokens::of(&config));
         let (oidc, token) = (
             &config.extensions().access.oidc,

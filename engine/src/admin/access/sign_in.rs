@@ -2,6 +2,9 @@
 //!
 //! Each is a random token that stands for the credential which requested the link. Every request checks that
 //! credential again, so its revocation or expiry also ends the session. The tokens are kept in memory.
+//!
+//! Without `admin.token`, the credential is the local user. A link then lets in a browser whose connections belong to
+//! another user, as they do through an SSH tunnel.
 
 use ankusa_net::types::{HeaderValue, Request};
 use ankusa_wal::Host;
@@ -38,7 +41,8 @@ struct Ticket {
     token: String,
     kind: Kind,
     actor: String,
-    authorization: HeaderValue,
+    /// `None` stands for [`guard::Owner`].
+    authorization: Option<HeaderValue>,
     expires_ms: u64,
 }
 
@@ -55,8 +59,16 @@ impl Tickets {
         now_ms: u64,
     ) -> Result<String, Refused> {
         let actor = &Principal::of(request)?.actor;
-        let authorization = request.headers().get("authorization");
-        let authorization = authorization.ok_or_else(|| forbidden("ask that node directly"))?;
+        let is_owner =
+            actor == guard::LOCAL_ACTOR && request.extensions().get::<guard::Owner>().is_some();
+        let authorization = request
+            .headers()
+            .get("authorization")
+            .filter(|_| !is_owner)
+            .cloned();
+        if authorization.is_none() && !is_owner {
+            return Err(forbidden("ask that node directly"));
+        }
         let own = Vec::from_iter((0..self.0.len()).filter(|at| self.0[*at].actor == *actor));
         if own.len() == TICKETS_PER_ACTOR_MAX {
             self.0.remove(own[0]);
@@ -69,7 +81,7 @@ impl Tickets {
             token: hex::encode(bytes),
             kind,
             actor: actor.clone(),
-            authorization: authorization.clone(),
+            authorization,
             expires_ms: now_ms + kind.lifetime_ms(),
         });
         Ok(hex::encode(bytes))
@@ -87,7 +99,11 @@ impl Tickets {
             Kind::Link if request.uri().path() == SESSIONS => self.0.remove(at).authorization,
             Kind::Link => return None,
         };
-        request.headers_mut().insert("authorization", authorization);
+        request.headers_mut().remove("authorization");
+        match authorization {
+            Some(value) => drop(request.headers_mut().insert("authorization", value)),
+            None => drop(request.extensions_mut().insert(guard::Owner)),
+        }
         request.extensions_mut().insert(kind);
         Some(kind)
     }
@@ -107,12 +123,9 @@ impl Admin {
         }
         let config = self.core.config.borrow();
         let now_ms = self.core.host.steady_ms();
-        let token = match config.admin.token {
-            Some(_) => Some(self.tickets.borrow_mut().issue(kind, request, now_ms)?),
-            None => None,
-        };
+        let token = self.tickets.borrow_mut().issue(kind, request, now_ms)?;
         Ok(reply::ok(&api::SignIn {
-            token,
+            token: Some(token),
             valid_ms: kind.lifetime_ms(),
             domain: config.acme_domain().cloned(),
         }))

@@ -51,7 +51,7 @@ responses! {
     }
 
     pub(crate) struct SignIn {
-        /// A bearer token for this node. Null if the node requires none.
+        /// A bearer token for this node. Null only from release 0.12.0 and earlier, if the node requires none.
         pub token: Option<String>,
         pub valid_ms: u64,
         /// The first of `http.acme.domains`.

@@ -29,7 +29,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>) -> Result<(), Failure> {
         eprintln!("\nThe link works once, within {minutes} minutes.");
     } else {
         writeln!(context.out, "{base}/console/")?;
-        eprintln!("\nThe node has no admin.token, so the console needs no sign-in.");
+        eprintln!("\nThis node runs an older release without admin.token, and needs no sign-in.");
     }
     if config.client().url.is_none() {
         let command = escape(&ssh_command(address, link.domain));

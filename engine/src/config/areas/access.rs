@@ -93,7 +93,7 @@ impl AccessConfig {
         let (list, oidc) = (admin.at("credentials"), admin.at("oidc"));
         let is_open = !admin.has("token") && !admin.values.faulty("admin.token");
         for key in ["credentials", "oidc"] {
-            let why = "requires admin.token; without it, every request has full access";
+            let why = "requires admin.token; without it, the node checks no token";
             forbid(admin, key, is_open && admin.at(key).present(), why);
         }
         let is_long = list.names().len() > CREDENTIALS_MAX;

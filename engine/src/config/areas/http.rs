@@ -106,7 +106,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::int("http.limits.request_deadline_ms", 1_000, 60_000, Unit::Millis, "Time limit for responding to a complete request. After it the client gets 503, but the commit may still complete. With `split`, each element has this limit, so a batch can take longer.").or("15000"),
     Key::int("admin.port", 1, 65_535, Unit::Of(""), "The TCP port of the admin listener.").or("4002"),
     Key::text("admin.ip", &text::IP, "The address the admin listener binds.").or("127.0.0.1"),
-    Key::secret("admin.token", "The bearer token of the admin listener; required when `admin.ip` is not a loopback address.").live(),
+    Key::secret("admin.token", "The bearer token of the admin listener; required when `admin.ip` is not a loopback address. Without it, only [root and the node's own user](access.md#without-a-token) are admins.").live(),
     Key::secret("admin.read_token", "A second bearer token, for scraping and viewing. It cannot change anything or read hook headers and bodies. Requires `admin.token`.").live(),
 ];
 

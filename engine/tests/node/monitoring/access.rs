@@ -378,7 +378,6 @@ fn actions_stay_within_the_tenant_and_the_audit_log_names_the_actor() {
 fn a_sign_in_link_works_once_and_its_session_ends_with_the_credential() {
     let sink = Sink::start(200);
     let node = Node::start_as(sink.address, &[], "", "");
-    expect(&node, "console", 0, &["/console/\n", "needs no sign-in"]);
     for url in [format!("{}/console/", node.admin), node.ingest.to_string()] {
         let line = format!("status --url http://{url}");
         expect(&node, &line, 1, &["is not the admin API"]);

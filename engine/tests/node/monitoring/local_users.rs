@@ -1,0 +1,80 @@
+//! Who is an admin on a node without `admin.token`.
+
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use super::super::commands::expect;
+use super::*;
+
+#[test]
+fn the_owner_needs_no_token_on_either_loopback_address() {
+    let mut node = Node::start(Sink::start(200).address);
+    assert_eq!(node.get("/v1/access").1["role"], "admin");
+    node.stop();
+    edit(&node, "admin: { ip: 127.0.0.1", "admin: { ip: '::1'");
+    node.admin.set_ip(std::net::Ipv6Addr::LOCALHOST.into());
+    node.start_again(&[]);
+    assert_eq!(node.get("/v1/access").1["role"], "admin");
+}
+
+mod with_root {
+    use super::*;
+
+    const NOBODY: u32 = 65534;
+
+    /// Sends a request as `nobody`. Returns the status and the body.
+    fn curl(node: &Node, path: &str, options: &[&str]) -> (String, String) {
+        let mut curl = Command::new("curl");
+        curl.uid(NOBODY).current_dir("/").args(options);
+        curl.args(["-q", "-s", "--noproxy", "*", "-w", "\n%{http_code}"]);
+        let output = stdout_of(curl.arg(format!("http://{}{path}", node.admin)));
+        let (body, status) = output.rsplit_once('\n').unwrap();
+        (status.into(), body.into())
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn another_user_reads_only_the_probes_unless_the_owner_gives_it_a_link() {
+        let node = Node::start(Sink::start(503).address);
+        let id = node.post("app", &json!({}));
+        let hook = format!("/v1/hooks/{id}?body=true");
+        for path in ["/health", "/ready", "/metrics", "/console/"] {
+            assert_eq!(curl(&node, path, &[]).0, "200", "{path}");
+        }
+        let (status, body) = curl(&node, &hook, &[]);
+        assert!(status == "401" && body.contains("use sudo"), "{body}");
+        assert_eq!(curl(&node, "/v1/access/links", &["-XPOST"]).0, "401");
+
+        // The stopped node accepts the connection only after its client has closed it.
+        let erasure = json!({ "ids": [id] }).to_string();
+        let request = format!(
+            "POST /v1/erasures HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{erasure}",
+            erasure.len()
+        );
+        let script = format!(
+            "printf %s \"$0\" > /dev/tcp/{}/{}",
+            node.admin.ip(),
+            node.admin.port()
+        );
+        node.signal("-STOP");
+        let mut bash = Command::new("bash");
+        stdout_of(
+            bash.uid(NOBODY)
+                .current_dir("/")
+                .args(["-c", &script, &request]),
+        );
+        node.signal("-CONT");
+
+        let printed = expect(&node, "console", 0, &[]);
+        let link = printed.split(['=', '\n']).nth(1).unwrap();
+        let as_bearer = |token: &str| format!("-Hauthorization: Bearer {token}");
+        let (_, opened) = curl(&node, "/v1/access/sessions", &["-XPOST", &as_bearer(link)]);
+        let opened: Value = serde_json::from_str(&opened).unwrap();
+        let session = as_bearer(opened["token"].as_str().unwrap());
+        assert_eq!(curl(&node, &hook, &[&session]).0, "200");
+        assert_eq!(node.get("/v1/audit").1["items"], json!([]));
+
+        access::protect(&node, "read_token: a-token-that-only-reads");
+        assert_eq!(curl(&node, &hook, &[&session]).0, "401");
+    }
+}

@@ -17,7 +17,7 @@ use super::audit::{self, AuditedAction, Caller};
 use super::input::{self, Query, invalid};
 use super::reply::{self, Refused, Reply};
 use super::routes::{Action, Route};
-use super::sources::managed_view;
+use super::sources::{managed_view, without_expressions};
 use crate::commit::rows::Batch;
 use crate::config::Config;
 use crate::config::managed::{InvalidSource, ManagedSource};
@@ -145,7 +145,7 @@ impl Admin {
             &home.store.state(),
             verb,
             &caller.principal.actor,
-            &to_value(&view),
+            &to_value(without_expressions(managed_view(config, source))),
         )
         .map_err(|full| {
             Refused::unavailable("lifecycle_backlog").with("message", full.to_string())

@@ -213,7 +213,7 @@ impl Admin {
             Action::SignInLink => self.sign_in(sign_in::Kind::Link, request)?,
             Action::SignIn => self.sign_in(sign_in::Kind::Session, request)?,
             Action::Timeline => timeline::show(self, &query).await?,
-            Action::Config => views::config(core),
+            Action::Config => views::config(core, who),
             Action::Backlog => reload::backlog(core, who).await?,
             Action::Status => status::show(self, who).await,
             Action::Wal => views::wal(core).await,
@@ -226,7 +226,7 @@ impl Admin {
             Action::Events => history::list_events(core, &query, who).await?,
             Action::HookPreview => preview::show(core, name(0), who).await?,
             Action::Traffic => traffic::show(core, &self.traffic, &self.samples, who).await,
-            Action::AllSources => sources::list_all(core, &query).await?,
+            Action::AllSources => sources::list_all(core, &query, is_admin).await?,
             Action::Providers => source_plan::providers(core),
             Action::Hook => hooks::show(core, name(0), &query, who).await?,
             Action::QuarantineList => quarantine::list(core, &query, who).await?,
@@ -236,7 +236,7 @@ impl Admin {
             Action::ReplayShow => replays::show(core, name(0), who).await?,
             Action::Report => report::show(self, &query, who).await?,
             Action::TenantList => tenants::list(core, &query, who).await?,
-            Action::SourceList => sources::list(core, name(0), &query).await?,
+            Action::SourceList => sources::list(core, name(0), &query, is_admin).await?,
             Action::SourceShow => {
                 sources::show(core, SourceId::new(name(0), name(1)), &query, is_admin).await?
             }

@@ -17,7 +17,7 @@ use super::audit::{AuditedAction, Caller, Trail};
 use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
 use crate::config::managed::ManagedSource;
-use crate::config::{Config, SinkConfig, SinkKind, SourceConfig, resolved};
+use crate::config::{Config, SinkConfig, SinkKind, SourceConfig, redact_expressions, resolved};
 use crate::cores::Core;
 use crate::cores::ask;
 use crate::delivery::dispatch::driver::LastFailure;
@@ -114,7 +114,12 @@ impl SinkLoad {
 
 /// `GET /v1/tenants/{t}/sources`: a page of managed sources, sorted by name. The first page starts
 /// with all sources of the file.
-pub async fn list(core: &Rc<Core>, tenant: &str, query: &Query<'_>) -> Result<Reply, Refused> {
+pub async fn list(
+    core: &Rc<Core>,
+    tenant: &str,
+    query: &Query<'_>,
+    is_admin: bool,
+) -> Result<Reply, Refused> {
     let config = Arc::clone(&core.config.borrow());
     let (limit, cursor) = (query.limit()?, query.name("cursor")?);
     let mut managed = config
@@ -123,11 +128,15 @@ pub async fn list(core: &Rc<Core>, tenant: &str, query: &Query<'_>) -> Result<Re
     let next = (managed.len() > limit).then(|| managed[limit - 1].name().into());
     managed.truncate(limit);
     let in_file = |source: &SourceConfig| cursor.is_none() && source.tenant == tenant;
-    Ok(page(core, &config, in_file, &managed, next).await)
+    Ok(page(core, &config, in_file, &managed, next, is_admin).await)
 }
 
 /// `GET /v1/sources`: like [`list`], for all tenants or the one in the query. The cursor is `tenant/name`.
-pub(super) async fn list_all(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply, Refused> {
+pub(super) async fn list_all(
+    core: &Rc<Core>,
+    query: &Query<'_>,
+    is_admin: bool,
+) -> Result<Reply, Refused> {
     let config = Arc::clone(&core.config.borrow());
     let (limit, tenant, cursor) = (query.limit()?, query.name("tenant")?, query.get("cursor"));
     let after = cursor.map_or(Some(("", "")), |cursor| cursor.split_once('/'));
@@ -144,7 +153,7 @@ pub(super) async fn list_all(core: &Rc<Core>, query: &Query<'_>) -> Result<Reply
     let in_file = |source: &SourceConfig| {
         cursor.is_none() && tenant.as_ref().is_none_or(|own| *own == source.tenant)
     };
-    Ok(page(core, &config, in_file, &managed, next).await)
+    Ok(page(core, &config, in_file, &managed, next, is_admin).await)
 }
 
 /// The sources of the file that `in_file` selects, and then `managed`.
@@ -154,6 +163,7 @@ async fn page(
     in_file: impl Fn(&SourceConfig) -> bool,
     managed: &[Arc<ManagedSource>],
     next: Option<String>,
+    is_admin: bool,
 ) -> Reply {
     let settings = LazyCell::new(|| config.settings_below("sources."));
     let in_file = config
@@ -167,6 +177,13 @@ async fn page(
             source_view(config, names, None, settings, sinks)
         });
     let views = in_file.chain(managed.iter().map(|source| managed_view(config, source)));
+    let views = views.map(|view| {
+        if is_admin {
+            view
+        } else {
+            without_expressions(view)
+        }
+    });
     let page = Sources {
         items: Vec::new(),
         next,
@@ -183,6 +200,16 @@ pub(super) fn managed_view<'a>(config: &Config, source: &'a ManagedSource) -> So
         source.redacted_settings(),
         source.sink_names().collect(),
     )
+}
+
+/// The view for a reader who must not see the secrets that an expression can contain.
+pub(super) fn without_expressions<S: Default>(mut view: Source<S>) -> Source<S> {
+    let path = format!("sources.{}", view.source);
+    redact_expressions(&path, &mut view.settings);
+    for (key, value) in view.definition.iter_mut().flatten() {
+        redact_expressions(&format!("{path}.{key}"), value);
+    }
+    view
 }
 
 fn source_view<S: Default>(
@@ -235,6 +262,9 @@ pub(super) async fn show(
     let managed = source.managed();
     view.definition = managed.and_then(|managed| managed.definition().as_object().cloned());
     view.urls = Some(urls(&config, &source));
+    if !is_admin {
+        view = without_expressions(view);
+    }
     Ok(reply::ok(&view))
 }
 

@@ -102,8 +102,14 @@ pub fn access(core: &Core, who: &Principal) -> Reply {
 }
 
 /// `GET /v1/config`: the effective configuration. Secrets were redacted when it was loaded.
-pub fn config(core: &Rc<Core>) -> Reply {
-    reply::ok(&core.config.borrow().to_json())
+pub fn config(core: &Rc<Core>, who: &Principal) -> Reply {
+    let mut view = core.config.borrow().to_json();
+    if !who.reads_content() {
+        for (path, setting) in view["keys"].as_object_mut().into_iter().flatten() {
+            crate::config::redact_expressions(path, &mut setting["value"]);
+        }
+    }
+    reply::ok(&view)
 }
 
 /// `GET /v1/wal`. If a core does not respond, returns 503 with the shards of the other cores and

@@ -85,7 +85,7 @@ impl Call<'_> {
             (Err(refused), ..) => Err(refused),
             (_, "GET", ["health"]) => self.health().await,
             (_, "GET", ["metrics"]) => self.metrics().await,
-            (_, "GET", ["v1", "config"]) => Ok(super::reply::ok(&self.config.to_nested_json())),
+            (_, "GET", ["v1", "config"]) => self.show_config(),
             (_, "GET", ["v1", "audit"]) => self.audit().await,
             (_, "GET", ["v1", "dlq"]) => self.list_dead_letters().await,
             (_, "DELETE", ["v1", "dlq"]) => self.delete_dead_letters().await,
@@ -101,6 +101,14 @@ impl Call<'_> {
             | (_, "GET" | "PUT", ["v1", "tenants", _, "sources", _]) => self.source(method).await,
             _ => self.unchanged().await,
         }
+    }
+
+    fn show_config(&self) -> Result<Reply, Refused> {
+        let mut view = self.config.to_nested_json();
+        if !Principal::of(self.request)?.reads_content() {
+            crate::config::redact_expressions("", &mut view);
+        }
+        Ok(super::reply::ok(&view))
     }
 
     async fn unchanged(&self) -> Result<Reply, Refused> {

@@ -15,24 +15,20 @@ use crate::syntax::template::Part;
 use crate::syntax::{is_signature_name, same_name};
 
 const TYPES: &[&str] = &["http", "pull"];
-const PARTS: [&str; 4] = ["method", "sub_path", "query", "credentials"];
+const PARTS: [&str; 5] = ["method", "sub_path", "query", "credentials", "headers"];
 pub(crate) const EXPRESSION_KEYS: [&str; 3] = ["path_from", "query_from", "headers_from"];
 
 static PART: Rule = rule(
     "method, sub_path, query, credentials or headers",
     "",
-    |text| {
-        (PARTS.contains(&text) || text == "headers")
-            .then_some(())
-            .ok_or("")
-    },
+    |text| PARTS.contains(&text).then_some(()).ok_or(""),
 );
 
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::word("sources.*.sinks.#.sign_as", &["standard_webhooks", "provider"], "`provider` signs verified hooks in the source's scheme, with the source's secret unless the sink has its own.").or_computed("standard_webhooks").types(TYPES).live(),
     Key::text("sources.*.sinks.#.signed_url", &text::SINK_URL, "The URL that the handler verifies, if the provider signs one.").or_computed("url").types(TYPES).live(),
-    Key::texts("sources.*.sinks.#.forward", &PART, "The parts of the provider's request to pass on. [`credentials`](../guides/consumers.md#credentials) also makes the node store them. A sink with `message: body` takes [`headers`, `sub_path` and `query`](deliveries.md#forwarding-the-request).").types(types_with!("forward")).live(),
+    Key::texts("sources.*.sinks.#.forward", &PART, "The parts of the provider's request to pass on. [`credentials`](../guides/consumers.md#credentials) also makes the node store them. An unsigned sink with `transform` gets the sender's headers only with `headers`. A sink with `message: body` takes [`headers`, `sub_path` and `query`](deliveries.md#forwarding-the-request).").types(types_with!("forward")).live(),
     Key::text("sources.*.sinks.#.path_from", &EXPRESSION, "A path to append to the URL, such as `[\"users\", body.id]`.").types(TYPES).live(),
     Key::text("sources.*.sinks.#.query_from", &EXPRESSION, "Query parameters to add, such as `{\"id\": body.id}`.").types(TYPES).live(),
     Key::text("sources.*.sinks.#.headers_from", &EXPRESSION, "Headers to add, such as `{\"X-User\": body.id}`.").types(TYPES).live(),
@@ -44,6 +40,7 @@ pub(crate) struct RequestRules {
     pub(crate) forwards_sub_path: bool,
     pub(crate) forwards_query: bool,
     pub(crate) forwards_credentials: bool,
+    pub(crate) forwards_headers: bool,
     /// Attempts with `sign_as: provider` whose URL lacked a parameter of the provider's request.
     pub(crate) dropped_queries: Failures,
     /// In the order of [`EXPRESSION_KEYS`].
@@ -111,6 +108,7 @@ impl RequestRules {
             forwards_sub_path,
             forwards_query,
             forwards_credentials,
+            forwards_headers,
         ] = PARTS.map(|part| parts.iter().any(|listed| listed == part));
         forbid(
             r,
@@ -121,8 +119,8 @@ impl RequestRules {
         forbid(
             r,
             "forward",
-            parts.iter().any(|part| part == "headers"),
-            "headers is for sinks with message: body; this sink always gets the source's forward_headers",
+            forwards_headers && !(r.has("transform") && r.boolean("allow_unsigned")),
+            "headers is for sinks with message: body, or with transform and allow_unsigned; this sink always gets the source's forward_headers",
         );
         let expressions = EXPRESSION_KEYS.map(|key| read_expression(r, key, source));
         let provider_keys = signs.then(|| {
@@ -146,6 +144,7 @@ impl RequestRules {
             forwards_sub_path,
             forwards_query,
             forwards_credentials,
+            forwards_headers,
             dropped_queries: Failures::default(),
             fields: FieldSet::new(
                 expressions

@@ -7,7 +7,8 @@
 //! - `x-ankusa-*`, which only this node may set.
 //! - For a sink with `transform`, the headers that describe or sign the original body.
 //!
-//! The source's `forward_headers` selects among the rest. The functions are pure, and run on a shard core for
+//! The source's `forward_headers` selects among the rest. An unsigned sink with `transform` is usually another company's
+//! service, such as a chat, and gets none of them unless it asks: any header may be a credential. The functions are pure, and run on a shard core for
 //! every hook and every delivery.
 
 use crate::config::traces::Sampler;
@@ -32,6 +33,10 @@ pub struct ForwardRule {
     credential: Option<String>,
     /// Set if the body is replaced: the headers in which the source's settings expect a signature.
     signature_headers: Option<Vec<String>>,
+    /// The sink gets none of the sender's headers. Its expressions still see them.
+    pub(super) withholds_headers: bool,
+    /// The sink does not get `x-ankusa-query`.
+    pub(super) withholds_query: bool,
     /// `http.prefix`, needed to find the sub-path in a stored path.
     pub(super) prefix: String,
     /// Selects the values of `x-ankusa-verification`.
@@ -52,6 +57,8 @@ impl ForwardRule {
             prefix: String::new(),
             compat: Compat::Native,
             trace: None,
+            withholds_headers: false,
+            withholds_query: false,
             signature_headers: None,
             only: source.forward_headers.clone(),
             credential: match &source.verify {
@@ -78,12 +85,14 @@ impl ForwardRule {
             .map(<[u8]>::trim_ascii)
             .collect();
         headers.filter(move |(name, _)| {
-            self.forwards(name) && !hop_by_hop.iter().any(|n| n.eq_ignore_ascii_case(name))
+            self.forwards(name)
+                && (!self.withholds_headers || is_added_by_node(name))
+                && !hop_by_hop.iter().any(|n| n.eq_ignore_ascii_case(name))
         })
     }
 
     pub(super) fn forwards(&self, name: &[u8]) -> bool {
-        if BATCH_HEADERS.contains(&name) || name == TEST_MARK {
+        if is_added_by_node(name) {
             // The context is a part of the original body, which a transform may be meant to withhold.
             return name != BATCH_CONTEXT || self.signature_headers.is_none();
         }
@@ -104,6 +113,10 @@ impl ForwardRule {
             Some(names) => name.eq_ignore_ascii_case(ALWAYS) || names.iter().any(is),
         }
     }
+}
+
+fn is_added_by_node(name: &[u8]) -> bool {
+    BATCH_HEADERS.contains(&name) || name == TEST_MARK
 }
 
 #[cfg(test)]

@@ -170,7 +170,8 @@ impl RequestHead<'_> {
         if let Some(authorization) = self.added.authorization {
             out.add("authorization", authorization);
         }
-        let origin = Origin::of(hook, &self.forward.prefix);
+        let mut origin = Origin::of(hook, &self.forward.prefix);
+        origin.query.take_if(|_| self.forward.withholds_query);
         self.write_identity(out, &origin);
         write_origin(out, &origin);
         if hook.method != b"POST" {

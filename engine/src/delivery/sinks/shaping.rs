@@ -8,7 +8,7 @@ use ankusa_wal::Envelope;
 
 use super::ForwardRule;
 use crate::config::routing::{RoutingConfig, SinkRouting};
-use crate::config::{Config, resolved};
+use crate::config::{Config, SinkKind, resolved};
 use crate::platform::hasher::Hasher;
 use crate::routing::{self, EventType, Request, RoutingError, Shaped};
 use crate::syntax::BATCH_CONTEXT;
@@ -59,9 +59,15 @@ pub(super) fn prepare(config: &Config, sink: &resolved::Sink<'_>) -> (ForwardRul
     let Some((routing, index)) = sink.routing else {
         return (forward, None);
     };
+    let rules = sink.options.request.as_deref();
+    let is_unsigned = matches!(&sink.config.kind, SinkKind::Http(http) if http.allow_unsigned && http.secrets.is_empty())
+        && rules.is_none_or(|rules| rules.provider_keys.is_none());
     let sink = &routing.sinks[index];
     if sink.transform.is_some() {
         forward.replace_body(&source.verify);
+        forward.withholds_headers =
+            is_unsigned && !rules.is_some_and(|rules| rules.forwards_headers);
+        forward.withholds_query = is_unsigned && !rules.is_some_and(|rules| rules.forwards_query);
     }
     let is_needed =
         !routing.event_type.is_empty() || sink.transform.is_some() || sink.key_from.is_some();

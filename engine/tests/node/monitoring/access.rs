@@ -451,3 +451,54 @@ fn a_credential_that_would_grant_too_much_is_refused() {
         assert!(error.contains(message), "{admin}: {error}");
     }
 }
+
+#[test]
+fn a_viewer_sees_no_string_of_an_expression() {
+    let sink = Sink::start(200);
+    let pager = json!({
+        "name": "pager", "type": "http", "url": format!("http://{}/", sink.address), "allow_unsigned": true,
+        "when": "event or body.is_urgent", "transform": r#"{"routing_key": "CANARY"}"#,
+    });
+    let mut source = json!({ "verify": "none", "event_type": { "json": "type" }, "on_no_match": "discard", "sinks": [pager] });
+    let events = Sink::start(200);
+    let settings = format!(
+        "source_store: {{ type: persistent }}\nlifecycle: {{ sinks: [{pager}, {{ type: http, url: 'http://{}/', allow_unsigned: true }}] }}\n",
+        events.address
+    );
+    let node = Node::start_as(sink.address, &[], &settings, &format!("  file: {source}\n"));
+    source["name"] = "managed".into();
+    assert_eq!(
+        node.order("POST", "/v1/tenants/acme/sources", &source).0,
+        201
+    );
+    let event = node.until_some("the event", || events.seen.lock().unwrap().pop());
+    assert!(!String::from_utf8_lossy(&event.1).contains("CANARY"));
+
+    protect(&node, &format!("read_token: {}", token("viewer")));
+    for compat in ["native", "reference"] {
+        edit(&node, "compat: native\n", "");
+        edit(
+            &node,
+            "source_store:",
+            &format!("compat: {compat}\nsource_store:"),
+        );
+        node.ask(&["reload"]);
+        for path in [
+            "/v1/config",
+            "/v1/sources",
+            "/v1/tenants/acme/sources",
+            "/v1/tenants/acme/sources/managed",
+            "/v1/tenants/default/sources/file",
+        ] {
+            let [admin, viewer] =
+                ["root", "viewer"].map(|name| get(&node, name, path).1.to_string());
+            assert!(!viewer.contains("CANARY"), "{compat} {path}: {viewer}");
+            if compat == "native" {
+                assert!(
+                    admin.contains("CANARY") && viewer.contains("is_urgent"),
+                    "{path}"
+                );
+            }
+        }
+    }
+}

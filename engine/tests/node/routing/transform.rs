@@ -78,3 +78,34 @@ fn a_failure_makes_a_dead_letter_that_a_corrected_transform_delivers() {
     assert_received(&sink, "chat", &[&id]);
     assert_eq!(requests(&sink, "chat")[0].1, br#"{"amount":5}"#);
 }
+
+#[test]
+fn an_unsigned_sink_gets_the_headers_and_the_query_only_if_it_asks() {
+    let sink = Sink::start(200);
+    let transform = "transform: headers.x_team";
+    let secret = BASE64_STANDARD.encode("a-signing-key-of-some-length");
+    let sinks = [
+        http_sink(&sink, "chat", transform),
+        http_sink(
+            &sink,
+            "asks",
+            &format!("{transform}, forward: [headers, query]"),
+        ),
+        http_sink(&sink, "signed", &format!("{transform}, secret: {secret}")),
+        http_sink(&sink, "original", "paused: false"),
+    ];
+    let node = Node::start_as(sink.address, &[], "", &source("verify: none", &sinks));
+    let headers = "cf-access-client-secret: CANARY\r\nx-auth-token: CANARY\r\nx-team: a\r\n";
+    post_raw(&node, "pay?access_token=CANARY", headers, b"{}");
+    until_finished(&node);
+
+    let (head, body) = requests(&sink, "chat").remove(0);
+    assert!(!head.contains("CANARY"), "{head}");
+    assert_eq!(body, b"a");
+    let seen = sink.seen.lock().unwrap();
+    for (head, _) in seen.iter().filter(|(own, _)| *own != head) {
+        assert_eq!(header(head, "x-auth-token"), Some("CANARY"));
+        assert_eq!(header(head, "x-ankusa-query"), Some("access_token=CANARY"));
+    }
+    assert_eq!(seen.len(), sinks.len());
+}

@@ -99,11 +99,10 @@ pub(super) async fn erase(
         response.marked = erased.has_markers;
         response.debounced.extend(debounced.iter().map(describe));
     }
-    if let Some(newest) = ids.last() {
+    if !ids.is_empty() {
         let deadline_ms = erasure::bytes::deadline_ms(&core.config.borrow());
         response.cleared_by = Some(core.host.wall_ms() + deadline_ms);
-        response.expires_at =
-            erasure::copies::archive_expiry_ms(core, *newest).max(response.cleared_by);
+        response.expires_at = response.cleared_by;
         response.kept_by = erasure::copies::kept_by(core);
     }
     Ok(reply::ok(&response))

@@ -1,6 +1,6 @@
 //! A core's access to the threads that read and write the archive.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use ankusa_recovery::objects::BackupStore;
 
@@ -8,19 +8,39 @@ use crate::platform::pool::Pool;
 use crate::platform::system::lock;
 
 /// The store in use. A reload replaces it when the S3 keys change.
-pub(crate) struct SharedStore(Mutex<Arc<dyn BackupStore>>);
+pub(crate) struct SharedStore {
+    store: Mutex<Arc<dyn BackupStore>>,
+    /// Shared by the writes that have begun since the last call of [`SharedStore::running_writes`].
+    writes: Mutex<Arc<()>>,
+    /// Why erased hooks could not be removed from its objects.
+    pub(crate) erasure_error: LastUploadError,
+}
 
 impl SharedStore {
     pub(crate) fn new(store: Arc<dyn BackupStore>) -> Arc<SharedStore> {
-        Arc::new(SharedStore(Mutex::new(store)))
+        Arc::new(SharedStore {
+            store: Mutex::new(store),
+            writes: Mutex::default(),
+            erasure_error: LastUploadError::default(),
+        })
     }
 
     pub(crate) fn get(&self) -> Arc<dyn BackupStore> {
-        Arc::clone(&lock(&self.0))
+        Arc::clone(&lock(&self.store))
     }
 
     pub(crate) fn replace(&self, store: Arc<dyn BackupStore>) {
-        *lock(&self.0) = store;
+        *lock(&self.store) = store;
+    }
+
+    /// Hold the result from the choice of an object's hooks until it is stored, so that an erasure can wait for it.
+    pub(crate) fn begin_write(&self) -> Arc<()> {
+        Arc::clone(&lock(&self.writes))
+    }
+
+    /// Has no strong reference once the writes that are running now have ended.
+    pub(crate) fn running_writes(&self) -> Weak<()> {
+        Arc::downgrade(&std::mem::take(&mut *lock(&self.writes)))
     }
 }
 

@@ -341,3 +341,68 @@ fn hook_is_archived_when_it_is_released_from_quarantine() {
         [r#"["yes","verified",[]]"#.into()].into()
     );
 }
+
+#[test]
+fn an_erasure_removes_the_body_from_its_object_after_a_failure_and_a_crash() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink, DISK, &format!("{FOLDER}, roll_ms: 5m"), "");
+    let post = |n| node.post("app", &json!({ "customer": format!("customer-{n}") }));
+    let ids = Vec::from_iter((0..5).map(post));
+    node.stop();
+
+    // No temporary file can be created, so the rewrite fails until after the crash.
+    shell(&node, "rmdir archive/.tmp && touch archive/.tmp");
+    node.start_again(&[SMALL_BODIES]);
+    node.ask(&["hook", "erase", &ids[1], &ids[3], "--yes"]);
+    node.until_logged("cannot remove erased hooks from the archive");
+    assert_eq!(jq(&node, ".body").len(), 5);
+    node.kill();
+    shell(&node, "rm archive/.tmp");
+    node.start_again(&[SMALL_BODIES]);
+    node.until_logged("erased hooks are removed from the archive");
+
+    let kept = [0, 2, 4].map(|n| json!({ "customer": format!("customer-{n}") }).to_string());
+    assert_eq!(jq(&node, ".body | select(. != \"\")"), kept.into());
+    sink.seen.lock().unwrap().clear();
+    node.ask(&[
+        "replay",
+        "start",
+        "--archive",
+        "--source",
+        "app",
+        "--since",
+        "1h",
+        "--wait",
+    ]);
+    node.until("the replay", || sink.ids().len() == 3);
+    assert_eq!(
+        BTreeSet::from_iter(sink.ids()),
+        [0, 2, 4].map(|n| ids[n].clone()).into()
+    );
+}
+
+/// Such hooks compress so well that their object often grows when one is blanked.
+#[test]
+fn an_erasure_removes_a_hook_that_differs_from_the_others_in_one_byte() {
+    let sink = Sink::start(200);
+    let sources = "  batch: { verify: none, split: { json: $ }, sinks: [ { type: log } ] }\n";
+    let node = start(&sink, DISK, &format!("{FOLDER}, roll_ms: 100"), sources);
+    let elements = Vec::from_iter((0..9).map(|n| json!({ "n": n })));
+    let batch = json!(elements);
+    assert_eq!(
+        node.call(node.ingest, "POST", "/webhooks/batch", Some(&batch))
+            .0,
+        201
+    );
+    until_wal_is_empty(&node);
+    let mut kept = BTreeSet::from_iter(elements.iter().map(Value::to_string));
+    for (done, line) in archived(&node).iter().step_by(2).enumerate() {
+        node.ask(&["hook", "erase", line["id"].as_str().unwrap(), "--yes"]);
+        let removals = || node.log().matches("removed from the archive").count();
+        node.until("the removal", || removals() > done);
+        assert!(kept.remove(line["body"].as_str().unwrap()));
+        assert_eq!(jq(&node, ".body | select(. != \"\")"), kept);
+    }
+    let found = look_up(&node, "?source=batch").1;
+    assert_eq!(found["hooks"].as_array().unwrap().len(), 4, "{found}");
+}

@@ -89,7 +89,7 @@ responses! {
         pub removed: u64,
         /// Whether the archive has a marker for each id. False if there is no archive.
         pub marked: bool,
-        /// When the WAL, the backups and an intake log in `backup.store` are due to have lost the bytes.
+        /// When the WAL, the archive, the backups and an intake log in `backup.store` are due to have lost the bytes.
         pub cleared_by: Option<u64>,
         /// When the last copy expires, apart from those in `kept_by`.
         pub expires_at: Option<u64>,

@@ -41,7 +41,7 @@ const COMMAND_MS_MAX: u64 = 60_000;
 const BYTES_PER_SECOND: u64 = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
-const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
+pub(super) const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 const RETRY: Backoff = Backoff {
     first_ms: 500,
     max_ms: 30_000,
@@ -96,7 +96,7 @@ impl ScrubSpace for Loan<'_> {
     }
 }
 
-/// How long after an erasure the WAL, the backups and the log in `backup.store` may have its bytes.
+/// How long after an erasure the WAL, the archive, the backups and the log in `backup.store` may have its bytes.
 pub(crate) fn deadline_ms(config: &Config) -> u64 {
     let backup = &config.backup;
     match backup.enabled {
@@ -126,14 +126,16 @@ fn pending(home: &Shard<NodeDisk>, selects: impl Fn(&[u8]) -> bool) -> Vec<Key> 
     keys.take(ROWS_MAX).collect()
 }
 
-/// Durably requests the removal of all erased hooks that the node knows of.
-pub(super) async fn request(core: &Core) -> Result<(), RowError> {
+/// Durably requests the removal of all erased hooks that the node knows of. Only the sorted `new` ones are looked for
+/// in the archive.
+pub(super) async fn request(core: &Core, new: &[HookId]) -> Result<(), RowError> {
     assert_eq!(core.index, 0, "the rows are in shard 0");
     let home = core.home().map_err(|_| RowError::Unavailable)?;
     let key = Key::from(core.host.wall_ms()) << 64 | Key::from(core.host.random());
     let mut batch = Batch::default();
     batch.put(ERASURES, key.to_be_bytes(), process_mark(&home));
     batch.put(ERASURES, LIST_KEY, checksum(&core.node.erased.all()));
+    super::archive::request(core, new, &mut batch);
     let written = fleet::within(&*core.host, TIMEOUT, home.commit.write_rows(batch)).await;
     written.map_err(|_| RowError::Unavailable)?.map(drop)
 }
@@ -141,6 +143,10 @@ pub(super) async fn request(core: &Core) -> Result<(), RowError> {
 /// Starts the task. Call it after the replay of the intake log, which can store erased hooks again.
 pub(crate) fn start(core: &Rc<Core>) {
     if let (0, Ok(home)) = (core.index, core.home()) {
+        if core.config.borrow().archive.store.is_some() {
+            let archive = super::archive::run(Rc::clone(core), Rc::clone(&home));
+            core.host.start(TaskClass::Maintenance, archive);
+        }
         core.host
             .start(TaskClass::Maintenance, run(Rc::clone(core), home));
     }
@@ -151,7 +157,7 @@ fn is_erasing(core: &Core) -> bool {
 }
 
 async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
-    let mut requested = 0;
+    let mut requested = Arc::<[HookId]>::default();
     let mut last = None;
     let mut positions = BTreeMap::new();
     while !core.is_stopping() {
@@ -159,11 +165,15 @@ async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
         let ids = core.node.erased.all();
         let is_covered =
             || home.store.state().table(ERASURES).get(LIST_KEY) == Some(&checksum(&ids)[..]);
-        if ids.len() > requested
+        let new = || {
+            let is_new = |id: &HookId| requested.binary_search(id).is_err();
+            Vec::from_iter(ids.iter().copied().filter(is_new))
+        };
+        if ids.len() > requested.len()
             && !is_erasing(&core)
-            && (is_covered() || request(&core).await.is_ok())
+            && (is_covered() || request(&core, &new()).await.is_ok())
         {
-            requested = ids.len();
+            requested = ids;
         }
         overwrite_wal(&core, &home, &mut last).await;
         complete(&core, &home, &mut positions).await;
@@ -330,9 +340,16 @@ fn set_cause(core: &Core, cause: impl Into<String>) {
 /// The warning of `status` after a missed deadline.
 pub(crate) fn problem(core: &Core) -> Option<Problem> {
     let home = core.home().ok()?;
-    let erased_ms = (*pending(&home, |_| true).first()? >> 64) as u64;
+    let of_wal = pending(&home, |_| true)
+        .first()
+        .map(|key| (key >> 64) as u64);
+    let of_archive = super::archive::oldest_ms(core, &home);
+    let erased_ms = of_wal.into_iter().chain(of_archive).min()?;
     let due_ms = erased_ms + deadline_ms(&core.config.borrow());
-    let cause = lock(&core.node.erasure_delay).clone()?;
+    let cause = match of_archive == Some(erased_ms) && of_wal != of_archive {
+        true => super::archive::delay(core),
+        false => lock(&core.node.erasure_delay).clone()?,
+    };
     (core.host.wall_ms() > due_ms).then(|| {
         Problem::warning(
             Code::ErasureOverdue,

@@ -1,21 +1,10 @@
-//! Tells when the last copy of an erased body expires, or what keeps it.
+//! Tells what can keep a copy of an erased body after the node has removed its own.
 
 use ankusa_recovery::objects::BackupStore;
-use ankusa_wal::HookId;
 
 use crate::cores::Core;
-use crate::jobs::scan::dead_letters::received_ms;
 use crate::platform::states::PeerState;
-use crate::records::archive::layout::{DAY_MS, HOUR_MS};
-use crate::records::archive::{Archive, retention};
-
-/// When the archive deletes the object that may have this hook.
-pub(crate) fn archive_expiry_ms(core: &Core, id: HookId) -> Option<u64> {
-    let archive = &core.config.borrow().archive;
-    let hour_end_ms = (received_ms(&id.0) / HOUR_MS + 1) * HOUR_MS;
-    let kept_ms = archive.retention_days * DAY_MS + retention::INTERVAL.as_millis() as u64;
-    (archive.store.is_some() && archive.retention_days > 0).then_some(hour_end_ms + kept_ms)
-}
+use crate::records::archive::Archive;
 
 /// Soft delete is a default of both clouds, and the node's role may not read the setting.
 fn kept_by_store(store: &dyn BackupStore, key: &str) -> impl Iterator<Item = String> + use<> {
@@ -33,9 +22,6 @@ fn kept_by_store(store: &dyn BackupStore, key: &str) -> impl Iterator<Item = Str
 pub(crate) fn kept_by(core: &Core) -> Vec<String> {
     let mut found = Vec::new();
     if let Some(store) = core.node.services.get().and_then(Archive::store) {
-        if core.config.borrow().archive.retention_days == 0 {
-            found.push("the archive, for ever, because archive.retention_days is 0".into());
-        }
         found.extend(kept_by_store(&*store.get(), "archive.store"));
     }
     if let Some(intake) = &core.intake

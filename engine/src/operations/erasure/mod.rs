@@ -1,5 +1,6 @@
 //! Erases hooks: records their IDs in the backup store, removes them, and clears their bytes.
 
+mod archive;
 pub(crate) mod bytes;
 pub(crate) mod copies;
 
@@ -37,7 +38,7 @@ pub(crate) async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased,
     }
     // This step does not depend on the backup store, so that store's failure is returned last.
     core.node.erased.extend(&ids);
-    let erased = erase::erase(core, ids).await?;
-    bytes::request(core).await.map_err(EraseError::from)?;
+    let erased = erase::erase(core, Arc::clone(&ids)).await?;
+    bytes::request(core, &ids).await.map_err(EraseError::from)?;
     Ok(recorded.map(|()| erased)?)
 }

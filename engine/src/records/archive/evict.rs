@@ -211,47 +211,68 @@ impl Evictor {
 
     /// Deletes the delivered hooks of an object, and returns their number.
     fn evict_object(&self, entry: &Entry) -> Result<u64, ArchiveError> {
+        let _writing = self.index.store.begin_write();
         let store = &*self.store;
-        let period = entry.first_ms..=entry.last_ms;
         let frames = entry.frames(store)?;
         let delivered = self.delivered(entry, &frames)?;
         if delivered.is_empty() {
             return Ok(0);
         }
-        let config = self.index.config();
-        let mut rest = Builder::new()?;
-        let mut terms = Extractor::default();
-        let mut has_rest = false;
-        let mut evicted = 0;
-        for frame in &frames {
-            // Fingerprints can collide, so only the ID in a line decides.
-            for line in entry.lines(store, frame)? {
-                if delivered.contains(&line.id) {
-                    evicted += 1;
-                    continue;
-                }
-                let envelope = line.to_envelope();
-                let hook = Envelope::parse(&envelope).map_err(|error| entry.damaged(error))?;
-                terms.add_request(&hook, rest.frame, &config);
-                rest.push(&line)?;
-                has_rest = true;
-            }
-        }
-        if evicted == 0 {
-            return Ok(0);
-        }
-        if has_rest {
-            let (bytes, _) = rest.finish()?;
-            // The old period keeps the object's place in the order of a running replay.
-            let path = layout::object_path(&period, entry.writer(), &bytes);
-            assert_ne!(path, entry.path, "the name has the hash of the content");
-            layout::put(store, &path, &bytes)?;
-            self.index.add(entry.first_ms, &mut terms.finish(&path))?;
-            self.index.replacements.fetch_add(1, Ordering::SeqCst);
-        }
-        layout::remove(store, &entry.path)?;
-        Ok(evicted)
+        let is_delivered = |id| delivered.contains(&id);
+        remove_hooks(
+            store,
+            &self.index,
+            entry,
+            &frames,
+            is_delivered,
+            entry.writer(),
+        )
     }
+}
+
+/// Replaces an object by one that lacks some hooks, and returns their number. `node` names this node.
+pub(super) fn remove_hooks(
+    store: &dyn BackupStore,
+    index: &Index,
+    entry: &Entry,
+    frames: &[Frame],
+    is_removed: impl Fn(HookId) -> bool,
+    node: &str,
+) -> Result<u64, ArchiveError> {
+    let period = entry.first_ms..=entry.last_ms;
+    let config = index.config();
+    let mut rest = Builder::new()?;
+    let mut terms = Extractor::default();
+    let mut has_rest = false;
+    let mut removed = 0;
+    for frame in frames {
+        // Fingerprints can collide, so only the ID in a line decides.
+        for line in entry.lines(store, frame)? {
+            if is_removed(line.id) {
+                removed += 1;
+                continue;
+            }
+            let envelope = line.to_envelope();
+            let hook = Envelope::parse(&envelope).map_err(|error| entry.damaged(error))?;
+            terms.add_request(&hook, rest.frame, &config);
+            rest.push(&line)?;
+            has_rest = true;
+        }
+    }
+    if removed == 0 {
+        return Ok(0);
+    }
+    if has_rest {
+        let (bytes, _) = rest.finish()?;
+        // The old period keeps the object's place in the order of a running replay.
+        let path = layout::object_path(&period, entry.writer(), &bytes);
+        assert_ne!(path, entry.path, "the name has the hash of the content");
+        layout::replace(store, &path, &bytes, node)?;
+        index.add(entry.first_ms, &mut terms.finish(&path))?;
+        index.replacements.fetch_add(1, Ordering::SeqCst);
+    }
+    layout::remove(store, &entry.path)?;
+    Ok(removed)
 }
 
 fn log_failure(error: &ArchiveError) {

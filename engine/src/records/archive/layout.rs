@@ -2,7 +2,7 @@
 //!
 //! An object holds hooks of one UTC hour, by the time in their ids, so an id determines its
 //! directory. The name contains the SHA-256 of the content: writers need no coordination, and a
-//! write can only replace an identical object.
+//! write can only replace an identical object. Only an erasure changes an object, and it keeps the name.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -228,7 +228,19 @@ pub(crate) fn remove(store: &dyn BackupStore, path: &str) -> io::Result<()> {
 /// Stores an object atomically and durably.
 pub(crate) fn put(store: &dyn BackupStore, path: &str, bytes: &[u8]) -> io::Result<()> {
     // All nodes write the same marker at once, so they would take each other's temporary file.
-    write(store, path, !bytes.is_empty(), |file| file.write(bytes))
+    let temp_suffix = (!bytes.is_empty()).then_some("");
+    write(store, path, temp_suffix, |file| file.write(bytes))
+}
+
+/// Like [`put`], for an object that other nodes may replace at the same time. `writer` names this node.
+pub(super) fn replace(
+    store: &dyn BackupStore,
+    path: &str,
+    bytes: &[u8],
+    writer: &str,
+) -> io::Result<()> {
+    let temp_suffix = format!(".{writer:.64}");
+    write(store, path, Some(&temp_suffix), |file| file.write(bytes))
 }
 
 /// Like [`put`], for an object that `fill` writes piece by piece.
@@ -237,13 +249,14 @@ pub(crate) fn put_with(
     path: &str,
     fill: impl FnOnce(&mut dyn WriteFile) -> io::Result<()>,
 ) -> io::Result<()> {
-    write(store, path, true, fill)
+    write(store, path, Some(""), fill)
 }
 
+/// Without `temp_suffix`, a file is written in its place.
 fn write(
     store: &dyn BackupStore,
     path: &str,
-    uses_temp_file: bool,
+    temp_suffix: Option<&str>,
     fill: impl FnOnce(&mut dyn WriteFile) -> io::Result<()>,
 ) -> io::Result<()> {
     let folder = store.folder("");
@@ -263,9 +276,9 @@ fn write(
             _ => {}
         }
     }
-    if uses_temp_file {
+    if let Some(suffix) = temp_suffix {
         let temp = format!(
-            "{TEMP_DIR}/{}.tmp",
+            "{TEMP_DIR}/{}{suffix}.tmp",
             path.rsplit('/').next().unwrap_or_default()
         );
         let stored = write(&temp).and_then(|()| folder.rename(&temp, path));

@@ -6,6 +6,7 @@
 //! skip one. `docs/internals/history-format.md` specifies the object format.
 
 pub(crate) mod batch;
+mod blank;
 mod core_task;
 pub(crate) mod coverage;
 mod encoder;

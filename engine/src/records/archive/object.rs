@@ -19,7 +19,7 @@ const LEVEL: i32 = 1;
 const FRAME_BYTES: usize = 512 << 10;
 /// The limit on a frame or index that is read. The largest body is 64 MiB and doubles at most.
 const READ_BYTES_MAX: u32 = 160 << 20;
-const SKIPPABLE_MAGIC: u32 = 0x184D_2A5A;
+pub(super) const SKIPPABLE_MAGIC: u32 = 0x184D_2A5A;
 /// The last bytes of an object: the format and its version.
 const FORMAT: u32 = u32::from_le_bytes(*b"ANK1");
 const FOOTER_BYTES: usize = 12;
@@ -272,7 +272,16 @@ impl Entry {
         store: &dyn BackupStore,
         frame: &Frame,
     ) -> Result<Vec<Line<'static>>, ArchiveError> {
-        let text = self.text(store, frame)?;
+        self.parse(frame, &self.compressed(store, frame)?)
+    }
+
+    /// The hooks in the compressed `bytes` of a frame.
+    pub(super) fn parse(
+        &self,
+        frame: &Frame,
+        bytes: &[u8],
+    ) -> Result<Vec<Line<'static>>, ArchiveError> {
+        let text = self.decompress(frame, bytes)?;
         let lines = serde_json::Deserializer::from_slice(&text).into_iter();
         // The parser's message may quote a hook's content, so it is not passed on.
         match lines.collect::<Result<Vec<Line<'static>>, _>>() {

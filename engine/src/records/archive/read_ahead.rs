@@ -1,6 +1,6 @@
 //! What a job keeps of the archive between its steps: a listing, its markers, and whole objects. Blocking.
 //!
-//! The content of a path never changes, so only the listing and the markers can become outdated. Of a
+//! A path changes only in its erased hooks, so only the listing and the markers can become outdated. Of a
 //! directory, only the markers are kept. No lock is held during a request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -253,3 +253,39 @@ fn retention_deletes_old_objects_of_this_node_and_keeps_markers_that_are_needed(
     assert_eq!(left(), [false, false, false, false, true]);
     assert!(!store.0.join("date=2026-12-30").exists());
 }
+
+#[test]
+fn a_replay_reads_the_other_hooks_while_two_nodes_rewrite_their_object() {
+    let (dir, store) = new_store();
+    let path = put(&store, MIDNIGHT..MIDNIGHT + 30, 100_000);
+    let file = dir.path().join("archive").join(path);
+    let list = || Listing::of(&store, MIDNIGHT / HOUR_MS).unwrap();
+    let rewrite = |listing: &Listing, node| {
+        let entry = listing.objects("", &ALWAYS).remove(0);
+        erase::rewrite(&store, entry, &listing.erased(), |_| false, node).unwrap()
+            == erase::Rewrite::Done
+    };
+    let mut walk = Walk::new(System::REAL, &store, ALWAYS, Position::default()).unwrap();
+    while !matches!(walk.step(&store).unwrap(), Next::Hook(_)) {}
+
+    // The first node's write is the last, and lacks the second node's erasure.
+    let [first, second] = [10, 25].map(|n| hook(MIDNIGHT + n, 0).id);
+    let original = fs::read(&file).unwrap();
+    erase::mark(&store, &[first]).unwrap();
+    let outdated = list();
+    erase::mark(&store, &[second]).unwrap();
+    assert!(rewrite(&list(), "b"));
+    fs::write(&file, &original).unwrap();
+    assert!(rewrite(&outdated, "a"));
+    assert!(rewrite(&list(), "a"));
+    assert!(!rewrite(&list(), "a"));
+
+    let text = zstd::decode_all(&fs::read(&file).unwrap()[..]).unwrap();
+    assert_eq!(text.len() / 100_000, 28);
+    walk.note_erasures(&store, 1).unwrap();
+    for n in (1..30).filter(|n| ![10, 25].contains(n)) {
+        let next = std::iter::repeat_with(|| walk.step(&store).unwrap())
+            .find(|next| !matches!(next, Next::Nothing));
+        assert!(matches!(next, Some(Next::Hook(line)) if *line == hook(MIDNIGHT + n, 100_000)));
+    }
+}

@@ -113,6 +113,7 @@ impl Uploader {
     fn upload(&self, upload: Upload) {
         let mut object = upload.object;
         let path = self.retry(|| {
+            let _writing = self.store.begin_write();
             object.remove(&self.erased.all(), &self.index.config())?;
             if object.ids.is_empty() {
                 return Ok(None);

@@ -60,7 +60,7 @@ impl SealedTerms {
 pub(crate) struct Index {
     system: System,
     pub(crate) place: Place,
-    store: Arc<SharedStore>,
+    pub(super) store: Arc<SharedStore>,
     /// Tables are not merged beyond this size.
     table_bytes_max: u64,
     config: Mutex<Arc<Config>>,

@@ -261,17 +261,15 @@ fn tail_follows_and_resend_sends_each_selected_hook_once() {
 
 #[test]
 fn an_erasure_says_when_the_last_copy_expires() {
-    const HOUR_MS: u64 = 3_600_000;
     let sink = Sink::start(200);
     let retention = [("ANKUSA_ARCHIVE_RETENTION_DAYS", "30")];
     let settings = format!("node: {{ name: tested, data_dir: ./data, cores: 1 }}\n{SETTINGS}");
     let node = Node::start_as(sink.address, &retention, &settings, &sources(sink.address));
     let id = node.post("app", &json!({}));
     until_archived(&node, &id);
-    let received_at = node.get("/v1/events").1["items"][0]["received_at"].as_u64();
-    let expires_at = node.ask(&["hook", "erase", &id, "--yes"])["expires_at"].as_u64();
-    let kept_hours = (expires_at.unwrap() - received_at.unwrap()) / HOUR_MS;
-    assert!((720..=722).contains(&kept_hours), "{kept_hours}");
+    let erasure = node.ask(&["hook", "erase", &id, "--yes"]);
+    assert_eq!(erasure["expires_at"], erasure["cleared_by"]);
+    let expires_at = erasure["expires_at"].as_u64();
     let time = jiff::Timestamp::from_millisecond(expires_at.unwrap() as i64).unwrap();
     let line = format!("The last copy expires by {}", &time.to_string()[..10]);
     expect(&node, &format!("hook erase {id} --yes"), 0, &[&line]);
@@ -312,7 +310,7 @@ fn an_erased_hook_is_never_delivered_shown_or_resent() {
         &[
             "Erased 3 hooks",
             "Marked in the archive",
-            "for ever, because archive.retention_days is 0",
+            "The last copy expires by",
         ],
     );
     assert_eq!(node.audit()[0]["action"], "hook.erase");

@@ -46,7 +46,7 @@ fn an_erased_body_leaves_every_file_also_across_a_crash_or_a_host_loss() {
         let printed = site
             .dual
             .run_command(&["hook", "erase", id.as_str().unwrap(), "--yes"]);
-        assert_says(printed, "for ever, because archive.retention_days is 0");
+        assert_says(printed, "The last copy expires by");
         fault(&mut site);
         site.node()
             .until_logged("the bytes of erased hooks are removed");

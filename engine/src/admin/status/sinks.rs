@@ -161,7 +161,10 @@ pub(super) async fn views(
                 let failing_ms = (host.mono_us() / 1000).saturating_sub(since_ms);
                 let outage_left_ms = match row.load.breaker() {
                     SinkBreaker::Closed => 0,
-                    _ => config.delivery.outage_ms.saturating_sub(failing_ms),
+                    _ => config
+                        .delivery
+                        .outage_ms_of(&source)
+                        .saturating_sub(failing_ms),
                 };
                 let left_ms =
                     retries_left_ms(&source.retry, oldest_age_ms.max(failing_ms), outage_left_ms);

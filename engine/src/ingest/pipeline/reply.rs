@@ -248,19 +248,23 @@ impl<D: Disk> Ingest<D> {
             .source
             .reply_rule()
             .filter(|_| waits && hook.verification != Verification::Flagged && !item.is_mismatch());
+        let wanted_by = |rule: &ReplyRule| {
+            let sink = *item.source.sinks.get(rule.sink_index)?;
+            let mut kept = item.skipped.keep(&item.source.sinks);
+            kept.any(|own| *own == sink).then_some(sink)
+        };
+        // With `events: [user.create]`, the operator has not asked the handler to decide logins.
+        let is_left_out =
+            rule.is_some_and(|rule| rule.yields_to_filter && wanted_by(rule).is_none());
         let replier = self.services.replier.as_ref();
         let pending = rule.zip(replier).and_then(|(rule, replier)| {
-            let sink = *item.source.sinks.get(rule.sink_index)?;
-            let is_wanted = item
-                .skipped
-                .keep(&item.source.sinks)
-                .any(|own| *own == sink);
+            let sink = wanted_by(rule)?;
             let terms = ReplyTerms {
                 rule: Arc::clone(rule),
                 is_decision,
                 deadline_us: hook.started_us + rule.timeout_ms * 1000,
             };
-            is_wanted.then(|| PendingReply {
+            Some(PendingReply {
                 replier: Rc::clone(replier),
                 id: item.id,
                 sink,
@@ -272,6 +276,7 @@ impl<D: Disk> Ingest<D> {
         match self.await_commit(submitted).await {
             Ok(id) => {
                 *answer = match is_decision {
+                    true if is_left_out => None,
                     true => Some(Answer::Decision(pending)),
                     false if gets_reply => pending.map(Answer::Reply),
                     false => pending.map(Answer::Delay),

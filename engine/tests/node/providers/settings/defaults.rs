@@ -104,6 +104,7 @@ fn a_handler_refuses_a_login_unless_it_was_not_asked_to_decide() {
     for (keys, expected) in [
         (json!({}), 403),
         (json!({ "events": "user.*" }), 403),
+        (json!({ "events": "user.create" }), 200),
         (
             json!({ "events": "user.create", "decisions": "provider" }),
             502,

@@ -21,7 +21,7 @@ pub(crate) struct NodeLimits {
     pub budgets: Arc<Budgets>,
     dedupe_files: Arc<DedupeFiles>,
     rates: Arc<RateLimits>,
-    pub large_batches: Arc<crate::ingest::large_batch::Shared>,
+    pub large_batches: Arc<crate::ingest::batch::Shared>,
 }
 
 impl NodeLimits {
@@ -33,7 +33,7 @@ impl NodeLimits {
         NodeLimits {
             dedupe_files: DedupeFiles::new(&budgets, config.dedupe.max_keys),
             rates: RateLimits::new(Arc::clone(&budgets), &config.rate_limits),
-            large_batches: crate::ingest::large_batch::Shared::new(config, &budgets),
+            large_batches: crate::ingest::batch::Shared::new(config, &budgets),
             budgets,
         }
     }

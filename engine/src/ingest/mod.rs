@@ -49,6 +49,6 @@ pub use mint::Minter;
 pub use pipeline::{
     Ingest, IngestLimits, IngestParts, Observer, PipelineParts, Readiness, ReadyProbe,
 };
-pub(crate) use pipeline::{Services, counts, large_batch, reply};
+pub(crate) use pipeline::{Services, batch, counts, reply};
 pub use screen::Screening;
 pub use sources::{Route, Source, SourceTable};

@@ -4,7 +4,7 @@
 //!
 //! 1. `handler` routes it and checks its head.
 //! 2. `screening` verifies it, applies the limits and gives it an ID.
-//! 3. `batch` and `large_batch` split it, if its source has `split`.
+//! 3. `batch` splits it, if its source has `split`.
 //! 4. `accept` claims the dedupe key, `mismatch` handles a different request with a known key, and `admission` queues
 //!    the hook for its commit.
 //! 5. `reply` waits for the consumer's response, if the source returns that to the provider.
@@ -16,10 +16,9 @@
 
 pub(super) mod accept;
 pub(super) mod admission;
-mod batch;
+pub(crate) mod batch;
 pub(crate) mod counts;
 mod handler;
-pub(crate) mod large_batch;
 mod mismatch;
 mod previous_key;
 mod refusal;
@@ -152,7 +151,7 @@ pub(crate) struct Services<D: Disk> {
     /// The deadline of a request. It limits the wait for `batch_memory`, and the time for splitting a large batch.
     pub(crate) request_deadline: std::time::Duration,
     /// Without it, a batch beyond the ordinary limits is stored whole.
-    pub(crate) large_batches: Option<large_batch::LargeBatches>,
+    pub(crate) large_batches: Option<batch::LargeBatches>,
     /// A checksum of the URL of each recent hook with a dedupe key.
     pub(crate) recent_urls: std::sync::Arc<crate::platform::recent_hooks::RecentHooks>,
     /// Gives the hooks of ordered sinks IDs that show their order across cores. Set only with several shards.

@@ -13,26 +13,23 @@
 //!
 //! Runs on the core of the request.
 
-mod pace;
-mod whole_key;
-
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ankusa_net::server::Response;
 use ankusa_wal::{Disk, HookId};
 
-use super::accept::NewHook;
-use super::batch::Batch;
-use super::{Ingest, Outcome};
+use super::Batch;
+use super::pace::{Estimate, Pace, WindowLimits};
 use crate::commit::dual::{BreakerState, NodeLog};
 use crate::config::Config;
 use crate::config::split::Split;
+use crate::ingest::pipeline::accept::NewHook;
+use crate::ingest::pipeline::{Ingest, Outcome};
 use crate::platform::budget::headroom::{Headroom, PAUSE_PERCENT};
 use crate::platform::budget::{Amount, Budget, Budgets, Lease, Resource};
 use crate::platform::system::lock;
 use crate::routing::{self, Shortage, SplitError, SplitLimits};
-use pace::{Estimate, Pace, WindowLimits};
 
 /// How often a waiting batch asks for the turn. Polling needs no message between cores.
 const TURN_INTERVAL: Duration = Duration::from_millis(5);

@@ -5,9 +5,13 @@
 //! can leave a part of it stored. An element's commit never waits for the claim of another element, so two batches with
 //! the same keys cannot deadlock.
 //!
-//! A request with too many elements, or one that expands too much, continues in [`super::large_batch`].
+//! A request with too many elements, or one that expands too much, continues in [`divide`].
 //!
 //! Runs on the core that received the request.
+
+mod divide;
+mod pace;
+mod whole_key;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,6 +23,7 @@ use bytes::Bytes;
 use futures_lite::FutureExt as _;
 use futures_util::future::join_all;
 
+pub(crate) use self::divide::{LargeBatches, Shared};
 use super::accept::{NewHook, NotStored, Submitted};
 use super::admission::Admission;
 use super::{Ingest, Outcome};

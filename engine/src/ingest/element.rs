@@ -64,15 +64,14 @@ impl Element {
         200 + self.piece.context.len()
     }
 
-    pub(super) async fn id(&self, rule: &Split, host: &dyn Host) -> HookId {
+    pub(super) async fn fingerprint(&self, rule: &Split, host: &dyn Host) -> u32 {
         let hash = self.hash(rule, host).await;
         let bytes = hash.as_ref().map_or(&self.body()[..], DedupeKey::as_bytes);
-        element_id::derive(
-            self.request,
-            self.number - 1,
-            self.hooks,
-            fingerprint::of(host, bytes).await,
-        )
+        fingerprint::of(host, bytes).await
+    }
+
+    pub(super) fn id(&self, fingerprint: u32) -> HookId {
+        element_id::derive(self.request, self.number - 1, self.hooks, fingerprint)
     }
 
     /// The element's dedupe key, from the result of the source's `dedupe`.
@@ -272,7 +271,7 @@ impl<'a> StoredBatch<'a> {
             key = key.map(super::test_hook::separate_key);
         }
         let draft = HookDraft {
-            id: element.id(self.rule, host).await,
+            id: element.id(element.fingerprint(self.rule, host).await),
             received_at_ms: hook.received_at_ms,
             tenant: hook.tenant,
             source: hook.source,

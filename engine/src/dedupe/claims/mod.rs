@@ -108,7 +108,7 @@ pub enum Answer {
     /// The key's hook lacks its copy on the disk or in the intake log. The request must be neither acknowledged nor
     /// stored.
     Carried,
-    /// Too many requests wait for this key.
+    /// The key is pending, and the request may not wait for it, usually because too many do.
     Crowded,
 }
 
@@ -125,6 +125,13 @@ pub struct Reply {
 
 /// Limit on requests that wait for one pending key. Further requests get [`Answer::Crowded`].
 pub const WAITERS_MAX: usize = 1024;
+
+/// Whether a request may wait for a pending key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Queueing {
+    Allowed,
+    Never,
+}
 
 #[derive(Debug)]
 struct Waiter {
@@ -166,11 +173,22 @@ impl Claims {
         ticket: Ticket,
         now_s: u32,
     ) -> Option<Answer> {
+        self.claim_with(Queueing::Allowed, key, id, ticket, now_s)
+    }
+
+    fn claim_with(
+        &mut self,
+        queueing: Queueing,
+        key: KeyHash,
+        id: HookId,
+        ticket: Ticket,
+        now_s: u32,
+    ) -> Option<Answer> {
         if let Some(pending) = self.pending.get_mut(&key) {
             if pending.carried {
                 return Some(Answer::Carried);
             }
-            if pending.waiters.len() >= WAITERS_MAX {
+            if queueing == Queueing::Never || pending.waiters.len() >= WAITERS_MAX {
                 return Some(Answer::Crowded);
             }
             pending.waiters.push_back(Waiter { ticket, id });

@@ -30,7 +30,7 @@ use ankusa_wal::HookId;
 
 use self::restore::SendKeys;
 use super::loader::Loader;
-use super::{Answer, Claims, KeyHash, Reply, SourceTag, Ticket};
+use super::{Answer, Claims, KeyHash, Queueing, Reply, SourceTag, Ticket};
 use crate::dedupe::fleet::FleetClient;
 
 /// Messages between cores about claims.
@@ -38,6 +38,8 @@ use crate::dedupe::fleet::FleetClient;
 pub enum ClaimMessage {
     /// Claims the key for the hook.
     Claim(KeyHash, HookId, Ticket),
+    /// Like `Claim`, but answered with [`Answer::Crowded`] at once if it would have to wait.
+    ClaimIfFree(KeyHash, HookId, Ticket),
     /// The answer to a claim, sent to the ticket's core.
     Answer(KeyHash, Reply),
     /// The request no longer waits for an answer.
@@ -93,7 +95,7 @@ struct PendingRequest {
 /// The claims that one core owns, and its open requests to other cores.
 pub struct ClaimRouter {
     core: u16,
-    pub(super) cores: usize,
+    cores: usize,
     claims: RefCell<Claims>,
     requests: RefCell<HashMap<u64, Rc<PendingRequest>, foldhash::fast::RandomState>>,
     next_number: Cell<u64>,
@@ -152,8 +154,14 @@ impl ClaimRouter {
     /// Dropping the future cancels the request. A grant that is in transit, or that arrived but was not yet
     /// returned, is freed.
     pub async fn claim(&self, key: KeyHash, id: HookId, now_s: u32, now_us: u64) -> Claimed {
-        self.claim_as(SourceTag::UNKNOWN, key, id, now_s, now_us)
-            .await
+        self.claim_as(
+            SourceTag::UNKNOWN,
+            Claim { key, id },
+            Queueing::Allowed,
+            now_s,
+            now_us,
+        )
+        .await
     }
 
     /// Like `claim`, and tags the key with its source. A full table evicts the keys of its largest source first. The
@@ -161,8 +169,8 @@ impl ClaimRouter {
     pub(super) async fn claim_as(
         &self,
         source: SourceTag,
-        key: KeyHash,
-        id: HookId,
+        Claim { key, id }: Claim,
+        queueing: Queueing,
         now_s: u32,
         now_us: u64,
     ) -> Claimed {
@@ -174,12 +182,16 @@ impl ClaimRouter {
         let owner = key.owner(self.cores);
         if owner == usize::from(self.core) {
             self.flush_restored();
-            let answer = self.claims.borrow_mut().claim(key, id, ticket, now_s);
+            let answer = (self.claims.borrow_mut()).claim_with(queueing, key, id, ticket, now_s);
             if let Some(answer) = answer {
                 return claimed(answer, key, id);
             }
         } else {
-            (self.send)(owner, ClaimMessage::Claim(key, id, ticket));
+            let message = match queueing {
+                Queueing::Allowed => ClaimMessage::Claim(key, id, ticket),
+                Queueing::Never => ClaimMessage::ClaimIfFree(key, id, ticket),
+            };
+            (self.send)(owner, message);
         }
         self.wait(ticket, key, id, now_us).await
     }
@@ -283,8 +295,13 @@ impl ClaimRouter {
         let key = match message {
             ClaimMessage::RowsDone(core) => return self.note_rows_done(core),
             ClaimMessage::Answer(key, reply) => return self.answer(key, reply),
-            ClaimMessage::Claim(key, id, ticket) => {
-                let answer = self.claims.borrow_mut().claim(key, id, ticket, now_s);
+            ClaimMessage::Claim(key, id, ticket) | ClaimMessage::ClaimIfFree(key, id, ticket) => {
+                let queueing = match message {
+                    ClaimMessage::ClaimIfFree(..) => Queueing::Never,
+                    _ => Queueing::Allowed,
+                };
+                let answer =
+                    (self.claims.borrow_mut()).claim_with(queueing, key, id, ticket, now_s);
                 replies.extend(answer.map(|answer| Reply {
                     to: ticket,
                     id,

@@ -11,11 +11,14 @@ use std::pin::Pin;
 
 use ankusa_wal::HookId;
 
-use super::{Claim, ClaimRouter, Claimed, KeyHash, SourceTag};
+use super::{Claim, ClaimRouter, Claimed, KeyHash, Queueing, SourceTag};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 
 /// A claim request in progress.
 pub type Asked<'a> = Pin<Box<dyn Future<Output = Claimed> + 'a>>;
+
+/// A claim request in progress that does not wait for another request.
+pub type AskedIfFree<'a> = Pin<Box<dyn Future<Output = Option<Claimed>> + 'a>>;
 
 /// A fleet claim in progress.
 pub type FleetAsked<'a> = Pin<Box<dyn Future<Output = FleetAnswer> + 'a>>;
@@ -71,11 +74,20 @@ pub trait ClaimStore {
         None
     }
 
-    /// Whether a free key is always granted without waiting. A batch request then claims its events one at a time,
-    /// which keeps their order. Not part of the public API.
-    #[doc(hidden)]
-    fn is_local(&self) -> bool {
-        false
+    /// Like `claim_in`, but gives `None` instead of waiting while another request is committing the key.
+    fn claim_if_free(
+        &self,
+        _names: [&[u8]; 2],
+        _claim: Claim,
+        _now_s: u32,
+        _now_us: u64,
+    ) -> AskedIfFree<'_> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Frees a claim for which no fleet claim was made. The hook may then claim a key again.
+    fn release_on_node(&self, claim: Claim) {
+        self.release(claim);
     }
 
     /// Reports that the claim is still needed, for an implementation whose claims expire. Called every few seconds
@@ -116,7 +128,13 @@ impl ClaimStore for ClaimRouter {
     }
 
     fn claim_in(&self, names: [&[u8]; 2], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
-        Box::pin(self.claim_as(SourceTag::of(names), claim.key, claim.id, now_s, now_us))
+        Box::pin(self.claim_as(
+            SourceTag::of(names),
+            claim,
+            Queueing::Allowed,
+            now_s,
+            now_us,
+        ))
     }
 
     fn try_claim_for(&self, tenant: &[u8], claim: Claim, now_s: u32) -> Option<Claimed> {
@@ -150,8 +168,22 @@ impl ClaimStore for ClaimRouter {
         }))
     }
 
-    fn is_local(&self) -> bool {
-        self.cores == 1 && self.fleet.get().is_none()
+    fn claim_if_free(
+        &self,
+        names: [&[u8]; 2],
+        claim: Claim,
+        now_s: u32,
+        now_us: u64,
+    ) -> AskedIfFree<'_> {
+        let source = SourceTag::of(names);
+        Box::pin(async move {
+            let claimed = self.claim_as(source, claim, Queueing::Never, now_s, now_us);
+            Some(claimed.await).filter(|claimed| *claimed != Claimed::Crowded)
+        })
+    }
+
+    fn release_on_node(&self, claim: Claim) {
+        ClaimRouter::release(self, claim);
     }
 
     fn release_fleet(&self, claim: Claim) {

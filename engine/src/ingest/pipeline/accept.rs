@@ -1,8 +1,7 @@
-//! Deduplicates and commits one hook: a verified request, an element of a request that `split` has divided, or a hook
-//! from quarantine.
+//! Deduplicates and commits one hook: a verified request, or a hook from quarantine.
 //!
 //! [`Ingest::submit`] extracts the dedupe key, claims it and queues the hook. [`Ingest::await_commit`] then waits for the
-//! result. They are separate so that a batch can queue many elements before it waits.
+//! result. A batch takes the same steps for many elements at a time.
 //!
 //! Invariant: every claim that is granted here ends exactly once, by being promoted or freed. Until the hook is queued,
 //! this file must free the claim on each failure. After that, the [`IngestItem`] is responsible for it, even if the
@@ -21,9 +20,11 @@ use ankusa_net::internal::take_request;
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Seq};
+use futures_util::FutureExt as _;
 
 use super::{Ingest, Outcome};
 use crate::commit::group::Verdict;
+use crate::dedupe::claims::store::FreeOnDrop;
 use crate::dedupe::claims::{Claim, Claimed, KeyHash};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
 use crate::dedupe::{DedupeKey, dedupe_hash};
@@ -122,6 +123,15 @@ impl NewHook {
         self.tags.as_ref()?.single.as_ref()
     }
 
+    /// The names of the hook's tenant and source, and its claim on `dedupe`.
+    pub(super) fn wanted_claim(&self, dedupe: &Dedupe) -> ([&[u8]; 2], Claim) {
+        let claim = Claim {
+            key: dedupe.hash,
+            id: self.id,
+        };
+        ([&self.source.tenant, &self.source.name], claim)
+    }
+
     pub(in crate::ingest) fn element(&self) -> Option<&Element> {
         self.tags.as_ref()?.element.as_ref()
     }
@@ -130,10 +140,10 @@ impl NewHook {
 /// A hook whose commit has begun. The commit continues if this is dropped.
 pub(super) struct Submitted {
     pub(super) item: Rc<IngestItem>,
-    decision: Option<Decision>,
-    queued_us: u64,
+    pub(super) decision: Option<Decision>,
+    pub(super) queued_us: u64,
     /// Without a WAL, the hook counts against its tenant's quota until the request ends.
-    _reservation: Option<Lease>,
+    pub(super) _reservation: Option<Lease>,
 }
 
 /// Why a request has not become a new committed hook.
@@ -184,40 +194,35 @@ impl<D: Disk> Ingest<D> {
         let kept = HeaderSet::kept(&hook.request, &hook.source);
         let decision = self.group_and_filter(hook, kept).await;
         self.note_signature(hook);
-        let batch = hook.tags.as_mut().and_then(|tags| tags.admission.take());
         let mut dedupe = match hook.is_keyless() {
             true => None,
-            false => (self.dedupe_key(hook).await).or_else(|| self.quarantine_key(hook)),
+            false => self.dedupe_key(hook).await,
         };
         let mut claim = None;
         if let Some(dedupe) = &mut dedupe {
             let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
             claim = Some(match claimed.await {
                 Ok(claim) => claim,
-                Err(why @ NotStored::Duplicate(original)) => match self
-                    .difference(hook, dedupe, original)
+                // Boxed, so that its state does not enlarge the future of every other request.
+                Err(NotStored::Duplicate(original))
+                    if let Some(mismatch) = self.mismatch_with(hook, dedupe, original, None) =>
                 {
-                    // Boxed, so that its state does not enlarge the future of every other request.
-                    Some(difference) => {
-                        Box::pin(self.claim_as_mismatch(hook, dedupe, original, difference)).await?
-                    }
-                    None => return Err(self.without_claim(hook, why)),
-                },
+                    Box::pin(self.claim_as_mismatch(hook, dedupe, mismatch)).await?
+                }
                 Err(why) => return Err(self.without_claim(hook, why)),
             });
             self.remember_url(hook, dedupe);
         }
         if hook.may_have_legacy_key() {
+            let guard = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
             // Boxed, so that its state does not enlarge the future of every other request.
-            Box::pin(self.check_legacy_keys(hook, claim)).await?;
+            Box::pin(self.check_legacy_keys(hook, claim.map(|claim| claim.key))).await?;
+            std::mem::forget(guard);
         }
         let item = self.build_item(hook, kept, decision.as_ref(), dedupe, claim);
         let queued_us = self.host.mono_us();
         // The tenant's quota is checked here, after the claim, so that a duplicate is acknowledged even at the quota.
-        let queued = match &batch {
-            Some(batch) => self.enqueue_element(&item, batch).await,
-            None => self.enqueue(&item, hook.started_us),
-        };
+        let queued = self.enqueue(&item, hook.started_us);
         // Nothing was written, so free the key.
         if let Some(claim) = item.claim.filter(|_| queued.is_err()) {
             self.claims.release(claim);
@@ -245,7 +250,7 @@ impl<D: Disk> Ingest<D> {
     /// Moves the request into the item that this task shares with the commit. Once it is queued, the item promotes or
     /// frees the claim.
     #[inline]
-    fn build_item(
+    pub(super) fn build_item(
         &self,
         hook: &mut NewHook,
         kept: HeaderSet,
@@ -328,7 +333,7 @@ impl<D: Disk> Ingest<D> {
         if (self.congested)() {
             return Err(NotStored::Unavailable(Outcome::Overload));
         }
-        let now_s = (self.host.steady_ms() / 1000) as u32;
+        let now_s = self.now_s();
         let wanted = Claim {
             key: dedupe.hash,
             id,
@@ -338,7 +343,21 @@ impl<D: Disk> Ingest<D> {
             Some(claimed) => claimed,
             None => self.claims.claim_in(names, wanted, now_s, started_us).await,
         };
-        let claim = match claimed {
+        let claim = self.granted(claimed)?;
+        match self.claim_in_fleet(source, dedupe, claim) {
+            Some(answer) => answer.await,
+            None => Ok(claim),
+        }
+    }
+
+    /// The time by which dedupe keys expire.
+    pub(super) fn now_s(&self) -> u32 {
+        (self.host.steady_ms() / 1000) as u32
+    }
+
+    #[inline]
+    pub(super) fn granted(&self, claimed: Claimed) -> Result<Claim, NotStored> {
+        match claimed {
             Claimed::Granted(claim) => Ok(claim),
             Claimed::Duplicate(original) => Err(NotStored::Duplicate(original)),
             Claimed::Carried => {
@@ -347,22 +366,31 @@ impl<D: Disk> Ingest<D> {
             }
             Claimed::Pending => Err(NotStored::Unavailable(Outcome::DedupePending)),
             Claimed::Crowded | Claimed::TimedOut => Err(NotStored::Unavailable(Outcome::Overload)),
-        }?;
+        }
+    }
+
+    /// Makes a claim in Redis that this node has granted. `None` without fleet dedupe. The claim is freed unless the
+    /// future completes with it.
+    #[inline]
+    pub(super) fn claim_in_fleet<'a>(
+        &'a self,
+        source: &'a Source,
+        dedupe: &'a Dedupe,
+        claim: Claim,
+    ) -> Option<impl Future<Output = Result<Claim, NotStored>> + 'a> {
         let key = FleetKey {
             tenant: &source.tenant,
             source: &source.name,
             key: dedupe.key.as_bytes(),
             on_down: source.on_fleet_down,
         };
-        let Some(answer) = self.claims.claim_fleet(claim, key) else {
-            return Ok(claim);
-        };
-        match answer.await {
+        let answer = self.claims.claim_fleet(claim, key)?;
+        Some(answer.map(move |answer| match answer {
             FleetAnswer::Granted => Ok(claim),
             FleetAnswer::Duplicate(original) => Err(NotStored::Duplicate(original)),
             FleetAnswer::Pending => Err(NotStored::Unavailable(Outcome::DedupePending)),
             FleetAnswer::Unavailable => Err(NotStored::Unavailable(Outcome::DedupeUnavailable)),
-        }
+        }))
     }
 
     /// Answers `hook` as a duplicate of `original`.
@@ -442,7 +470,7 @@ impl<D: Disk> Ingest<D> {
     /// The key of an element from quarantine that has no key of its own. If the release from quarantine is interrupted,
     /// it starts again at the first element of the batch. A key that names the element's position keeps it from being
     /// stored twice.
-    fn quarantine_key(&self, hook: &NewHook) -> Option<Dedupe> {
+    pub(super) fn quarantine_key(&self, hook: &NewHook) -> Option<Dedupe> {
         let tags = hook.tags.as_ref().filter(|_| hook.is_from_quarantine)?;
         // `rest` is the hook that holds the invalid lines of a split request.
         let element = tags.element.as_ref().or(tags.rest.as_deref())?;

@@ -27,7 +27,7 @@ const ROOM_TIMEOUT_US: u64 = 5_000_000;
 const ROOM_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Whether the limits have admitted a batch. Its elements share this.
-pub(in crate::ingest) struct Admission {
+pub(super) struct Admission {
     /// The number of elements and their approximate size.
     size: Amount,
     is_from_quarantine: bool,
@@ -37,13 +37,13 @@ pub(in crate::ingest) struct Admission {
 }
 
 impl Admission {
-    pub(super) fn new(size: Amount, is_from_quarantine: bool) -> Rc<Admission> {
-        Rc::new(Admission {
+    pub(super) fn new(size: Amount, is_from_quarantine: bool) -> Admission {
+        Admission {
             size,
             is_from_quarantine,
             result: Cell::new(None),
             rest: RefCell::new(None),
-        })
+        }
     }
 }
 

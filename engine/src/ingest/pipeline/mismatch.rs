@@ -31,6 +31,13 @@ pub(super) enum Difference {
     Url,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct Mismatch {
+    /// The hook that has the request's first key.
+    pub(super) original: HookId,
+    pub(super) difference: Difference,
+}
+
 impl NewHook {
     /// Whether `ankusa send` has made up the body. Two such bodies differ in their time.
     fn is_generated_test(&self) -> bool {
@@ -55,18 +62,29 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// How `hook` is known to differ from `original`. `None` if it is a duplicate.
-    pub(super) fn difference(
+    /// How `hook` is known to differ from `holder`, which has the key `dedupe`. `None` if it is a duplicate. `earlier`
+    /// is set if that key is already the key of a mismatch.
+    pub(super) fn mismatch_with(
         &self,
         hook: &NewHook,
         dedupe: &Dedupe,
-        original: HookId,
-    ) -> Option<Difference> {
-        if bodies_differ(&hook.source, original, hook.id) && hook.compares_bodies() {
-            return Some(Difference::Body);
-        }
-        self.has_other_url(hook, dedupe, original)
-            .then_some(Difference::Url)
+        holder: HookId,
+        earlier: Option<Mismatch>,
+    ) -> Option<Mismatch> {
+        let difference = match earlier.map(|earlier| earlier.difference) {
+            None if bodies_differ(&hook.source, holder, hook.id) && hook.compares_bodies() => {
+                Difference::Body
+            }
+            // A body that was kept before can still arrive for another URL.
+            None | Some(Difference::Body) if self.has_other_url(hook, dedupe, holder) => {
+                Difference::Url
+            }
+            _ => return None,
+        };
+        Some(Mismatch {
+            original: earlier.map_or(holder, |earlier| earlier.original),
+            difference,
+        })
     }
 
     pub(super) fn has_other_url(&self, hook: &NewHook, dedupe: &Dedupe, original: HookId) -> bool {
@@ -77,45 +95,56 @@ impl<D: Disk> Ingest<D> {
             && !mutations::is("copy_for_other_url_is_discarded")
     }
 
-    /// Replaces `dedupe` with the mismatch's own key, claims that, and marks the hook. `original` has the old key.
+    /// Replaces `dedupe` with the mismatch's own key, claims that, and marks the hook.
     pub(super) async fn claim_as_mismatch(
         &self,
         hook: &mut NewHook,
         dedupe: &mut Dedupe,
-        original: HookId,
-        mut difference: Difference,
+        mut mismatch: Mismatch,
     ) -> Result<Claim, NotStored> {
         let claim = loop {
-            let key = self.key_of_mismatch(hook, &dedupe.key, difference).await;
-            dedupe.hash = self.hash_of(&hook.source, &key);
-            dedupe.key = key;
-            match self
-                .claim(&hook.source, dedupe, hook.id, hook.started_us)
-                .await
-            {
+            self.rekey(hook, dedupe, mismatch.difference).await;
+            let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
+            match claimed.await {
                 Ok(claim) => break claim,
-                // This body was kept before, but for another URL.
                 Err(NotStored::Duplicate(first))
-                    if difference == Difference::Body
-                        && self.has_other_url(hook, dedupe, first) =>
+                    if let Some(next) = self.mismatch_with(hook, dedupe, first, Some(mismatch)) =>
                 {
-                    difference = Difference::Url;
+                    mismatch = next;
                 }
                 Err(why) => return Err(self.without_claim(hook, why)),
             }
         };
-        self.observer.mismatched(hook.source.index);
-        let has_room = self.has_room_for_mismatch(hook);
-        log(hook, &dedupe.key, original, difference, has_room);
-        if !has_room {
-            self.claims.release(claim);
-            return Err(NotStored::Unavailable(Outcome::StoreFull));
-        }
-        hook.tags.get_or_insert_default().mismatch_of = Some(original);
+        self.mark_mismatch(hook, dedupe, mismatch)
+            .inspect_err(|_| self.claims.release(claim))?;
         Ok(claim)
     }
 
-    pub(super) async fn key_of_mismatch(
+    /// Counts a mismatch that has got its own key, and marks its hook. Fails if the node has no room for it.
+    pub(super) fn mark_mismatch(
+        &self,
+        hook: &mut NewHook,
+        dedupe: &Dedupe,
+        mismatch: Mismatch,
+    ) -> Result<(), NotStored> {
+        self.observer.mismatched(hook.source.index);
+        let has_room = self.has_room_for_mismatch(hook);
+        log(hook, &dedupe.key, mismatch, has_room);
+        if !has_room {
+            return Err(NotStored::Unavailable(Outcome::StoreFull));
+        }
+        hook.tags.get_or_insert_default().mismatch_of = Some(mismatch.original);
+        Ok(())
+    }
+
+    /// Replaces `dedupe` with the key of a mismatch.
+    pub(super) async fn rekey(&self, hook: &NewHook, dedupe: &mut Dedupe, difference: Difference) {
+        let key = self.key_of_mismatch(hook, &dedupe.key, difference).await;
+        dedupe.hash = self.hash_of(&hook.source, &key);
+        dedupe.key = key;
+    }
+
+    async fn key_of_mismatch(
         &self,
         hook: &NewHook,
         key: &DedupeKey,
@@ -142,7 +171,7 @@ impl<D: Disk> Ingest<D> {
 
     /// Mismatches stay until an operator acts, and a sender whose retries all differ never stops adding them. They may
     /// therefore use only half of the store and of their tenant's quota. Without a WAL, none can be kept.
-    pub(super) fn has_room_for_mismatch(&self, hook: &NewHook) -> bool {
+    fn has_room_for_mismatch(&self, hook: &NewHook) -> bool {
         let size = Amount::new(1, hook.request.body.len() as u64);
         let limiter = self.services.limiter.as_ref();
         let backlog = limiter.and_then(|limiter| limiter.backlog(&hook.source));
@@ -153,8 +182,8 @@ impl<D: Disk> Ingest<D> {
     }
 }
 
-fn log(hook: &NewHook, key: &DedupeKey, original: HookId, difference: Difference, is_kept: bool) {
-    let (part, remedy) = match difference {
+fn log(hook: &NewHook, key: &DedupeKey, mismatch: Mismatch, is_kept: bool) {
+    let (part, remedy) = match mismatch.difference {
         Difference::Body => (
             "body",
             "change the source's dedupe key, or set dedupe.on_mismatch: ignore",
@@ -171,7 +200,7 @@ fn log(hook: &NewHook, key: &DedupeKey, original: HookId, difference: Difference
         tenant = %hook.source.tenant.escape_ascii(),
         source = %hook.source.name.escape_ascii(),
         key = %String::from_utf8_lossy(key.as_bytes()),
-        %original,
+        original = %mismatch.original,
         "a request with a known dedupe key and another {part} {fate}; {remedy}"
     );
 }

@@ -15,7 +15,7 @@
 //! request that `split` divides into several hooks.
 
 pub(super) mod accept;
-pub(super) mod admission;
+mod admission;
 pub(crate) mod batch;
 pub(crate) mod counts;
 mod handler;

@@ -13,8 +13,7 @@ use super::accept::{NewHook, NotStored};
 use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::KeyPlan;
-use crate::dedupe::claims::Claim;
-use crate::dedupe::claims::store::FreeOnDrop;
+use crate::dedupe::claims::KeyHash;
 use crate::ingest::fingerprint;
 use crate::ingest::urls::Url;
 use crate::syntax::Lookup;
@@ -46,30 +45,29 @@ impl<D: Disk> Ingest<D> {
     pub(super) async fn check_legacy_keys(
         &self,
         hook: &NewHook,
-        claim: Option<Claim>,
+        current: Option<KeyHash>,
     ) -> Result<(), NotStored> {
         if let Some(previous) = &hook.source.previous_key {
-            self.check_previous_key(hook, previous, claim).await?;
+            self.check_previous_key(hook, previous, current).await?;
         }
         if hook.was_stored_whole() {
             let previous = PreviousKey {
                 key: KeyPlan::Headers([BODY_SHA256_KEY.into()].into()),
                 needs_same_body: false,
             };
-            self.check_previous_key(hook, &previous, claim).await?;
+            self.check_previous_key(hook, &previous, current).await?;
         }
         Ok(())
     }
 
-    /// Fails with `Duplicate` if a hook holds the previous key, and with another error if the lookup fails. `claim` is
-    /// for the current key. It is freed unless the future completes with `Ok`.
+    /// Fails with `Duplicate` if a hook holds the previous key, and with another error if the lookup fails. `current`
+    /// is the key that the hook has claimed.
     async fn check_previous_key(
         &self,
         hook: &NewHook,
         previous: &PreviousKey<KeyPlan>,
-        claim: Option<Claim>,
+        current: Option<KeyHash>,
     ) -> Result<(), NotStored> {
-        let guard = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
         let head = hook.request.head();
         let headers = |name: &str| Lookup::of(name, head.headers());
         let key =
@@ -79,7 +77,7 @@ impl<D: Disk> Ingest<D> {
                     crate::routing::yield_if_due(&*self.host)
                 });
         let dedupe = key.await.ok().map(|key| self.hashed(&hook.source, key, 0));
-        if let Some(dedupe) = dedupe.filter(|old| claim.is_none_or(|claim| claim.key != old.hash)) {
+        if let Some(dedupe) = dedupe.filter(|old| current != Some(old.hash)) {
             // Claims in Redis are tracked by hook ID, so the lookup needs an ID of its own.
             let id = self.minter.mint(self.host.wall_ms(), self.host.random());
             match self.claim(&hook.source, &dedupe, id, hook.started_us).await {
@@ -93,7 +91,6 @@ impl<D: Disk> Ingest<D> {
                 Err(not_stored) => return Err(not_stored),
             }
         }
-        std::mem::forget(guard);
         Ok(())
     }
 }

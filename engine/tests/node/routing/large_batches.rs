@@ -142,3 +142,70 @@ fn a_large_batch_is_stored_whole_if_anything_could_refuse_an_element() {
         assert!(problem.contains(cause), "{problem}");
     }
 }
+
+/// A node with two cores, so that half of the keys belong to another core, and an ordered sink.
+fn start_ordered(sink: &Sink) -> Node {
+    let sinks = [http_sink(sink, "out", "ordered: true")];
+    let keys = format!("{LINES}, group_by: body.group");
+    let env = [("ANKUSA_NODE_CORES", "2")];
+    Node::start_as(sink.address, &env, DISK, &source(&keys, &sinks))
+}
+
+fn in_one_group(ids: impl Iterator<Item = u32>) -> Vec<u8> {
+    ids.flat_map(|id| format!("{}\n", json!({ "id": id, "group": 1 })).into_bytes())
+        .collect()
+}
+
+fn delivered_ids(sink: &Sink) -> Vec<u32> {
+    let id = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()["id"].as_u64();
+    let seen = sink.seen.lock().unwrap();
+    Vec::from_iter(seen.iter().map(|(_, body)| id(body).unwrap() as u32))
+}
+
+#[test]
+fn repeated_lines_are_duplicates_and_the_others_keep_their_order() {
+    let sink = Sink::start(200);
+    let node = start_ordered(&sink);
+    // More requests than this may not wait for one key.
+    let run = std::iter::repeat_n(7, 1_500);
+    let body = in_one_group((0..300).flat_map(|id| [id, id]).chain(run));
+    let (status, _, answer) = post_to(node.ingest, "/webhooks/pay", "", &body);
+    let answer: Value = serde_json::from_str(&answer).unwrap();
+    assert_eq!((status, &answer["duplicates"]), (201, &json!(1_800)));
+    until_finished(&node);
+    assert_eq!(delivered_ids(&sink), Vec::from_iter(0..300));
+}
+
+#[test]
+fn batches_with_the_same_keys_in_opposite_orders_do_not_wait_for_each_other() {
+    let sink = Sink::start(200);
+    let node = start_ordered(&sink);
+    for first in [0, 200, 400] {
+        let ids = || first..first + 200;
+        let bodies = [in_one_group(ids()), in_one_group(ids().rev())];
+        let address = node.ingest;
+        std::thread::scope(|scope| {
+            for body in bodies.iter().cycle().take(6) {
+                scope.spawn(move || assert_eq!(post_to(address, "/webhooks/pay", "", body).0, 201));
+            }
+        });
+    }
+    until_finished(&node);
+    let mut ids = delivered_ids(&sink);
+    ids.sort_unstable();
+    assert_eq!(ids, Vec::from_iter(0..600));
+}
+
+#[test]
+fn equal_keys_with_other_bodies_in_one_batch_are_mismatches() {
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", LINES, "");
+    let line = |n| format!("{}\n", json!({ "id": 1, "n": n }));
+    let body = [0, 1, 0, 1, 2].map(line).concat();
+    for _ in 0..2 {
+        assert_eq!(post_raw(&node, "pay", "", body.as_bytes()).0, 201);
+    }
+    node.until_is("/v1/dlq", "/total", 2);
+    node.until_is("/v1/wal", "/wal/hooks", 2);
+    assert_eq!(bodies(&sink, "out"), [line(0).trim_end()]);
+}

@@ -2,47 +2,39 @@
 //!
 //! A *batch* is a request that `split` divides into *elements*. Each element is an ordinary hook, and the response is
 //! 2xx only if all of them are committed or duplicates. The limits [admit](super::admission) a batch whole, but a fault
-//! can leave a part of it stored. An element's commit never waits for the claim of another element, so two batches with
-//! the same keys cannot deadlock.
+//! can leave a part of it stored.
 //!
 //! A request with too many elements, or one that expands too much, continues in [`divide`].
 //!
 //! Runs on the core that received the request.
 
+mod claim;
+mod commit;
 mod divide;
 mod pace;
 mod whole_key;
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::{Headers, Verification};
-use ankusa_wal::{Disk, HookId, Host, mutations};
+use ankusa_wal::{Disk, HookId};
 use bytes::Bytes;
 use futures_lite::FutureExt as _;
-use futures_util::future::join_all;
 
+use self::commit::WINDOW;
 pub(crate) use self::divide::{LargeBatches, Shared};
-use super::accept::{NewHook, NotStored, Submitted};
-use super::admission::Admission;
+use super::accept::{NewHook, NotStored};
 use super::{Ingest, Outcome};
-use crate::config::routing::RoutingConfig;
 use crate::config::split::Split;
 use crate::dedupe::is_gzip;
-use crate::ingest::element::{self, Element};
 use crate::ingest::item::{HeaderSet, Kept};
-use crate::ingest::mint::Minter;
 use crate::ingest::sources::Source;
-use crate::ingest::tags::Tags;
-use crate::ingest::{answers, fingerprint, routes};
+use crate::ingest::{element, routes};
 use crate::platform::budget::Amount;
 use crate::platform::metrics::added::AddedMetric;
 use crate::routing::{self, Piece, SplitError, SplitLimits};
 use crate::syntax::{CREDENTIAL, describes_body};
-
-/// The size of a *window*, the elements that are submitted together. The next window is prepared while one is written.
-pub(super) const WINDOW: usize = 256;
 
 /// A request that has been split. Nothing of it is stored yet.
 pub(super) struct Batch {
@@ -75,97 +67,6 @@ impl Batch {
             .iter()
             .map(|piece| head_bytes + piece.body.len() + piece.context.len());
         Amount::new(self.pieces.len() as u64, sizes.sum::<usize>() as u64)
-    }
-}
-
-/// What the hooks of one batch have in common.
-struct Template<'a> {
-    request: &'a NewHook,
-    rule: &'a Split,
-    head: Request,
-    /// If some lines of the body are invalid, they are stored together as one last hook. These are its headers.
-    head_of_rest: Option<Request>,
-    /// The body of the request, if that is a single object. Release 0.4.0 stored such a request whole, with the hash
-    /// of this body as its dedupe key. `previous_key` looks up that key too, so that a provider's retry after an upgrade
-    /// is still a duplicate.
-    single: Option<Bytes>,
-    admission: Rc<Admission>,
-}
-
-impl<'a> Template<'a> {
-    fn new(request: &'a NewHook, rule: &'a Split, batch: Batch) -> (Template<'a>, Vec<Piece>) {
-        let admission = Admission::new(batch.size(), request.is_from_quarantine);
-        let Batch { head, pieces } = batch;
-        let head_of_rest = pieces
-            .last()
-            .filter(|last| last.flaw.is_some())
-            .and_then(|_| element_head(&request.request, &request.source, content_type(request)));
-        let template = Template {
-            request,
-            rule,
-            head,
-            head_of_rest,
-            single: pieces[0].is_single.then(|| request.request.body.clone()),
-            admission,
-        };
-        (template, pieces)
-    }
-
-    async fn hook_of(&self, element: Element, host: &dyn Host) -> NewHook {
-        let request = self.request;
-        let head = element
-            .flaw()
-            .and(self.head_of_rest.as_ref())
-            .unwrap_or(&self.head);
-        NewHook {
-            request: ankusa_net::internal::with_body(head, element.body().clone()),
-            source: Rc::clone(&request.source),
-            id: match request.is_from_quarantine && mutations::is("release_mints_element_ids") {
-                true => {
-                    let random = fingerprint::random_bits(host, element.body()).await;
-                    Minter::new(0).mint(request.received_at_ms, random)
-                }
-                false => element.id(self.rule, host).await,
-            },
-            // Each element has its own deadline, or every retry of a slow batch would end at the same element.
-            started_us: host.mono_us(),
-            tags: Some(Box::new(Tags {
-                admission: Some(Rc::clone(&self.admission)),
-                single: self.single.clone(),
-                ..Tags::of(element)
-            })),
-            ..*request
-        }
-    }
-
-    /// Whether this result of one element keeps the later ones from being submitted.
-    fn is_ended_by(&self, submitted: &Result<Submitted, NotStored>) -> bool {
-        match submitted {
-            // Under `on_intake_down: keep`, the provider is not expected to retry. The later elements must then be
-            // stored even if this one's key belongs to a carried hook.
-            Err(NotStored::Unavailable(Outcome::IntakePending)) => {
-                !self.request.is_kept_in_outage()
-            }
-            Err(NotStored::Unavailable(_) | NotStored::Limited(_)) => true,
-            Err(NotStored::Duplicate(_) | NotStored::Kept(_)) | Ok(_) => false,
-        }
-    }
-}
-
-/// What became of the elements so far.
-#[derive(Default)]
-pub(super) struct Tally {
-    /// The number of elements in the batch.
-    count: usize,
-    first: Option<HookId>,
-    duplicates: usize,
-    failure: Option<NotStored>,
-}
-
-impl Tally {
-    /// Whether the finished batch has committed every element as a new hook.
-    pub(super) fn has_stored_all(&self) -> bool {
-        self.failure.is_none() && self.duplicates == 0
     }
 }
 
@@ -219,90 +120,6 @@ impl<D: Disk> Ingest<D> {
         SplitLimits::REQUEST.of_request(self.body_bytes_max(&hook.source), encoding)
     }
 
-    /// Commits the elements window by window. `next_window` gets the number of submitted elements, and returns the
-    /// size of the next window.
-    pub(super) async fn commit_batch(
-        &self,
-        hook: &NewHook,
-        rule: &Split,
-        batch: Batch,
-        is_wanted: &mut dyn FnMut(HookId) -> bool,
-        next_window: &mut dyn FnMut(usize) -> usize,
-    ) -> Tally {
-        let (template, pieces) = Template::new(hook, rule, batch);
-        let mut tally = Tally {
-            count: pieces.len(),
-            ..Tally::default()
-        };
-        let mut elements = Element::all(hook.id, pieces).peekable();
-        let mut written = Vec::new();
-        let mut submitted = 0;
-        while elements.peek().is_some() && (tally.failure.is_none() || hook.is_kept_in_outage()) {
-            let size = next_window(submitted);
-            assert!(size > 0, "an empty window would never end the batch");
-            submitted += size;
-            let next = elements.by_ref().take(size);
-            let window = self.submit_window(&template, next, is_wanted).await;
-            let has_refusal = window.iter().any(|result| template.is_ended_by(result));
-            self.await_commits(std::mem::replace(&mut written, window), &mut tally)
-                .await;
-            if has_refusal {
-                break;
-            }
-        }
-        self.await_commits(written, &mut tally).await;
-        tally
-    }
-
-    /// Responds for all elements of a batch.
-    pub(super) fn answer_batch(
-        &self,
-        hook: &mut NewHook,
-        tally: Tally,
-    ) -> (Option<Outcome>, Response) {
-        if let Some(failure) = tally.failure {
-            return self.answer(hook, failure);
-        }
-        let outcome = match tally.duplicates == tally.count {
-            true => Outcome::Duplicate,
-            false => Outcome::Committed,
-        };
-        let first = tally.first.unwrap_or(hook.id);
-        (
-            Some(outcome),
-            answers::batch(first, hook.id, tally.count, tally.duplicates),
-        )
-    }
-
-    /// Begins the commit of `elements`, and returns the result for each in their order.
-    async fn submit_window(
-        &self,
-        template: &Template<'_>,
-        elements: impl Iterator<Item = Element>,
-        is_wanted: &mut dyn FnMut(HookId) -> bool,
-    ) -> Vec<Result<Submitted, NotStored>> {
-        // Submitting one element at a time keeps their order, but is slow if each claim needs a round trip to another
-        // core or to Redis. In that case the elements are claimed concurrently, unless the source needs their order.
-        let routing = template.request.source.routing();
-        let is_serial = self.claims.is_local() || routing.is_some_and(RoutingConfig::has_sequence);
-        let mut window = Vec::with_capacity(elements.size_hint().0);
-        let mut claiming = Vec::new();
-        for element in elements {
-            let mut element = template.hook_of(element, &*self.host).await;
-            match is_serial {
-                _ if !is_wanted(element.id) => {}
-                true => window.push(self.submit(&mut element).await),
-                false => claiming.push(async move { self.submit(&mut element).await }),
-            }
-            if window.last().is_some_and(|last| template.is_ended_by(last)) {
-                break;
-            }
-            routing::yield_if_due(&*self.host).await;
-        }
-        window.extend(join_all(claiming).await);
-        window
-    }
-
     /// Completes at the request's deadline if its body is gzip, because it may then have to wait for memory to
     /// decompress. Never completes for other bodies, or for a hook from quarantine.
     async fn until_wait_is_late(&self, hook: &NewHook) {
@@ -346,44 +163,6 @@ impl<D: Disk> Ingest<D> {
                 .add_example(self.host.wall_ms(), error.of_hook(hook.id));
         }
         (outcome, response)
-    }
-
-    async fn await_commits(&self, window: Vec<Result<Submitted, NotStored>>, tally: &mut Tally) {
-        for submitted in window {
-            if let Ok(Submitted { item, .. }) = &submitted
-                && let Some(flaw) = item
-                    .tags
-                    .as_ref()
-                    .and_then(|tags| tags.rest.as_ref()?.flaw())
-                && let Some(rule) = item.source.split()
-            {
-                rule.rests
-                    .add_example(self.host.wall_ms(), flaw.of_hook(item.id));
-            }
-            let id = match async { self.await_commit(submitted?).await }.await {
-                Ok(id) => {
-                    self.count(AddedMetric::BatchElements, 1);
-                    id
-                }
-                Err(NotStored::Duplicate(original)) => {
-                    tally.duplicates += 1;
-                    original
-                }
-                Err(_) if mutations::is("batch_ignores_failure") => continue,
-                Err(failure) => {
-                    // The first failure decides the response. But `Kept` would report that `on_intake_down: keep` has
-                    // stored the whole batch, so any other failure replaces it.
-                    if !matches!(failure, NotStored::Kept(_)) {
-                        tally
-                            .failure
-                            .take_if(|first| matches!(first, NotStored::Kept(_)));
-                    }
-                    tally.failure.get_or_insert(failure);
-                    continue;
-                }
-            };
-            tally.first.get_or_insert(id);
-        }
     }
 
     /// Finds the hook's `group_by` group, and applies the source's filters. Some bits of the group's hash go into the

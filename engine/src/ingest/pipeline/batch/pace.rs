@@ -9,8 +9,8 @@
 
 use std::ops::Range;
 
+use super::commit::WINDOW;
 use crate::config::Config;
-use crate::ingest::pipeline::batch::WINDOW;
 use crate::platform::budget::Amount;
 
 /// The CPU time that a slow core needs to accept and deliver one element.

@@ -383,6 +383,11 @@ const ADDED: &[Mutation] = &[
         "deletes a quarantined request that got 202, although no retention is set",
     ),
     of(
+        "large_batch_ignores_room",
+        Test("simulation::batches::a_large_batch_beyond_a_limit_stays_whole_whatever_its_origin"),
+        "splits a large batch beyond the store's reserve or its tenant's quota",
+    ),
+    of(
         "erasure_ignores_reserve",
         FLEET_SIM,
         "fills a small volume during an erasure, so that new hooks are refused",

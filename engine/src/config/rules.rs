@@ -13,6 +13,22 @@ use super::values::Values;
 /// The maximum size of a stored hook apart from its body and request head.
 pub(super) const ENVELOPE_BYTES: u64 = 65_536;
 
+impl Config {
+    /// The largest body that fits in a segment, the commit queue and a delivery. The rules below ensure that it is at
+    /// least the largest `max_body_bytes`.
+    pub(crate) fn stored_body_bytes_max(&self) -> u64 {
+        let queues = self.queue.max_bytes.min(self.dispatch.max_inflight_bytes);
+        let hook_bytes = queues.min(self.wal.segment_bytes - 1);
+        hook_bytes.saturating_sub(self.http.limits.head_bytes + ENVELOPE_BYTES)
+    }
+
+    /// The same for a record of the intake log.
+    pub(crate) fn logged_body_bytes_max(&self) -> u64 {
+        let intake = self.intake.as_ref();
+        intake.map_or(u64::MAX, |intake| intake.max_record_bytes - ENVELOPE_BYTES)
+    }
+}
+
 struct Rules<'a> {
     values: &'a Values,
 }

@@ -2,15 +2,16 @@
 //! and a replay all make them here.
 
 use ankusa_wal::format::{envelope, mismatch};
-use ankusa_wal::{Envelope, Headers, HookDraft, HookExtra, HookId, Host, Seq, Verification};
+use ankusa_wal::{Envelope, Headers, HookDraft, HookExtra, HookId, Host, Seq};
 use bytes::Bytes;
 
+use super::batch::{Divided, Hold, NotDivided, Origin, Whole};
 use super::urls::Url;
 use super::{Source, fingerprint};
 use crate::config::split::Split;
 use crate::dedupe::{DedupeKey, KeyPlan, MissingKey};
 use crate::platform::element_id;
-use crate::routing::{self, Piece, SplitLimits};
+use crate::routing::{self, Piece};
 use crate::syntax::{
     BATCH_CONTEXT, BATCH_ID, BATCH_ITEM, BATCH_SINGLE, CLOUD_EVENT, CLOUD_EVENT_BATCH, Lookup,
     TEST_MARK, describes_body,
@@ -195,7 +196,7 @@ pub(crate) struct StoredBatch<'a> {
     source: &'a Source,
     rule: &'a Split,
     headers: Vec<(&'a [u8], &'a [u8])>,
-    _reserved: routing::Reserved,
+    _hold: Hold,
 }
 
 impl<'a> StoredBatch<'a> {
@@ -206,42 +207,43 @@ impl<'a> StoredBatch<'a> {
         ingest: &super::Ingest<impl ankusa_wal::Disk>,
     ) -> Option<(StoredBatch<'a>, Vec<Piece>)> {
         let rule = source.split()?;
-        let encoding = hook
-            .headers()
-            .find(|(name, _)| name.eq_ignore_ascii_case(b"content-encoding"));
-        let limits = SplitLimits::REPLAY.of_request(
-            ingest.body_bytes_max(source),
-            encoding.map(|(_, value)| value),
-        );
-        if hook.verification == Verification::Flagged
-            || hook.headers().any(|(name, _)| name == BATCH_ID)
-        {
+        if hook.headers().any(|(name, _)| name == BATCH_ID) {
             return None;
         }
-        let body = Bytes::copy_from_slice(hook.body);
-        let pause = || routing::yield_if_due(&*ingest.host);
-        let found =
-            routing::split_within(&ingest.services.batch_memory, rule, &body, limits, pause);
-        let (pieces, _reserved) = found.await.ok()?;
         let signatures = source.endpoint.verify.signature_headers();
         let headers = Vec::from_iter(
             hook.headers()
                 .filter(|(name, _)| *name != mismatch::MARK && !describes_body(name, &signatures)),
         );
-        let head_bytes: usize = headers
-            .iter()
-            .map(|(name, value)| name.len() + value.len())
-            .sum();
-        ((head_bytes + hook.target.len()) * pieces.len() <= limits.head_bytes).then_some((
-            StoredBatch {
-                hook,
-                source,
-                rule,
-                headers,
-                _reserved,
-            },
-            pieces,
-        ))
+        let header_bytes = headers.iter().map(|(name, value)| name.len() + value.len());
+        let encoding = hook
+            .headers()
+            .find(|(name, _)| name.eq_ignore_ascii_case(b"content-encoding"));
+        let whole = Whole {
+            origin: Origin::Resend,
+            source,
+            rule,
+            verification: hook.verification,
+            content_encoding: encoding.map(|(_, value)| value),
+            body: &Bytes::copy_from_slice(hook.body),
+            head_bytes: header_bytes.sum::<usize>() + hook.target.len(),
+        };
+        let Divided { pieces, hold, .. } = match ingest.divide(&whole, async || Ok(())).await {
+            Ok(divided) => divided,
+            Err(NotDivided::Whole(error @ routing::SplitError::Shortage(_))) => {
+                ingest.report_whole(hook.id, rule, &error);
+                return None;
+            }
+            Err(_) => return None,
+        };
+        let batch = StoredBatch {
+            hook,
+            source,
+            rule,
+            headers,
+            _hold: hold,
+        };
+        Some((batch, pieces))
     }
 
     /// Encodes an element. It has its dedupe key, from which the idempotency key is derived, but does not claim it.

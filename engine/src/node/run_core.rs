@@ -446,7 +446,7 @@ async fn serve(
         batch_memory: crate::routing::BatchMemory::new(
             config.queue.max_bytes / core.port.cores() as u64,
         ),
-        large_batches: home.map(|_| crate::ingest::batch::LargeBatches {
+        batch_room: home.map(|_| crate::ingest::batch::Room {
             shared: Arc::clone(&core.node.limits.large_batches),
             log: core.intake.as_ref().map(|intake| Arc::clone(&intake.log)),
         }),

@@ -35,6 +35,8 @@ pub(crate) use request::Request;
 pub(crate) use scans::{BodyScan, BodyScans};
 pub(crate) use select::{Decision, Skipped, skipped_sinks};
 pub(crate) use shape::{Shaped, hints, shape};
+#[cfg(test)]
+pub(crate) use split::ORDINARY_ELEMENTS_MAX;
 pub(crate) use split::{Piece, Shortage, SplitError, SplitLimits, split, split_within};
 
 use crate::config::routing::RoutingConfig;

@@ -82,6 +82,9 @@ fn no_restart_restore_rescue_or_ordinary_replay_sends_a_mismatch() {
                 acknowledge(&world, "app", n);
             }
             world.strike(fault, &configs[0]);
+            world.run_until("the mismatch", || {
+                (world.serving().iter()).any(|process| !process.stored().is_empty())
+            });
             assert_eq!(settle(&world), 1, "{fault:?}");
             replay(&world, json!({ "kind": "dlq" }));
             if fault != Fault::Rescue {

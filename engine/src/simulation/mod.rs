@@ -9,6 +9,7 @@
 
 mod actions;
 mod balancer;
+mod batches;
 mod bucket;
 mod cancel;
 mod consumers;

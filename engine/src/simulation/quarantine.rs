@@ -38,7 +38,7 @@ fn remaining(settings: &str) -> usize {
                 .block_on(async move { process.call(request).await });
             response.unwrap().unwrap().status()
         };
-        assert_eq!([signed(0), signed(1)], [202, 503]);
+        assert_eq!([signed(0), signed(1)], [202, 502]);
         let head = "POST /webhooks/app HTTP/1.1\r\nhost: node\r\ncontent-length: 1\r\n\r\n";
         let stray = Request::of(head.into(), "x".into(), ([127, 0, 0, 1], 1).into()).unwrap();
         let ingest = core.ingest.borrow().clone().unwrap();

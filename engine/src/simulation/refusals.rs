@@ -14,6 +14,7 @@ use super::process::Process;
 use super::setup::{CLAIM_TTL_MS, File, PUBLISH_TIMEOUT_MS};
 use super::stored::Stage;
 use crate::platform::budget::Amount;
+use crate::routing::ORDINARY_ELEMENTS_MAX;
 
 /// How long a node may refuse hooks after the last error of its disk.
 const DISK_RECOVERY_MS: u64 = 1_500;
@@ -90,12 +91,13 @@ impl World {
     }
 
     /// The hooks of a tenant that a node is releasing from quarantine. They take room in the quota before the store
-    /// shows them.
+    /// shows them. Only an ordinary batch may exceed the quota, so a larger one excuses nothing.
     fn being_released(&self, process: &Process, tenant: &str) -> Amount {
         let is_released = |send: &Attempt| send.ack.is_some_and(|ack| process.is_releasing(ack.id));
         let mut sum = Amount::default();
         for request in &self.ledger.borrow().requests {
             if self.setup.sources[request.source].tenant == tenant
+                && request.events.len() <= ORDINARY_ELEMENTS_MAX
                 && request.sends.iter().any(is_released)
             {
                 let hooks = request.events.len() as u64;

@@ -32,6 +32,9 @@ pub(super) fn stored_whole(names: SourceId<&str>, rule: &Split, since_ms: u64) -
         Remedy::Replay => Advice::new()
             .run("A replay or resend is enough for up to 100,000 elements and 128 MiB of headers; for the latest", resend)
             .step("Have the sender send smaller batches."),
+        Remedy::Room => Advice::new()
+            .run("Wait until the backlog is delivered, or raise that limit. A replay or resend then splits them; for the latest", resend)
+            .step("Have the sender send smaller batches."),
         Remedy::BodyLimit => Advice::new()
             .run("Raise the source's max_body_bytes and reload. A replay or resend then splits them; for the latest", resend),
         Remedy::Gzip => at_sender("Have the sender use gzip or no compression."),

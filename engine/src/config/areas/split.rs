@@ -53,6 +53,8 @@ pub(crate) enum Remedy {
     #[default]
     Settings,
     Replay,
+    /// A replay, once the node has room for the elements.
+    Room,
     BodyLimit,
     Gzip,
     NoCompression,

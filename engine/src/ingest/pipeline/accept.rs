@@ -148,7 +148,7 @@ pub(super) struct Submitted {
 
 /// Why a request has not become a new committed hook.
 #[derive(Clone, Copy)]
-pub(super) enum NotStored {
+pub(in crate::ingest) enum NotStored {
     /// This hook has the same dedupe key. The request is acknowledged.
     Duplicate(HookId),
     Unavailable(Outcome),

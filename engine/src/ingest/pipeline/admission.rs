@@ -30,17 +30,15 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(1);
 pub(super) struct Admission {
     /// The number of elements and their approximate size.
     size: Amount,
-    is_from_quarantine: bool,
     result: Cell<Option<Result<(), NotStored>>>,
     /// Counts the elements that are not queued yet in the tenant's backlog.
     rest: RefCell<Option<Lease>>,
 }
 
 impl Admission {
-    pub(super) fn new(size: Amount, is_from_quarantine: bool) -> Admission {
+    pub(super) fn new(size: Amount) -> Admission {
         Admission {
             size,
-            is_from_quarantine,
             result: Cell::new(None),
             rest: RefCell::new(None),
         }
@@ -67,12 +65,8 @@ impl<D: Disk> Ingest<D> {
     pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
         let since_us = self.host.mono_us();
         let Some(decided) = batch.result.get() else {
-            // An interrupted release from quarantine continues where it has stopped, so its batch need not fit at once.
-            let has_room = batch.is_from_quarantine
-                || self
-                    .commit
-                    .wal()
-                    .is_none_or(|wal| wal.has_room(batch.size.count));
+            let wal = self.commit.wal();
+            let has_room = wal.is_none_or(|wal| wal.has_room(batch.size.count));
             let queued = match has_room {
                 true => self.enqueue(item, since_us),
                 false => Err(NotStored::Unavailable(Outcome::StoreFull)),

@@ -150,8 +150,8 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) batch_memory: crate::routing::BatchMemory,
     /// The deadline of a request. It limits the wait for `batch_memory`, and the time for splitting a large batch.
     pub(crate) request_deadline: std::time::Duration,
-    /// Without it, a batch beyond the ordinary limits is stored whole.
-    pub(crate) large_batches: Option<batch::LargeBatches>,
+    /// `None` without a WAL. A large batch then stays whole.
+    pub(crate) batch_room: Option<batch::Room>,
     /// A checksum of the URL of each recent hook with a dedupe key.
     pub(crate) recent_urls: std::sync::Arc<crate::platform::recent_hooks::RecentHooks>,
     /// Gives the hooks of ordered sinks IDs that show their order across cores. Set only with several shards.
@@ -215,7 +215,7 @@ impl<D: Disk> Ingest<D> {
             gaps: CoreGaps::default(),
             order: None,
             recent_urls: Default::default(),
-            large_batches: None,
+            batch_room: None,
             batch_memory: crate::routing::BatchMemory::unlimited(),
             request_deadline: std::time::Duration::from_secs(60),
         };

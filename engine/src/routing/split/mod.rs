@@ -16,6 +16,8 @@ use crate::config::split::{Remedy, Split, Unsplit};
 use crate::dedupe::{MissingKey, expansion_limit};
 use crate::platform::element_id::GROUPED_ELEMENTS_MAX;
 
+/// A batch with more elements is a *large batch*.
+pub(crate) const ORDINARY_ELEMENTS_MAX: usize = 10_000;
 /// Common HTTP servers accept 8 KiB for all headers together.
 const CONTEXT_BYTES_MAX: usize = 4 << 10;
 const OTHER_ENCODINGS: [&str; 7] = ["zstd", "br", "deflate", "zlib", "snappy", "lz4", "compress"];
@@ -46,7 +48,7 @@ pub(crate) struct SplitLimits {
 impl SplitLimits {
     /// A request within these limits is always split. One beyond them is a *large batch*.
     pub(crate) const REQUEST: SplitLimits = SplitLimits {
-        elements: 10_000,
+        elements: ORDINARY_ELEMENTS_MAX,
         head_bytes: 32 << 20,
         context_bytes: 32 << 20,
         expanded_bytes: gzip::READ_BYTES_MAX,
@@ -151,13 +153,17 @@ pub(crate) enum SplitError {
     Ratio,
     #[error("it has more than {GROUPED_ELEMENTS_MAX} elements, which is the limit with group_by")]
     TooManyForGroups,
-    #[error("an element exceeds the source's max_body_bytes after decompression")]
+    #[error(
+        "an element exceeds wal.segment_bytes, queue.max_bytes or dispatch.max_inflight_bytes after decompression"
+    )]
     LargeElement,
+    #[error("an element exceeds intake.max_record_bytes after decompression")]
+    LargeRecord,
     #[error(transparent)]
     Shortage(#[from] Shortage),
 }
 
-/// What the node has lacked to split a large batch.
+/// What the node has lacked to split a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Shortage {
     #[error("its elements would have taken more than half of http.limits.request_deadline_ms")]
@@ -190,7 +196,11 @@ impl SplitError {
             | SplitError::TooManyLines(_)
             | SplitError::TooManyForGroups
             | SplitError::LargeHead
-            | SplitError::Shortage(_) => Remedy::Replay,
+            | SplitError::LargeRecord => Remedy::Replay,
+            SplitError::Shortage(Shortage::Memory | Shortage::Store | Shortage::Quota) => {
+                Remedy::Room
+            }
+            SplitError::Shortage(_) => Remedy::Replay,
             SplitError::LargeExpansion(_) | SplitError::LargeElement => Remedy::BodyLimit,
             SplitError::Encoding(_) => Remedy::Gzip,
             SplitError::Ratio => Remedy::NoCompression,

@@ -121,7 +121,7 @@ fn a_large_batch_is_stored_whole_if_anything_could_refuse_an_element() {
     let quota = format!("{DISK}rate_limits: {{ default: {{ max_queue: 5000 }} }}\n");
     let small_store = "wal: { segment_bytes: 2 MiB, max_live_hooks: 12000 }\n";
     let grouped = lines(0..16_385);
-    let long_line = stack_traces(1, 1_100_000);
+    let long_line = stack_traces(1, 3_000_000);
     for (deadline_ms, settings, keys, body, cause) in [
         (
             PATIENT_MS,
@@ -208,4 +208,17 @@ fn equal_keys_with_other_bodies_in_one_batch_are_mismatches() {
     node.until_is("/v1/dlq", "/total", 2);
     node.until_is("/v1/wal", "/wal/hooks", 2);
     assert_eq!(bodies(&sink, "out"), [line(0).trim_end()]);
+}
+
+#[test]
+fn one_object_that_compresses_well_is_an_element() {
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", "verify: none, split: { json: $ }", "");
+    let body = stack_traces(1, 1_500_000);
+    for _ in 0..2 {
+        assert_eq!(post_raw(&node, "pay", "", &body).0, 201);
+    }
+    until_finished(&node);
+    assert_eq!(bodies(&sink, "out").len(), 1);
+    assert!(problem(&node, "batch_unsplit").is_null());
 }

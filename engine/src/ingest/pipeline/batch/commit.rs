@@ -2,12 +2,14 @@
 //!
 //! Runs on the core that received the request.
 
+use std::rc::Rc;
+
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::{Disk, HookId, Host, mutations};
 use bytes::Bytes;
 
 use super::claim::{Candidate, Holders, Window};
-use super::{Batch, content_type, element_head};
+use super::{content_type, element_head};
 use crate::config::split::Split;
 use crate::ingest::element::Element;
 use crate::ingest::item::HeaderSet;
@@ -17,6 +19,7 @@ use crate::ingest::pipeline::admission::Admission;
 use crate::ingest::pipeline::{Ingest, Outcome};
 use crate::ingest::tags::Tags;
 use crate::ingest::{answers, fingerprint};
+use crate::platform::budget::Amount;
 use crate::platform::metrics::added::AddedMetric;
 use crate::routing::{self, Piece};
 
@@ -24,7 +27,7 @@ use crate::routing::{self, Piece};
 pub(super) const WINDOW: usize = 256;
 
 /// What the hooks of one batch have in common.
-struct Template<'a> {
+pub(super) struct Template<'a> {
     request: &'a NewHook,
     rule: &'a Split,
     head: Request,
@@ -37,20 +40,26 @@ struct Template<'a> {
 }
 
 impl<'a> Template<'a> {
-    fn new(request: &'a NewHook, rule: &'a Split, batch: Batch) -> (Template<'a>, Vec<Piece>) {
-        let Batch { head, pieces } = batch;
+    /// `has_whole_key` is true if the request holds the key of its whole body, for which a lookup would then wait.
+    pub(super) fn new(
+        request: &'a NewHook,
+        rule: &'a Split,
+        head: Request,
+        pieces: &[Piece],
+        has_whole_key: bool,
+    ) -> Template<'a> {
         let head_of_rest = pieces
             .last()
             .filter(|last| last.flaw.is_some())
             .and_then(|_| element_head(&request.request, &request.source, content_type(request)));
-        let template = Template {
+        let is_single = pieces.first().is_some_and(|first| first.is_single);
+        Template {
             request,
             rule,
             head,
             head_of_rest,
-            single: pieces[0].is_single.then(|| request.request.body.clone()),
-        };
-        (template, pieces)
+            single: (is_single && !has_whole_key).then(|| request.request.body.clone()),
+        }
     }
 
     async fn hook_of(&self, element: Element, fingerprint: u32, host: &dyn Host) -> NewHook {
@@ -61,7 +70,7 @@ impl<'a> Template<'a> {
             .unwrap_or(&self.head);
         NewHook {
             request: ankusa_net::internal::with_body(head, element.body().clone()),
-            source: std::rc::Rc::clone(&request.source),
+            source: Rc::clone(&request.source),
             id: match request.is_from_quarantine && mutations::is("release_mints_element_ids") {
                 true => {
                     let random = fingerprint::random_bits(host, element.body()).await;
@@ -114,14 +123,14 @@ impl<D: Disk> Ingest<D> {
     /// size of the next window.
     pub(super) async fn commit_batch(
         &self,
-        hook: &NewHook,
-        rule: &Split,
-        batch: Batch,
+        template: Template<'_>,
+        pieces: Vec<Piece>,
+        size: Amount,
         is_wanted: &mut dyn FnMut(HookId) -> bool,
         next_window: &mut dyn FnMut(usize) -> usize,
     ) -> Tally {
-        let admission = Admission::new(batch.size(), hook.is_from_quarantine);
-        let (template, pieces) = Template::new(hook, rule, batch);
+        let hook = template.request;
+        let admission = Admission::new(size);
         let mut tally = Tally {
             count: pieces.len(),
             ..Tally::default()

@@ -1,253 +1,278 @@
-//! Splits a *large batch*: a request whose `split` gives more than 10,000 elements, or that expands to more than 100
-//! times its size. Each element becomes a hook.
+//! Decides whether a batch is split or stays whole. Requests, releases from quarantine and resends all pass through
+//! here.
 //!
-//! Such a request can instead be stored whole, as one hook, which takes one commit. Its elements take seconds and much
-//! more room, and a sender whose batch is refused halfway would only send it again. Before it commits the first
-//! element, the node therefore checks the free memory, the room in the store, the tenant's quota on undelivered hooks
-//! and the time, and stores the request whole if any is short. A hook from quarantine has no waiting sender, so only
-//! the memory is checked for it.
+//! A batch stays whole if the node could never store one of its elements, or all of them together. A *large batch* has
+//! more than 10,000 elements, or expands to more than 100 times its size. Its elements take seconds and much room, so it
+//! also stays whole if the memory, the store or the tenant's quota is short at this moment. For a request the time
+//! counts too, because a sender whose batch is refused halfway would only send it again.
 //!
 //! A node splits one large batch at a time, and that batch has the *turn*. Two batches therefore cannot count on the
 //! same free room, and the other cores keep serving. A large batch takes no part of `BatchMemory`, the core's budget
 //! for decompressing ordinary batches, so none of those waits for it.
 //!
-//! Runs on the core of the request.
+//! Runs on the core that has the batch.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_net::server::Response;
-use ankusa_wal::{Disk, HookId};
+use ankusa_wal::{Disk, Verification, mutations};
+use bytes::Bytes;
+use futures_lite::FutureExt as _;
 
-use super::Batch;
-use super::pace::{Estimate, Pace, WindowLimits};
-use crate::commit::dual::{BreakerState, NodeLog};
-use crate::config::Config;
+use super::room::{Room, fits};
 use crate::config::split::Split;
-use crate::ingest::pipeline::accept::NewHook;
+use crate::dedupe::is_gzip;
+use crate::ingest::pipeline::accept::NotStored;
 use crate::ingest::pipeline::{Ingest, Outcome};
-use crate::platform::budget::headroom::{Headroom, PAUSE_PERCENT};
-use crate::platform::budget::{Amount, Budget, Budgets, Lease, Resource};
+use crate::ingest::sources::Source;
+use crate::platform::budget::{Amount, Lease};
 use crate::platform::system::lock;
-use crate::routing::{self, Shortage, SplitError, SplitLimits};
+use crate::routing::{self, Piece, Shortage, SplitError, SplitLimits};
 
 /// How often a waiting batch asks for the turn. Polling needs no message between cores.
 const TURN_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What all cores of a node share for their large batches.
-pub(crate) struct Shared {
-    /// Has room for one batch.
-    turn: Arc<Budget>,
-    /// The bodies of the batches that wait or are being split. They also count against the HTTP server's limit on body
-    /// memory, `queue.max_bytes`, so they get only half of that, and leave the rest to other requests.
-    bodies: Arc<Budget>,
-    live_hooks: Arc<Budget>,
-    /// The node's measurements of its free disk space and memory.
-    headroom: Arc<Headroom>,
-    /// How many elements may be submitted together.
-    windows: WindowLimits,
-    /// Predicts how long a batch takes, and learns from batches that were late.
-    estimate: Mutex<Estimate>,
+/// Where a batch comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::ingest) enum Origin {
+    /// Its sender waits.
+    Request {
+        started_us: u64,
+        is_kept_in_outage: bool,
+    },
+    Quarantine,
+    /// A replay or a resend of a batch that was stored whole. Its elements are not written to the intake log.
+    Resend,
 }
 
-impl Shared {
-    pub(crate) fn new(config: &Config, budgets: &Budgets) -> Arc<Shared> {
-        let budget = |limit| Arc::new(Budget::new(limit, 0));
-        Arc::new(Shared {
-            turn: budget(Amount::new(1, u64::MAX)),
-            bodies: budget(Amount::new(u64::MAX, config.queue.max_bytes / 2)),
-            live_hooks: budgets.get(Resource::LiveHooks),
-            headroom: Arc::clone(&budgets.headroom),
-            windows: WindowLimits::of(config),
-            estimate: Mutex::default(),
-        })
+/// A batch that is not split yet.
+pub(in crate::ingest) struct Whole<'a> {
+    pub(in crate::ingest) origin: Origin,
+    pub(in crate::ingest) source: &'a Source,
+    pub(in crate::ingest) rule: &'a Split,
+    pub(in crate::ingest) verification: Verification,
+    pub(in crate::ingest) content_encoding: Option<&'a [u8]>,
+    pub(in crate::ingest) body: &'a Bytes,
+    /// The size of the headers that each element gets.
+    pub(in crate::ingest) head_bytes: usize,
+}
+
+/// The elements of a batch that has passed every check.
+pub(in crate::ingest) struct Divided {
+    /// The body of each element. If the last one has a `flaw`, it holds the invalid lines.
+    pub(in crate::ingest) pieces: Vec<Piece>,
+    /// The number of hooks, and their approximate size.
+    pub(super) size: Amount,
+    pub(in crate::ingest) hold: Hold,
+}
+
+/// What a batch must keep until its elements are committed.
+pub(in crate::ingest) enum Hold {
+    Ordinary { _memory: routing::Reserved },
+    Large { _turn: Lease, _body: Lease },
+}
+
+pub(in crate::ingest) enum NotDivided {
+    /// The batch is to be stored, or sent, as one hook.
+    Whole(SplitError),
+    /// The request has this result instead.
+    Answered(NotStored),
+}
+
+impl<E: Into<SplitError>> From<E> for NotDivided {
+    fn from(error: E) -> NotDivided {
+        NotDivided::Whole(error.into())
     }
-
-    /// Whether the store can take the elements and still have a reserve for other requests. The live hooks must stay
-    /// within `PAUSE_PERCENT` of their limit.
-    fn has_room(&self, size: Amount) -> bool {
-        let hooks_max = self.live_hooks.limit().count / 100 * PAUSE_PERCENT;
-        self.live_hooks.used().count + size.count <= hooks_max && self.headroom.admits(size.bytes)
-    }
-}
-
-/// Whether `size` fits within the limit of `budget`. [`Lease::take`] is not enough, because it lets the only user of a
-/// budget exceed the limit.
-fn fits(budget: &Budget, size: Amount) -> bool {
-    budget.used().plus(size).minus(budget.limit()) == Amount::default()
-}
-
-/// What one core needs to split large batches.
-pub(crate) struct LargeBatches {
-    pub(crate) shared: Arc<Shared>,
-    /// Set in `dual` mode.
-    pub(crate) log: Option<Arc<NodeLog>>,
-}
-
-impl LargeBatches {
-    /// Whether `on_intake_down: keep` could store every element if the intake log failed now. Such hooks may use half
-    /// of the `intake.pending` limits, and a request that is stored whole uses far less of that.
-    fn can_keep(&self, size: Amount) -> bool {
-        self.log.as_ref().is_none_or(|log| {
-            let settings = log.settings();
-            let pending = log.pending();
-            log.breaker() == BreakerState::Closed
-                && pending.records + size.count <= settings.pending_max_records / 2
-                && pending.bytes + size.bytes <= settings.pending_max_bytes / 2
-        })
-    }
-}
-
-/// A large batch that has passed every check.
-struct Admitted {
-    batch: Batch,
-    _turn: Lease,
-    _body: Lease,
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Commits a request that the ordinary limits could not split because of `error`, as elements or whole.
-    pub(super) async fn accept_large(
+    /// Splits a batch, and checks that its elements can be stored. Calls `on_large` before a large batch asks for the
+    /// turn.
+    pub(in crate::ingest) async fn divide(
         &self,
-        hook: &mut NewHook,
-        rule: &Split,
-        error: SplitError,
-        is_wanted: &mut dyn FnMut(HookId) -> bool,
-    ) -> (Option<Outcome>, Response) {
-        let ordinary = self.ordinary_limits(hook);
-        let routing = hook.source.routing();
-        let limits = ordinary.for_large_batch(routing.is_some_and(|own| own.group_by.is_some()));
-        let large = self.services.large_batches.as_ref();
-        let Some(large) = large.filter(|_| ordinary.is_stricter_than(limits, &error)) else {
-            return self.accept_whole(hook, rule, &error).await;
-        };
-        let whole_key = match self.claim_whole_key(hook).await {
-            Ok(whole_key) => whole_key,
-            Err(not_stored) => return self.answer(hook, not_stored),
-        };
-        let admitted = match self.admit_large(large, hook, rule, limits).await {
-            Ok(admitted) => admitted,
-            Err(error) => {
-                // The hook claims this key itself.
-                drop(whole_key);
-                // The wait for the turn must not use up the time of the commit.
-                hook.started_us = self.host.mono_us();
-                return self.accept_whole(hook, rule, &error).await;
-            }
-        };
-        let shared = &large.shared;
-        let size = admitted.batch.size();
-        let now_us = self.host.mono_us();
-        let mut pace = Pace::new(size, shared.windows, now_us..now_us + self.left_us(hook));
-        let allowed_us = self.allowed_us();
-        let mut next_window = |submitted| {
-            let now_us = self.host.mono_us();
-            lock(&shared.estimate).note(&pace, submitted, allowed_us, now_us);
-            pace.next_window(submitted, now_us)
-        };
-        let tally = self
-            .commit_batch(hook, rule, admitted.batch, is_wanted, &mut next_window)
-            .await;
-        if let Some(whole_key) = whole_key
-            && tally.has_stored_all()
-            && !hook.source.endpoint.config.options.retries_on_duplicate
-        {
-            whole_key.promote((self.host.steady_ms() / 1000) as u32);
+        whole: &Whole<'_>,
+        on_large: impl AsyncFnOnce() -> Result<(), NotDivided>,
+    ) -> Result<Divided, NotDivided> {
+        if whole.verification == Verification::Flagged {
+            return Err(SplitError::Flagged.into());
         }
-        self.answer_batch(hook, tally)
+        let body_bytes_max = self.body_bytes_max(whole.source);
+        let ordinary = SplitLimits::REQUEST.of_request(body_bytes_max, whole.content_encoding);
+        let large = match whole.origin {
+            Origin::Resend => {
+                SplitLimits::REPLAY.of_request(body_bytes_max, whole.content_encoding)
+            }
+            _ => ordinary.for_large_batch(
+                whole
+                    .source
+                    .routing()
+                    .is_some_and(|own| own.group_by.is_some()),
+            ),
+        };
+        let room = self.services.batch_room.as_ref();
+        let split = self.split_ordinary(whole, ordinary);
+        let divided = match (split.or(self.refuse_when_late(whole)).await, room) {
+            (Err(NotDivided::Whole(error)), Some(room))
+                if ordinary.is_stricter_than(large, &error) =>
+            {
+                on_large().await?;
+                // Boxed, so that its state does not enlarge the future of every other batch.
+                Box::pin(self.split_large(whole, room, large)).await?
+            }
+            (divided, _) => divided?,
+        };
+        if let Some(room) = room {
+            room.check_elements(&divided.pieces, whole.origin != Origin::Resend)?;
+            self.check_room(whole, room, &divided)?;
+        }
+        Ok(divided)
     }
 
-    /// The time for waiting and splitting. The other half of the deadline covers a wrong estimate.
-    fn allowed_us(&self) -> u64 {
-        self.services.request_deadline.as_micros() as u64 / 2
-    }
-
-    fn left_us(&self, hook: &NewHook) -> u64 {
-        (hook.started_us + self.allowed_us()).saturating_sub(self.host.mono_us())
-    }
-
-    /// Waits for the node's turn, splits the request, and checks that its elements can be committed.
-    async fn admit_large(
+    async fn split_ordinary(
         &self,
-        large: &LargeBatches,
-        hook: &NewHook,
-        rule: &Split,
+        whole: &Whole<'_>,
         limits: SplitLimits,
-    ) -> Result<Admitted, SplitError> {
-        let shared = &large.shared;
-        let mut body = Lease::new(Arc::clone(&shared.bodies));
-        // No provider waits for a hook from quarantine, and its body does not count against the HTTP server's limit.
-        let is_awaited = !hook.is_from_quarantine;
-        let size = Amount::new(1, hook.request.body.len() as u64);
-        if is_awaited && !(fits(&shared.bodies, size) && body.take(size)) {
+    ) -> Result<Divided, NotDivided> {
+        let memory = &self.services.batch_memory;
+        let pause = || routing::yield_if_due(&*self.host);
+        let (pieces, _memory) =
+            routing::split_within(memory, whole.rule, whole.body, limits, pause).await?;
+        Ok(measured(whole, pieces, limits, Hold::Ordinary { _memory })?)
+    }
+
+    /// Completes at the deadline of a request whose body is gzip, because it may have to wait for memory to decompress.
+    /// Never completes otherwise.
+    async fn refuse_when_late(&self, whole: &Whole<'_>) -> Result<Divided, NotDivided> {
+        let (Origin::Request { started_us, .. }, true) = (whole.origin, is_gzip(whole.body)) else {
+            return std::future::pending().await;
+        };
+        let waited = Duration::from_micros(self.host.mono_us().saturating_sub(started_us));
+        let left = self.services.request_deadline.saturating_sub(waited);
+        self.host.sleep(left).await;
+        Err(NotDivided::Answered(NotStored::Unavailable(
+            Outcome::Overload,
+        )))
+    }
+
+    /// Waits for the node's turn, and splits the batch within the free memory.
+    async fn split_large(
+        &self,
+        whole: &Whole<'_>,
+        room: &Room,
+        limits: SplitLimits,
+    ) -> Result<Divided, SplitError> {
+        let shared = &room.shared;
+        let mut _body = Lease::new(Arc::clone(&shared.bodies));
+        let size = Amount::new(1, whole.body.len() as u64);
+        // Only the body of a request counts against the HTTP server's limit.
+        if matches!(whole.origin, Origin::Request { .. })
+            && !(fits(&shared.bodies, size) && _body.take(size))
+        {
             return Err(Shortage::Queue.into());
         }
-        let mut turn = Lease::new(Arc::clone(&shared.turn));
-        while !turn.take(Amount::new(1, 0)) {
-            if is_awaited && self.left_us(hook) == 0 {
+        let mut _turn = Lease::new(Arc::clone(&shared.turn));
+        while !_turn.take(Amount::new(1, 0)) {
+            if self.left_us(whole.origin) == Some(0) {
                 return Err(Shortage::Time.into());
             }
             self.host.sleep(TURN_INTERVAL).await;
         }
-        let batch = self.split_in_memory(shared, hook, rule, limits).await?;
-        if is_awaited {
-            self.check_room_and_time(large, hook, batch.size())?;
-        }
-        Ok(Admitted {
-            batch,
-            _turn: turn,
-            _body: body,
-        })
-    }
-
-    async fn split_in_memory(
-        &self,
-        shared: &Shared,
-        hook: &NewHook,
-        rule: &Split,
-        limits: SplitLimits,
-    ) -> Result<Batch, SplitError> {
-        let free_bytes = usize::try_from(shared.headroom.memory_bytes()).unwrap_or(usize::MAX);
-        let lowered = limits.within_memory(free_bytes);
+        let lowered = limits.within_memory(room.free_memory_bytes());
         let pause = || routing::yield_if_due(&*self.host);
-        let pieces = match routing::split(rule, &hook.request.body, lowered, pause).await {
+        let pieces = match routing::split(whole.rule, whole.body, lowered, pause).await {
             Err(error) if lowered.is_stricter_than(limits, &error) => Err(Shortage::Memory.into()),
             result => result,
         }?;
-        // The WAL and the intake log are only sized for a hook within the body limit.
-        let bytes_max = self.body_bytes_max(&hook.source);
-        if pieces
-            .iter()
-            .any(|piece| piece.body.len() as u64 > bytes_max)
-        {
-            return Err(SplitError::LargeElement);
-        }
-        Batch::new(hook, rule, pieces, limits)
+        measured(whole, pieces, limits, Hold::Large { _turn, _body })
     }
 
-    fn check_room_and_time(
+    fn check_room(
         &self,
-        large: &LargeBatches,
-        hook: &NewHook,
-        size: Amount,
+        whole: &Whole<'_>,
+        room: &Room,
+        divided: &Divided,
     ) -> Result<(), Shortage> {
-        if !large.shared.has_room(size) {
+        let size = divided.size;
+        if matches!(divided.hold, Hold::Ordinary { .. }) {
+            // While the store or the quota is full, such a batch is refused like any hook, and comes again.
+            return room
+                .can_ever_hold(size)
+                .then_some(())
+                .ok_or(Shortage::Store);
+        }
+        if mutations::is("large_batch_ignores_room") {
+            return Ok(());
+        }
+        if !room.has_reserve_beside(size) {
             return Err(Shortage::Store);
         }
         // An ordinary batch may exceed its tenant's quota. A large one must not, because the tenant's next requests
         // would be refused until most of it is delivered.
         let limiter = self.services.limiter.as_ref();
-        let backlog = limiter.and_then(|limiter| limiter.backlog(&hook.source));
+        let backlog = limiter.and_then(|limiter| limiter.backlog(whole.source));
         if backlog.is_some_and(|backlog| !fits(backlog.budget(), size)) {
             return Err(Shortage::Quota);
         }
-        if hook.is_kept_in_outage() && !large.can_keep(size) {
+        if let Origin::Request {
+            is_kept_in_outage: true,
+            ..
+        } = whole.origin
+            && !room.can_keep(size)
+        {
             return Err(Shortage::Pending);
         }
-        let needed_us = lock(&large.shared.estimate).time_us(size, self.host.mono_us());
-        match needed_us <= self.left_us(hook) {
-            true => Ok(()),
-            false => Err(Shortage::Time),
+        let needed_us = lock(&room.shared.estimate).time_us(size, self.host.mono_us());
+        match self.left_us(whole.origin) {
+            Some(left_us) if left_us < needed_us => Err(Shortage::Time),
+            _ => Ok(()),
         }
     }
+
+    /// The time of a request for waiting and splitting. The other half of the deadline covers a wrong estimate.
+    pub(super) fn allowed_us(&self) -> u64 {
+        self.services.request_deadline.as_micros() as u64 / 2
+    }
+
+    /// What remains of that time. Only a request has a deadline.
+    pub(super) fn left_us(&self, origin: Origin) -> Option<u64> {
+        let Origin::Request { started_us, .. } = origin else {
+            return None;
+        };
+        Some((started_us + self.allowed_us()).saturating_sub(self.host.mono_us()))
+    }
+
+    /// The body limit of the source and its tenant.
+    fn body_bytes_max(&self, source: &Source) -> u64 {
+        let of_source = source
+            .endpoint
+            .body_bytes_max(self.limits.get().body_bytes_max);
+        let of_tenant = self
+            .services
+            .limiter
+            .as_ref()
+            .and_then(|own| own.body_bytes_max(source));
+        of_source.min(of_tenant.unwrap_or(u64::MAX))
+    }
+}
+
+/// Fails if the headers of all elements together would exceed their limit.
+fn measured(
+    whole: &Whole<'_>,
+    pieces: Vec<Piece>,
+    limits: SplitLimits,
+    hold: Hold,
+) -> Result<Divided, SplitError> {
+    let head_bytes = whole.head_bytes.saturating_mul(pieces.len());
+    if head_bytes > limits.head_bytes {
+        return Err(SplitError::LargeHead);
+    }
+    let own_bytes = pieces
+        .iter()
+        .map(|piece| piece.body.len() + piece.context.len());
+    let bytes = head_bytes + own_bytes.sum::<usize>();
+    Ok(Divided {
+        size: Amount::new(pieces.len() as u64, bytes as u64),
+        pieces,
+        hold,
+    })
 }

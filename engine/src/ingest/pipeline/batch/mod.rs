@@ -4,7 +4,7 @@
 //! 2xx only if all of them are committed or duplicates. The limits [admit](super::admission) a batch whole, but a fault
 //! can leave a part of it stored.
 //!
-//! A request with too many elements, or one that expands too much, continues in [`divide`].
+//! [`divide`] decides whether a batch is split, [`claim`] claims the keys of its elements, and [`commit`] waits for them.
 //!
 //! Runs on the core that received the request.
 
@@ -12,63 +12,29 @@ mod claim;
 mod commit;
 mod divide;
 mod pace;
+mod room;
 mod whole_key;
 
-use std::time::Duration;
-
 use ankusa_net::server::{Request, Response};
-use ankusa_wal::hook::{Headers, Verification};
+use ankusa_wal::hook::Headers;
 use ankusa_wal::{Disk, HookId};
 use bytes::Bytes;
-use futures_lite::FutureExt as _;
 
-use self::commit::WINDOW;
-pub(crate) use self::divide::{LargeBatches, Shared};
-use super::accept::{NewHook, NotStored};
+use self::commit::{Template, WINDOW};
+pub(in crate::ingest) use self::divide::{Divided, Hold, NotDivided, Origin, Whole};
+use self::pace::Pace;
+pub(crate) use self::room::{Room, Shared};
+use super::accept::NewHook;
 use super::{Ingest, Outcome};
 use crate::config::split::Split;
-use crate::dedupe::is_gzip;
 use crate::ingest::item::{HeaderSet, Kept};
 use crate::ingest::sources::Source;
 use crate::ingest::{element, routes};
 use crate::platform::budget::Amount;
 use crate::platform::metrics::added::AddedMetric;
-use crate::routing::{self, Piece, SplitError, SplitLimits};
+use crate::platform::system::lock;
+use crate::routing::{self, SplitError};
 use crate::syntax::{CREDENTIAL, describes_body};
-
-/// A request that has been split. Nothing of it is stored yet.
-pub(super) struct Batch {
-    /// The headers that the elements share.
-    head: Request,
-    /// The body of each element. Never empty. If the last one has a `flaw`, it holds the invalid lines.
-    pieces: Vec<Piece>,
-}
-
-impl Batch {
-    /// Fails if the headers of all elements together would exceed `limits.head_bytes`.
-    pub(super) fn new(
-        hook: &NewHook,
-        rule: &Split,
-        pieces: Vec<Piece>,
-        limits: SplitLimits,
-    ) -> Result<Batch, SplitError> {
-        let content_type = element::content_type(content_type(hook), rule);
-        let head = element_head(&hook.request, &hook.source, content_type)
-            .filter(|head| head.head_bytes().len() * pieces.len() <= limits.head_bytes)
-            .ok_or(SplitError::LargeHead)?;
-        Ok(Batch { head, pieces })
-    }
-
-    /// The number of hooks, and their approximate size.
-    pub(super) fn size(&self) -> Amount {
-        let head_bytes = self.head.head_bytes().len();
-        let sizes = self
-            .pieces
-            .iter()
-            .map(|piece| head_bytes + piece.body.len() + piece.context.len());
-        Amount::new(self.pieces.len() as u64, sizes.sum::<usize>() as u64)
-    }
-}
 
 impl<D: Disk> Ingest<D> {
     /// Splits `hook` and commits its elements. The ID of `hook` becomes that of the batch. A request that cannot be
@@ -80,72 +46,83 @@ impl<D: Disk> Ingest<D> {
         rule: &Split,
         is_wanted: &mut dyn FnMut(HookId) -> bool,
     ) -> (Option<Outcome>, Response) {
-        let split = async { Some(self.split_request(hook, rule).await) };
-        let late = async {
-            self.until_wait_is_late(hook).await;
-            None
+        let content_type = element::content_type(content_type(hook), rule);
+        let Some(head) = element_head(&hook.request, &hook.source, content_type) else {
+            return self.accept_whole(hook, rule, &SplitError::LargeHead).await;
         };
-        match split.or(late).await {
-            Some(Ok((batch, _reserved))) => {
-                let tally = self
-                    .commit_batch(hook, rule, batch, is_wanted, &mut |_| WINDOW)
-                    .await;
-                self.answer_batch(hook, tally)
+        let origin = match hook.is_from_quarantine {
+            true => Origin::Quarantine,
+            false => Origin::Request {
+                started_us: hook.started_us,
+                is_kept_in_outage: hook.is_kept_in_outage(),
+            },
+        };
+        let whole = Whole {
+            origin,
+            source: &hook.source,
+            rule,
+            verification: hook.verification,
+            content_encoding: hook.request.head().header("content-encoding"),
+            body: &hook.request.body,
+            head_bytes: head.head_bytes().len(),
+        };
+        let mut whole_key = None;
+        let claim_whole_key = async || {
+            let claimed = self.claim_whole_key(hook).await;
+            whole_key = claimed.map_err(NotDivided::Answered)?;
+            Ok(())
+        };
+        let Divided { pieces, size, hold } = match self.divide(&whole, claim_whole_key).await {
+            Ok(divided) => divided,
+            Err(NotDivided::Answered(not_stored)) => return self.answer(hook, not_stored),
+            Err(NotDivided::Whole(error)) => {
+                // The hook claims this key itself.
+                drop(whole_key);
+                // The wait for the turn must not use up the time of the commit.
+                hook.started_us = self.host.mono_us();
+                return self.accept_whole(hook, rule, &error).await;
             }
-            // Boxed, so that its state does not enlarge the future of every other batch.
-            Some(Err(error)) => Box::pin(self.accept_large(hook, rule, error, is_wanted)).await,
-            None => self.answer(hook, NotStored::Unavailable(Outcome::Overload)),
+        };
+        let template = Template::new(hook, rule, head, &pieces, whole_key.is_some());
+        let mut next_window = self.windows(&hold, size, origin);
+        let tally = self
+            .commit_batch(template, pieces, size, is_wanted, &mut next_window)
+            .await;
+        if let Some(whole_key) = whole_key
+            && tally.has_stored_all()
+            && !hook.source.endpoint.config.options.retries_on_duplicate
+        {
+            whole_key.promote(self.now_s());
         }
+        self.answer_batch(hook, tally)
     }
 
-    async fn split_request(
-        &self,
-        hook: &NewHook,
-        rule: &Split,
-    ) -> Result<(Batch, routing::Reserved), SplitError> {
-        if hook.verification == Verification::Flagged {
-            return Err(SplitError::Flagged);
+    /// Returns a function that gives the size of the next window, from the number of submitted elements.
+    fn windows(&self, hold: &Hold, size: Amount, origin: Origin) -> impl FnMut(usize) -> usize {
+        let room = self.services.batch_room.as_ref();
+        let allowed_us = self.allowed_us();
+        let mut paced = room
+            .filter(|_| matches!(hold, Hold::Large { .. }))
+            .map(|room| {
+                let now_us = self.host.mono_us();
+                let end_us = now_us + self.left_us(origin).unwrap_or(allowed_us);
+                (
+                    &room.shared,
+                    Pace::new(size, room.shared.windows, now_us..end_us),
+                )
+            });
+        move |submitted| {
+            let Some((shared, pace)) = &mut paced else {
+                return WINDOW;
+            };
+            let now_us = self.host.mono_us();
+            lock(&shared.estimate).note(pace, submitted, allowed_us, now_us);
+            pace.next_window(submitted, now_us)
         }
-        let limits = self.ordinary_limits(hook);
-        let memory = &self.services.batch_memory;
-        let pause = || routing::yield_if_due(&*self.host);
-        let (pieces, reserved) =
-            routing::split_within(memory, rule, &hook.request.body, limits, pause).await?;
-        Ok((Batch::new(hook, rule, pieces, limits)?, reserved))
-    }
-
-    /// The limits on the number and the size of the elements, beyond which a request is a large batch.
-    pub(super) fn ordinary_limits(&self, hook: &NewHook) -> SplitLimits {
-        let encoding = hook.request.head().header("content-encoding");
-        SplitLimits::REQUEST.of_request(self.body_bytes_max(&hook.source), encoding)
-    }
-
-    /// Completes at the request's deadline if its body is gzip, because it may then have to wait for memory to
-    /// decompress. Never completes for other bodies, or for a hook from quarantine.
-    async fn until_wait_is_late(&self, hook: &NewHook) {
-        if hook.is_from_quarantine || !is_gzip(&hook.request.body) {
-            return std::future::pending().await;
-        }
-        let waited = Duration::from_micros(self.host.mono_us().saturating_sub(hook.started_us));
-        let left = self.services.request_deadline.saturating_sub(waited);
-        self.host.sleep(left).await;
-    }
-
-    /// The body limit of the source and its tenant.
-    pub(in crate::ingest) fn body_bytes_max(&self, source: &Source) -> u64 {
-        let of_source = source
-            .endpoint
-            .body_bytes_max(self.limits.get().body_bytes_max);
-        let of_tenant = self
-            .services
-            .limiter
-            .as_ref()
-            .and_then(|own| own.body_bytes_max(source));
-        of_source.min(of_tenant.unwrap_or(u64::MAX))
     }
 
     /// Commits a request as one hook, because `error` has kept it from being split. `status` shows the error.
-    pub(super) async fn accept_whole(
+    async fn accept_whole(
         &self,
         hook: &mut NewHook,
         rule: &Split,
@@ -158,11 +135,18 @@ impl<D: Disk> Ingest<D> {
             outcome,
             Some(Outcome::Committed | Outcome::IntakeUnavailable)
         );
-        if may_be_stored && !matches!(error, SplitError::Empty | SplitError::Flagged) {
-            rule.failures
-                .add_example(self.host.wall_ms(), error.of_hook(hook.id));
+        if may_be_stored {
+            self.report_whole(hook.id, rule, error);
         }
         (outcome, response)
+    }
+
+    /// Lets `status` say why the batch `id` is whole, unless that is no fault.
+    pub(in crate::ingest) fn report_whole(&self, id: HookId, rule: &Split, error: &SplitError) {
+        if !matches!(error, SplitError::Empty | SplitError::Flagged) {
+            rule.failures
+                .add_example(self.host.wall_ms(), error.of_hook(id));
+        }
     }
 
     /// Finds the hook's `group_by` group, and applies the source's filters. Some bits of the group's hash go into the

@@ -37,6 +37,7 @@ pub(super) fn stored_whole(names: SourceId<&str>, rule: &Split, since_ms: u64) -
             .step("Have the sender send smaller batches."),
         Remedy::BodyLimit => Advice::new()
             .run("Raise the source's max_body_bytes and reload. A replay or resend then splits them; for the latest", resend),
+        Remedy::FewerMembers => at_sender("Have the sender put fewer members beside the array."),
         Remedy::Gzip => at_sender("Have the sender use gzip or no compression."),
         Remedy::NoCompression => at_sender("Have the sender use batches below 1 MiB, or no compression."),
         Remedy::Format => {

@@ -56,6 +56,7 @@ pub(crate) enum Remedy {
     /// A replay, once the node has room for the elements.
     Room,
     BodyLimit,
+    FewerMembers,
     Gzip,
     NoCompression,
     /// Valid JSON in the form that `split` expects.

@@ -21,7 +21,10 @@ pub(super) async fn children<'j, F: Future<Output = ()>>(
     while !has_ended {
         has_ended = (scan.step_marking(value, |at| marks.push(at))).map_err(MissingKey::from)?;
         if marks.len() > limit + 1 {
-            return Err(SplitError::TooMany(limit));
+            return Err(match value.starts_with(b"{") {
+                true => SplitError::TooManyMembers(limit),
+                false => SplitError::TooMany(limit),
+            });
         }
         pause().await;
     }

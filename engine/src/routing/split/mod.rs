@@ -87,7 +87,9 @@ impl SplitLimits {
     /// Whether `error` comes from one of these limits that is lower than in `other`.
     pub(crate) fn is_stricter_than(self, other: SplitLimits, error: &SplitError) -> bool {
         match error {
-            SplitError::TooMany(_) | SplitError::TooManyLines(_) => self.elements < other.elements,
+            SplitError::TooMany(_)
+            | SplitError::TooManyLines(_)
+            | SplitError::TooManyMembers(_) => self.elements < other.elements,
             SplitError::LargeHead => self.context_bytes < other.context_bytes,
             SplitError::LargeExpansion(_) => self.expanded_bytes < other.expanded_bytes,
             SplitError::Ratio => self.limits_ratio && !other.limits_ratio,
@@ -121,6 +123,8 @@ pub(crate) enum SplitError {
     Empty,
     #[error("the array has more than {0} elements")]
     TooMany(usize),
+    #[error("an object outside the array has more than {0} members")]
+    TooManyMembers(usize),
     #[error("line {0} is not one JSON value")]
     Line(usize),
     #[error(
@@ -202,6 +206,7 @@ impl SplitError {
             }
             SplitError::Shortage(_) => Remedy::Replay,
             SplitError::LargeExpansion(_) | SplitError::LargeElement => Remedy::BodyLimit,
+            SplitError::TooManyMembers(_) => Remedy::FewerMembers,
             SplitError::Encoding(_) => Remedy::Gzip,
             SplitError::Ratio => Remedy::NoCompression,
             SplitError::Body(_) | SplitError::Line(_) => Remedy::Format,

@@ -243,6 +243,10 @@ fn a_doubtful_batch_is_not_split() {
             &*of_count(ELEMENTS_MAX + 1),
             SplitError::TooMany(ELEMENTS_MAX),
         ),
+        (
+            &format!(r#"{{{}"e": [1]}}"#, r#""m":0,"#.repeat(ELEMENTS_MAX)),
+            SplitError::TooManyMembers(ELEMENTS_MAX),
+        ),
         (r#"{"e": [ ]}"#, SplitError::Empty),
         (r#"{"e": [1], "e": [2]}"#, SplitError::NoArray),
         (r#"{"e": [1], "e": 2}"#, SplitError::NoArray),

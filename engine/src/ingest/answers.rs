@@ -32,7 +32,7 @@ pub(super) fn duplicate(id: HookId) -> Response {
 
 /// 201, with the ids of the first element and of the request.
 pub(super) fn batch(first: HookId, batch: HookId, elements: usize, duplicates: usize) -> Response {
-    let duplicate = if duplicates == elements {
+    let duplicate = if duplicates == elements && elements > 0 {
         r#","duplicate":true"#
     } else {
         ""

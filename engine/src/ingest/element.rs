@@ -225,6 +225,7 @@ impl<'a> StoredBatch<'a> {
             rule,
             verification: hook.verification,
             content_encoding: encoding.map(|(_, value)| value),
+            has_event_in_head: hook.method != b"POST",
             body: &Bytes::copy_from_slice(hook.body),
             head_bytes: header_bytes.sum::<usize>() + hook.target.len(),
         };

@@ -119,8 +119,10 @@ pub(crate) enum SplitError {
     Body(#[from] MissingKey),
     #[error("the body does not have exactly one array at the path of split")]
     NoArray,
-    #[error("the array is empty")]
+    #[error("the batch is empty, so a POST request becomes no hook")]
     Empty,
+    #[error("the array is empty, but another member has an object or an array")]
+    OnlyContext,
     #[error("the array has more than {0} elements")]
     TooMany(usize),
     #[error("an object outside the array has more than {0} members")]

@@ -248,6 +248,11 @@ fn a_doubtful_batch_is_not_split() {
             SplitError::TooManyMembers(ELEMENTS_MAX),
         ),
         (r#"{"e": [ ]}"#, SplitError::Empty),
+        (r#"{"shop": 7, "tags": [], "e": []}"#, SplitError::Empty),
+        (
+            r#"{"error": {"code": 7}, "e": []}"#,
+            SplitError::OnlyContext,
+        ),
         (r#"{"e": [1], "e": [2]}"#, SplitError::NoArray),
         (r#"{"e": [1], "e": 2}"#, SplitError::NoArray),
         (r#"{"e": {"a": 1, "b": 2}}"#, SplitError::NoArray),

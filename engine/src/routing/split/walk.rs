@@ -37,6 +37,8 @@ struct Walk<'r, P> {
     elements: Cell<usize>,
     context_bytes: Cell<usize>,
     has_empty_array: Cell<bool>,
+    /// Whether a member beside the path has an object or an array that could be an event.
+    has_other_data: Cell<bool>,
 }
 
 /// The elements of `json`, in their order. There is at least one.
@@ -53,6 +55,7 @@ pub(super) async fn runs<'j, F: Future<Output = ()>>(
         elements: Cell::new(0),
         context_bytes: Cell::new(0),
         has_empty_array: Cell::new(false),
+        has_other_data: Cell::new(false),
     };
     let root = json
         .strip_prefix(b"\xEF\xBB\xBF")
@@ -69,11 +72,18 @@ pub(super) async fn runs<'j, F: Future<Output = ()>>(
     };
     match runs.is_empty() {
         true if walk.has_empty_array.get() && !has_object_array(root, pause).await => {
-            Err(SplitError::Empty)
+            Err(match walk.has_other_data.get() {
+                true => SplitError::OnlyContext,
+                false => SplitError::Empty,
+            })
         }
         true => Err(SplitError::NoArray),
         false => Ok(runs),
     }
+}
+
+fn is_filled_container(value: &[u8]) -> bool {
+    matches!(value, [b'{' | b'[', inside @ .., _] if !inside.trim_ascii().is_empty())
 }
 
 fn ends_here(paths: &[Rest<'_>], has_events: bool) -> bool {
@@ -169,6 +179,9 @@ impl<F: Future<Output = ()>, P: Fn() -> F> Walk<'_, P> {
             }
             if other.is_none() && self.may_have_events(value, &inner, level).await? {
                 other = Some(&raw_name[..raw_name.len().min(NAME_BYTES_MAX)]);
+            }
+            if inner.is_empty() && is_filled_container(value) {
+                self.has_other_data.set(true);
             }
             context.push(member);
         }

@@ -109,7 +109,7 @@ fn a_batch_that_cannot_be_split_is_stored_whole_and_reported() {
     let node = start_with(&sink, "", "verify: none, split: { json: events }", "");
     // The `id` of a batch is not the key of an element.
     let sent = [
-        r#"{"id":1,"events":[]}"#,
+        r#"{"id":1,"error":{"code":7},"events":[]}"#,
         r#"{"id":1,"events":[{"id":2},"#,
         r#"{"id":1}"#,
     ];
@@ -123,6 +123,26 @@ fn a_batch_that_cannot_be_split_is_stored_whole_and_reported() {
     expect(&node, "hook find --source pay --key k1", 0, &[]);
     assert_eq!(node.metric("ankusa_batches_unsplit_total"), 6.0);
     assert_eq!(problem(&node, "batch_unsplit")["scope"], "source");
+}
+
+#[test]
+fn an_empty_batch_is_acknowledged_and_becomes_no_hook() {
+    let sink = Sink::start(200);
+    let keys = "verify: none, split: { json: events }";
+    let node = start_with(
+        &sink,
+        "",
+        keys,
+        "transform: \"{'task': body.resource.gid}\"",
+    );
+    let (status, _, answer) = post_to(node.ingest, "/webhooks/pay", "", br#"{"events":[]}"#);
+    let answer: Value = serde_json::from_str(&answer).unwrap();
+    assert_eq!((status, &answer["elements"]), (201, &json!(0)));
+    assert!(answer["duplicate"].is_null());
+    until_finished(&node);
+    assert_eq!(node.get("/v1/dlq").1["total"], 0);
+    assert!(requests(&sink, "out").is_empty());
+    assert!(problem(&node, "batch_unsplit").is_null());
 }
 
 #[test]

@@ -165,7 +165,7 @@ impl<D: Disk> Ingest<D> {
         if let Some(failure) = tally.failure {
             return self.answer(hook, failure);
         }
-        let outcome = match tally.duplicates == tally.count {
+        let outcome = match tally.duplicates == tally.count && tally.count > 0 {
             true => Outcome::Duplicate,
             false => Outcome::Committed,
         };

@@ -52,6 +52,8 @@ pub(in crate::ingest) struct Whole<'a> {
     pub(in crate::ingest) rule: &'a Split,
     pub(in crate::ingest) verification: Verification,
     pub(in crate::ingest) content_encoding: Option<&'a [u8]>,
+    /// Whether the method or the query can be the event, so that a batch without elements still needs a hook.
+    pub(in crate::ingest) has_event_in_head: bool,
     pub(in crate::ingest) body: &'a Bytes,
     /// The size of the headers that each element gets.
     pub(in crate::ingest) head_bytes: usize,
@@ -136,7 +138,10 @@ impl<D: Disk> Ingest<D> {
         let memory = &self.services.batch_memory;
         let pause = || routing::yield_if_due(&*self.host);
         let (pieces, _memory) =
-            routing::split_within(memory, whole.rule, whole.body, limits, pause).await?;
+            match routing::split_within(memory, whole.rule, whole.body, limits, pause).await {
+                Err(SplitError::Empty) if !whole.has_event_in_head => (Vec::new(), None),
+                found => found?,
+            };
         Ok(measured(whole, pieces, limits, Hold::Ordinary { _memory })?)
     }
 

@@ -63,6 +63,8 @@ impl<D: Disk> Ingest<D> {
             rule,
             verification: hook.verification,
             content_encoding: hook.request.head().header("content-encoding"),
+            has_event_in_head: hook.request.head().method() != b"POST"
+                || hook.source.endpoint.query_as_body(&hook.request).is_some(),
             body: &hook.request.body,
             head_bytes: head.head_bytes().len(),
         };
@@ -143,7 +145,10 @@ impl<D: Disk> Ingest<D> {
 
     /// Lets `status` say why the batch `id` is whole, unless that is no fault.
     pub(in crate::ingest) fn report_whole(&self, id: HookId, rule: &Split, error: &SplitError) {
-        if !matches!(error, SplitError::Empty | SplitError::Flagged) {
+        if !matches!(
+            error,
+            SplitError::Empty | SplitError::OnlyContext | SplitError::Flagged
+        ) {
             rule.failures
                 .add_example(self.host.wall_ms(), error.of_hook(id));
         }

@@ -34,6 +34,32 @@ pub(super) async fn children<'j, F: Future<Output = ()>>(
     Ok(children.filter(|text| !text.is_empty()).collect())
 }
 
+/// The objects of a text that has nothing else, such as `{"a":1}{"a":2}`. Stops after `limit` + 1 of them.
+pub(super) async fn adjacent_objects<'j, F: Future<Output = ()>>(
+    mut text: &'j [u8],
+    limit: usize,
+    pause: &impl Fn() -> F,
+) -> Option<Vec<&'j [u8]>> {
+    let mut objects = Vec::new();
+    while !text.is_empty() && objects.len() <= limit {
+        if !text.starts_with(b"{") {
+            return None;
+        }
+        let (mut scan, mut last_mark) = (FieldScan::whole(&ROOT), 0);
+        // The scan fails at the next object, but it has marked the closing brace by then.
+        while text[last_mark] != b'}' {
+            let step = scan.step_marking(text, |at| last_mark = at);
+            if !matches!(step, Ok(false)) && text[last_mark] != b'}' {
+                return None;
+            }
+            pause().await;
+        }
+        objects.push(text.split_off(..=last_mark)?);
+        text = text.trim_ascii_start();
+    }
+    Some(objects)
+}
+
 /// The undecoded name and the value of a member that [`children`] has returned.
 pub(super) fn name_and_value(member: &[u8]) -> (&[u8], &[u8]) {
     let mut end = 1;

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::json::children;
+use super::json::{adjacent_objects, children};
 use super::{Piece, SplitError, SplitLimits};
 use crate::syntax::SCAN_STEP_BYTES;
 
@@ -120,10 +120,19 @@ async fn cut<F: Future<Output = ()>>(
         let is_followed = next.as_ref().is_some_and(Line::follows_value);
         // If the JSON is cut after a nested value, only the indentation remains as a second sign.
         let is_nested = is_expected && (is_followed || line.raw[0].is_ascii_whitespace());
-        let flaw = match is_nested {
+        let mut flaw = match is_nested {
             true => Some(SplitError::Line(line.number)),
             false => line.flaw(pause).await,
         };
+        // Some senders put no line break between objects.
+        let mut objects = None;
+        if flaw.is_some() && !is_nested {
+            objects = adjacent_objects(line.text, limits.elements, pause).await;
+            flaw = flaw.filter(|_| objects.is_none());
+        }
+        let values = objects
+            .as_deref()
+            .unwrap_or(std::slice::from_ref(&line.text));
         // Blank lines can be a part of a text.
         if !rest.is_empty() {
             rest.extend_from_slice(line.blank);
@@ -133,14 +142,14 @@ async fn cut<F: Future<Output = ()>>(
             rest.extend_from_slice(line.raw);
             rest_end = rest.len();
             pause().await;
-        } else if pieces.len() == limits.elements {
+        } else if pieces.len() + values.len() > limits.elements {
             return Err(SplitError::TooManyLines(limits.elements));
         } else {
             has_top_level_line |= !is_expected && !is_followed;
-            pieces.push(Piece {
-                body: body.slice_ref(line.text),
+            pieces.extend(values.iter().map(|value| Piece {
+                body: body.slice_ref(value),
                 ..Piece::default()
-            });
+            }));
         }
         is_expected = line.expects_value();
     }

@@ -91,7 +91,11 @@ fn doubtful_lines_are_not_split() {
         ("", SplitError::Empty),
         ("\r\n\n", SplitError::Empty),
         ("{\n\"a\": 1\n}", SplitError::Line(1)),
-        ("{}\r{}", SplitError::Line(1)),
+        (r#"{"a":1}{"a":"#, SplitError::Line(1)),
+        (
+            &"{}".repeat(ELEMENTS_MAX + 1),
+            SplitError::TooManyLines(ELEMENTS_MAX),
+        ),
         ("{},\n{}", SplitError::Line(1)),
         (r#"[{"id":1},{"id":2}]"#, SplitError::ArrayLine(1)),
         (
@@ -107,7 +111,9 @@ fn doubtful_lines_are_not_split() {
 fn invalid_lines_form_one_piece_after_the_valid_ones() {
     let event = r#"{"id":2,"m":"a, [b]","n":[{"o":1},{}]}"#;
     let cuts = (1..event.len()).flat_map(|at| [&event[..at], &event[at..]]);
-    for bad in cuts.chain(["{}{}", "1 2", "log text", "[ {}]"]) {
+    for bad in cuts.chain([
+        "{}1", "{},{}", "{}}", "{}{]", "{}[]", "1 2", "log text", "[ {}]",
+    ]) {
         let body = format!("{{\"id\":1}}\r\n{bad}\r\n{{\"id\":3}}\n{{\"id\":4}}");
         assert_eq!(
             lines(&body).unwrap(),
@@ -115,6 +121,19 @@ fn invalid_lines_form_one_piece_after_the_valid_ones() {
         );
     }
     assert_eq!(lines("a\n{}\n\nb\n").unwrap(), ["{}", "a\n\nb"]);
+}
+
+#[test]
+fn adjacent_objects_are_elements() {
+    let long = format!(
+        r#"{{"a":"{}"}}"#,
+        "}{".repeat(crate::syntax::SCAN_STEP_BYTES)
+    );
+    let objects = [r#"{"a":"}{\"}"}"#, "{}", &long, r#"{"b":{"c":[{}]}}"#];
+    for separator in ["", " ", "\r"] {
+        assert_eq!(lines(&objects.join(separator)).unwrap(), objects);
+    }
+    assert_eq!(lines("{}{}\ncut\n{}").unwrap(), ["{}", "{}", "{}", "cut"]);
 }
 
 #[test]

@@ -75,6 +75,14 @@ pub(super) fn requests(shop: usize, events: usize) -> Result<Vec<Vec<u8>>> {
 
 /// The same for events with these shops and numbers.
 pub(super) fn requests_of(events: impl Iterator<Item = (usize, usize)>) -> Result<Vec<Vec<u8>>> {
+    batches_of(events, ELEMENTS)
+}
+
+/// The same with `elements` events in each request.
+pub(super) fn batches_of(
+    events: impl Iterator<Item = (usize, usize)>,
+    elements: usize,
+) -> Result<Vec<Vec<u8>>> {
     let signer = Signer::new(Scheme::Github, PROVIDER_SECRET).map_err(|why| anyhow!(why))?;
     let element = |(shop, n)| {
         let start = format!(r#"{{"id":"{shop:016}-{n:016}","shop":{shop},"p":""#);
@@ -91,7 +99,7 @@ pub(super) fn requests_of(events: impl Iterator<Item = (usize, usize)>) -> Resul
         [&head, &b"\r\n"[..], body.as_bytes()].concat()
     };
     Ok(Vec::from_iter(events.map(element))
-        .chunks(ELEMENTS)
+        .chunks(elements)
         .map(request)
         .collect())
 }

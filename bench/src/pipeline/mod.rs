@@ -5,6 +5,7 @@
 
 mod ack_times;
 mod actions;
+mod batches;
 mod bodies;
 mod boot;
 mod bulk;
@@ -88,6 +89,8 @@ enum Part {
     Fleet,
     /// Batches beside single requests, the wait of a quiet group, and the memory of group_by with --hooks hooks
     Groups,
+    /// The time of a batch of 16,384 elements with order, repeated keys, two cores and fleet dedupe; needs valkey-server
+    Batches,
     /// How fast an ordered sink drains 1,000 groups and one group, on one core and on two
     Order,
     /// Startup after SIGKILL with --hooks waiting hooks and dedupe keys
@@ -293,6 +296,7 @@ pub(crate) fn run(args: &PipelineArgs) -> Result<()> {
         Part::Sustained => sustained::run(&rig, &mut report, args),
         Part::NewStore => sustained::new_store(&rig, &mut report, args.hold),
         Part::Modes => modes::run(&rig, &mut report, args),
+        Part::Batches => batches::run(&rig, &mut report),
         Part::Order => order::run(&rig, &mut report),
         Part::Instructions => instructions::run(&rig, &mut report),
         Part::Latency => latency::delivering(&rig, &mut report, &rig.args.rates).map(drop),

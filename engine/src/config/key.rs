@@ -431,3 +431,25 @@ impl Unit {
             .map(|(suffix, scale)| format!("{} {suffix}", n / scale))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `Config::fingerprint` hashes this text, and nodes of different releases compare the hashes in their heartbeats.
+    #[test]
+    fn the_debug_text_of_a_value_stays_the_same() {
+        for (data, text) in [
+            (Data::Int(5), "Int(5)"),
+            (Data::Bool(true), "Bool(true)"),
+            (Data::Text("a\"".into()), r#"Text("a\"")"#),
+            (
+                Data::Texts(vec!["a".into(), "b".into()]),
+                r#"Texts(["a", "b"])"#,
+            ),
+            (Data::List(2), "List(2)"),
+        ] {
+            assert_eq!(format!("{data:?}"), text);
+        }
+    }
+}

@@ -160,3 +160,58 @@ fn port_that_others_can_reach_keeps_its_token_until_the_restart_that_moves_it() 
         "other-other-other-other-other-other"
     );
 }
+
+/// The values of a configuration, one per line, without the list of keys from which they were read.
+fn lines_of(config: &Config) -> Vec<String> {
+    let mut config = config.clone();
+    config.effective.clear();
+    config.origin = config::Origin::Tryout;
+    let text = format!("{config:#?}");
+    text.lines().map(String::from).collect()
+}
+
+/// `merge` keeps whole areas of the old configuration, so a live key in one of them needs a line of its own there.
+#[test]
+fn a_reload_applies_every_number_and_switch_that_is_marked_as_live() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("a.yml");
+    let load = |path: &str, value: &serde_json::Value| {
+        let mut settings = serde_json::json!({
+            "node": { "name": "a" },
+            "wal": { "type": "dual" },
+            "intake": { "type": "memory" },
+            "backup": { "enabled": true, "signing_key": "a-key-of-some-length", "store": { "type": "local", "root": "/backups" } },
+            "archive": { "enabled": true, "store": { "type": "local", "root": "/archive" } },
+        });
+        *path
+            .split('.')
+            .fold(&mut settings, |map, name| &mut map[name]) = value.clone();
+        std::fs::write(&file, settings.to_string()).unwrap();
+        config::load(Some(&file), &Env::default())
+    };
+    let defaults = load("node.name", &"a".into()).unwrap().config;
+    let mut checked = 0;
+    for entry in defaults.effective.iter().filter(|entry| entry.live) {
+        let other = match (entry.value.as_u64(), entry.value.as_bool()) {
+            (Some(number), _) => (number + 1).into(),
+            (_, Some(is_on)) => (!is_on).into(),
+            _ => continue,
+        };
+        let (Ok(old), Ok(new)) = (load(&entry.path, &entry.value), load(&entry.path, &other))
+        else {
+            continue;
+        };
+        let [before, after] = [&old.config, &new.config].map(lines_of);
+        let merged = lines_of(&next(&old.config, new, u64::MAX).config);
+        assert_eq!(merged.len(), after.len(), "{}", entry.path);
+        for ((before, after), merged) in before.iter().zip(&after).zip(&merged) {
+            assert!(
+                before == after || merged == after,
+                "{}: {merged}",
+                entry.path
+            );
+        }
+        checked += 1;
+    }
+    assert!(checked > 20, "{checked}");
+}

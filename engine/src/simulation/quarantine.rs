@@ -50,11 +50,8 @@ fn remaining(settings: &str) -> usize {
             .block_on(async move { ingest.handle(stray, admitted).await })
             .unwrap();
         assert_eq!(process.stored().len(), 3);
-        // The node distrusts a clock that jumps by more than a day.
-        for _ in 0..30 {
-            world.sim.shift_wall_ms(DAY_MS / 2);
-            world.sim.run_for(Duration::from_secs(2));
-        }
+        world.sim.shift_wall_ms(15 * DAY_MS);
+        world.sim.run_for(Duration::from_secs(5));
         let remaining = world.serving()[0].stored().len();
         world.leave();
         remaining

@@ -5,6 +5,7 @@
 //! holds after a recovery from the intake log, and for a copy on another node.
 
 use super::envelope::{self, Envelope};
+use crate::state::RowState;
 
 /// The name of a mismatch's first header. The value is the ID of the hook that had the key.
 pub const MARK: &[u8] = b"x-ankusa-mismatch";
@@ -14,6 +15,14 @@ const _: () = assert!(MARK.len() == RELEASED.len());
 
 /// The stored reason of a mismatch's dead letters.
 pub const DEAD_REASON: u8 = 7;
+
+/// The state in which the deliveries of a marked hook begin.
+pub fn first_state(received_at_ms: u64) -> RowState {
+    RowState::Dead {
+        at_s: u32::try_from(received_at_ms / 1000).unwrap_or(u32::MAX),
+        reason: DEAD_REASON,
+    }
+}
 
 /// Whether an encoded envelope has the mark.
 #[inline]

@@ -109,10 +109,7 @@ impl State {
     /// Makes the deliveries of a new hook dead letters, before anything can see them as due.
     #[cold]
     fn keep_as_mismatch(&mut self, slot: HookSlot, received_at_ms: u64) {
-        let dead = RowState::Dead {
-            at_s: u32::try_from(received_at_ms / 1000).unwrap_or(u32::MAX),
-            reason: mismatch::DEAD_REASON,
-        };
+        let dead = mismatch::first_state(received_at_ms);
         for row in Vec::from_iter(self.rows(slot)) {
             self.set_row(row, 0, dead);
         }

@@ -7,6 +7,7 @@ use ankusa_intake::internal::split_sinks;
 use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed};
 use ankusa_recovery::CurrentSources;
 use ankusa_recovery::internal::{is_in_state, why_unreadable};
+use ankusa_wal::format::mismatch;
 use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{Envelope, Seq, TableId, mutations};
 
@@ -449,10 +450,13 @@ impl Router {
                 sinks.push(name);
             }
         }
-        let due = |sink| (sink, 0, RowState::Due { due_ms: 0 });
+        let state = match hook.is_mismatch() {
+            true => mismatch::first_state(hook.received_at_ms),
+            false => RowState::Due { due_ms: 0 },
+        };
         Some(Copy {
             envelope: envelope.to_vec(),
-            deliveries: sinks.into_iter().map(due).collect(),
+            deliveries: sinks.into_iter().map(|sink| (sink, 0, state)).collect(),
             needs_archive: self.config.archive.enabled,
             quarantine: None,
         })

@@ -118,7 +118,7 @@ impl Case {
             .replace("verify: none", &verify)
             .replace("56 KiB", "200 KiB");
         if self.keys == Keys::None {
-            file = file.replace("dedupe: { json: n }", "dedupe: none");
+            file = file.replace("dedupe: { json: n }, ", "");
         }
         let file = match self.limit {
             Limit::None => file,

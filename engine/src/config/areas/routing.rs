@@ -188,13 +188,6 @@ impl RoutingConfig {
         (!self.discards).then(|| format!("sinks[{index}].{key}"))
     }
 
-    /// Whether the order of the source's hooks matters to a sink.
-    pub(crate) fn has_sequence(&self) -> bool {
-        self.sinks
-            .iter()
-            .any(|sink| sink.sequence != SequenceRules::default())
-    }
-
     /// The rules of a sink. Like a filter, `debounce` is ignored if a superseded hook would be lost.
     pub(crate) fn sequence(&self, sink: &[u8], has_archive: bool) -> Option<SequenceRules> {
         let mut rules = self

@@ -179,8 +179,9 @@ fn a_reload_applies_every_number_and_switch_that_is_marked_as_live() {
         let mut settings = serde_json::json!({
             "node": { "name": "a" },
             "wal": { "type": "dual" },
-            "intake": { "type": "memory" },
-            "backup": { "enabled": true, "signing_key": "a-key-of-some-length", "store": { "type": "local", "root": "/backups" } },
+            "http": { "ip": "127.0.0.1" },
+            "intake": { "type": "memory", "node_id": "a" },
+            "backup": { "enabled": true, "max_age_ms": "30d", "signing_key": "a-key-of-some-length", "store": { "type": "local", "root": "/backups" } },
             "archive": { "enabled": true, "store": { "type": "local", "root": "/archive" } },
         });
         *path

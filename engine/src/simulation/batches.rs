@@ -13,7 +13,7 @@ use super::groups::{Fault, file_with};
 use super::process::Process;
 use super::setup::{SECRET, http_sink};
 use super::tests::{on_executor, setting};
-use super::{World, hosts, provider};
+use super::{World, provider};
 use crate::config::Config;
 use crate::routing::ORDINARY_ELEMENTS_MAX;
 
@@ -130,7 +130,8 @@ impl Case {
             }
             Limit::Record => file.replace("intake: {", "intake: { max_record_bytes: 300000, "),
         };
-        hosts::parse_text(&file)
+        // The simulation's usual segments are too small for any long element.
+        crate::config::for_test(&file)
     }
 }
 

@@ -102,11 +102,11 @@ impl Expiry {
             })
         };
         let others_ms = until_ms(QUARANTINE_RETENTION, config.retention_days);
-        let acknowledged_ms =
-            match config.keeps_acknowledged && !mutations::is("acknowledged_quarantine_expires") {
-                true => 0,
-                false => until_ms(ACKNOWLEDGED_RETENTION, config.retention_days).min(others_ms),
-            };
+        let acknowledged_ms = match config.keeps_acknowledged {
+            _ if mutations::is("acknowledged_quarantine_expires") => others_ms,
+            true => 0,
+            false => until_ms(ACKNOWLEDGED_RETENTION, config.retention_days).min(others_ms),
+        };
         Expiry {
             acknowledged_ms,
             others_ms,

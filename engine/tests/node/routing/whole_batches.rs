@@ -84,7 +84,7 @@ fn every_kind_of_replay_splits_a_whole_batch_under_the_current_settings() {
 }
 
 #[test]
-fn a_replay_splits_a_batch_that_was_too_large_for_a_request() {
+fn a_replay_splits_a_batch_once_the_quota_has_room_for_it() {
     let sink = Sink::start(200);
     let quota = "rate_limits: { default: { max_queue: 10000 } }\n";
     let node = start_with(
@@ -95,6 +95,9 @@ fn a_replay_splits_a_batch_that_was_too_large_for_a_request() {
     );
     let batch = bounces(10_001);
     node.post("pay", &batch);
+    until_finished(&node);
+    edit(&node, "max_queue: 10000", "max_queue: 20000");
+    node.reload();
     replay_archive(&node);
     assert_eq!(
         bodies(&sink, "out"),

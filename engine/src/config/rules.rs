@@ -14,12 +14,13 @@ use super::values::Values;
 pub(super) const ENVELOPE_BYTES: u64 = 65_536;
 
 impl Config {
-    /// The largest body that fits in a segment, the commit queue and a delivery. The rules below ensure that it is at
-    /// least the largest `max_body_bytes`.
+    /// The largest body that fits in a segment, the commit queue and a delivery. It is at least the largest
+    /// `max_body_bytes`.
     pub(crate) fn stored_body_bytes_max(&self) -> u64 {
         let queues = self.queue.max_bytes.min(self.dispatch.max_inflight_bytes);
         let hook_bytes = queues.min(self.wal.segment_bytes - 1);
-        hook_bytes.saturating_sub(self.http.limits.head_bytes + ENVELOPE_BYTES)
+        let body_bytes = hook_bytes.saturating_sub(self.http.limits.head_bytes + ENVELOPE_BYTES);
+        body_bytes.max(self.largest_body().0)
     }
 
     /// The same for a record of the intake log.

@@ -309,7 +309,11 @@ impl World {
         );
         let source = &self.setup.sources[at];
         filters.extend(source.choices.has("index").then_some(Filter::Field(at)));
-        if source.settings(&self.setup, Default::default())["dedupe"]["json"].is_string() {
+        // Either of two events with one ID can be the one that keeps it as its key.
+        let has_twins = source.choices.has("reused_keys") && source.split.is_none();
+        if source.settings(&self.setup, Default::default())["dedupe"]["json"].is_string()
+            && !has_twins
+        {
             let events = 0..self.ledger.borrow().events.len();
             let events =
                 Vec::from_iter(events.filter(|event| self.is_selected(Filter::Source(at), *event)));

@@ -87,8 +87,8 @@ pub fn run(plan: &DiskPlan) -> Result<bool> {
                 true => log_lost("disk", &rig_plan, plan.seed)?,
                 false => {
                     // An aborted file system also fails the sync that this control's bug retries.
-                    let control_holds =
-                        after_flush == AfterFailedFlush::Aborted || control(plan, &rig_plan)?;
+                    let control_holds = !after_flush.allows_control("disk", "a retried sync")
+                        || control(plan, &rig_plan)?;
                     control_holds & forgets("disk", &rig_plan, DELIVERED, plan.seed)?
                 }
             };

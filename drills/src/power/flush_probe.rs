@@ -1,19 +1,24 @@
 //! Finds out what a file system does when the device fails the flush of a file's data.
 //!
-//! ext4 only returns the error, and so does XFS on older kernels. On Linux 7.3, XFS also shuts down. The node cannot
-//! recover by itself from that, so the drill must know which outcome to require.
+//! ext4 and XFS only return the error, unless the flush was also that of the journal. The node cannot recover by itself
+//! on a kernel on which XFS shuts down instead, so the drill must know which outcome to require.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::thread;
 
 use ankusa_harness::poll;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::device::{Fault, FlushHold};
 use super::history_sync::TIMEOUT;
 use super::host::FsKind;
 use super::rig::{Rig, RigPlan};
+
+/// One shutdown can be a coincidence, such as a write of the journal at that moment.
+const SAMPLES: u32 = 3;
+const KERNEL_LINES_MAX: usize = 5;
 
 /// The state of the file system after a failed flush that did not involve its journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,15 +33,36 @@ impl AfterFailedFlush {
     pub(crate) fn is_abort_by(self, fault: Fault) -> bool {
         self == AfterFailedFlush::Aborted && matches!(fault, Fault::FlushError | Fault::LateError)
     }
+
+    /// Whether a control that needs a working file system can run. Says so if it cannot.
+    pub(crate) fn allows_control(self, drill: &str, control: &str) -> bool {
+        if self == AfterFailedFlush::Aborted {
+            println!(
+                "{drill}: xfs: the control for {control} is NOT TESTED: this kernel shuts XFS down at a failed flush"
+            );
+        }
+        self == AfterFailedFlush::Works
+    }
 }
 
-/// Fails one flush on a file system on which no node runs.
+/// The result is `Aborted` only if every sample shuts down.
 pub(crate) fn probe(plan: &RigPlan) -> Result<AfterFailedFlush> {
     if plan.fs != FsKind::Xfs {
         return Ok(AfterFailedFlush::Works);
     }
+    for sample in 1..=SAMPLES {
+        if !shuts_down(plan, sample)? {
+            return Ok(AfterFailedFlush::Works);
+        }
+        println!("drill: xfs: sample {sample} of {SAMPLES} shut down at a failed flush");
+    }
+    Ok(AfterFailedFlush::Aborted)
+}
+
+/// Fails one flush on a file system on which no node runs.
+fn shuts_down(plan: &RigPlan, sample: u32) -> Result<bool> {
     let mut rig = Rig::start(&RigPlan {
-        dir: plan.dir.join("flush-probe"),
+        dir: plan.dir.join(format!("flush-probe-{sample}")),
         ..plan.clone()
     })?;
     rig.kill_node()?;
@@ -59,9 +85,21 @@ pub(crate) fn probe(plan: &RigPlan) -> Result<AfterFailedFlush> {
     });
     drop(file);
     ensure!(has_failed, "XFS did not report a failed flush");
-    if !rig.file_system_gave_up()? {
-        return Ok(AfterFailedFlush::Works);
+    let has_shut_down = rig.file_system_gave_up()?;
+    if has_shut_down {
+        print_kernel_messages()?;
     }
-    println!("drill: xfs: this kernel aborts the file system at every failed flush");
-    Ok(AfterFailedFlush::Aborted)
+    Ok(has_shut_down)
+}
+
+/// Prints the last messages of XFS, which name the cause of a shutdown, or why they cannot be read.
+fn print_kernel_messages() -> Result<()> {
+    let output = Command::new("dmesg").output().context("cannot run dmesg")?;
+    let log = String::from_utf8_lossy(&output.stdout);
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains("XFS")));
+    for line in &lines[lines.len().saturating_sub(KERNEL_LINES_MAX)..] {
+        println!("drill: kernel: {line}");
+    }
+    print!("{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }

@@ -134,7 +134,7 @@ pub fn run(plan: &PowerPlan) -> Result<bool> {
         } else if !plan.without_controls {
             holds &= skip_sync(&rig_plan)?;
             // After an abort, the node's check of the file system refuses the hook even with this control's bug.
-            if after_flush == AfterFailedFlush::Works {
+            if after_flush.allows_control("power-fuse", "the sync of another shard") {
                 holds &= shard_sync::control(&rig_plan)?;
             }
             // The other controls take many cuts.

@@ -1,4 +1,4 @@
-//! Implements hyper's I/O traits for any single-threaded stream. Runs on a reactor core.
+//! Implements the I/O traits of hyper, and those of Tokio that h2 uses, for any single-threaded stream. Runs on a reactor core.
 //!
 //! Reads go through a thread-local buffer, so the stream never sees uninitialized memory. A short vectored
 //! write is copied into that buffer and takes one system call. A long one is not copied.
@@ -10,7 +10,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use hyper::rt::ReadBufCursor;
+use hyper::rt::{ReadBufCursor, Write};
+use tokio::io::ReadBuf;
 
 /// Size limit of one read and of one combined write.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -40,23 +41,75 @@ impl<S> HyperIo<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> hyper::rt::Read for HyperIo<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
+impl<S: AsyncRead + Unpin> HyperIo<S> {
+    /// Reads at most `room` bytes, and passes them to `put`.
+    fn poll_read_with(
+        &mut self,
         cx: &mut Context<'_>,
-        mut into: ReadBufCursor<'_>,
+        room: usize,
+        put: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
         BUFFER.with_borrow_mut(|buffer| {
-            let want = into.remaining().min(BUFFER_BYTES);
+            let want = room.min(BUFFER_BYTES);
             let n = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer[..want]))?;
-            into.put_slice(&buffer[..n]);
+            put(&buffer[..n]);
             self.received.set(self.received.get() + n as u64);
             Poll::Ready(Ok(()))
         })
     }
 }
 
-impl<S: AsyncWrite + Unpin> hyper::rt::Write for HyperIo<S> {
+impl<S: AsyncRead + Unpin> hyper::rt::Read for HyperIo<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        mut into: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.poll_read_with(cx, into.remaining(), |bytes| into.put_slice(bytes))
+    }
+}
+
+impl<S: AsyncRead + Unpin> tokio::io::AsyncRead for HyperIo<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.poll_read_with(cx, into.remaining(), |bytes| into.put_slice(bytes))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> tokio::io::AsyncWrite for HyperIo<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Write::poll_write(self, cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Write::poll_write_vectored(self, cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Write::poll_flush(self, cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Write::poll_shutdown(self, cx)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Write for HyperIo<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! HTTP/2, used when TLS negotiates it. hyper does the framing; the handler and limits are those of HTTP/1.1.
+//! HTTP/2, used when TLS negotiates it. The h2 crate does the framing; the handler and limits are those of HTTP/1.1.
 //!
 //! A request's *head* is its request line and its headers.
 //!
@@ -13,26 +13,23 @@
 //! named `held`, counts the memory of the connection or of one stream against the limits of the port. Its `Activity`
 //! tells the server what to drop first: idle connections, and last those whose request is in the handler.
 
-use std::cell::Cell;
-use std::convert::Infallible;
+use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use ankusa_ring::Timer;
 use bytes::{Bytes, BytesMut};
 use futures_lite::FutureExt;
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
-use http_body_util::{BodyExt, Full};
-use hyper::body::{Body, Incoming};
+use h2::RecvStream;
+use h2::server::SendResponse;
 use hyper::header::{EXPECT, HOST};
-use hyper::server::conn::http2;
-use hyper::service::service_fn;
-use hyper::{http, rt};
+use hyper::http;
 
 use super::account::{Activity, Layer, Resource, ResourceGuard};
 use super::head::{self, BodyFraming, Head, HeadFault, MalformedPart, ParsedHead};
@@ -75,35 +72,9 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
         handling: Cell::new(0),
         body_bytes: Cell::new(0),
         is_closing: Cell::new(false),
+        needs_goaway: Cell::new(false),
     });
-    let service = {
-        let streams = Rc::clone(&streams);
-        service_fn(move |request| {
-            if !streams.entry.core().keep_alive.get() {
-                streams.is_closing.set(true);
-            }
-            // Boxed, because hyper keeps the future's memory until the response is sent.
-            let response = NewStream::admit(&streams, request).map(|new| Box::pin(answer(new)));
-            async move {
-                Ok::<_, Infallible>(match response {
-                    Ok(response) => response.await,
-                    Err(refusal) => *refusal,
-                })
-            }
-        })
-    };
-    let connection = http2::Builder::new(LocalExecutor)
-        .max_concurrent_streams(STREAMS_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(core.limits.head_bytes_max as u32)
-        .max_send_buf_size(SEND_BYTES_MAX)
-        .serve_connection(HyperIo::new(&mut stream), service);
-    let end = streams
-        .drive(Box::pin(connection), |connection| {
-            connection.graceful_shutdown()
-        })
-        .await;
+    let end = streams.drive(Box::pin(accept(&streams, &mut stream))).await;
     streams.entry.held.set_read_budget(None);
     let Some(end) = end else { return };
     if let Err(error) = end {
@@ -120,6 +91,40 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
     streams.entry.slot.until_signal(linger).await;
 }
 
+/// Runs the protocol, and starts a task for each stream.
+async fn accept<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
+    streams: &Rc<Streams<H>>,
+    socket: S,
+) -> Result<(), h2::Error> {
+    let core = streams.entry.core();
+    let mut connection = h2::server::Builder::new()
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(core.limits.head_bytes_max as u32)
+        .max_send_buffer_size(SEND_BYTES_MAX)
+        .handshake(HyperIo::new(socket))
+        .await?;
+    poll_fn(|cx| {
+        if streams.needs_goaway.take() {
+            connection.graceful_shutdown();
+        }
+        while let Some(accepted) = ready!(connection.poll_accept(cx)) {
+            let (request, sender) = accepted?;
+            if !core.keep_alive.get() {
+                streams.is_closing.set(true);
+            }
+            let responder = Responder::new(&request, sender);
+            match NewStream::admit(streams, request) {
+                Some(stream) => ankusa_ring::spawn(serve_stream(stream, responder)),
+                None => responder.send(streams, refuse(streams, Refusal::Overload)),
+            }
+        }
+        Poll::Ready(Ok(()))
+    })
+    .await
+}
+
 /// State shared by the streams of a connection.
 struct Streams<H> {
     entry: Entry,
@@ -132,16 +137,13 @@ struct Streams<H> {
     body_bytes: Cell<u64>,
     /// The connection ends when its open streams have ended.
     is_closing: Cell<bool>,
+    /// Makes [`accept`] send GOAWAY, which tells the client to start no further stream, and lets the open ones finish.
+    needs_goaway: Cell<bool>,
 }
 
 impl<H> Streams<H> {
-    /// Polls hyper's `connection` until it ends. Returns `None` if it has timed out or was dropped at a limit.
-    /// `send_goaway` tells the client to start no further stream, and lets the open ones finish.
-    async fn drive<C: Future>(
-        &self,
-        mut connection: Pin<Box<C>>,
-        send_goaway: impl Fn(Pin<&mut C>),
-    ) -> Option<C::Output> {
+    /// Polls `connection` until it ends. Returns `None` if it has timed out or was dropped at a limit.
+    async fn drive<C: Future>(&self, mut connection: Pin<Box<C>>) -> Option<C::Output> {
         let slot = &self.entry.slot;
         let mut has_sent_goaway = false;
         poll_fn(|cx| {
@@ -160,7 +162,7 @@ impl<H> Streams<H> {
             if must_close && !has_sent_goaway && polled.is_pending() {
                 has_sent_goaway = true;
                 self.is_closing.set(true);
-                send_goaway(connection.as_mut());
+                self.needs_goaway.set(true);
                 if self.open.get() == 0 {
                     self.enter_without_streams();
                 }
@@ -249,20 +251,14 @@ struct NewStream<H> {
     /// Shared with the handler's task, which can outlast the stream.
     held: Rc<ResourceGuard>,
     head: Option<Bytes>,
-    body: Incoming,
-    is_head_method: bool,
-    expects_continue: bool,
+    body: RecvStream,
 }
 
 impl<H: Handler> NewStream<H> {
     /// Counts the stream against the memory limit, or refuses it. This must happen before the stream's task runs: a few
     /// compressed bytes can expand to a full head, and every connection could do that before any such task runs.
-    fn admit(
-        streams: &Rc<Streams<H>>,
-        request: http::Request<Incoming>,
-    ) -> Result<NewStream<H>, Box<http::Response<Full<Bytes>>>> {
+    fn admit(streams: &Rc<Streams<H>>, request: http::Request<RecvStream>) -> Option<NewStream<H>> {
         let (parts, body) = request.into_parts();
-        let is_head_method = parts.method == http::Method::HEAD;
         let head = head_bytes(&parts);
         streams.entry.held.note_buffered(RESPONSE_BYTES);
         let held = ResourceGuard::stream(&streams.entry.held);
@@ -271,18 +267,60 @@ impl<H: Handler> NewStream<H> {
             Resource::Overhead,
             STREAM_BYTES + head.as_ref().map_or(0, Bytes::len) as u64,
         );
-        if held.is_dropped() {
-            let response = refuse(streams, Refusal::Overload);
-            return Err(Box::new(response.into_http2(is_head_method)));
-        }
-        Ok(NewStream {
+        (!held.is_dropped()).then(|| NewStream {
             open: OpenStream::new(Rc::clone(streams)),
             held: Rc::new(held),
             head,
             body,
-            is_head_method,
-            expects_continue: parts.headers.contains_key(EXPECT),
         })
+    }
+}
+
+/// The sending half of a stream.
+struct Responder {
+    sender: RefCell<SendResponse<Bytes>>,
+    is_head_method: bool,
+    /// The client has sent `Expect`, and has not been asked for its body.
+    withholds_body: Cell<bool>,
+}
+
+impl Responder {
+    fn new(request: &http::Request<RecvStream>, sender: SendResponse<Bytes>) -> Responder {
+        Responder {
+            sender: RefCell::new(sender),
+            is_head_method: request.method() == http::Method::HEAD,
+            withholds_body: Cell::new(request.headers().contains_key(EXPECT)),
+        }
+    }
+
+    fn send_continue(&self) -> Result<(), h2::Error> {
+        self.withholds_body.set(false);
+        let mut response = http::Response::new(());
+        *response.status_mut() = http::StatusCode::CONTINUE;
+        self.sender.borrow_mut().send_informational(response)
+    }
+
+    /// Completes when the client resets the stream, or the connection ends.
+    async fn until_reset(&self) {
+        let _ = poll_fn(|cx| self.sender.borrow_mut().poll_reset(cx)).await;
+    }
+
+    /// Queues the response. The connection sends it as its flow control allows.
+    fn send<H>(self, streams: &Streams<H>, response: Response) {
+        let date = streams.entry.core().clock.date();
+        let (head, body) = response.into_http2(self.is_head_method, &date).into_parts();
+        let head = http::Response::from_parts(head, ());
+        let sent = self
+            .sender
+            .into_inner()
+            .send_response(head, body.is_empty());
+        let sent = sent.and_then(|mut stream| match body.is_empty() {
+            true => Ok(()),
+            false => stream.send_data(body, true),
+        });
+        if let Err(error) = sent {
+            tracing::debug!(%error, "cannot send an HTTP/2 response");
+        }
     }
 }
 
@@ -291,14 +329,28 @@ fn refuse<H: Handler>(streams: &Streams<H>, refusal: Refusal) -> Response {
     streams.handler.refusal(refusal)
 }
 
-async fn answer<H: Handler>(mut stream: NewStream<H>) -> http::Response<Full<Bytes>> {
+async fn serve_stream<H: Handler>(stream: NewStream<H>, responder: Responder) {
+    let streams = Rc::clone(&stream.open.0);
+    // Boxed, because each future around it would otherwise hold a copy of its state.
+    let answered = Box::pin(answer(stream, &responder));
+    let reset = async {
+        responder.until_reset().await;
+        None
+    };
+    if let Some(response) = async { Some(answered.await) }.or(reset).await {
+        responder.send(&streams, response);
+    }
+}
+
+async fn answer<H: Handler>(mut stream: NewStream<H>, responder: &Responder) -> Response {
     let streams = &stream.open.0;
-    let outcome = exchange(streams, stream.head.take(), &mut stream.body, &stream.held).await;
+    let (head, body) = (stream.head.take(), &mut stream.body);
+    let outcome = exchange(streams, head, body, responder, &stream.held).await;
     stream.held.free_body();
     // NOTE: responding before the body has ended resets the stream, and some clients (curl 7.88) then
     // report an error in place of the status. A client that sent `Expect` waits for an early response.
     if !stream.body.is_end_stream()
-        && !stream.expects_continue
+        && !responder.withholds_body.get()
         && !matches!(outcome, Err(Refusal::Timeout | Refusal::BodyCut))
     {
         stream.held.begin(Activity::Idle);
@@ -306,15 +358,15 @@ async fn answer<H: Handler>(mut stream: NewStream<H>) -> http::Response<Full<Byt
         let discarded = discard(streams, &mut stream.body).or(timeout);
         stream.held.until_dropped().or(discarded).await;
     }
-    let response = outcome.unwrap_or_else(|refusal| refuse(streams, refusal));
-    response.into_http2(stream.is_head_method)
+    outcome.unwrap_or_else(|refusal| refuse(streams, refusal))
 }
 
 /// Serves one stream: parses its head, lets the handler admit it, receives its body, and runs the handler.
 async fn exchange<H: Handler>(
     streams: &Rc<Streams<H>>,
     head: Option<Bytes>,
-    body: &mut Incoming,
+    body: &mut RecvStream,
+    responder: &Responder,
     held: &Rc<ResourceGuard>,
 ) -> Result<Response, Refusal> {
     let core = streams.entry.core();
@@ -353,7 +405,7 @@ async fn exchange<H: Handler>(
         }
     };
     core.gauges.bytes_in.add(head.len() as u64);
-    let body = receive_body(streams, body, &parsed, bytes_max, held).await;
+    let body = receive_body(streams, body, responder, &parsed, bytes_max, held).await;
     let body = body.inspect_err(|refusal| {
         report(*refusal);
         if let Refusal::BodyTooLarge { limit } = refusal {
@@ -404,7 +456,8 @@ async fn handle<H: Handler>(
 /// Receives a whole body, unless it times out or is dropped at the limit on memory.
 async fn receive_body<H>(
     streams: &Streams<H>,
-    body: &mut Incoming,
+    body: &mut RecvStream,
+    responder: &Responder,
     parsed: &ParsedHead,
     bytes_max: u64,
     held: &ResourceGuard,
@@ -422,7 +475,7 @@ async fn receive_body<H>(
             .await;
         Err(Refusal::Timeout)
     };
-    collect(streams, body, parsed, bytes_max, held)
+    collect(streams, body, responder, parsed, bytes_max, held)
         .or(dropped)
         .or(late)
         .await
@@ -430,7 +483,8 @@ async fn receive_body<H>(
 
 async fn collect<H>(
     streams: &Streams<H>,
-    body: &mut Incoming,
+    body: &mut RecvStream,
+    responder: &Responder,
     parsed: &ParsedHead,
     bytes_max: u64,
     held: &ResourceGuard,
@@ -441,11 +495,11 @@ async fn collect<H>(
     {
         return Err(too_large);
     }
+    if parsed.expects_continue {
+        responder.send_continue().map_err(|_| Refusal::BodyCut)?;
+    }
     let mut whole = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(|_| Refusal::BodyCut)?.into_data() else {
-            continue;
-        };
+    while let Some(data) = next_data(body).await.map_err(|_| Refusal::BodyCut)? {
         if (whole.len() + data.len()) as u64 > bytes_max {
             return Err(too_large);
         }
@@ -468,20 +522,29 @@ async fn collect<H>(
         }
         whole.extend_from_slice(&data);
     }
-    // IMPORTANT: hyper reports RST_STREAM(NO_ERROR) as a normal end. Only END_STREAM completes a body.
+    // IMPORTANT: only END_STREAM completes a body. RST_STREAM(NO_ERROR) does not.
     if !body.is_end_stream() {
         return Err(Refusal::BodyCut);
     }
     Ok(whole.freeze())
 }
 
+/// The next part of a body, or `None` at its end. Trailers are ignored.
+async fn next_data(body: &mut RecvStream) -> Result<Option<Bytes>, h2::Error> {
+    let Some(data) = body.data().await.transpose()? else {
+        return body.trailers().await.map(|_| None);
+    };
+    body.flow_control().release_capacity(data.len())?;
+    Ok(Some(data))
+}
+
 /// Reads and drops the rest of a refused body, up to `drain_bytes_max`.
-async fn discard<H>(streams: &Streams<H>, body: &mut Incoming) {
+async fn discard<H>(streams: &Streams<H>, body: &mut RecvStream) {
     let mut left = streams.entry.core().limits.drain_bytes_max;
     while left > 0
-        && let Some(Ok(frame)) = body.frame().await
+        && let Ok(Some(data)) = next_data(body).await
     {
-        let len = frame.data_ref().map_or(0, |data| data.len() as u64);
+        let len = data.len() as u64;
         streams.body_bytes.update(|n| n + len);
         left = left.saturating_sub(len);
     }
@@ -513,16 +576,6 @@ fn head_bytes(parts: &http::request::Parts) -> Option<Bytes> {
     }
     push(&[b"\r\n"]);
     Some(Bytes::from(head.into_boxed_slice()))
-}
-
-/// Starts hyper's tasks on the current core.
-#[derive(Clone, Copy)]
-struct LocalExecutor;
-
-impl<F: Future<Output = ()> + 'static> rt::Executor<F> for LocalExecutor {
-    fn execute(&self, task: F) {
-        ankusa_ring::spawn(task);
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! A strict HTTP/1.1 server: a parser, a connection loop and one listener per core. If TLS negotiates HTTP/2,
-//! hyper serves the connection and calls the same handler.
+//! h2 does the framing, and the same handler gets the requests.
 //!
 //! A request's *head* is its request line and its headers.
 //!

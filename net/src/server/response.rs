@@ -4,9 +4,8 @@
 //! response therefore needs no allocation and one write.
 
 use bytes::Bytes;
-use http_body_util::Full;
 use hyper::StatusCode;
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
 use hyper::http;
 
 use super::clock::DATE_LEN;
@@ -195,13 +194,17 @@ impl Response {
     }
 
     /// Converts the response for HTTP/2.
-    pub(crate) fn into_http2(self, without_body: bool) -> hyper::Response<Full<Bytes>> {
+    pub(crate) fn into_http2(
+        self,
+        without_body: bool,
+        date: &[u8; DATE_LEN],
+    ) -> hyper::Response<Bytes> {
         let bytes = match self.body {
             Body::Static(text) => Bytes::from_static(text.as_bytes()),
             Body::Inline(inline) => Bytes::copy_from_slice(inline.as_slice()),
             Body::Bytes(bytes) => bytes,
         };
-        let mut response = hyper::Response::new(Full::default());
+        let mut response = hyper::Response::new(Bytes::new());
         *response.status_mut() = StatusCode::from_u16(self.status).unwrap_or_default();
         let headers = response.headers_mut();
         if self.status != 204 {
@@ -224,9 +227,23 @@ impl Response {
         }
         if let Some(owned) = self.owned {
             headers.extend(*owned);
+            // HTTP/2 forbids the headers that describe a connection.
+            for name in [
+                "connection",
+                "keep-alive",
+                "proxy-connection",
+                "te",
+                "transfer-encoding",
+                "upgrade",
+            ] {
+                headers.remove(name);
+            }
+        }
+        if let Ok(date) = http::HeaderValue::from_bytes(date) {
+            headers.entry(DATE).or_insert(date);
         }
         if !without_body {
-            *response.body_mut() = Full::new(bytes);
+            *response.body_mut() = bytes;
         }
         response
     }

@@ -1,11 +1,12 @@
-use std::cell::RefCell;
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::Context;
 
 use ankusa_ring::TcpStream;
 use ankusa_ring::testing::{on_core, spawn};
 use futures_rustls::TlsConnector;
-use hyper::body::{Frame, SizeHint};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, SizeHint};
 use hyper::client::conn::http2::SendRequest;
 use hyper::{Method, Request as HttpRequest, StatusCode};
 
@@ -115,6 +116,16 @@ impl Body for Upload {
         } else {
             SizeHint::with_exact(len)
         }
+    }
+}
+
+/// Starts the tasks of hyper's client on the current core.
+#[derive(Clone, Copy)]
+struct LocalExecutor;
+
+impl<F: Future<Output = ()> + 'static> hyper::rt::Executor<F> for LocalExecutor {
+    fn execute(&self, task: F) {
+        ankusa_ring::spawn(task);
     }
 }
 
@@ -401,6 +412,40 @@ fn without_keep_alive_a_connection_ends_after_its_next_response() {
                 StatusCode::CREATED
             );
             until(|| sender.is_closed()).await;
+        }
+    });
+}
+
+#[test]
+fn only_an_acceptable_head_gets_100_continue() {
+    on_core(async {
+        let live = Live::start(Limits::default());
+        let socket = HyperIo::new(live.connect_tls().await);
+        let (sender, connection) = h2::client::handshake(socket).await.unwrap();
+        ankusa_ring::spawn(async move {
+            let _ = connection.await;
+        });
+        for (path, length, expected) in [
+            ("/hook", 5, &[100, 201][..]),
+            ("/nowhere", 5, &[404]),
+            ("/hook", BODY_MAX + 1, &[413]),
+        ] {
+            let head = HttpRequest::post(format!("https://hooks.test{path}"))
+                .header("expect", "100-continue")
+                .header("content-length", length);
+            let mut sender = sender.clone().ready().await.unwrap();
+            let (mut response, mut body) =
+                sender.send_request(head.body(()).unwrap(), false).unwrap();
+            let mut statuses = Vec::new();
+            if let Some(interim) = poll_fn(|cx| response.poll_informational(cx)).await {
+                statuses.push(interim.unwrap().status().as_u16());
+                body.send_data(Bytes::from_static(b"hello"), false).unwrap();
+                body.send_trailers(http::HeaderMap::new()).unwrap();
+            }
+            let response = response.await.unwrap();
+            statuses.push(response.status().as_u16());
+            assert_eq!(statuses, expected);
+            assert!(response.headers().contains_key("date"));
         }
     });
 }

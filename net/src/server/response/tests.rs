@@ -65,7 +65,7 @@ fn http2_sends_owned_headers_and_no_length_with_204() {
         let xml = http::HeaderValue::from_static("text/xml");
         let response = Response::fixed(status, body)
             .owned_header(CONTENT_TYPE, xml)
-            .into_http2(false);
+            .into_http2(false, &[b' '; DATE_LEN]);
         let types: Vec<_> = response.headers().get_all(CONTENT_TYPE).iter().collect();
         assert_eq!(types, ["text/xml"]);
         assert_eq!(response.headers().contains_key(CONTENT_LENGTH), length);

@@ -15,6 +15,7 @@ use crate::config::{self, Env, Secret, SinkUrl, parse_url, parse_whsec};
 use crate::platform::exit::Exit;
 use crate::platform::{escape, http_client};
 use crate::pull;
+use crate::syntax::encodings::{self, ACCEPT_ENCODING};
 
 const SECRET_VARIABLE: &str = "PULL_SECRET";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -310,6 +311,10 @@ impl Listener {
                 set(name, text(value));
             }
         }
+        if let Some(accepted) = hook["headers"][ACCEPT_ENCODING].as_str() {
+            let readable = encodings::readable(accepted.as_bytes());
+            set(ACCEPT_ENCODING, &String::from_utf8_lossy(&readable));
+        }
         set("content-type", "application/octet-stream");
         for (name, field) in HEADERS {
             match &hook[field] {
@@ -388,7 +393,9 @@ async fn send(request: reqwest::RequestBuilder) -> reqwest::Result<(u16, String)
         }
     };
     let _ = timeout(Duration::from_secs(1), read).await;
-    body.truncate(RESPONSE_BYTES_MAX);
+    let coding = response.headers().get(http::header::CONTENT_ENCODING);
+    let coding = coding.map_or(&b""[..], HeaderValue::as_bytes);
+    let body = encodings::start_of(&body, coding, RESPONSE_BYTES_MAX);
     Ok((
         response.status().as_u16(),
         String::from_utf8_lossy(&body).into_owned(),

@@ -7,6 +7,7 @@
 mod agreement_tests;
 mod digits;
 pub(crate) mod document;
+pub(crate) mod encodings;
 pub(crate) mod field_scan;
 mod form_scan;
 mod headers;

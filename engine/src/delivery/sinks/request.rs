@@ -24,6 +24,7 @@ use super::stamp::Stamp;
 use crate::config::traces::span_id;
 use crate::config::{Compat, Secret};
 use crate::dedupe::write_idempotency_key;
+use crate::syntax::encodings::{self, ACCEPT_ENCODING};
 use crate::syntax::hops;
 use crate::syntax::{may_be_set, same_name};
 
@@ -145,7 +146,12 @@ impl RequestHead<'_> {
             let overruled = own.names.iter().any(|own| is(own))
                 || self.added.hides(name)
                 || (self.added.aws.is_some() && is_for_aws(name));
-            if !is("content-type") && !shadowed && !overruled && out.forward(name, value) {
+            if is("content-type") || shadowed || overruled {
+                continue;
+            }
+            if is(ACCEPT_ENCODING) {
+                out.forward(name, &encodings::readable(value));
+            } else if out.forward(name, value) {
                 has_agent |= name.eq_ignore_ascii_case(b"user-agent");
             }
         }

@@ -121,3 +121,83 @@ fn a_token_is_renewed_after_a_403_and_by_sink_retry() {
     tokens.dedup();
     assert_eq!(tokens, ["t1", "t2", "t3"]);
 }
+
+/// A handler that compresses like Express: with Brotli if the request allows it, or else with gzip.
+fn compressing(status: u16, body: &'static str) -> SocketAddr {
+    use std::io::{Read, Write};
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let request = ankusa_harness::http::Message::read(&mut stream).unwrap();
+            let accepted = request.header("accept-encoding").unwrap_or_default();
+            let coding = ["br", "gzip"]
+                .into_iter()
+                .find(|own| accepted.contains(own));
+            let mut bytes = Vec::new();
+            match coding {
+                Some("gzip") => {
+                    let mut encoder =
+                        flate2::read::GzEncoder::new(body.as_bytes(), Default::default());
+                    encoder.read_to_end(&mut bytes).unwrap();
+                }
+                Some(_) => bytes.extend(b"\x1b\x03"),
+                None => bytes.extend(body.bytes()),
+            }
+            let head = format!(
+                "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-encoding: {}\r\ncontent-length: {}\r\n\r\n",
+                coding.unwrap_or("identity"),
+                bytes.len()
+            );
+            stream
+                .write_all(&[head.as_bytes(), &bytes].concat())
+                .unwrap();
+        }
+    });
+    address
+}
+
+fn post_accepting(node: &Node, codings: &str) -> ankusa_harness::http::Message {
+    use std::io::Write;
+
+    let mut stream = connect(node.ingest);
+    write!(
+        stream,
+        "POST /webhooks/pay HTTP/1.1\r\nhost: a\r\naccept-encoding: {codings}\r\n\r\n"
+    )
+    .unwrap();
+    ankusa_harness::http::Message::read(&mut stream).unwrap()
+}
+
+#[test]
+fn a_handler_is_asked_only_for_encodings_that_the_node_and_the_provider_read() {
+    let handler = compressing(200, r#"{"ok":true}"#);
+    let node = start(handler, "success_when: body.ok, reply_timeout_ms: 10s");
+    for (accepted, coding) in [("gzip, compress, deflate, br", "gzip"), ("br", "identity")] {
+        let reply = post_accepting(&node, accepted);
+        assert_eq!(reply.status(), Some(200));
+        assert_eq!(reply.header("content-encoding"), Some(coding));
+        assert_eq!(reply.body.starts_with(b"\x1f\x8b"), coding == "gzip");
+    }
+    node.until_is("/v1/status", "/counters/delivered", 2);
+    assert_eq!(node.get("/v1/status").1["counters"]["failed_attempts"], 0);
+}
+
+#[test]
+fn a_compressed_error_is_shown_as_text() {
+    let handler = compressing(422, r#"{"error":"missing field total"}"#);
+    let node = start(handler, "paused: false");
+    let ack: serde_json::Value =
+        serde_json::from_slice(&post_accepting(&node, "gzip").body).unwrap();
+    let id = ack["id"].as_str().unwrap();
+    node.until_is(&format!("/v1/hooks/{id}/history"), "/state", "dead");
+    expect(
+        &node,
+        &format!("hook show {id} --table"),
+        0,
+        &["missing field total"],
+    );
+    let status = node.get("/v1/status").1.to_string();
+    assert!(status.contains("missing field total"), "{status}");
+}

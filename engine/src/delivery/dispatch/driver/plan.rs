@@ -10,6 +10,7 @@
 //! programs" marks an item that is public only for the node's own use, and is no part of this crate's
 //! API.
 
+use std::borrow::Cow;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::delivery::dispatch::retry::backoff::RetryPolicy;
 use crate::delivery::dispatch::scheduler::Limits;
 use crate::delivery::sinks::NamedSink;
 use crate::platform::metrics::SinkLabel;
+use crate::syntax::encodings;
 
 /// The future of one attempt. It stays on its core.
 pub type Attempt<'a> = Pin<Box<dyn Future<Output = Outcome> + 'a>>;
@@ -142,14 +144,20 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// The target of a redirect, or else the start of the response's body. It can contain secrets.
+    /// The target of a redirect, or else the start of the response's decoded body. It can contain secrets.
+    pub(crate) fn response_text(&self) -> Cow<'_, [u8]> {
+        const BYTES_MAX: usize = 256;
+        let response = &self.response;
+        match &response.location {
+            Some(target) => target[..target.len().min(BYTES_MAX)].into(),
+            None => encodings::start_of(&response.body, &response.content_encoding, BYTES_MAX),
+        }
+    }
+
+    /// [`Report::response_text`] on one line.
     pub(crate) fn excerpt(&self) -> Option<String> {
-        let bytes = self
-            .response
-            .location
-            .as_deref()
-            .unwrap_or(&self.response.body);
-        let text = String::from_utf8_lossy(&bytes[..bytes.len().min(256)]);
+        let bytes = self.response_text();
+        let text = String::from_utf8_lossy(&bytes);
         let text = Vec::from_iter(text.split_whitespace()).join(" ");
         (self.response.status != 0 && !text.is_empty()).then_some(text)
     }

@@ -83,8 +83,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let failure = made.outcome.failure();
         if let Some(hook) = subject {
             let text = match response.status {
-                0 => error.as_deref().unwrap_or_default().as_bytes(),
-                _ => response.location.as_deref().unwrap_or(&response.body),
+                0 => error.as_deref().unwrap_or_default().as_bytes().into(),
+                _ => report.response_text(),
             };
             let event = Event {
                 id: hook.id,
@@ -97,7 +97,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 duration_ms: (made.took_us / 1000) as u32,
                 body_bytes: hook.body_bytes,
             };
-            (self.history.borrow_mut()).record_for(Some(hook.seq), event, hook.key, text);
+            (self.history.borrow_mut()).record_for(Some(hook.seq), event, hook.key, &text);
         }
         // A handler is expected to reject a test hook without the provider's signature, so that is no
         // failure of the sink.

@@ -75,10 +75,11 @@ pub(super) fn exit(config: &Config, result: Result<(), Failure>) -> io::Result<E
 }
 
 /// The parts of the configuration that the command needs.
-pub(super) fn parts(command: &BackupCommand) -> &'static [&'static str] {
+pub(super) fn parts(command: &BackupCommand) -> Option<&'static [&'static str]> {
     match command {
-        BackupCommand::Now { .. } => &["admin"],
-        _ => &["backup", "node.name", "wal.type", "intake.node_id"],
+        // It only calls the admin API.
+        BackupCommand::Now { .. } => None,
+        _ => Some(&["backup", "node.name", "wal.type", "intake.node_id"]),
     }
 }
 

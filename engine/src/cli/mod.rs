@@ -127,7 +127,7 @@ fn operator_command(
 ) -> io::Result<Exit> {
     let file = config_commands::file_of(matches.get_one("config"), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
-    let admin = || parts(&["admin"]);
+    let admin = || config::client::load(file.as_deref(), &env).map_err(refuse);
     match command {
         OperatorCommand::Status(args) => operator::run(admin(), out, status::run, &args),
         OperatorCommand::Console => operator::run(admin(), out, |cx, ()| console::run(cx), ()),
@@ -165,7 +165,15 @@ fn operator_command(
             };
             operator::run(config, out, sink::run, command)
         }
-        OperatorCommand::Source(command) => operator::run(admin(), out, source::run, command),
+        OperatorCommand::Source(command) => {
+            use source::SourceCommand::{Add, Change, Delete};
+            let config = match command {
+                // These can edit the file's sources.
+                Add(_) | Change(_) | Delete(_) => parts(&["admin"]),
+                _ => admin(),
+            };
+            operator::run(config, out, source::run, command)
+        }
         OperatorCommand::Quarantine(command) => {
             operator::run(admin(), out, quarantine::run, command)
         }
@@ -190,6 +198,7 @@ fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io
     let file = config_commands::file_of(named.or(cli.config.as_ref()), &env);
     let loaded = || load_or_exit(file.as_deref(), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
+    let admin = || config::client::load(file.as_deref(), &env).map_err(refuse);
     match cli.command {
         Command::Serve => Ok(match load_with_hint(file.as_deref(), &env) {
             Ok(loaded) => crate::node::serve_with_warnings(&loaded.advice_lines(), loaded.config),
@@ -206,12 +215,14 @@ fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io
                 Err(exit) => Ok(exit),
             }
         }
-        Command::Hook { command } => operator::run(parts(&["admin"]), out, hook::run, command),
-        Command::Replay { command } => operator::run(parts(&["admin"]), out, replay::run, command),
-        Command::Backup { command } => match parts(backup_commands::parts(&command)) {
-            Ok(config) => backup_commands::backup(&config, &command, out),
-            Err(exit) => Ok(exit),
-        },
+        Command::Hook { command } => operator::run(admin(), out, hook::run, command),
+        Command::Replay { command } => operator::run(admin(), out, replay::run, command),
+        Command::Backup { command } => {
+            match backup_commands::parts(&command).map_or_else(admin, parts) {
+                Ok(config) => backup_commands::backup(&config, &command, out),
+                Err(exit) => Ok(exit),
+            }
+        }
         Command::Restore {
             from,
             manifest,

@@ -56,7 +56,7 @@ pub(super) fn run(
 ) -> io::Result<Exit> {
     let outcome = match args.pid {
         Some(pid) => request_locally(pid, None).map_err(|e| RequestError::Socket(pid, e)),
-        None => match config::load_parts(file, env, &["admin"]) {
+        None => match config::client::load(file, env) {
             Ok(config) => request(&config),
             Err(error) => Ok(Err(ReloadError::Refused(error.to_string()))),
         },

@@ -22,10 +22,7 @@ const SOURCE_KEYS: [&str; 6] = [
 
 /// Like `load_parts`, for the admin API and the routing of all sources.
 pub(crate) fn load_for_preview(file: Option<&Path>, env: &Env) -> Result<Config, ConfigError> {
-    let counts = |problem: &Problem| {
-        let area = problem.path.split('.').next().unwrap_or_default();
-        (matches!(area, "" | "admin") && !env.client.ignores(problem)) || affects_routing(problem)
-    };
+    let counts = |problem: &Problem| env.client.needs(problem) || affects_routing(problem);
     load_checked(file, env, &counts).map(|loaded| loaded.config)
 }
 

@@ -65,7 +65,7 @@ export async function startSite(sections = {}) {
     backup: { enabled: true, max_age_ms: "1h", signing_key: SECRET, store: { type: "local", root: "./backup" } },
     archive: { roll_ms: 200, store: { type: "local", root: "./archive" } },
     source_store: { type: "persistent" },
-    egress: { allow: ["127.0.0.1"], allow_http: true },
+    egress: { allow: ["127.0.0.1"], managed_allow: ["127.0.0.1"], allow_http: true },
     sources: {
       payments: {
         verify: { type: "none" },

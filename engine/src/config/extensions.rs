@@ -55,13 +55,14 @@ pub(crate) struct PendingRestart {
 
 impl Extensions {
     pub(super) fn read(root: &Reader<'_>) -> Extensions {
+        let access = AccessConfig::read(&root.at("admin"));
         Extensions {
             fixed: Fixed::read(root),
             drain_ms: root.int("node.drain_ms"),
             backup_bytes_per_s: root.int("backup.bytes_per_s"),
             sharing: Sharing::read(root),
-            access: AccessConfig::read(&root.at("admin")).into(),
-            managed_allow: super::egress::managed::read(&root.at("egress")),
+            managed_allow: super::egress::managed::read(&root.at("egress"), &access),
+            access: access.into(),
             public_url: root.at("http").text_opt("public_url"),
             waits_for_owner: root.boolean("backup.wait_for_owner"),
             ..Extensions::default()

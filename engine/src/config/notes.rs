@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use super::egress::managed::{SHARED, SHARED_STEP};
 use super::providers::{Retries, facts};
 use super::resolved::Source;
 use super::values::Values;
@@ -24,21 +23,6 @@ pub(super) fn notes(
         out.push(Warning { path, place, text });
     };
     config.lifecycle.check_patterns(&mut note);
-    if config.shares_egress_with_tenants() {
-        note(
-            "egress.managed_allow".into(),
-            format!("{SHARED} {SHARED_STEP}"),
-        );
-    }
-    if let Some(oidc) = &config.extensions().access.oidc
-        && oidc.groups_claim == "email"
-        && !oidc
-            .required
-            .iter()
-            .any(|(claim, _)| claim == "email_verified" || claim == "xms_edov")
-    {
-        note("admin.oidc.groups_claim".into(), "a token without email_verified gets the role of its address; if users can edit their address, add email_verified: true to admin.oidc.claims".into());
-    }
     if (config.intake.as_ref()).is_some_and(|intake| intake.kind == IntakeType::Kafka)
         && !values.present("intake.kafka.compression")
     {

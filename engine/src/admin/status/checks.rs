@@ -11,7 +11,6 @@ use super::{
 };
 use crate::admin::api::Status;
 use crate::admin::{self, Admin};
-use crate::config::egress::managed;
 use crate::config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
 use crate::health::problems::drops::{self, Cause, Dropped};
 use crate::health::problems::{CertificateProblem, Code, Listed, Problem, Set, Subject};
@@ -87,14 +86,6 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
             .into_iter()
             .map(|(_, problem)| problem),
     );
-    if config.shares_egress_with_tenants() {
-        set.report(Problem::warning(
-            Code::EgressShared,
-            Subject::Node,
-            managed::SHARED,
-            managed::SHARED_STEP,
-        ));
-    }
     if config.lacks_fleet_dedupe() {
         set.report(Problem::warning(
             Code::DedupePerNode,
@@ -120,6 +111,11 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         .iter()
         .flat_map(|sink| with_order_warning(&config, sink, problems::of_sink(view, sink)));
     report_many(host, &mut set, of_sinks).await;
+    let forbidden = view
+        .sinks
+        .iter()
+        .filter_map(|sink| super::closed::of_sink(&config, sink));
+    report_many(host, &mut set, forbidden).await;
     if config.pull_port().is_none() {
         report_many(
             host,

@@ -1,6 +1,9 @@
-//! Reports the sources that can accept no hook until the operator acts. Pure.
+//! Reports the sources and sinks that can accept no hook until the operator acts. Pure.
 
+use crate::admin::api::SinkStatus;
+use crate::config::Config;
 use crate::config::resolved::Source;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::advice::Advice;
 
@@ -18,5 +21,27 @@ pub(super) fn of_source(source: &Source) -> Option<Problem> {
             names.full_name()
         ),
         advice,
+    ))
+}
+
+/// The problem of a managed sink that `egress.managed_allow` forbids.
+pub(super) fn of_sink(config: &Config, view: &SinkStatus) -> Option<Problem> {
+    let source = config.source(&view.tenant, &view.source)?;
+    let sink = source.sinks().find(|sink| sink.config.name == view.sink)?;
+    let was_refused = view.waiting > 0 && view.failure.cause == Some(AttemptCause::Egress);
+    let host = config.missing_managed_allow(&sink, was_refused)?;
+    Some(Problem::error(
+        Code::SinkForbidden,
+        Subject::sink(view.names()),
+        format!(
+            "The hooks of sink {} wait, because managed sources may not reach {host}.",
+            view.names().full_name()
+        ),
+        Advice::new().run(
+            format!(
+                "If every tenant may reach that host, add `managed_allow: [\"{host}\"]` to egress, or add the host to the existing list. Reload"
+            ),
+            "ankusa reload",
+        ),
     ))
 }

@@ -89,6 +89,14 @@ pub(crate) struct AccessConfig {
 }
 
 impl AccessConfig {
+    /// Whether a credential or a group is limited to tenants.
+    pub(in crate::config) fn has_tenants(&self) -> bool {
+        let named = self.credentials.iter().map(|named| &named.grant);
+        let groups = self.oidc.iter().flat_map(|oidc| &oidc.grants);
+        let mut grants = named.chain(groups.map(|(_, grant)| grant));
+        grants.any(|grant| grant.tenants.is_some())
+    }
+
     pub(in crate::config) fn read(admin: &Reader<'_>) -> AccessConfig {
         let (list, oidc) = (admin.at("credentials"), admin.at("oidc"));
         let is_open = !admin.has("token") && !admin.values.faulty("admin.token");

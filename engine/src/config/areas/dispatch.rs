@@ -239,6 +239,7 @@ pub(in crate::config) const EGRESS_KEYS: &[Key] = &[
         &text::EGRESS,
         "Replaces `allow` and `allow_private` for sources created over the API. `[]` limits them to public addresses.",
     )
+    .or_computed("`[]` if a credential or an OIDC grant has `tenants`; otherwise the rules of the file's sinks")
     .live(),
     Key::texts(
         "egress.brokers",

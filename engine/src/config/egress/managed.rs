@@ -1,25 +1,30 @@
 //! `egress.managed_allow`: the egress rules of managed sources, whose URLs a tenant can choose.
 
-use crate::config::access::Grant;
+use crate::config::access::AccessConfig;
+use crate::config::key::Data;
+use crate::config::resolved::Sink;
 use crate::config::values::Reader;
-use crate::config::{Config, EgressConfig, EgressRule, SinkUrl, text, warnings};
+use crate::config::{Config, EgressConfig, EgressRule, SinkUrl, UrlHost, text, warnings};
 
-pub(crate) const SHARED: &str = "The node has tenant credentials, and managed sources can reach every address that the file's sinks can.";
-pub(crate) const SHARED_STEP: &str =
-    "Set egress.managed_allow to the internal addresses that tenants may reach, or to [] for none.";
-
-pub(in crate::config) fn read(egress: &Reader<'_>) -> Option<Vec<EgressRule>> {
-    // IMPORTANT: a key without a value, as from an empty variable, must not inherit `allow`.
-    let is_written = egress.names().iter().any(|name| name == "managed_allow");
-    let texts = egress
-        .texts("managed_allow")
-        .or(is_written.then(Vec::new))?;
-    Some(
-        texts
-            .iter()
-            .filter_map(|rule| text::parse_egress(rule).ok())
-            .collect(),
-    )
+/// `None` means that managed sources have the rules of the file's sinks.
+pub(in crate::config) fn read(
+    egress: &Reader<'_>,
+    access: &AccessConfig,
+) -> Option<Vec<EgressRule>> {
+    let Some(texts) = egress.texts("managed_allow") else {
+        // IMPORTANT: a key without a value, as from an empty variable, must not inherit `allow`.
+        let is_written = egress.names().iter().any(|name| name == "managed_allow");
+        if !is_written && !access.has_tenants() {
+            return None;
+        }
+        let mut computed = egress.values.computed.borrow_mut();
+        computed.insert("egress.managed_allow".into(), Data::Texts(Vec::new()));
+        return Some(Vec::new());
+    };
+    let rules = texts
+        .iter()
+        .filter_map(|rule| text::parse_egress(rule).ok());
+    Some(rules.collect())
 }
 
 impl Config {
@@ -45,17 +50,23 @@ impl Config {
         })
     }
 
-    /// Whether tenants have credentials, and their sources have the egress rules of the file's.
-    pub(crate) fn shares_egress_with_tenants(&self) -> bool {
-        let (access, is_limited) = (&self.extensions().access, |grant: &Grant| {
-            grant.tenants.is_some()
-        });
-        let mut groups = access.oidc.iter().flat_map(|oidc| &oidc.grants);
-        self.extensions().managed_allow.is_none()
-            && (access
-                .credentials
-                .iter()
-                .any(|named| is_limited(&named.grant))
-                || groups.any(|(_, grant)| is_limited(grant)))
+    /// The entry that `egress.managed_allow` lacks for a sink. If the URL has a host name, often only a delivery can
+    /// show that, and `was_refused` says that one has.
+    pub(crate) fn missing_managed_allow(
+        &self,
+        sink: &Sink<'_>,
+        was_refused: bool,
+    ) -> Option<String> {
+        if !sink.source.is_managed() || self.extensions().managed_allow.is_none() {
+            return None;
+        }
+        let is_closed = |url: &&SinkUrl| warnings::closed(url, &sink.source.egress).is_some();
+        let (_, url) = sink.config.request_url()?;
+        let token_url = sink.options.auth.as_ref().and_then(|auth| auth.token_url());
+        let forbidden = [url].into_iter().chain(token_url).find(is_closed);
+        Some(match &forbidden.or(was_refused.then_some(url))?.host {
+            UrlHost::Name(name) => name.clone(),
+            UrlHost::Ip(address) => address.to_string(),
+        })
     }
 }

@@ -180,6 +180,7 @@ impl CoreSinks {
                 is_probed: (http.is_some() || is_broker) && !config.delivery.has_breaker_periods,
                 is_broker,
                 adds_tries: !config.delivery.has_breaker_periods,
+                waits_if_forbidden: source.is_managed(),
             };
             let concurrency = match &built {
                 Sink::Broker(broker) => broker.concurrency(),

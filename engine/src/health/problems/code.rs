@@ -108,7 +108,6 @@ codes! {
     DedupePerNode = "dedupe_per_node", Node, General, Harmless;
     DedupeWindowShort = "dedupe_window_short", Node, Own, Harmless;
     DiskLow = "disk_low", Node, Own, Harmless;
-    EgressShared = "egress_shared", Node, General, Harmless;
     ErasureOverdue = "erasure_overdue", Node, General, Harmless;
     ErasuresNotApplied = "erasures_not_applied", Node, General, Harmless;
     EventsMayBeMissed = "events_may_be_missed", Node, General, Harmless;

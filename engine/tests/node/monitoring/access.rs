@@ -14,7 +14,7 @@ pub(crate) fn token(name: &str) -> String {
 }
 
 /// Makes `root` the admin token. Adds a credential for each role, one for each role in the tenant `acme`,
-/// and `two` for the tenants `acme` and `default`.
+/// and `two` for the tenants `acme` and `default`. Managed sources can still reach loopback.
 pub(crate) fn add_credentials(node: &Node) {
     let mut all = json!({ "two": { "token": token("two"), "role": "admin", "tenants": ["acme", "default"] } });
     for role in ROLES {
@@ -22,6 +22,11 @@ pub(crate) fn add_credentials(node: &Node) {
         all[role] = json!({ "token": token(role), "role": role });
         all[&limited] = json!({ "token": token(&limited), "role": role, "tenants": ["acme"] });
     }
+    edit(
+        node,
+        "egress: {",
+        "egress: { managed_allow: [127.0.0.1/32],",
+    );
     protect(node, &format!("credentials: {all}"));
 }
 

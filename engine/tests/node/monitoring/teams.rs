@@ -16,7 +16,7 @@ fn managed_sources_have_their_own_egress_list() {
     add_credentials(&node);
     let create = |name: &str| {
         let sinks = json!([{ "name": "out", "type": "http", "url": format!("http://{}/", sink.address), "allow_unsigned": true }]);
-        let source = json!({ "name": name, "verify": { "type": "none" }, "sinks": sinks });
+        let source = json!({ "name": name, "verify": { "type": "none" }, "retry": { "max_attempts": 1, "base_ms": 10, "max_ms": 50 }, "sinks": sinks });
         ask(
             &node,
             "acme-admin",
@@ -34,13 +34,14 @@ fn managed_sources_have_their_own_egress_list() {
     };
     assert_eq!(create("pay").0, 201);
     until_history(&node.post("acme/pay", &json!({})), "\"delivered\"");
-    for command in ["check-config", "status"] {
-        expect(&node, command, 0, &["Set egress.managed_allow"]);
-    }
 
-    edit(&node, "egress: {", "egress: { managed_allow: [],");
+    // The default applies, because tenants have credentials.
+    edit(&node, "managed_allow: [127.0.0.1/32],", "");
     expect(&node, "reload", 0, &["egress.managed_allow"]);
-    assert!(!expect(&node, "status", 0, &[]).contains("managed_allow"));
+    let line = r#"managed_allow: ["127.0.0.1"]"#;
+    expect(&node, "status", 1, &[line]);
+    let keys = get(&node, "root", "/v1/config").1["keys"].take();
+    assert_eq!(keys["egress.managed_allow"]["value"], json!([]));
     let (status, answer) = create("other");
     assert!(
         status == 400 && answer.to_string().contains("egress.managed_allow"),
@@ -50,9 +51,10 @@ fn managed_sources_have_their_own_egress_list() {
     until_history(&refused, "egress_refused");
     until_history(&node.post("app", &json!({})), "\"delivered\"");
 
-    edit(&node, "managed_allow: []", "managed_allow: [127.0.0.1/32]");
+    edit(&node, "egress: {", &format!("egress: {{ {line},"));
     expect(&node, "reload", 0, &[]);
-    until_history(&node.post("acme/pay", &json!({})), "\"delivered\"");
+    until_history(&refused, "\"delivered\"");
+    assert_eq!(get(&node, "root", "/v1/dlq").1["items"], json!([]));
 }
 
 #[test]

@@ -93,7 +93,7 @@ pub(super) fn repair(sink: &SinkStatus) -> Advice {
             .step("Check the address, and that the server runs."),
         Some(AttemptCause::Tls) => "Check the server's certificate and the sink's tls settings.".into(),
         Some(AttemptCause::Egress) => Advice::new().run(
-            "Add the host to egress.allow (for a managed source, to egress.managed_allow if that is set) and reload",
+            "Add the host to egress.allow (for a managed source, to egress.managed_allow if that is set or tenants have credentials) and reload",
             "ankusa reload",
         ),
         Some(AttemptCause::File) => "Check the file's permissions and the free disk space.".into(),

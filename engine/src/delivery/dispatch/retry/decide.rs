@@ -91,6 +91,8 @@ struct Retry {
 enum Reason {
     /// The consumer is overloaded, so the attempt does not count.
     Overload,
+    /// The egress rules forbid the sink, and the attempt does not count.
+    Forbidden,
     AttemptsLeft,
     /// The hook is not at fault, and holds up its ordered group while nothing succeeds. The breaker
     /// opens only after several hooks have failed, and the next hook of the group is not tried
@@ -120,11 +122,18 @@ pub(crate) fn decide(failure: FailedAttempt, of: &Circumstances) -> Decided {
     let usual = usual_retry(failure, of);
     let exhausted_at = exhausted_at(usual, is_rejected, of);
     let used = exhausted_at.unwrap_or(usual.attempts);
-    let Some(reason) = reason(failure, exhausted_at.is_some(), of) else {
+    let is_forbidden = failure.cause == AttemptCause::Egress && of.sink.waits_if_forbidden;
+    let forbidden = is_forbidden.then_some(Reason::Forbidden);
+    let Some(reason) = forbidden.or_else(|| reason(failure, exhausted_at.is_some(), of)) else {
         return dead(used, DeadReason::AttemptsExhausted);
     };
     let retry = match reason {
         Reason::Overload => overload_retry(failure, of),
+        // A reload that changes the rules ends this delay.
+        Reason::Forbidden => Retry {
+            attempts: of.attempt - 1,
+            delay_ms: of.retry.max_ms,
+        },
         Reason::AttemptsLeft => usual,
         // The hook has no attempts left, so it gets its last one back.
         Reason::GroupInOutage | Reason::Outage { .. } | Reason::Early => Retry {

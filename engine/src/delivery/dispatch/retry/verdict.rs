@@ -30,6 +30,9 @@ pub(crate) struct RetryOptions {
     /// Whether the breaker also tries hooks during its first open period, so that it notices the
     /// end of a short outage soon.
     pub(crate) adds_tries: bool,
+    /// Whether a refusal by the egress rules uses no attempt. The owner of a managed source cannot
+    /// change those rules, and they can become stricter after the source was stored.
+    pub(crate) waits_if_forbidden: bool,
 }
 
 impl RetryOptions {

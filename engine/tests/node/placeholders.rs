@@ -173,7 +173,7 @@ fn a_placeholder_opens_neither_the_admin_port_nor_a_queue() {
     listen.stderr(std::fs::File::create(&log).unwrap());
     let mut listen = listen.env("PULL_SECRET", QUEUE_SECRET).spawn().unwrap();
     let printed = || std::fs::read_to_string(&log).unwrap();
-    let is_refused = || printed().to_lowercase().contains("signature").then_some(());
+    let is_refused = || printed().contains("is not a secret of").then_some(());
     let refusal = ankusa_harness::poll(WAIT_TIMEOUT, is_refused);
     let _ = ankusa_harness::process::kill(&mut listen);
     assert!(refusal.is_some(), "{}", printed());

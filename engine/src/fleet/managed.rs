@@ -336,7 +336,7 @@ pub(crate) fn load(config: &Config, state: &State) -> Result<(), Unreadable> {
     Ok(())
 }
 
-/// Loads a row of the store. Returns its replacement if `secrets` has changed since it was written.
+/// Loads a row of the store. Returns its replacement if its key or `secrets.encrypt` has changed since it was written.
 fn load_stored(
     config: &Config,
     cipher: &SourceCipher,
@@ -349,13 +349,20 @@ fn load_stored(
             tracing::error!(%source, "a managed source cannot be decrypted and is skipped");
             return Ok(None);
         }
+        // An operator can replace a lost signing key, or remove the backups, without thinking of the sources.
+        Err(error) if error.needs_signing_key => {
+            let source = String::from_utf8_lossy(key);
+            tracing::error!(%source, "a managed source is locked, because its key is not in backup.signing_key");
+            config.managed.lock(source.into());
+            return Ok(None);
+        }
         json => json?,
     };
     load_row(config, key, &json);
     Ok((!cipher.is_current(row)).then(|| cipher.encode(key, &json)))
 }
 
-/// Loads the sources of shard 0, and stores them again if `secrets` has changed.
+/// Loads the sources of shard 0, and stores them again if their encryption has changed.
 async fn load_and_rewrite(
     core: &Core,
     config: &Config,
@@ -375,7 +382,7 @@ async fn load_and_rewrite(
         if (batch.bytes() > REWRITE_BYTES || (batch.bytes() > 0 && current.is_none()))
             && let Err(error) = home.commit.write_rows(std::mem::take(&mut batch)).await
         {
-            tracing::error!(%error, "cannot apply secrets.kek to the stored sources; keep the old key and restart the node");
+            tracing::error!(%error, "cannot change the encryption of the stored sources; keep the old key and restart the node");
         }
         crate::routing::yield_if_due(&*core.host).await;
     }

@@ -63,6 +63,13 @@ impl ManagedTable {
         managed.pauses().is_held() && (managed.is_writable || managed.count() > 0)
     }
 
+    /// Whether `path`, which follows the prefix, belongs to a source that cannot be decrypted.
+    pub(super) fn is_locked(&self, path: &[u8]) -> bool {
+        let mut names = path.split(|byte| matches!(byte, b'/' | b'.'));
+        let names = names.next().zip(names.next());
+        names.is_some_and(|(tenant, name)| self.config.managed.is_locked(tenant, name))
+    }
+
     /// Drops the cached source, so that the next request uses the catalog's current revision.
     pub(super) fn invalidate(&self, tenant: &str, name: &str) {
         self.built

@@ -33,7 +33,7 @@ pub(super) fn not_found(head: &Head<'_>, is_hook: bool) {
 pub(super) fn unread_source(head: &Head<'_>) {
     let path = head.path();
     let path = path[..path.len().min(PATH_BYTES_MAX)].escape_ascii();
-    crate::log_limited!(warn, LOG_INTERVAL, %path, "request refused with 503: the node has not yet read the shared settings, which may have a source with this path");
+    crate::log_limited!(warn, LOG_INTERVAL, %path, "request refused with 503: the node has not yet read the shared settings, which may have a source with this path, or cannot decrypt that source");
 }
 
 /// Logs a 413. `bytes` is the announced length, if there is one. `node_limit` is `http.max_body_bytes`.

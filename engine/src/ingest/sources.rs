@@ -335,10 +335,10 @@ impl SourceTable {
             .filter(|source| accepts_sub_path(source, sub_path))
     }
 
-    /// Whether a path without a source may belong to a managed source that the node does not know yet.
+    /// Whether a path without a source may belong to a managed source that the node does not know yet, or cannot decrypt.
     pub(crate) fn may_be_unread(&self, path: &[u8]) -> bool {
-        let managed = self.managed.get();
-        path.starts_with(&self.prefix) && managed.is_some_and(ManagedTable::may_be_incomplete)
+        let found = self.managed.get().zip(path.strip_prefix(&*self.prefix));
+        found.is_some_and(|(managed, rest)| managed.may_be_incomplete() || managed.is_locked(rest))
     }
 
     /// The source that a path without one was probably meant for.

@@ -57,7 +57,11 @@ impl Backlog {
     /// Whether the hooks can be delivered under their stored names.
     pub(crate) fn is_configured(&self, config: &Config) -> bool {
         let source = config.source(&self.tenant, &self.source);
-        source.is_some_and(|source| self.has_no_sink() || source.sink(&self.sink).is_some())
+        // The sinks of a locked source are unknown, and their hooks wait.
+        config
+            .managed
+            .is_locked(self.tenant.as_bytes(), self.source.as_bytes())
+            || source.is_some_and(|source| self.has_no_sink() || source.sink(&self.sink).is_some())
     }
 }
 

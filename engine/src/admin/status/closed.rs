@@ -6,6 +6,7 @@ use crate::config::resolved::Source;
 use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::advice::Advice;
+use crate::platform::names::SourceId;
 
 pub(super) fn of_source(source: &Source) -> Option<Problem> {
     let (why, names) = (source.options().closed.as_ref()?, source.id());
@@ -43,5 +44,18 @@ pub(super) fn of_sink(config: &Config, view: &SinkStatus) -> Option<Problem> {
             ),
             "ankusa reload",
         ),
+    ))
+}
+
+/// The problem of a managed source that cannot be decrypted. `key` is `tenant/name`.
+pub(super) fn of_locked(key: &str) -> Option<Problem> {
+    let (tenant, name) = key.split_once('/')?;
+    Some(Problem::error(
+        Code::SourceClosed,
+        Subject::source(SourceId::new(tenant, name)),
+        format!(
+            "Source {key} gets 503 and its hooks wait, because it is encrypted with a key that is not in backup.signing_key."
+        ),
+        "Add the earlier key to the end of backup.signing_key, and restart. If it is lost, create the source again with the same sink names.",
     ))
 }

@@ -22,6 +22,10 @@ const ERROR_SHOWN_MS: u64 = 24 * 3_600_000;
 
 pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: &mut Set) {
     let since_ms = now_ms.saturating_sub(ERROR_SHOWN_MS);
+    for key in config.managed.locked() {
+        yield_if_due(host).await;
+        found.extend(super::closed::of_locked(&key));
+    }
     for source in config.catalog().iter() {
         yield_if_due(host).await;
         let names = source.id();

@@ -9,8 +9,8 @@ const KEY_BYTES_MIN: usize = 32;
 
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::secrets("secrets.kek", "[Encrypts managed sources](../guides/tenants.md#encrypted-sources) in the store and its backups. A random string of at least 32 characters. In a list, the first key encrypts and all decrypt."),
-    Key::boolean("secrets.encrypt", "If false, `secrets.kek` only decrypts, and the node stores its sources unencrypted again.").or("true"),
+    Key::secrets("secrets.kek", "[Encrypts managed sources](../guides/tenants.md#encrypted-sources) in the store and its backups, in place of `backup.signing_key`. A random string of at least 32 characters. In a list, the first key encrypts and all decrypt."),
+    Key::boolean("secrets.encrypt", "If false, `secrets.kek` and `backup.signing_key` only decrypt, and the node stores its sources unencrypted again.").or("true"),
     Key::boolean("secrets.skip_unreadable", "Starts the node without the sources whose [key is lost](../guides/tenants.md#a-lost-key).").or("false"),
 ];
 

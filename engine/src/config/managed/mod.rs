@@ -11,10 +11,10 @@ mod pauses;
 mod tests;
 mod written;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 pub(crate) use definition::{InvalidSource, ManagedSource};
 pub(crate) use file::{SECRET_POINTERS, WrittenSource, as_written, read_sources, secrets_of};
@@ -23,6 +23,7 @@ pub(crate) use written::{differences, redact_literals};
 use super::Config;
 use super::key::Key;
 use super::values::Reader;
+use crate::platform::system::lock;
 
 pub(super) const KEYS: &[Key] = &[
     Key::word("source_store.type", &["static", "persistent"], "`persistent` allows [managed sources](../guides/tenants.md#managed-sources) to be created, changed and deleted over the admin API. Under `static`, existing ones keep working and are read-only.").or("static").live(),
@@ -39,6 +40,8 @@ struct Catalog {
     longest_ttl_s: AtomicU32,
     is_loaded: AtomicBool,
     pauses: pauses::Pauses,
+    /// The keys of the stored sources that cannot be decrypted. Their requests get 503, and their hooks wait.
+    locked: Mutex<BTreeSet<String>>,
 }
 
 /// `source_store.*`, and the node's managed sources.
@@ -96,6 +99,21 @@ impl ManagedSources {
         &self.catalog.pauses
     }
 
+    /// Records a stored source that cannot be decrypted, until [`ManagedSources::set`] replaces it.
+    pub(crate) fn lock(&self, key: String) {
+        lock(&self.catalog.locked).insert(key);
+    }
+
+    pub(crate) fn is_locked(&self, tenant: &[u8], name: &[u8]) -> bool {
+        let key = [tenant, name].join(&b'/');
+        str::from_utf8(&key).is_ok_and(|key| lock(&self.catalog.locked).contains(key))
+    }
+
+    /// The [`key`] of each locked source.
+    pub(crate) fn locked(&self) -> BTreeSet<String> {
+        lock(&self.catalog.locked).clone()
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.catalog.count.load(Ordering::Acquire)
     }
@@ -135,6 +153,7 @@ impl ManagedSources {
     /// Adds or replaces a source, or removes it if `source` is `None`.
     pub(crate) fn set(&self, key: String, source: Option<Arc<ManagedSource>>) {
         let catalog = &self.catalog;
+        lock(&catalog.locked).remove(&key);
         let mut entries = catalog
             .entries
             .write()

@@ -1,4 +1,4 @@
-//! Replaces a managed sink whose broker is not in `egress.brokers`.
+//! Replaces a managed sink whose broker is not in `egress.brokers`, or whose source cannot be decrypted.
 //!
 //! Such a sink is also paused, but a resume over the API can outlast a reload. This target has no
 //! broker client, so it cannot publish whatever the scheduler does.
@@ -17,7 +17,9 @@ pub(super) struct Forbidden {
 
 impl Target for Forbidden {
     fn deliver<'a>(&'a self, _: &'a [u8], _: Option<ReplayId>) -> Attempt<'a> {
-        tracing::debug!("delivery postponed: the broker is not in egress.brokers");
+        tracing::debug!(
+            "delivery postponed: the broker is not in egress.brokers, or the source is locked"
+        );
         Box::pin(std::future::ready(Outcome::NotMade {
             cause: Cause::Egress,
             again_ms: RETRY_INTERVAL_MS,

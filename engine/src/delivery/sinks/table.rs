@@ -116,6 +116,18 @@ impl CoreSinks {
         Some(plans)
     }
 
+    /// The plan of a sink whose settings are unknown. Without a plan, its hooks would become dead letters.
+    fn waiting_plan(&self) -> Plan {
+        Plan {
+            target: Rc::new(Forbidden { health: None }),
+            concurrency: 1,
+            retry: retry_policy(&self.config.dispatch.retry),
+            timeout_ms: self.config.dispatch.attempt_timeout_ms,
+            paused: true,
+            label: SinkLabel::default(),
+        }
+    }
+
     fn plans(
         config: &Config,
         sources: &[Source],
@@ -221,6 +233,9 @@ impl SinkTable for CoreSinks {
     fn plan(&self, name: &SinkName) -> Option<Plan> {
         let key = [name.tenant.clone(), name.source.clone(), name.name.clone()];
         let managed = || {
+            if self.config.managed.is_locked(&name.tenant, &name.source) {
+                return Some(self.waiting_plan());
+            }
             let source = self.config.source(&name.tenant, &name.source);
             self.managed_plans(&source.filter(Source::is_managed)?)?
                 .remove(&key)

@@ -147,3 +147,65 @@ fn the_settings_log_restores_a_source_whose_key_is_lost() {
         );
     }
 }
+
+fn restart_with_keys(node: &mut Node, keys: &str) {
+    node.stop();
+    let file = fs::read_to_string(node.file()).unwrap();
+    edit(node, KEY, &format!("[{keys}]"));
+    node.start_again(&[]);
+    fs::write(node.file(), file).unwrap();
+}
+
+fn send_to_pay(node: &Node) -> u16 {
+    node.call(node.ingest, "POST", "/webhooks/acme/pay", None).0
+}
+
+#[test]
+fn without_a_kek_the_signing_key_encrypts_and_can_be_rotated() {
+    const NEW: &str = "another-key-of-some-length";
+    let fleet = Fleet::new(200);
+    let (mut node, source) = (fleet.start("a", "shared: false"), source(&fleet.sink));
+    assert_eq!(node.order("POST", SOURCES, &source).0, 201);
+    for keys in [&format!("{NEW},{KEY}"), NEW] {
+        restart_with_keys(&mut node, keys);
+        assert_eq!(send_to_pay(&node), 201, "{keys}");
+    }
+    node.stop();
+    let secret = source["sinks"][0]["secret"].as_str().unwrap();
+    assert!(has_text(&fleet.path(""), "ankusa-encrypted"));
+    assert!(!has_text(&fleet.path(""), secret));
+    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
+    edit(&node, KEY, NEW);
+    assert_eq!(try_with(&mut node, ""), Some(201));
+    assert_eq!(try_with(&mut node, "encrypt: false"), Some(201));
+    assert!(has_text(&node.dir.path().join("data"), secret));
+}
+
+#[test]
+fn without_its_signing_key_a_source_gets_503_and_its_hooks_wait() {
+    const NEW: &str = "another-key-of-some-length";
+    for is_key_found in [true, false] {
+        let fleet = Fleet::new(503);
+        let (mut node, source) = (fleet.start("a", "shared: false"), source(&fleet.sink));
+        assert_eq!(node.order("POST", SOURCES, &source).0, 201);
+        let id = node.post("acme/pay", &json!({}));
+        restart_with_keys(&mut node, NEW);
+        fleet.sink.seen.lock().unwrap().clear();
+        fleet
+            .sink
+            .status
+            .store(200, std::sync::atomic::Ordering::SeqCst);
+        assert_eq!(send_to_pay(&node), 503);
+        assert!(!node.log().contains("is not in the configuration"));
+        assert!(!crate::reload::problem(&node, "source_closed").is_null());
+        let other = node.post("app", &json!({}));
+        node.until("the other source", || fleet.sink.ids().eq([other.clone()]));
+        match is_key_found {
+            true => restart_with_keys(&mut node, &format!("{NEW},{KEY}")),
+            false => assert_eq!(node.order("POST", SOURCES, &source).0, 201),
+        }
+        node.until("the waiting hook", || fleet.sink.ids().any(|own| own == id));
+        assert_eq!(send_to_pay(&node), 201);
+        assert!(crate::reload::problem(&node, "source_closed").is_null());
+    }
+}

@@ -135,6 +135,8 @@ SERVERS = Lane([
          needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="engine/src/(config/fit|records/archive)|.*small_hosts"),
     Part("declared mounts", SECOND, "run_tests_as_root", ignored("with_mounts", NODE),
          permits=[Permit.MOUNTS], paths="engine/src/platform/(directory_store|mounts)|.*stores/directory"),
+    Part("local users", SECOND, "run_tests_as_root", ignored("local_users::with_root", NODE),
+         needs="sudo curl", paths="engine/src/admin/(guard|access)|net/src/web/|.*local_users"),
     Part("small memory", LONG, "run_tests_as_root", ignored("small_hosts::with_root::slow", NODE), needs=DISKS, permits=SMALL_HOST),
     Part("power-dm, spare devices", SECOND, "run_tests_as_root", ignored("dm::spare::"),
          needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="drills/src/dm/"),

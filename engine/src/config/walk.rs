@@ -379,7 +379,7 @@ impl<'a> Walker<'a> {
         key: &'static Key,
         path: &str,
         place: Place,
-        mut given: Vec<Given>,
+        given: Vec<Given>,
         listed: bool,
     ) {
         if matches!(key.kind, Kind::Secret | Kind::Secrets)
@@ -419,15 +419,18 @@ impl<'a> Walker<'a> {
                 text: text.into(),
             });
         }
-        // The real secrets of a list keep working.
-        let is_real = |g: &Given| !g.text.is_empty() && placeholder::in_secret(&g.text).is_none();
-        if super::unsafe_settings::is_source_secret(path) && given.iter().any(is_real) {
-            given.retain(|g| placeholder::in_secret(&g.text).is_none());
-        }
-        let data = match read(key, &given, listed) {
+        let mut data = match read(key, &given, listed) {
             Ok(data) => data,
             Err(fault) => return self.values.fault(path.to_string(), place, fault),
         };
+        // The real secrets of a list keep working.
+        let is_real = |secret: &Secret| placeholder::in_secret(secret.expose_str()).is_none();
+        if let Data::Secrets(secrets) = &mut data
+            && super::unsafe_settings::is_source_secret(path)
+            && secrets.iter().any(is_real)
+        {
+            secrets.retain(is_real);
+        }
         let taken = self
             .values
             .found

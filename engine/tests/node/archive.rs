@@ -396,13 +396,16 @@ fn an_erasure_removes_a_hook_that_differs_from_the_others_in_one_byte() {
     );
     until_wal_is_empty(&node);
     let mut kept = BTreeSet::from_iter(elements.iter().map(Value::to_string));
-    for (done, line) in archived(&node).iter().step_by(2).enumerate() {
+    let lines = archived(&node);
+    for (done, line) in lines.iter().step_by(2).enumerate() {
         node.ask(&["hook", "erase", line["id"].as_str().unwrap(), "--yes"]);
         let removals = || node.log().matches("removed from the archive").count();
         node.until("the removal", || removals() > done);
         assert!(kept.remove(line["body"].as_str().unwrap()));
         assert_eq!(jq(&node, ".body | select(. != \"\")"), kept);
     }
-    let found = look_up(&node, "?source=batch").1;
-    assert_eq!(found["hooks"].as_array().unwrap().len(), 4, "{found}");
+    for (at, line) in lines.iter().enumerate() {
+        let (status, _) = look_up(&node, &format!("/{}", line["id"].as_str().unwrap()));
+        assert_eq!(status, [404, 200][at % 2], "{line}");
+    }
 }

@@ -281,7 +281,8 @@ fn a_replay_reads_the_other_hooks_while_two_nodes_rewrite_their_object() {
     assert!(!rewrite(&list(), "a"));
 
     let text = zstd::decode_all(&fs::read(&file).unwrap()[..]).unwrap();
-    assert_eq!(text.len() / 100_000, 28);
+    let blank_keys = memchr::memmem::find_iter(&text, r#""dedupe_key":"""#);
+    assert_eq!(blank_keys.count(), 2);
     walk.note_erasures(&store, 1).unwrap();
     for n in (1..30).filter(|n| ![10, 25].contains(n)) {
         let next = std::iter::repeat_with(|| walk.step(&store).unwrap())

@@ -350,6 +350,8 @@ fn an_erasure_removes_the_body_from_its_object_after_a_failure_and_a_crash() {
     let ids = Vec::from_iter((0..5).map(post));
     node.stop();
 
+    edit(&node, "roll_ms: 5m", "roll_ms: 100");
+
     // No temporary file can be created, so the rewrite fails until after the crash.
     shell(&node, "rmdir archive/.tmp && touch archive/.tmp");
     node.start_again(&[SMALL_BODIES]);

@@ -8,8 +8,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use futures_rustls::TlsAcceptor;
 use rustls::ServerConfig;
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::ParsedCertificate;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
 
 /// The ALPN identifier of HTTP/2.
 pub(crate) const ALPN_HTTP2: &[u8] = b"h2";
@@ -18,6 +22,8 @@ pub(crate) const ALPN_HTTP2: &[u8] = b"h2";
 #[derive(Clone)]
 pub struct Identity {
     config: Arc<ServerConfig>,
+    /// Never empty.
+    chain: Arc<[CertificateDer<'static>]>,
 }
 
 /// Certificate or key cannot be used.
@@ -52,13 +58,39 @@ impl Identity {
             .with_safe_default_protocol_versions()
             .map_err(IdentityError::Pair)?
             .with_no_client_auth()
-            .with_single_cert(chain, key)
+            .with_single_cert(chain.clone(), key)
             .map_err(IdentityError::Pair)?;
         config.alpn_protocols = vec![ALPN_HTTP2.to_vec(), b"http/1.1".to_vec()];
         Ok(Identity {
             config: Arc::new(config),
+            chain: chain.into(),
         })
     }
+
+    /// The certificates that clients get, leaf first.
+    pub fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
+    }
+
+    /// Whether the certificate is for this host name or address.
+    pub fn has_name(&self, host: &str) -> bool {
+        let leaf = &self.chain[0];
+        let is_listed = ParsedCertificate::try_from(leaf).is_ok_and(|parsed| {
+            ServerName::try_from(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+        });
+        is_listed
+            || parse_x509_certificate(leaf).is_ok_and(|(_, fields)| has_common_name(&fields, host))
+    }
+}
+
+/// As in libpq and curl, the common name counts if there are no alternative names.
+pub(crate) fn has_common_name(certificate: &X509Certificate<'_>, host: &str) -> bool {
+    let mut names = certificate
+        .subject()
+        .iter_common_name()
+        .flat_map(|own| own.as_str());
+    matches!(certificate.subject_alternative_name(), Ok(None))
+        && names.any(|own| own.eq_ignore_ascii_case(host))
 }
 
 /// The identity presented to new connections. Clones share it, also across threads.

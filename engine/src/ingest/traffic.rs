@@ -4,8 +4,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::rc::Rc;
 
+use ankusa_net::server::ConnectFailure;
 use ankusa_wal::Host;
 
 use super::sources::Source;
@@ -16,6 +18,8 @@ use crate::platform::names::SourceId;
 
 /// Unknown paths that a core counts between two collections.
 const PATHS_MAX: usize = 64;
+/// Clients with failed connections that a core counts between two collections.
+const CLIENTS_MAX: usize = 64;
 /// A longer path is truncated.
 const PATH_BYTES_MAX: usize = 160;
 
@@ -139,6 +143,10 @@ impl UnservedCounts {
     }
 }
 
+/// The cause and the number of each client's connections that failed before their first request. The cause is `Other`
+/// if there were several.
+pub(crate) type ConnectFailures = BTreeMap<IpAddr, (ConnectFailure, u64)>;
+
 /// What one core counted since the last collection.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
@@ -146,6 +154,7 @@ pub(crate) struct Batch {
     /// By path, with bytes outside printable ASCII escaped.
     pub unknown_paths: BTreeMap<String, u64>,
     pub unserved: UnservedCounts,
+    pub connect_failures: ConnectFailures,
 }
 
 /// The counters of one core.
@@ -155,6 +164,7 @@ pub(crate) struct Traffic {
     active: RefCell<Vec<Rc<Source>>>,
     unknown_paths: RefCell<BTreeMap<String, u64>>,
     unserved: RefCell<UnservedCounts>,
+    connect_failures: RefCell<ConnectFailures>,
 }
 
 impl Traffic {
@@ -164,6 +174,7 @@ impl Traffic {
             active: RefCell::default(),
             unknown_paths: RefCell::default(),
             unserved: RefCell::default(),
+            connect_failures: RefCell::default(),
         }
     }
 
@@ -182,6 +193,17 @@ impl Traffic {
 
     pub(super) fn unserved(&self, reason: UnservedReason) {
         self.unserved.borrow_mut().0[reason as usize] += 1;
+    }
+
+    pub(super) fn connect_failed(&self, failure: ConnectFailure, client: IpAddr) {
+        let mut failures = self.connect_failures.borrow_mut();
+        if failures.len() < CLIENTS_MAX || failures.contains_key(&client) {
+            let (cause, count) = failures.entry(client).or_insert((failure, 0));
+            if *cause != failure {
+                *cause = ConnectFailure::Other;
+            }
+            *count += 1;
+        }
     }
 
     /// Counts a 202.
@@ -239,6 +261,7 @@ impl Traffic {
             sources: self.active.take().into_iter().map(of_source).collect(),
             unknown_paths: self.unknown_paths.take(),
             unserved: self.unserved.take(),
+            connect_failures: self.connect_failures.take(),
         }
     }
 

@@ -1,5 +1,7 @@
 //! The ingest port during startup and drain, with TLS, and behind proxies.
 
+mod connects;
+
 use std::fs;
 use std::io::Write;
 use std::net::TcpStream;

@@ -146,6 +146,24 @@ impl TlsClient {
         &self.config
     }
 
+    /// Verifies the chain that a server with this identity presents, but not its name.
+    pub fn verify_chain(&self, identity: &crate::tls::Identity) -> Result<(), rustls::Error> {
+        use rustls::client::danger::ServerCertVerifier;
+        use rustls::pki_types::{ServerName, UnixTime};
+
+        let verifier = Verifier::new(
+            Trust::Loaded(Arc::clone(&self.trusted)),
+            Checks::WithoutName,
+        );
+        let (chain, any_name) = (
+            identity.chain(),
+            ServerName::from(std::net::Ipv4Addr::UNSPECIFIED),
+        );
+        let verified =
+            verifier.verify_server_cert(&chain[0], &chain[1..], &any_name, b"", UnixTime::now());
+        verified.map(drop)
+    }
+
     /// How many authorities are trusted.
     pub fn roots_count(&self) -> usize {
         self.trusted.count()

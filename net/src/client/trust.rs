@@ -14,6 +14,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::tls::read_trusted;
+use crate::tls::has_common_name;
 
 /// What is verified of a server's certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,14 +106,7 @@ impl ServerCertVerifier for Verifier {
             if now_s > validity.not_after.timestamp() {
                 return Err(CertificateError::Expired.into());
             }
-            // As in libpq and curl, the common name counts if there are no alternative names.
-            if matches!(fields.subject_alternative_name(), Ok(None)) {
-                let mut names = fields
-                    .subject()
-                    .iter_common_name()
-                    .flat_map(|own| own.as_str());
-                needs_name &= !names.any(|own| own.eq_ignore_ascii_case(&name.to_str()));
-            }
+            needs_name &= !has_common_name(&fields, &name.to_str());
         } else {
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,

@@ -97,7 +97,10 @@ pub(super) async fn run<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
         let outcome = match connection.read_head().await {
             // Boxed, so that an idle connection does not hold the state of a request, above all the handler's
             // future. Requests that follow each other closely share the allocation.
-            Ok(first) => Box::pin(connection.exchange_while_busy(first)).await,
+            Ok(first) => {
+                connection.entry.slot.has_request.set(true);
+                Box::pin(connection.exchange_while_busy(first)).await
+            }
             Err(stop) => Err(stop),
         };
         if let Err(stop) = &outcome {
@@ -308,15 +311,18 @@ impl<H: Handler, S: AsyncRead + AsyncWrite + Unpin> Connection<H, S> {
 
     fn count_refusal(&self, refusal: Refusal) {
         self.core().count_refusal(refusal);
-        if proxy::is_header(&self.buffer) {
-            let error = TransportError::UnexpectedProxyHeader;
-            self.core().transport.report(self.peer, &error);
-        } else if self.buffer.starts_with(TLS_HANDSHAKE) && self.core().transport.tls.is_none() {
-            let error = io::Error::new(io::ErrorKind::Unsupported, "this port serves plain HTTP");
-            self.core()
-                .transport
-                .report(self.peer, &TransportError::Tls(error));
-        }
+        let transport = &self.core().transport;
+        let error = if proxy::is_header(&self.buffer) {
+            TransportError::UnexpectedProxyHeader
+        } else if self.buffer.starts_with(TLS_HANDSHAKE) && transport.tls.is_none() {
+            TransportError::Tls(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "this port serves plain HTTP",
+            ))
+        } else {
+            return;
+        };
+        transport.report(&*self.handler, self.peer, &error, b"");
     }
 }
 

@@ -111,6 +111,7 @@ async fn accept<H: Handler, S: AsyncRead + AsyncWrite + Unpin>(
         }
         while let Some(accepted) = ready!(connection.poll_accept(cx)) {
             let (request, sender) = accepted?;
+            streams.entry.slot.has_request.set(true);
             if !core.keep_alive.get() {
                 streams.is_closing.set(true);
             }

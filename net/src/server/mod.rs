@@ -16,7 +16,9 @@ pub(crate) mod account;
 mod buffers;
 pub mod chunked;
 mod clock;
+mod connect_failure;
 mod connection;
+mod first_bytes;
 mod gauges;
 pub(crate) mod group;
 pub mod head;
@@ -30,6 +32,7 @@ mod table;
 mod transport;
 
 pub use accept::{ManualClock, Server, StopReport, serve_stream};
+pub use connect_failure::ConnectFailure;
 pub use gauges::{Counter, Gauges};
 pub use group::ServerGroup;
 #[doc(hidden)]

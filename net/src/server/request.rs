@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 
+use super::ConnectFailure;
 use super::Response;
 use super::head::{self, Head, MalformedPart, ParsedHead};
 
@@ -159,6 +160,14 @@ pub trait Handler: 'static {
     /// passed verification. Not part of the public API.
     #[doc(hidden)]
     fn unserved(&self, _cause: Unserved, _client: IpAddr, _is_client_verified: bool) {}
+
+    /// Reports a connection that ended before its first request, because the client and the port do not match.
+    fn connect_failed(&self, _failure: ConnectFailure, _client: IpAddr) {}
+
+    /// Whether the service expects requests for this path. Scanners ask for others.
+    fn expects_path(&self, _path: &[u8]) -> bool {
+        false
+    }
 
     /// Reports a request that was invalid, was incomplete or had too large a head. `head` is what could be read of it,
     /// without any validation. Not part of the public API.

@@ -100,6 +100,8 @@ pub(super) struct Slot {
     /// While the connection is idle but keeps the allocation for a request's state: the time at which to free it.
     rest_at_ms: Cell<Option<u64>>,
     hold: Rc<ResourceUse>,
+    /// The head of a request has arrived on this connection.
+    pub(super) has_request: Cell<bool>,
 }
 
 impl Slot {
@@ -252,6 +254,7 @@ impl ServerState {
             body_bytes: Cell::new(0),
             signal: Cell::new(Signal::None),
             rest_at_ms: Cell::new(None),
+            has_request: Cell::new(false),
             hold: Rc::clone(&held),
         });
         let at = self.slots.borrow_mut().insert(Rc::clone(&slot));

@@ -14,10 +14,11 @@ use ankusa_ring::TcpStream;
 use futures_lite::AsyncReadExt;
 
 use super::account::{Layer, Metered};
+use super::first_bytes::FirstBytes;
 use super::proxy::{self, HeaderError, Parsed, TrustedProxies};
 use super::request::Unserved;
 use super::state::{Entry, Phase};
-use super::{Handler, connection, http2};
+use super::{ConnectFailure, Handler, connection, http2};
 use crate::paced::Paced;
 use crate::tls::{ALPN_HTTP2, CurrentIdentity};
 
@@ -75,7 +76,16 @@ impl Transport {
         self.tls.is_some() || self.proxy_protocol
     }
 
-    pub(super) fn report(&self, peer: SocketAddr, error: &TransportError) {
+    /// `first_bytes` is what the client sent in place of a TLS handshake.
+    pub(super) fn report(
+        &self,
+        handler: &impl Handler,
+        peer: SocketAddr,
+        error: &TransportError,
+        first_bytes: &[u8],
+    ) {
+        let failure = ConnectFailure::of(error, first_bytes, |path| handler.expects_path(path));
+        handler.connect_failed(failure, peer.ip());
         if let Some(on_error) = self.on_error {
             on_error(peer, error);
         }
@@ -91,7 +101,7 @@ pub(super) async fn run<H: Handler>(
 ) {
     let core = Rc::clone(entry.core());
     let transport = &core.transport;
-    let reject = |peer: SocketAddr, error: Option<TransportError>| {
+    let reject = |peer: SocketAddr, error: Option<TransportError>, first_bytes: &[u8]| {
         core.gauges.handshakes_failed.add(1);
         // A connection that was dropped at a limit on memory or connections has already been reported.
         if !entry.held.is_dropped() {
@@ -102,8 +112,9 @@ pub(super) async fn run<H: Handler>(
             };
             entry.held.report(cause);
         }
-        if let Some(error) = error {
-            transport.report(peer, &error);
+        match error {
+            Some(error) => transport.report(&*handler, peer, &error, first_bytes),
+            None => handler.connect_failed(ConnectFailure::Other, peer.ip()),
         }
     };
     entry.enter(Phase::Head);
@@ -121,8 +132,8 @@ pub(super) async fn run<H: Handler>(
                 entry.held.queue_if_many();
             }
             Some(Ok(None)) => return,
-            Some(Err(error)) => return reject(peer, Some(error.into())),
-            None => return reject(peer, None),
+            Some(Err(error)) => return reject(peer, Some(error.into()), b""),
+            None => return reject(peer, None, b""),
         }
     }
     let Some(identity) = &transport.tls else {
@@ -132,21 +143,31 @@ pub(super) async fn run<H: Handler>(
     // Count the memory of the TLS session against the port's limit. `Paced` makes the reads yield, so that a fast
     // client cannot keep the core in the handshake.
     entry.held.add_layer(&Layer::TLS);
-    let handshake = Box::pin(identity.acceptor().accept(Paced::new(stream)));
+    let stream = FirstBytes::new(Paced::new(stream));
+    let handshake = Box::pin(identity.acceptor().accept(stream).into_fallible());
     let stream = match entry.slot.until_signal(handshake).await {
         Some(Ok(stream)) => Box::new(stream),
-        Some(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-            return reject(peer, Some(TransportError::Tls(error)));
+        Some(Err((error, stream))) if error.kind() == io::ErrorKind::InvalidData => {
+            return reject(
+                peer,
+                Some(TransportError::Tls(error)),
+                stream.other_than_tls(),
+            );
         }
         // The peer closed the connection, as a TCP health check does.
         Some(Err(_)) => return,
-        None => return reject(peer, None),
+        None => return reject(peer, None, b""),
     };
     entry.enter_first();
+    let name = stream.get_ref().1.server_name().map(Box::<str>::from);
+    let (slot, service) = (Rc::clone(&entry.slot), Rc::clone(&handler));
     if stream.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2) {
         Box::pin(http2::run(entry, handler, stream, peer)).await;
     } else {
         connection::run(entry, handler, stream, peer).await;
+    }
+    if !slot.has_request.get() && name.is_some_and(|name| !identity.get().has_name(&name)) {
+        service.connect_failed(ConnectFailure::WrongName, peer.ip());
     }
 }
 

@@ -1,5 +1,7 @@
 //! Shows refused requests and silent sources in the status view, and as problems. Pure.
 
+mod connects;
+
 use std::cmp::Reverse;
 
 use crate::admin::api::{self, Refusals, SourceRefusals};
@@ -57,6 +59,7 @@ pub(super) fn problems(report: &Report) -> impl Iterator<Item = Problem> {
         .chain(report.silent.iter().map(silent_source))
         .chain(misdirected.map(|path| unknown_path(path, report.accepted)))
         .chain(dropped_requests(report))
+        .chain(connects::problem(&report.failed_connects))
 }
 
 fn dropped_requests(report: &Report) -> Option<Problem> {

@@ -125,6 +125,7 @@ fn explain(cause: Cause) -> &'static str {
         Cause::Silence => "no hook arrived within expect_every_ms",
         Cause::QuarantineExpired => "hooks expired in quarantine",
         Cause::MissingSink => "the node's file lacked a sink",
+        Cause::Connection => "senders could not connect",
         Cause::Other => "a newer release recorded a gap",
     }
 }

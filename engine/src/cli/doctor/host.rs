@@ -12,10 +12,9 @@ use crate::admin::api::{Severity, Status};
 use crate::cli::admin_client::{CallError, call};
 use crate::cli::output::text;
 use crate::cli::reload_command::is_data_dir_locked;
-use crate::config::certificate::PemFiles;
 use crate::config::fit::many_cores::FEW_CORES;
 use crate::config::{Config, Cores, Origin, WalType, cpus, descriptors, files};
-use crate::host_loss::backup::text::{size, time};
+use crate::host_loss::backup::text::size;
 use crate::operations::test_hook::transport::local_address;
 use crate::platform::runtime::pinning_warning;
 
@@ -193,20 +192,7 @@ pub(super) fn files(config: &Config) -> Vec<Check> {
             "this user can access the configured files and directories",
         ));
     }
-    if let Some(end_s) = config
-        .http
-        .tls
-        .as_ref()
-        .and_then(|tls| PemFiles::read(tls).ok()?.expiry_s())
-    {
-        let detail = format!("the certificate is valid until {}", time(end_s * 1000));
-        let has_expired = end_s as i64 <= jiff::Timestamp::now().as_second();
-        checks.push(if has_expired {
-            Check::failed("http.tls", detail)
-        } else {
-            Check::ok("http.tls", detail)
-        });
-    }
+    checks.extend(super::certificate::check(config));
     checks
 }
 

@@ -2,6 +2,7 @@
 //! running node, sends no hook and writes only test objects and a probe record.
 
 mod backup_history;
+mod certificate;
 mod destinations;
 mod fleet;
 mod fleet_objects;

@@ -103,6 +103,7 @@ codes! {
     ConfigurationNotStored = "configuration_not_stored", Node, General, Harmless;
     ConfigurationOutdated = "configuration_outdated", Node, General, Gap(MissingSink);
     ClockJumped = "clock_jumped", Node, General, Harmless;
+    ConnectionsFailing = "connections_failing", Node, General, Gap(Connection);
     CoreUnavailable = "core_unavailable", Node, General, Gap(Unready);
     DataDirNotDurable = "data_dir_not_durable", Node, General, Harmless;
     DedupePerNode = "dedupe_per_node", Node, General, Harmless;

@@ -3,6 +3,7 @@
 //! Collects the request counts of all cores and runs on core 0. Anyone can cause a refusal, so
 //! nothing here affects readiness.
 
+mod connects;
 mod history;
 mod silence;
 mod unserved;
@@ -30,6 +31,8 @@ use crate::platform::metrics::minutes::{Minute, Minutes};
 use crate::platform::names::SourceId;
 use crate::platform::system::lock;
 use crate::routing::yield_if_due;
+use connects::FailedConnects;
+pub(crate) use connects::Run as FailedRun;
 pub(crate) use history::{Finding, WINDOW_MS};
 use history::{History, UnknownPaths};
 pub(crate) use silence::Silent;
@@ -50,6 +53,8 @@ pub(crate) struct Report {
     /// Most requests first.
     pub unknown_paths: Vec<UnknownPath>,
     pub unserved: UnservedCounts,
+    /// The causes that keep senders from connecting.
+    pub failed_connects: Vec<FailedRun>,
     pub silent: Vec<Silent>,
     /// The sources that quarantine everything, with the number of requests since their last accepted hook.
     pub quarantining: BTreeMap<SourceId, u64>,
@@ -86,6 +91,7 @@ pub(crate) struct TrafficMonitor {
     pub(crate) minutes: RefCell<Minutes>,
     unknown_paths: RefCell<UnknownPaths>,
     unserved: RefCell<UnservedHistory>,
+    connects: RefCell<FailedConnects>,
     watches: RefCell<Watches>,
     /// The accepted and the refused requests since the start, by tenant.
     tenants: RefCell<BTreeMap<String, [u64; 2]>>,
@@ -104,6 +110,7 @@ impl TrafficMonitor {
             minutes: RefCell::default(),
             unknown_paths: RefCell::default(),
             unserved: RefCell::default(),
+            connects: RefCell::default(),
             watches: RefCell::default(),
             tenants: RefCell::default(),
             raised: RefCell::default(),
@@ -140,6 +147,14 @@ impl TrafficMonitor {
         report.unserved = self.unserved.borrow().window();
         let config = Arc::clone(&core.config.borrow());
         let (now_ms, wall_ms) = (core.host.steady_ms(), core.host.wall_ms());
+        // `ankusa send` does not verify the certificate, so a test hook does not show that senders can connect.
+        if deltas.values().any(|own| own.all.accepted > own.all.tests) {
+            self.connects.borrow_mut().note_hook();
+        }
+        report.failed_connects = self.connects.borrow().lasting();
+        for run in &report.failed_connects {
+            self.add_connect_gap(run, now_ms);
+        }
         let missing = lock(&core.node.gaps.missing).clone();
         core.node.gaps.invalid().end_if(|name| {
             deltas.get(name).is_some_and(|delta| delta.all.accepted > 0)
@@ -294,6 +309,16 @@ impl TrafficMonitor {
         })
     }
 
+    /// Adds the gap of a run that has grown since the last collections.
+    fn add_connect_gap(&self, run: &FailedRun, now_ms: u64) {
+        if now_ms <= run.last_ms + RECENT_MS {
+            let on_wall = |at_ms: u64| (self.core.host.wall_ms() + at_ms).saturating_sub(now_ms);
+            let period = on_wall(run.first_ms).saturating_sub(RECENT_MS)..on_wall(run.last_ms);
+            let gap = Gap::new(Cause::Connection, period);
+            self.core.node.gaps.record().add(None, gap);
+        }
+    }
+
     /// Adds a gap that ends now.
     fn add_gap(&self, name: &SourceId, cause: Cause, length_ms: u64, requests: u64) {
         let now_ms = self.core.host.wall_ms();
@@ -330,6 +355,7 @@ impl TrafficMonitor {
         for batch in batches.await.into_iter().flatten() {
             let now_ms = self.core.host.steady_ms();
             self.unserved.borrow_mut().record(now_ms, &batch.unserved);
+            (self.connects.borrow_mut()).record(now_ms, &batch.connect_failures);
             for (path, requests) in batch.unknown_paths {
                 *paths.entry(path.clone()).or_default() += requests;
                 (self.unknown_paths.borrow_mut()).record(now_ms, path, requests);

@@ -12,7 +12,9 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use ankusa_net::internal::Unserved;
-use ankusa_net::server::{Handler, Head, HeadDecision, Refusal as HttpError, Request, Response};
+use ankusa_net::server::{
+    ConnectFailure, Handler, Head, HeadDecision, Refusal as HttpError, Request, Response,
+};
 use ankusa_wal::Disk;
 
 use super::refusal::{Kind, Refusal, Unrouted};
@@ -139,6 +141,14 @@ impl<D: Disk> Handler for Ingest<D> {
     /// header has failed.
     fn unserved(&self, cause: Unserved, client: IpAddr, is_client_verified: bool) {
         self.record_unserved(cause, client, is_client_verified);
+    }
+
+    fn connect_failed(&self, failure: ConnectFailure, client: IpAddr) {
+        self.traffic.connect_failed(failure, client);
+    }
+
+    fn expects_path(&self, path: &[u8]) -> bool {
+        matches!(self.sources().route(path), Route::Source(_))
     }
 
     fn head_too_large(&self, limit: ankusa_net::internal::HeadLimit) -> Response {

@@ -25,6 +25,7 @@ pub(crate) enum Cause {
     Silence,
     QuarantineExpired,
     MissingSink,
+    Connection,
     #[default]
     #[serde(other)]
     Other,
@@ -46,7 +47,7 @@ impl Cause {
 
     /// Whether it affects every source.
     pub(crate) fn is_of_node(self) -> bool {
-        self.is_down() || matches!(self, Cause::Unready | Cause::Dropped)
+        self.is_down() || matches!(self, Cause::Unready | Cause::Dropped | Cause::Connection)
     }
 
     /// Whether the node knows of it only from the requests that it has refused.
@@ -57,11 +58,18 @@ impl Cause {
     /// Whether a sender without the secret can cause it.
     pub(crate) fn is_unverified(self) -> bool {
         use Cause::{
-            InvalidRequest, ProviderKey, RateLimited, TooLarge, UnknownSource, Verification,
+            Connection, InvalidRequest, ProviderKey, RateLimited, TooLarge, UnknownSource,
+            Verification,
         };
         matches!(
             self,
-            RateLimited | Verification | ProviderKey | TooLarge | UnknownSource | InvalidRequest
+            RateLimited
+                | Verification
+                | ProviderKey
+                | TooLarge
+                | UnknownSource
+                | InvalidRequest
+                | Connection
         )
     }
 }

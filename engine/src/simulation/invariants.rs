@@ -150,7 +150,7 @@ impl World {
         rows.retain(|row| row.sink == sink.name);
         let own = rows
             .iter()
-            .filter(|row| row.id == id && row.stage != Stage::Dead);
+            .filter(|row| row.id == id && !matches!(row.stage, Stage::Dead | Stage::Mismatch));
         let (own, ledger) = (own.min_by_key(|row| row.seq)?, self.ledger.borrow());
         // `overtaken_event` compares the hooks of different shards.
         let dead = rows.iter().filter(|row| {

@@ -56,7 +56,7 @@ impl World {
             };
             let expected = [
                 count(&[Stage::Due, Stage::Blocked]),
-                count(&[Stage::Dead]),
+                count(&[Stage::Dead, Stage::Mismatch]),
                 count(&[Stage::Quarantined]),
             ];
             let found = [

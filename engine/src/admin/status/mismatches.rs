@@ -39,23 +39,26 @@ pub(super) fn kept(config: &Config, sinks: &[SinkStatus]) -> Vec<Problem> {
 }
 
 fn advice(config: &Config, names: SourceId<&str>) -> Advice {
-    let selection = format!("{} --status mismatch", names.name_options());
+    let source_options = names.name_options();
     let may_be_forged = config
         .source(names.tenant, names.source)
         .is_some_and(|source| source.verify.signs_only_fields());
-    let list = Advice::new().run("Look at them", format!("ankusa dlq list {selection}"));
+    let list = Advice::new().run(
+        "Look at them",
+        format!("ankusa dlq list {source_options} --status mismatch"),
+    );
     let send = match may_be_forged {
         true => list.step(
             "This source's signature does not cover the whole body, so they may be altered copies. Resend one by its ID only if the provider confirms it.",
         ),
         false => list.run(
             "If they are different events, choose a dedupe key that is unique, or set dedupe.per_url to true. Then send them",
-            format!("ankusa replay start {selection}"),
+            format!("ankusa replay start {source_options} --status mismatch"),
         ),
     };
     send.run(
         "If they are retries, set dedupe.on_mismatch to ignore, or dedupe.per_url to false. Then delete them",
-        format!("ankusa dlq purge {selection}"),
+        format!("ankusa dlq purge {source_options} --status mismatch"),
     )
 }
 

@@ -267,7 +267,12 @@ impl SourceTable {
     /// The source that accepts a path with a trailing slash or a sub-path.
     fn parent(&self, path: &[u8]) -> Option<&Rc<Source>> {
         let (source, sub_path) = self.above(path)?;
-        accepts_sub_path(source, sub_path).then_some(source)
+        let yields = || {
+            source.endpoint.config.yields_sub_paths
+                && path.len() - sub_path.len() == source.name.len() + 1
+                && self.route_managed(path).is_some()
+        };
+        (accepts_sub_path(source, sub_path) && !yields()).then_some(source)
     }
 
     /// For a path that no source accepts, the source that would accept it with `sub_paths`.

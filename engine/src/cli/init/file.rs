@@ -205,6 +205,7 @@ pub(super) fn source(
             lines.add(&format!("{setting}: {}", reference(&path)?), "");
         }
     }
+    super::handler::write_source(&mut lines, args);
     if let Some(expression) = &args.order_by {
         lines.add(
             &format!("    group_by: {}", quoted(expression)),

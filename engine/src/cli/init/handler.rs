@@ -2,11 +2,22 @@
 
 use super::file::Lines;
 use super::{Destination, SourceArgs};
-use crate::config::providers::defaults::Decisions;
+use crate::config::providers::defaults::{Decisions, schedule};
 use crate::config::providers::{Retries, about, facts};
 
 fn is_http(args: &SourceArgs) -> bool {
     matches!(args.to, Some(Destination::Http(_)))
+}
+
+/// A pull sink has no key `adopted`, so without `sign_as` its source lacks the retries of an adopted handler.
+pub(super) fn write_source(lines: &mut Lines, args: &SourceArgs) {
+    if args.forwards_signature() && !is_http(args) {
+        let keys = schedule(args.provider()).map(|(key, value)| format!("{key}: {value}"));
+        lines.add(
+            &format!("    retry: {{ {}, on_duplicate: true }}", keys.join(", ")),
+            "at least three days",
+        );
+    }
 }
 
 /// A sink with `sign_as: provider` has all of these settings by default.

@@ -157,7 +157,7 @@ impl EndpointConfig {
             preset_body_bytes: (providers::body_mib(&r.text("provider")))
                 .filter(|_| !r.has("max_body_bytes"))
                 .map(|mib| mib << 20),
-            sub_paths: r.boolean("sub_paths"),
+            sub_paths: r.boolean_or("sub_paths", false),
             yields_sub_paths: r.is_implied("sub_paths"),
             limits_attempts: r.is_chosen("retry.max_attempts"),
             public_url: r.text_opt("public_url"),

@@ -205,7 +205,7 @@ impl SourceDedupeConfig {
             );
             r.fault("ttl_seconds", Fault::Rule(why));
         }
-        let on_fleet_down = if r.text("on_fleet_down") == "node" {
+        let on_fleet_down = if r.text_or("on_fleet_down", || "refuse".into()) == "node" {
             OnFleetDown::Node
         } else {
             OnFleetDown::Refuse

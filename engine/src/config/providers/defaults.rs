@@ -53,6 +53,28 @@ impl Decisions {
     }
 }
 
+/// The keys of `retry` with which a hook is retried for at least as long as the provider would retry it.
+pub(crate) fn schedule(provider: &str) -> [(&'static str, u64); 3] {
+    let retries = facts(provider).retries;
+    let period_ms = match retries {
+        Retries::For { period_ms } => period_ms.max(RETRY_PERIOD_MS_MIN),
+        Retries::Never | Retries::Unknown => RETRY_PERIOD_MS_MIN,
+    };
+    let (base_ms, max_minutes) = match retries {
+        // Such a handler does not expect repeats, so it gets fewer.
+        Retries::Never => (10_000, 60),
+        _ => (1_000, 10 * period_ms.div_ceil(4 * RETRY_PERIOD_MS_MIN)),
+    };
+    let max_ms = max_minutes * MINUTE_MS;
+    // Jitter can halve each delay.
+    let attempts = period_ms / (max_ms / 2) + EARLY_ATTEMPTS;
+    [
+        ("base_ms", base_ms),
+        ("max_ms", max_ms),
+        ("max_attempts", attempts),
+    ]
+}
+
 /// Adds the defaults of every source. `own_keys` names the sources that replace the dedupe key of their preset.
 pub(in crate::config) fn supply(values: &mut Values, own_keys: &BTreeSet<String>) {
     let mut found = Vec::new();
@@ -218,7 +240,7 @@ impl<'a> Defaults<'a> {
         }
     }
 
-    /// Retries for at least as long as the provider would. The three keys of the schedule only work together.
+    /// The three keys of the schedule only work together.
     fn retries(&mut self) {
         let retry = self.source.at("retry");
         self.add(&retry, "on_duplicate", Data::Bool(true), Cause::Adopted);
@@ -226,24 +248,7 @@ impl<'a> Defaults<'a> {
         if RetryConfig::has_schedule(&retry) || RetryConfig::has_schedule(&of_node) {
             return;
         }
-        let retries = facts(&self.provider).retries;
-        let period_ms = match retries {
-            Retries::For { period_ms } => period_ms.max(RETRY_PERIOD_MS_MIN),
-            Retries::Never | Retries::Unknown => RETRY_PERIOD_MS_MIN,
-        };
-        let (base_ms, max_minutes) = match retries {
-            // Such a handler does not expect repeats, so it gets fewer.
-            Retries::Never => (10_000, 60),
-            _ => (1_000, 10 * period_ms.div_ceil(4 * RETRY_PERIOD_MS_MIN)),
-        };
-        let max_ms = max_minutes * MINUTE_MS;
-        // Jitter can halve each delay.
-        let attempts = period_ms / (max_ms / 2) + EARLY_ATTEMPTS;
-        for (key, value) in [
-            ("base_ms", base_ms),
-            ("max_ms", max_ms),
-            ("max_attempts", attempts),
-        ] {
+        for (key, value) in schedule(&self.provider) {
             self.add(&retry, key, Data::Int(value), Cause::Adopted);
         }
     }

@@ -257,6 +257,14 @@ fn a_default_names_its_cause_and_is_no_part_of_the_fingerprint() {
     ] {
         assert!(printed.contains(line), "{line}");
     }
+    let printed = load("", "provider: stripe", "PLAIN").to_yaml();
+    for line in [
+        "sub_paths: false # default\n",
+        "on_intake_down: \"refuse\" # default\n",
+        "on_fleet_down: \"refuse\" # default\n",
+    ] {
+        assert!(printed.contains(line), "{line}");
+    }
     let mut without = config.clone();
     without
         .effective

@@ -72,7 +72,7 @@ impl SourceOptions {
             reply: ReplyRule::read(r).map(Arc::new),
             urls: UrlRule::read(r),
             retries_on_duplicate: r.at("retry").boolean("on_duplicate"),
-            keeps_in_outage: r.text("on_intake_down") == "keep",
+            keeps_in_outage: r.text_or("on_intake_down", || "refuse".into()) == "keep",
             routing: RoutingConfig::read(r),
             allow_from: read_allow_from(r),
             methods: crate::config::endpoint::read_methods(r),

@@ -84,6 +84,24 @@ fn a_get_of_twilio_below_the_source_reaches_the_handler_only_if_it_is_signed() {
     );
 }
 
+#[test]
+fn the_sub_paths_of_a_preset_hide_no_managed_source() {
+    let sink = Sink::start(200);
+    let source = json!({ "provider": "twilio", "secret": SECRET, "sub_paths": false, "sinks": [plain(&sink)] });
+    let store = "source_store: { type: persistent }\n";
+    let node = Node::start_as(sink.address, &[], store, &format!("  s: {source}\n"));
+    let managed = json!({ "name": "pay", "verify": { "type": "none" }, "sinks": [plain(&sink)] });
+    assert_eq!(node.order("POST", "/v1/tenants/s/sources", &managed).0, 201);
+    crate::reload::edit(&node, r#""sub_paths":false,"#, "");
+    node.reload();
+    assert_eq!(post_to(node.ingest, "/webhooks/s/pay", "", b"{}").0, 201);
+    assert_eq!(
+        node.order("PUT", "/v1/tenants/s/sources/pay", &managed).0,
+        200
+    );
+    assert_eq!(call_back(&node, "s/status", true), 200);
+}
+
 /// The status that FusionAuth gets for an event.
 fn fusionauth(node: &Node, event_type: &str) -> u16 {
     let body = json!({ "event": { "id": "1", "type": event_type } }).to_string();

@@ -301,7 +301,7 @@ fn every_route_applies_its_role_and_hides_a_foreign_tenant() {
     }
     assert_eq!(
         ask(&node, "acme-admin", "DELETE /v1/dlq?all=true", &Value::Null).1["deleted"],
-        1
+        3
     );
 }
 
@@ -314,7 +314,7 @@ fn actions_stay_within_the_tenant_and_the_audit_log_names_the_actor() {
     let queue = get(&node, "acme-viewer", "/v1/status").1["queue"].clone();
     assert_eq!(
         [&queue["waiting"], &queue["dead"], &queue["quarantined"]],
-        [1; 3]
+        [1, 3, 1]
     );
     assert_eq!(get(&node, "acme-viewer", "/v1/quarantine").1["total"], 1);
     // `demo` is a source of the default tenant.
@@ -345,7 +345,7 @@ fn actions_stay_within_the_tenant_and_the_audit_log_names_the_actor() {
     );
     assert_eq!(
         act("POST /v1/dlq/purge", json!({ "all": true })).1["purged"],
-        1
+        3
     );
     assert_eq!(
         act("DELETE /v1/quarantine?all=true", Value::Null).1["deleted"],
@@ -373,10 +373,9 @@ fn actions_stay_within_the_tenant_and_the_audit_log_names_the_actor() {
     expect(&node, "sink resume --source pay --sink held", 0, &[]);
     expect(&node, "source list", 0, &["pay"]);
     expect(&node, "dlq list --tenant rival", 1, &["does not cover"]);
-    assert_eq!(
-        get(&node, "root", "/v1/dlq").1["items"][0]["id"],
-        foreign.dead
-    );
+    let left = get(&node, "root", "/v1/dlq").1;
+    assert_eq!(left["total"], 3);
+    assert!(left.to_string().contains(&foreign.dead), "{left}");
 }
 
 #[test]

@@ -111,7 +111,9 @@ def check(binaries: Path) -> None:
     with running_node(binaries) as node:
         set_sources(binaries, node, {source: {"dedupe": {"header": "x-key"}} for source in rows})
         for source, (_, preset, key) in rows.items():
-            send(node, source, event(preset), key)
+            # With keep_envelope, the batch is the body of its element. Another body would be a mismatch.
+            keeps_envelope = preset in ("meta-split", "whatsapp-split")
+            send(node, source, BATCHES[preset] % event(preset) if keeps_envelope else event(preset), key)
         send_to_presets(binaries, node, {source: row[1] for source, row in rows.items()})
         pattern = r'ankusa_ingest_requests_total{source_id="(\w+)",outcome="duplicate"} 1\n'
         matched = re.findall(pattern, fetch(f"{node.admin}/metrics"))

@@ -107,7 +107,7 @@ pub enum HookCommand {
     },
     /// Permanently erase hooks: end their deliveries, and never show or resend them
     ///
-    /// Copies of the body remain in the archive, the backups and the intake log until they expire. See
+    /// Copies of the body remain in the backups and the intake log until they expire. See
     /// docs/operate/data-retention.md.
     Erase {
         /// The hook ids, at most 100. Without them, the filters of `hook list` select the hooks

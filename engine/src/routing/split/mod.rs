@@ -121,7 +121,7 @@ pub(crate) enum SplitError {
     NoArray,
     #[error("the batch is empty, so a POST request becomes no hook")]
     Empty,
-    #[error("the array is empty, but another member has an object or an array")]
+    #[error("the array is empty, but another member has a value")]
     OnlyContext,
     #[error("the array has more than {0} elements")]
     TooMany(usize),

@@ -255,6 +255,8 @@ fn a_compressed_batch_expands_to_the_body_limit_and_names_its_obstacle() {
 #[test]
 fn a_doubtful_batch_is_not_split() {
     let of_count = |count| format!(r#"{{"e": [{}1]}}"#, "1234,".repeat(count - 1));
+    let declared = elements("e !shop", r#"{"shop": 7, "e": []}"#);
+    assert_eq!(declared, Err(SplitError::Empty));
     let largest = elements("e", &of_count(ELEMENTS_MAX));
     assert_eq!(largest.map(|all| all.len()), Ok(ELEMENTS_MAX));
     for (body, error) in [
@@ -267,7 +269,8 @@ fn a_doubtful_batch_is_not_split() {
             SplitError::TooManyMembers(ELEMENTS_MAX),
         ),
         (r#"{"e": [ ]}"#, SplitError::Empty),
-        (r#"{"shop": 7, "tags": [], "e": []}"#, SplitError::Empty),
+        (r#"{"next": null, "tags": [], "e": []}"#, SplitError::Empty),
+        (r#"{"type": "closed", "e": []}"#, SplitError::OnlyContext),
         (
             r#"{"error": {"code": 7}, "e": []}"#,
             SplitError::OnlyContext,

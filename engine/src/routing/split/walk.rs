@@ -37,7 +37,7 @@ struct Walk<'r, P> {
     elements: Cell<usize>,
     context_bytes: Cell<usize>,
     has_empty_array: Cell<bool>,
-    /// Whether a member beside the path has an object or an array that could be an event.
+    /// Whether a member beside the path has a value, which could be an event.
     has_other_data: Cell<bool>,
 }
 
@@ -82,8 +82,11 @@ pub(super) async fn runs<'j, F: Future<Output = ()>>(
     }
 }
 
-fn is_filled_container(value: &[u8]) -> bool {
-    matches!(value, [b'{' | b'[', inside @ .., _] if !inside.trim_ascii().is_empty())
+fn has_content(value: &[u8]) -> bool {
+    match value {
+        [b'{' | b'[', inside @ .., _] => !inside.trim_ascii().is_empty(),
+        _ => value != b"null",
+    }
 }
 
 fn ends_here(paths: &[Rest<'_>], has_events: bool) -> bool {
@@ -180,7 +183,7 @@ impl<F: Future<Output = ()>, P: Fn() -> F> Walk<'_, P> {
             if other.is_none() && self.may_have_events(value, &inner, level).await? {
                 other = Some(&raw_name[..raw_name.len().min(NAME_BYTES_MAX)]);
             }
-            if inner.is_empty() && is_filled_container(value) {
+            if inner.is_empty() && has_content(value) {
                 self.has_other_data.set(true);
             }
             context.push(member);

@@ -120,6 +120,9 @@ pub enum HookCommand {
     },
 }
 
+/// What the dedupe key of every mismatch contains.
+const MISMATCH_PART: &str = ":mismatch:";
+
 pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Result<(), Failure> {
     match command {
         HookCommand::List {
@@ -151,10 +154,22 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: HookCommand) -> Re
                     until: request.filter.until,
                     ..names.into()
                 };
+                let names_mismatch = key.contains(MISMATCH_PART);
                 let found = search(context, key, filter, FOUND_MAX + 1)?;
                 check_found(&found)?;
                 is_complete = found.complete;
-                job.ids = Some(found.items.iter().map(|hook| hook.id.clone()).collect());
+                // The search also finds the mismatches of the key, and a job sends those whose ID it has.
+                let wanted = found.items.iter().filter(|hook| {
+                    let key = hook.dedupe_key.as_deref().unwrap_or_default();
+                    names_mismatch || !key.contains(MISMATCH_PART)
+                });
+                let ids = Vec::from_iter(wanted.map(|hook| hook.id.clone()));
+                if ids.is_empty() {
+                    return Err(Failure::Failed(
+                        "only mismatches have that key; resend them by their IDs",
+                    ));
+                }
+                job.ids = Some(ids);
             }
             replay::start(context, request, &job)?;
             is_complete.then_some(()).ok_or(replay::INCOMPLETE)

@@ -249,3 +249,26 @@ fn another_sub_path_is_delivered_and_another_query_is_kept_unless_per_url_decide
     }
     assert!(delivered(&node, &sink).contains(&"default:pay:0".into()));
 }
+
+#[test]
+fn a_resend_by_key_leaves_out_the_mismatches_of_that_key() {
+    let sink = Sink::start(200);
+    let node = start_with_archive(&sink, "dedupe: { json: id }");
+    for state in ["authorised", "refunded"] {
+        node.post("pay", &event(state));
+    }
+    assert_eq!(delivered(&node, &sink).len(), 1);
+    expect(
+        &node,
+        "hook resend --source pay --key p1 --yes --wait",
+        0,
+        &[],
+    );
+    let keys = delivered(&node, &sink);
+    assert!(keys.len() == 2 && keys[0] == keys[1], "{keys:?}");
+}
+
+fn start_with_archive(sink: &Sink, keys: &str) -> Node {
+    let archive = "archive: { store: { type: local, root: ./archive }, roll_ms: 100 }\n";
+    start(sink, &format!("{SETTINGS}{archive}"), &[("pay", keys)])
+}

@@ -32,6 +32,11 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
         found.extend(super::closed::of_source(&source));
         found.extend(dropped_query(names, source.options(), since_ms));
         found.extend(missing_key(names, source.options(), since_ms));
+        found.extend(super::mismatches::unwanted(
+            names,
+            source.options(),
+            since_ms,
+        ));
         found.extend(changing_urls(names, source.options(), since_ms));
         let Some(routing) = source.routing() else {
             continue;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::admin::api::SinkStatus;
 use crate::config::Config;
 use crate::config::dedupe_key::UrlRule;
+use crate::config::resolved::SourceOptions;
 use crate::health::problems::drops::Dropped;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::time;
@@ -36,6 +37,28 @@ pub(super) fn kept(config: &Config, sinks: &[SinkStatus]) -> Vec<Problem> {
         .with_count(count)
     };
     counts.into_iter().map(problem).collect()
+}
+
+/// The problem for recent mismatches that no sink wanted. Only the archive can have those.
+pub(super) fn unwanted(
+    names: SourceId<&str>,
+    options: &SourceOptions,
+    since_ms: u64,
+) -> Option<Problem> {
+    let (count, hook) = options.key_counts.unwanted_mismatches.since(since_ms)?;
+    let message = format!(
+        "Hooks of source {} that had the dedupe key of another hook, but another body or URL, and that no sink wanted: {count}. A replay of the archive skips them.",
+        names.full_name()
+    );
+    let advice = Advice::new()
+        .run("Look at the latest", format!("ankusa hook show {hook} --body"))
+        .step("If they are different events, choose a dedupe key that is unique. If they are retries, set dedupe.on_mismatch to ignore.");
+    Some(Problem::warning(
+        Code::DedupeMismatch,
+        Subject::source(names),
+        message,
+        advice,
+    ))
 }
 
 fn advice(config: &Config, names: SourceId<&str>) -> Advice {

@@ -207,7 +207,8 @@ impl<D: Disk> Ingest<D> {
                 Err(NotStored::Duplicate(original))
                     if let Some(mismatch) = self.mismatch_with(hook, dedupe, original, None) =>
                 {
-                    Box::pin(self.claim_as_mismatch(hook, dedupe, mismatch)).await?
+                    Box::pin(self.claim_as_mismatch(hook, dedupe, mismatch, decision.as_ref()))
+                        .await?
                 }
                 Err(why) => return Err(self.without_claim(hook, why)),
             });

@@ -19,7 +19,7 @@ use crate::ingest::element::bodies_differ;
 use crate::ingest::item::Dedupe;
 use crate::ingest::urls::Url;
 use crate::platform::budget::Amount;
-use crate::routing::yield_if_due;
+use crate::routing::{Decision, yield_if_due};
 use crate::syntax::{Lookup, TEST_AGENT, TEST_FIELD};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -101,6 +101,7 @@ impl<D: Disk> Ingest<D> {
         hook: &mut NewHook,
         dedupe: &mut Dedupe,
         mut mismatch: Mismatch,
+        decision: Option<&Decision>,
     ) -> Result<Claim, NotStored> {
         let claim = loop {
             self.rekey(hook, dedupe, mismatch.difference).await;
@@ -115,7 +116,7 @@ impl<D: Disk> Ingest<D> {
                 Err(why) => return Err(self.without_claim(hook, why)),
             }
         };
-        self.mark_mismatch(hook, dedupe, mismatch)
+        self.mark_mismatch(hook, dedupe, mismatch, decision)
             .inspect_err(|_| self.claims.release(claim))?;
         Ok(claim)
     }
@@ -126,12 +127,18 @@ impl<D: Disk> Ingest<D> {
         hook: &mut NewHook,
         dedupe: &Dedupe,
         mismatch: Mismatch,
+        decision: Option<&Decision>,
     ) -> Result<(), NotStored> {
         self.observer.mismatched(hook.source.index);
         let has_room = self.has_room_for_mismatch(hook);
         log(hook, &dedupe.key, mismatch, has_room);
         if !has_room {
             return Err(NotStored::Unavailable(Outcome::StoreFull));
+        }
+        let is_skipped = |sink| decision.is_some_and(|decision| decision.skips(sink));
+        if (0..hook.source.sinks.len()).all(is_skipped) {
+            let counts = &hook.source.endpoint.config.options.key_counts;
+            (counts.unwanted_mismatches).add_example(self.host.wall_ms(), hook.id);
         }
         hook.tags.get_or_insert_default().mismatch_of = Some(mismatch.original);
         Ok(())

@@ -272,3 +272,19 @@ fn start_with_archive(sink: &Sink, keys: &str) -> Node {
     let archive = "archive: { store: { type: local, root: ./archive }, roll_ms: 100 }\n";
     start(sink, &format!("{SETTINGS}{archive}"), &[("pay", keys)])
 }
+
+#[test]
+fn a_mismatch_that_no_sink_wants_is_reported() {
+    let sink = Sink::start(200);
+    let node = start_with_archive(&sink, "dedupe: { json: id }");
+    edit(
+        &node,
+        "type: http,",
+        "type: http, when: \"body.state == 'authorised'\",",
+    );
+    node.reload();
+    node.post("pay", &event("authorised"));
+    let unwanted = node.post("pay", &event("refunded"));
+    let problem = problem(&node, "dedupe_mismatch").to_string();
+    assert!(problem.contains(&unwanted), "{problem}");
+}

@@ -312,7 +312,8 @@ impl<D: Disk> Ingest<D> {
         let holder = match state {
             State::Granted(claim) => {
                 if let Some(mismatch) = candidate.mismatch
-                    && let Err(why) = self.mark_mismatch(hook, dedupe, mismatch)
+                    && let Err(why) =
+                        self.mark_mismatch(hook, dedupe, mismatch, candidate.decision.as_ref())
                 {
                     holders.0.insert(dedupe.hash, Err(why));
                     return Fate::NoRoom(why);

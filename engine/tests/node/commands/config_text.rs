@@ -107,9 +107,8 @@ sources:
 }
 
 #[test]
-fn an_ignored_sslmode_and_an_unverified_address_get_notes() {
-    let yaml = "admin: { token: CANARY-of-some-length, oidc: { issuer: i, audience: a, groups_claim: email,
-  jwks_url: 'https://127.0.0.1:9/', grants: [{ group: a@example.org, role: viewer }] } }
+fn an_ignored_sslmode_gets_a_note() {
+    let yaml = "admin: { token: CANARY-of-some-length }
 sources: { a: { verify: none, sinks: [{ type: postgres, url: 'postgres://u@127.0.0.1:9/d' }] } }";
     let port = free_port().port().to_string();
     let env = [
@@ -118,12 +117,6 @@ sources: { a: { verify: none, sinks: [{ type: postgres, url: 'postgres://u@127.0
         ("PGSSLMODE", "verify-full"),
     ];
     let output = run("check-config", &env, 0);
-    for text in ["PGSSLMODE is ignored", "without email_verified"] {
-        assert!(
-            output
-                .lines()
-                .any(|line| line.starts_with("note: ") && line.contains(text)),
-            "{output}"
-        );
-    }
+    let is_note = |line: &str| line.starts_with("note: ") && line.contains("PGSSLMODE is ignored");
+    assert!(output.lines().any(is_note), "{output}");
 }

@@ -64,7 +64,8 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
             server,
             others,
             parameters,
-            compares_bodies: !ignores_mismatch(&source_of(r).at("dedupe")),
+            // A transform can give one event different bodies, for example by reading a header.
+            compares_bodies: !r.has("transform") && !ignores_mismatch(&source_of(r).at("dedupe")),
         },
         r.text("table"),
     )

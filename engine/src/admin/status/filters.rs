@@ -37,6 +37,11 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
             source.options(),
             since_ms,
         ));
+        found.extend(super::mismatches::refused(
+            names,
+            source.options(),
+            since_ms,
+        ));
         found.extend(changing_urls(names, source.options(), since_ms));
         let Some(routing) = source.routing() else {
             continue;

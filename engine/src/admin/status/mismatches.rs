@@ -14,6 +14,7 @@ use crate::platform::names::SourceId;
 
 /// The digest in a stored row of requests whose URL differed.
 const OF_URLS: &str = "ac9178d50e767d53";
+const CORRECTION: &str = "If they are different events, choose a dedupe key that is unique. If they are retries, set dedupe.on_mismatch to ignore.";
 
 /// One problem for each source whose sinks have mismatches among their dead letters.
 pub(super) fn kept(config: &Config, sinks: &[SinkStatus]) -> Vec<Problem> {
@@ -51,8 +52,31 @@ pub(super) fn unwanted(
         names.full_name()
     );
     let advice = Advice::new()
-        .run("Look at the latest", format!("ankusa hook show {hook} --body"))
-        .step("If they are different events, choose a dedupe key that is unique. If they are retries, set dedupe.on_mismatch to ignore.");
+        .run(
+            "Look at the latest",
+            format!("ankusa hook show {hook} --body"),
+        )
+        .step(CORRECTION);
+    Some(Problem::warning(
+        Code::DedupeMismatch,
+        Subject::source(names),
+        message,
+        advice,
+    ))
+}
+
+/// The problem for recent mismatches that the node could not keep.
+pub(super) fn refused(
+    names: SourceId<&str>,
+    options: &SourceOptions,
+    since_ms: u64,
+) -> Option<Problem> {
+    let (count, original) = options.key_counts.refused_mismatches.since(since_ms)?;
+    let message = format!(
+        "Requests to source {} that got 503, because they had the dedupe key of another hook, but another body or URL, and the node had no room to keep them: {count}. The latest had the key of hook {original}.",
+        names.full_name()
+    );
+    let advice = Advice::from(CORRECTION);
     Some(Problem::warning(
         Code::DedupeMismatch,
         Subject::source(names),

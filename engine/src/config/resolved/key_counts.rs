@@ -19,6 +19,8 @@ pub(crate) struct KeyCounts {
     /// Those that have made a run long enough to report.
     missing: Failures,
     last_fingerprint: AtomicU32,
+    /// The mismatches that got 503, with the hook that has the key of the latest.
+    pub(crate) refused_mismatches: Failures<ankusa_wal::HookId>,
     /// The mismatches that no sink wanted, and that are therefore no dead letters.
     pub(crate) unwanted_mismatches: Failures<ankusa_wal::HookId>,
 }

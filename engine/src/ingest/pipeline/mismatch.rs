@@ -132,12 +132,13 @@ impl<D: Disk> Ingest<D> {
         self.observer.mismatched(hook.source.index);
         let has_room = self.has_room_for_mismatch(hook);
         log(hook, &dedupe.key, mismatch, has_room);
+        let counts = &hook.source.endpoint.config.options.key_counts;
         if !has_room {
+            (counts.refused_mismatches).add_example(self.host.wall_ms(), mismatch.original);
             return Err(NotStored::Unavailable(Outcome::StoreFull));
         }
         let is_skipped = |sink| decision.is_some_and(|decision| decision.skips(sink));
         if (0..hook.source.sinks.len()).all(is_skipped) {
-            let counts = &hook.source.endpoint.config.options.key_counts;
             (counts.unwanted_mismatches).add_example(self.host.wall_ms(), hook.id);
         }
         hook.tags.get_or_insert_default().mismatch_of = Some(mismatch.original);

@@ -288,3 +288,18 @@ fn a_mismatch_that_no_sink_wants_is_reported() {
     let problem = problem(&node, "dedupe_mismatch").to_string();
     assert!(problem.contains(&unwanted), "{problem}");
 }
+
+#[test]
+fn a_mismatch_that_is_refused_without_a_wal_is_reported() {
+    let sink = Sink::start(200);
+    let node = start(
+        &sink,
+        "wal: { type: none }\n",
+        &[("pay", "dedupe: { json: id }")],
+    );
+    let statuses = ["authorised", "refunded"]
+        .map(|state| send(&node, "pay", event(state).to_string().as_bytes()).0);
+    assert_eq!(statuses, [201, 503]);
+    let problem = problem(&node, "dedupe_mismatch").to_string();
+    assert!(problem.contains("got 503"), "{problem}");
+}

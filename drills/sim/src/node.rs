@@ -43,7 +43,8 @@ sources:
     sinks: [ { name: first, type: log } ]
   keyed:
     verify: { type: none }
-    dedupe: { header: x-key }
+    # The client's requests with one key stand for retries, although their bodies and URLs differ.
+    dedupe: { header: x-key, on_mismatch: ignore, per_url: false }
     sinks: [ { name: first, type: log }, { name: second, type: log } ]
 ";
 

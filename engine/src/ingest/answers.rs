@@ -269,6 +269,7 @@ mod tests {
             challenge(b"c".to_vec()),
             not_found(),
             starting(),
+            source_closed(),
             invalid_handshake(),
             delivery_loop(),
             provider_unavailable(),

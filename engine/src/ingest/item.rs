@@ -197,7 +197,9 @@ impl Headers for Kept<'_> {
             // Each mark must be the first header. A decision has no dedupe key, so no hook has both.
             if let Some(name) = self.deciding_sink {
                 each(DECISION_MARK, name.as_bytes());
-            } else if let Some(original) = tags.mismatch_of {
+            } else if let Some(original) = tags.mismatch_of
+                && !mutations::is("mismatch_is_delivered")
+            {
                 let mut text = [0; 36];
                 original.write_text(&mut text);
                 each(mismatch::MARK, &text);

@@ -100,7 +100,6 @@ impl State {
         }
         if let Inserted::New(slot) = inserted
             && mismatch::is_marked(envelope)
-            && !crate::mutations::is("mismatch_is_delivered")
         {
             self.keep_as_mismatch(slot, facts.received_at_ms);
         }

@@ -14,7 +14,7 @@ use ankusa_net::dns::ResolverThreads;
 
 use crate::config::providers::{Retries, facts};
 use crate::simulation::groups::FILE;
-use crate::simulation::setup::{SECRET, Setup};
+use crate::simulation::setup::{SECRET, Setup, token};
 use crate::simulation::stored::Stage;
 use crate::simulation::tests::on_executor;
 use crate::simulation::{World, provider, world};
@@ -257,6 +257,7 @@ fn start_node(world: &World, row: Row) {
     let secret = format!("{}_SECRET", row.provider.to_uppercase());
     let env = crate::config::Env::of(&[
         (&secret, SECRET),
+        ("ANKUSA_ADMIN_TOKEN", &token(None)),
         ("ANKUSA_NODE_CORES", "1"),
         ("ANKUSA_HISTORY_MAX_BYTES", "0"),
         ("ANKUSA_WAL_GROUP_MAX_BYTES", "64 KiB"),

@@ -15,7 +15,10 @@ const SALE: Row = Row {
     ..OUTAGE
 };
 /// Every event then waits for a reply, for 1.9 seconds.
-const WITH_REPLIES: [&str; 2] = ["decisions: provider", ""];
+const WITH_REPLIES: [&str; 2] = [
+    "      - name: app\n",
+    "      - name: app\n        reply_timeout_ms: 1900\n        decisions: none\n",
+];
 
 #[test]
 #[ignore = "slow"]

@@ -1,5 +1,4 @@
-//! The threads that read, write and sync files for a core without io_uring, and that make the `O_DSYNC` writes of any
-//! core.
+//! The threads that read, write and sync files for a core without io_uring.
 //!
 //! Each kind of call has its own pool, because every core waits for a sync that has been requested: it must not
 //! queue behind other work. A pool starts with one thread, and grows while all of its threads are busy. As on
@@ -14,7 +13,7 @@ use std::os::fd::RawFd;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::kernel::{Operation, code, notify};
 use crate::tasks::lock;
@@ -78,7 +77,7 @@ struct Finished {
 struct Core {
     results: Mutex<Vec<Finished>>,
     signal: Arc<File>,
-    /// The CPUs of the main thread, which is not pinned. On the core's CPU alone, a thread would wait for a busy core.
+    /// The CPUs from before the core was pinned. On its CPU alone, a thread would wait for a busy core.
     cpus: Option<CpuSet>,
 }
 
@@ -197,7 +196,7 @@ impl DiskThreads {
         let core = Arc::new(Core {
             results: Mutex::default(),
             signal,
-            cpus: sched_getaffinity(Pid::from_raw(std::process::id() as i32)).ok(),
+            cpus: sched_getaffinity(None).ok(),
         });
         Ok(DiskThreads {
             reads: Pool::start("ankusa-read", &core)?,
@@ -219,7 +218,7 @@ impl DiskThreads {
                 };
                 (&mut self.reads, file, call)
             }
-            Operation::Write(file, buffer, pos) | Operation::DurableWrite(file, buffer, pos) => {
+            Operation::Write(file, buffer, pos) => {
                 let call = Call::Write {
                     from: buffer.as_ptr(),
                     len: buffer.len(),

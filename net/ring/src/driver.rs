@@ -96,7 +96,7 @@ pub fn probe_ring() -> Result<(), Unavailable> {
 pub struct EpollCore(pub(crate) &'static Ring);
 
 impl EpollCore {
-    /// Creates the ring of this thread.
+    /// Creates the ring of this thread. The disk threads keep the thread's current CPU affinity.
     pub fn new() -> Result<EpollCore, Unavailable> {
         let signal = kernel::eventfd()?;
         let inbox = Inbox::new(Arc::downgrade(&signal));

@@ -82,8 +82,6 @@ impl Kind {
 /// A request with one completion, and the descriptor and memory that it needs.
 pub(crate) enum Operation {
     Write(Rc<dyn AsRawFd>, Rc<DmaBuffer>, u64),
-    /// A write to a descriptor with `O_DSYNC`.
-    DurableWrite(Rc<dyn AsRawFd>, Rc<DmaBuffer>, u64),
     Read(Rc<dyn AsRawFd>, DmaBuffer, u64),
     SyncData(Rc<dyn AsRawFd>),
     Connect(Rc<Socket>, Box<SockAddr>),

@@ -98,19 +98,6 @@ impl Ring {
         Ok(self.run(Operation::Write(file, buffer, pos)).await?.0)
     }
 
-    /// Like [`Ring::write_at`], for a descriptor with `O_DSYNC`.
-    pub async fn write_durably_at(
-        &'static self,
-        file: Rc<dyn AsRawFd>,
-        buffer: Rc<DmaBuffer>,
-        pos: u64,
-    ) -> io::Result<usize> {
-        Ok(self
-            .run(Operation::DurableWrite(file, buffer, pos))
-            .await?
-            .0)
-    }
-
     /// Fills `buffer` from `pos`, and returns it with the number of bytes read.
     pub async fn read_at(
         &'static self,

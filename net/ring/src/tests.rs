@@ -278,22 +278,6 @@ fn a_dropped_write_keeps_its_buffer_until_it_has_ended() {
 }
 
 #[test]
-fn durable_writes_complete_with_their_count_or_their_error() {
-    on_ring(|ring| async move {
-        let file: Rc<dyn AsRawFd> = Rc::new(tempfile::tempfile().unwrap());
-        let write = |n: u8| ring.write_durably_at(Rc::clone(&file), block(n), u64::from(n) * 4096);
-        let (first, second) = futures_lite::future::zip(write(0), write(1)).await;
-        assert_eq!((first.unwrap(), second.unwrap()), (4096, 4096));
-        let into = glommio::allocate_dma_buffer_global(4096);
-        let (read, _) = ring.read_at(file, into, 4096).await.unwrap();
-        assert_eq!(read.as_bytes(), [1; 4096]);
-        let read_only = Rc::new(std::fs::File::open("/dev/null").unwrap());
-        let refused = ring.write_durably_at(read_only, block(1), 0).await;
-        assert_eq!(refused.unwrap_err().raw_os_error(), Some(libc::EBADF));
-    });
-}
-
-#[test]
 fn a_refused_connection_is_an_error() {
     on_ring(|_| async {
         // The port is bound, so no other test can listen on it.

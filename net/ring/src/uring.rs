@@ -20,7 +20,6 @@ use io_uring::{EnterFlags, IoUring, Probe, cqueue, opcode, squeue};
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::event::{PollFd, PollFlags, poll};
 
-use crate::disk_threads::DiskThreads;
 use crate::idle::{Wait, Waits};
 use crate::kernel::{Completion, Kind, Operation, SEND_FLAGS, Unavailable, failed};
 
@@ -81,10 +80,6 @@ pub(crate) struct Uring {
     waits: Waits,
     /// Whether the next submission has a file operation.
     has_disk_request: bool,
-    /// Started for the first [`Operation::DurableWrite`].
-    disk: Option<DiskThreads>,
-    /// The results of those threads.
-    written: VecDeque<Completion>,
 }
 
 impl Uring {
@@ -112,8 +107,6 @@ impl Uring {
         let mut uring = Uring {
             waits: Waits::new(ring.params().is_feature_no_iowait(), Instant::now()),
             has_disk_request: false,
-            disk: None,
-            written: VecDeque::new(),
             ring,
             overflow: VecDeque::new(),
             offers,
@@ -257,21 +250,9 @@ impl Uring {
     /// # Safety
     /// The operation must be kept, unused, until its completion.
     pub(crate) unsafe fn start(&mut self, operation: &mut Operation, index: u32) {
-        // io_uring completes such a write in a kernel thread that is bound to this CPU, and a busy core would keep
-        // that thread waiting. A `pwrite` completes in its own thread, which may run on any CPU.
-        if matches!(operation, Operation::DurableWrite(..)) {
-            if self.disk.is_none() {
-                // At the host's limit on threads, the ring does the write.
-                self.disk = DiskThreads::start(Arc::clone(&self.signal)).ok();
-            }
-            if let Some(disk) = &mut self.disk {
-                // SAFETY: the caller keeps the operation.
-                return unsafe { disk.submit(operation, index) };
-            }
-        }
         let fd = |file: &dyn AsRawFd| Fd(file.as_raw_fd());
         let entry = match operation {
-            Operation::Write(file, buffer, pos) | Operation::DurableWrite(file, buffer, pos) => {
+            Operation::Write(file, buffer, pos) => {
                 opcode::Write::new(fd(&**file), buffer.as_ptr(), buffer.len() as u32)
                     .offset(*pos)
                     .build()
@@ -301,7 +282,7 @@ impl Uring {
     }
 
     pub(crate) fn has_completions(&mut self) -> bool {
-        !self.ring.completion().is_empty() || !self.written.is_empty()
+        !self.ring.completion().is_empty()
     }
 
     /// Whether the kernel has completions that it posts only in a system call.
@@ -372,9 +353,7 @@ impl Uring {
 
     #[inline]
     pub(crate) fn next(&mut self) -> Option<Completion> {
-        let Some(entry) = self.ring.completion().next() else {
-            return self.written.pop_front();
-        };
+        let entry = self.ring.completion().next()?;
         let (result, flags) = (entry.result(), entry.flags());
         let (kind, index) = Kind::split(entry.user_data());
         if kind == Kind::Alarm {
@@ -383,17 +362,6 @@ impl Uring {
             self.sending -= 1;
         } else if kind == Kind::Wake && !cqueue::more(flags) {
             self.poll(self.signal.as_raw_fd(), Kind::Wake, 0);
-        }
-        if let (Kind::Wake, Some(disk)) = (kind, &self.disk) {
-            disk.take_results(|index, result| {
-                self.written.push_back(Completion {
-                    kind: Kind::Operation,
-                    index,
-                    result,
-                    is_last: true,
-                    chunk: None,
-                });
-            });
         }
         let chunk = cqueue::buffer_select(flags).map(|buffer| {
             assert!(buffer < BUFFERS);

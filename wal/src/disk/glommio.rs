@@ -422,9 +422,6 @@ impl Disk for GlommioDisk {
         let running = file.is_dsync.then(|| CACHE.begin()).flatten();
         file.unsynced.writing(&CACHE);
         let written = match file.file.ring() {
-            Some(ring) if file.is_dsync => {
-                ring.write_durably_at(file.file.for_ring(), buf, pos).await
-            }
             Some(ring) => ring.write_at(file.file.for_ring(), buf, pos).await,
             None => file
                 .file

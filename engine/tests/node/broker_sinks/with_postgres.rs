@@ -295,14 +295,11 @@ fn a_row_with_the_same_key_and_another_body_is_a_dead_letter_where_the_node_may_
         // Each node knows only its own keys.
         for (state, dead) in [("paid", 0), ("paid", 0), ("refunded", dead)] {
             let node = Node::start_as(free_port(), &[], SETTINGS, &sources);
-            node.post("s", &json!({ "id": id, "state": state }));
+            let hook = node.post("s", &json!({ "id": id, "state": state }));
             node.until_is("/v1/status", "/queue/waiting", 0);
-            let letters = node.get("/v1/dlq").1["items"].to_string();
-            assert_eq!(
-                letters.matches("another body").count(),
-                dead,
-                "{id} {letters}"
-            );
+            assert_eq!(node.get("/v1/dlq").1["total"], dead, "{id}");
+            let history = node.get(&format!("/v1/hooks/{hook}/history")).1.to_string();
+            assert_eq!(history.contains("another body"), dead > 0, "{history}");
         }
     }
     assert_eq!(server.sql("SELECT count(*) FROM ankusa_inbox"), "3");

@@ -74,7 +74,8 @@ def set_up_new_node(init: str) -> None:
 
 
 def follow_page() -> None:
-    (install, init, _, show_key), _, (rehearse,), (_, replace) = code_blocks("production.md")
+    (install, init, _, show_key), *_ = code_blocks("production.md")
+    (_, replace), (rehearse,) = code_blocks("host-loss.md")
     endpoint = " --endpoint http://127.0.0.1:9000"
     kafka("certificate", "client", str(Path("root/root").absolute()))
     run(f"echo secret >kafka-password; {install}")

@@ -84,7 +84,8 @@ def check_mistakes(replace: str, join: str) -> None:
 
 
 def follow_manual(ca: subprocess.Popen[bytes]) -> None:
-    (install, init, _, show_key), (add, *_), (rehearse,), (_, replace) = code_blocks("production.md")
+    (install, init, _, show_key), (add, *_) = code_blocks("production.md")
+    (_, replace), (rehearse,) = code_blocks("host-loss.md")
     (share,), (_, join), (pull,), *_ = code_blocks("fleet.md")
     replace += ENDPOINT + " --node-id hooks-1"
     start_keepalived(FIRST)

@@ -17,12 +17,9 @@ def origin(run: Run) -> str:
     """Says where the figures of a table come from, and repeats the warnings of its run."""
     rounds = "one round" if run.rounds == 1 else f"{run.rounds} rounds"
     length = f" of {run.round_s:g} s" if run.round_s else ""
-    text = (
-        f"*Measured on a {run.disk.label}, in {rounds}{length}. The whole run took {run.took_s} s. "
-        f"Version {run.version}, commit {run.commit}. [Data](../../bench/results/{run.name}.json).*"
-    )
-    warnings = "".join(f"\n- {warning}" for warning in run.warnings)
-    return paragraph(text) + (f"\n\nThe run reported:\n{warnings}" if warnings else "")
+    text = f"*Measured on a {run.disk.label}, in {rounds}{length}. [Data](../../bench/results/{run.name}.json).*"
+    warnings = "\n".join(f"- {warning}" for warning in run.warnings)
+    return paragraph(text) + (f"\n\n{warnings}" if warnings else "")
 
 
 def latency(curves: Curves, run: Run) -> list[str]:
@@ -130,6 +127,15 @@ def hosts(runs: dict[str, Run]) -> list[str]:
     return [paragraph(f"The host of {', '.join(names)} has {describe(host)}.") for host, names in tables.items()]
 
 
+def builds(runs: dict[str, Run]) -> list[str]:
+    tables: dict[str, list[str]] = {}
+    for run in runs.values():
+        tables.setdefault(f"version {run.version}, commit {run.commit}", []).append(f"`{run.name}`")
+    if len(tables) == 1:
+        return [paragraph(f"The figures are from {build}.") for build in tables]
+    return [paragraph(f"The data of {', '.join(names)} is from {build}.") for build, names in tables.items()]
+
+
 def regions(runs: dict[str, Run]) -> dict[str, list[str]]:
     """The blocks of Markdown in each region."""
     return {
@@ -142,5 +148,5 @@ def regions(runs: dict[str, Run]) -> dict[str, list[str]]:
         "order": order(runs["order"]),
         "backlog-memory": backlog_memory(runs["backlog-memory"]),
         "backlog-startup": backlog_startup(runs["backlog-startup"]),
-        "hosts": hosts(runs),
+        "hosts": [*hosts(runs), *builds(runs)],
     }

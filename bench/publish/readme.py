@@ -13,10 +13,21 @@ def row(run: Run, title: str, name: str) -> list[str]:
     return [title, median(run.figures[f"{name}: delivered"]), f"{number(cpu_us)} µs", median(p50), median(p99)]
 
 
+def limits(run: Run) -> list[str]:
+    """A list of the run's warnings about the modes in the table, which say what limited a rate."""
+    items = [
+        f"- {title}: {warning.removeprefix(f'{name}: ')}."
+        for title, name in MODES.items()
+        for warning in run.warnings
+        if warning.startswith(f"{name}: ")
+    ]
+    return ["The run shows what limited each rate:", "\n".join(items)] if items else []
+
+
 def regions(runs: dict[str, Run]) -> dict[str, list[str]]:
     """The blocks of Markdown in each region."""
     run = runs["init"]
     header = ["Mode", "Hooks per second on one core", "CPU time per hook, all threads", "Ack p50 at half of that rate", "Ack p99"]
     rows = [row(run, title, name) for title, name in MODES.items()]
     origin = f"These figures are from {run.rounds} rounds of {run.round_s:g} s on a {run.disk.label}. The host has {describe(run.host)}."
-    return {"performance": [table(header, rows), paragraph(origin)]}
+    return {"performance": [table(header, rows), paragraph(origin), *limits(run)]}

@@ -9,7 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_net::Listener;
-use ankusa_net::server::{Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server};
+use ankusa_net::server::{
+    Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server, Transport,
+};
 use anyhow::Context as _;
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
 
@@ -83,6 +85,7 @@ async fn listen() -> anyhow::Result<()> {
             serial: Cell::new(0),
         }),
         Limits::default(),
+        Transport::default(),
     )
     .context("starting the server")?;
     println!("listening {address}");

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ankusa_engine::internal::BenchCore;
+use ankusa_engine::platform::runtime::bench::BenchCore;
 use ankusa_wal::Disk;
 use ankusa_wal::disk::glommio::{GlommioBuf, GlommioDisk, GlommioFile};
 use ankusa_wal::host::LocalFuture;
@@ -73,7 +73,7 @@ pub struct DeviceResult {
 pub fn prepare(dir: &Path, core: usize) -> anyhow::Result<PathBuf> {
     let path = dir.join(FILE_NAME);
     let own_dir = dir.to_owned();
-    on_core_for(Some(dir), core, move || async move {
+    on_core(Some(dir), core, move || async move {
         let disk = GlommioDisk::open(&own_dir)?;
         if own_dir.join(FILE_NAME).exists() {
             disk.remove(FILE_NAME).await?;
@@ -94,7 +94,7 @@ pub fn prepare(dir: &Path, core: usize) -> anyhow::Result<PathBuf> {
 /// Writes and syncs for the planned time.
 pub fn run(plan: &DevicePlan) -> anyhow::Result<DeviceResult> {
     let own_plan = plan.clone();
-    on_core_for(Some(&plan.file), plan.core, move || run_here(own_plan))
+    on_core(Some(&plan.file), plan.core, move || run_here(own_plan))
 }
 
 struct Loop {
@@ -212,17 +212,8 @@ async fn write_all(
     Ok(())
 }
 
-/// Runs a task to completion on a new core that starts like a node's, pinned to the CPU `core`.
-pub fn on_core<T, F>(core: usize, main: impl FnOnce() -> F + Send + 'static) -> anyhow::Result<T>
-where
-    T: Send + 'static,
-    F: Future<Output = anyhow::Result<T>> + 'static,
-{
-    on_core_for(None, core, main)
-}
-
-/// Like [`on_core`], with the back end that a node would choose for the device of `path`.
-pub(crate) fn on_core_for<T, F>(
+/// Runs `main` on a pinned core, with the back end that a node would choose for the device of `path`.
+pub fn on_core<T, F>(
     path: Option<&Path>,
     core: usize,
     main: impl FnOnce() -> F + Send + 'static,

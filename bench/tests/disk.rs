@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use ankusa_bench::{device, sys};
-use ankusa_engine::internal::BenchCore;
-use ankusa_harness::internal::{IO_URING_CALLS, host_backend, refuse_calls};
+use ankusa_engine::platform::runtime::bench::BenchCore;
+use ankusa_harness::backend::{IO_URING_CALLS, host_backend, refuse_calls};
 use serde_json::Value;
 
 fn first_cpu() -> usize {
@@ -72,7 +72,7 @@ fn a_core_closes_its_rings() {
             .count()
     };
     for _ in 0..3 {
-        let (path, open) = device::on_core(first_cpu(), move || async move {
+        let (path, open) = device::on_core(None, first_cpu(), move || async move {
             Ok((BenchCore::io_path(), rings()))
         })
         .unwrap();

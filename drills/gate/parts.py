@@ -98,6 +98,7 @@ NODES = Lane([
 
 TESTS = Lane([
     Part("tests", DEFAULT, tests=Tests("(?!simulation$|node$).*", is_like_cargo=True)),
+    Part("tests of io_uring", DEFAULT, tests=ignored("with_io_uring", "ankusa_ring|ankusa_wal"), permits=[Permit.IO_URING]),
     Part("tests without the ring", DEFAULT, "without_ring run_tests", io_tests("http1:: web:: port:: restart:: dead_letters_are_listed"),
          permits=[Permit.IO_URING]),
     Part("tests without the ring, all", SECOND, "without_ring run_tests", io_tests(),
@@ -163,7 +164,7 @@ SERVERS = Lane([
          ignored("with_pubsub"), needs="go python3-venv node npm", paths="engine/.*(pubsub|google)|drills/queues/"),
     Part("alert rules", SECOND, "drills/alerts", needs="promtool", paths="docs/ops/|drills/alerts", needs_build=False),
     Part("chart", SECOND, "drills/chart.py",
-         needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/chart|docs/.*/kubernetes"),
+         needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/chart|docs/examples/kubernetes|docs/operate/containers"),
     Part("console", SECOND, f"drills/console test {BINARY}", needs="chromium node npm", paths=ADMIN),
     Part("manual on Kafka", SECOND, "some_tests python3 -B drills/manual/on_kafka.py --verbose",
          needs="kafka nginx", paths=f"{INTAKE}|README|docs/examples/lose|drills/(kafka|manual/on_kafka)|bench/src/pipeline/"),
@@ -204,16 +205,8 @@ FLEET_DRILLS = Lane([
     Part("fleet, JetStream", LONG, "full_fleet --intake jetstream", needs=f"{FLEET} nats-server"),
     Part("tests on the OTLP receiver", LONG, "installing drills/collector/install && vet drills/collector && run_tests",
          ignored("with_collector"), needs="go"),
-    Part("rolling upgrade", LONG, "with_release ce498686 run_tests", ignored("with_old_release::nodes_of_both_releases"), permits=[Permit.IO_URING]),
-    Part("rolling upgrade, 0.3.0", LONG, "with_release b1ef08a7 run_tests", ignored("with_old_release"), permits=[Permit.IO_URING]),
     Part("comparison with 0.12.0", LONG, f"with_release 8b9e644f compare_with_release --seed {SEED} --seeds 20", needs="nginx", reads_manual=True),
-    Part("rolling upgrade, 0.12.0", LONG, "with_release 8b9e644f run_tests", ignored("with_old_release::nodes_of_both_releases")),
-    Part("rolling upgrade, 0.10.0", LONG, "with_release d58f4248 run_tests", ignored("with_old_release::nodes_of_both_releases")),
-    Part("rolling upgrade, 0.9.0", LONG, "with_release 4b1cf488 run_tests", ignored("with_old_release::nodes_of_both_releases")),
-    Part("rolling upgrade, 0.8.0", LONG, "with_release 0fa0f552 run_tests", ignored("with_old_release::nodes_of_both_releases")),
-    Part("compressed log, 0.9.0", LONG, "ANKUSA_KAFKA=$PWD/drills/kafka with_release 4b1cf488 run_tests",
-         ignored("the_previous_release_recovers_a_compressed_log"), needs="kafka"),
-    Part("rolling upgrade, 0.7.0", LONG, "with_release cb1121a9 run_tests", ignored("with_old_release::nodes_of_both_releases")),
+    Part("rolling upgrade, 0.12.0", LONG, "with_release 8b9e644f run_tests", ignored("with_old_release")),
 ])
 
 BUSY = Lane([

@@ -147,7 +147,7 @@ def erase_customer(section: Section, world: World) -> Iterator[None]:
     erased.add(world.provider.send_for("cus_42"))
     world.handlers.wait_for(erased, APP, MOVED_APP)
     assert "Erased 3 hooks" in section.run()
-    listed = run("""sudo ankusa hook list --source payments --where "'cus_42' in raw" --json""")
+    listed = run("sudo ankusa hook list --source payments --text cus_42 --json")
     assert set(re.findall(r"evt_\w+", listed)) == {json.loads(kept)["id"]}
 
 

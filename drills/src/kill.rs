@@ -86,13 +86,8 @@ struct Run<'a> {
     missed: Vec<String>,
 }
 
-/// Runs the drill.
-pub fn run(plan: &KillPlan) -> Result<KillReport> {
-    run_changing_cores(plan, plan.cores)
-}
-
-/// Like [`run`], with `other_cores` in every second round.
-pub(crate) fn run_changing_cores(plan: &KillPlan, other_cores: usize) -> Result<KillReport> {
+/// Runs the drill, with `other_cores` in every second round.
+pub fn run(plan: &KillPlan, other_cores: usize) -> Result<KillReport> {
     let sink = Sink::start()?;
     let mut run = Run {
         plan,

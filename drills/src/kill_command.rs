@@ -110,7 +110,7 @@ fn disk(args: &KillArgs, dir: PathBuf) -> Result<bool> {
 }
 
 fn promise(plan: &KillPlan, other_cores: usize) -> Result<bool> {
-    let report = ankusa_drills::internal::kill(plan, other_cores)?;
+    let report = kill::run(plan, other_cores)?;
     let (random, named, boot) = report.kills;
     println!("kill: {random} at random moments, {named} at named points, {boot} during boot");
     for missed in &report.missed {
@@ -131,7 +131,7 @@ fn control(plan: &KillPlan, dir: PathBuf) -> Result<bool> {
         mutation: Some("ack_before_write".into()),
         ..plan.clone()
     };
-    let report = kill::run(&control)?;
+    let report = kill::run(&control, control.cores)?;
     let caught = report.verdict.missing > 0;
     println!(
         "kill: control ack_before_write {}: {}",

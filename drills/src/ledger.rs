@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use ankusa_sim::internal::requests::{MARK, body, content_type, mark, number_of, sha256};
+pub use ankusa_sim::requests::{MARK, body, content_type, mark, number_of, sha256};
 
 /// The record of one request.
 #[derive(Clone, Debug, Default)]

@@ -21,8 +21,6 @@ pub mod dm;
 pub mod dual;
 pub mod fleet;
 pub mod held;
-#[doc(hidden)]
-pub mod internal;
 pub mod kill;
 pub mod ledger;
 pub mod mutations;
@@ -34,4 +32,4 @@ pub mod shutdown;
 pub mod sink;
 
 pub use ankusa_sim as sim;
-pub use ankusa_sim::internal::envelope;
+pub use ankusa_sim::envelope;

@@ -12,13 +12,13 @@ use ankusa_drills::all::{self, AllPlan};
 use ankusa_drills::cores::{self, CoresPlan};
 use ankusa_drills::disk::{self, DiskPlan};
 use ankusa_drills::dm::DmPlan;
+use ankusa_drills::dm::hardware::Hardware;
 use ankusa_drills::dual::broker::{self, BrokerPlan};
 use ankusa_drills::fleet::acceptance::{self, FleetOptions};
 use ankusa_drills::fleet::host_loss::{self, HostLossOptions};
 use ankusa_drills::fleet::operator::{self, OperatorOptions};
 use ankusa_drills::fleet::sandbox::{self, SandboxOptions};
 use ankusa_drills::fleet::soak::{self, SoakOptions};
-use ankusa_drills::internal::{self, Hardware};
 use ankusa_drills::power::host::{HOST_LACKS, HostLacks};
 use ankusa_drills::power::{self, PowerPlan};
 use ankusa_drills::shutdown::{self, ShutdownPlan};
@@ -121,7 +121,7 @@ fn run(drill: Drill) -> Result<bool> {
         Drill::PowerFuse(plan) => power::run(&plan),
         Drill::All(plan) => all::run(&plan),
         Drill::Disk(plan) => disk::run(&plan),
-        Drill::PowerDm { plan, hardware } => internal::power_dm(&plan, &hardware),
+        Drill::PowerDm { plan, hardware } => ankusa_drills::dm::run(&plan, &hardware),
         Drill::PowerShutdown(plan) => shutdown::run(&plan),
         Drill::Kill(args) => kill_command::run(&args),
         Drill::Broker(plan) => broker::run(&plan),

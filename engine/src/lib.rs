@@ -18,7 +18,7 @@ macro_rules! eprintln {
     ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
 }
 
-pub mod admin;
+mod admin;
 pub mod cli;
 pub mod commit;
 pub mod config;
@@ -28,34 +28,16 @@ pub mod delivery;
 mod expression;
 mod fleet;
 mod health;
-mod host_loss;
+pub mod host_loss;
 pub mod ingest;
 mod jobs;
-pub mod node;
+mod node;
 mod operations;
 pub mod platform;
 mod pull;
-mod records;
-mod released;
+pub mod records;
 mod routing;
-pub mod services;
 pub mod shard;
 #[cfg(test)]
 mod simulation;
 pub mod syntax;
-
-#[doc(hidden)]
-pub use released::in_root::*;
-
-/// Items for the other crates of this workspace. They are not offered and may change at any time.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::host_loss::recovery::adapter::{RecoveryPort, RecoveryTarget};
-    pub use crate::host_loss::recovery::current_sources::serving_sources;
-    pub use crate::platform::runtime::bench::{BenchCore, BenchCoreError};
-
-    /// The CPUs that this thread may use: one thread of each physical core, then the second threads.
-    pub fn cpus_by_thread() -> Vec<Vec<usize>> {
-        crate::config::cpus::by_thread(&crate::config::cpus::allowed())
-    }
-}

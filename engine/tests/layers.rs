@@ -67,18 +67,14 @@ fn source_files(dir: &Path) -> Vec<PathBuf> {
 /// The lines of a file in `LAYERS[layer]` that name anything else at the crate root than that layer,
 /// a lower one or a macro. `depth` is the number of `super::` that lead from the file to the root.
 fn violations(text: &str, layer: usize, depth: usize) -> Vec<&str> {
-    let released = format!("released::in_{}::*", LAYERS[layer]);
     let starts_with = |path: &str, names: &[&str]| {
         let first = path
             .split(|c: char| !c.is_alphanumeric() && c != '_')
             .next();
         names.contains(&first.unwrap())
     };
-    let is_allowed = |path: &str| {
-        starts_with(path, &LAYERS[..=layer])
-            || starts_with(path, &["log_limited"])
-            || path.starts_with(&released)
-    };
+    let is_allowed =
+        |path: &str| starts_with(path, &LAYERS[..=layer]) || starts_with(path, &["log_limited"]);
     let to_root = "super::".repeat(depth);
     // Only the line after this attribute may name the simulation.
     let is_for_simulation =
@@ -109,7 +105,7 @@ fn no_module_imports_a_higher_layer() {
     }
     assert!(
         found.is_empty(),
-        "imports of a higher layer or of a 0.1.0 path:\n{}",
+        "imports of a higher layer:\n{}",
         found.join("\n")
     );
 }
@@ -118,15 +114,7 @@ fn no_module_imports_a_higher_layer() {
 fn every_top_level_module_is_a_layer_and_says_what_it_may_import() {
     for entry in fs::read_dir(src()).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
-        if [
-            "lib.rs",
-            "main.rs",
-            "released.rs",
-            "services.rs",
-            "simulation",
-        ]
-        .contains(&name.as_str())
-        {
+        if ["lib.rs", "main.rs", "simulation"].contains(&name.as_str()) {
             continue;
         }
         assert!(LAYERS.contains(&name.as_str()), "{name} is not a layer");

@@ -9,8 +9,8 @@ use std::process::{Child, Command};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ankusa_harness::backend::refuse_calls;
 use ankusa_harness::http::{self, Connection, Server};
-use ankusa_harness::internal::refuse_calls;
 use ankusa_harness::node::{self, Boot};
 use ankusa_harness::{free_address, poll, process};
 use serde_json::json;

@@ -13,7 +13,7 @@ use futures_channel::{mpsc, oneshot};
 use futures_util::{FutureExt, StreamExt};
 
 use crate::log::{AskError, Chunk, Replay};
-pub(crate) use ankusa_net::internal::lock;
+pub(crate) use ankusa_net::lock;
 
 /// A future that resolves to the result of a request to the log.
 ///

@@ -15,14 +15,13 @@
 //! A [`log::Publisher`] runs on a reactor core and never blocks it. All other requests run on
 //! background threads.
 
-#[doc(hidden)]
-pub mod internal;
 pub mod jetstream;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 pub mod log;
 pub mod memory;
 pub mod producer;
+pub mod queue;
 pub mod record;
 pub mod verify;
 
@@ -32,11 +31,14 @@ mod certificate;
 mod compression;
 mod replay;
 
-pub use ask::{Answering, question, wait_for};
+pub use ask::{Answering, FedReplay, Feed, question, stream, wait_for};
+pub use compression::Compression;
 pub use log::{
     Answer, AskError, Asked, Bounds, Chunk, Class, Confirm, Failure, From, IntakeLog, Outgoing,
-    PermanentAbout, Publisher, Readiness, Replay, ReplayRequest, ReplaySummary, Replayed,
-    SkippedNewer, partition_of,
+    PermanentAbout, Publisher, Readiness, Replay, ReplayRequest, Replayed, SkippedNewer,
+    partition_of,
 };
-pub use record::{Kind, RecordHead, Skip};
+pub use record::sinks::{SinksOf, WantedSinks, write_sinks};
+pub use record::{RecordHead, Skip};
+pub use replay::{Chunker, gap_chunk, gap_start};
 pub use verify::{Expected, Finding, Verified};

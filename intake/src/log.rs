@@ -21,7 +21,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 pub use crate::ask::Asked;
-use crate::record::sinks::SinksOf;
+use crate::record::sinks::{SinksOf, WantedSinks};
 use crate::verify::{Expected, Verified};
 
 /// A hook to publish.
@@ -135,25 +135,14 @@ pub enum Answer {
 pub trait Publisher {
     /// Starts one attempt for each record. Each gets a result by `deadline_us`, on the caller's
     /// monotonic clock. Never blocks and never fails: a record that cannot be sent is reported as
-    /// failed by the next poll.
+    /// failed by the next poll. `sinks` names the sinks of each record.
     fn publish(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        sinks: SinksOf<'_>,
         now_us: u64,
         deadline_us: u64,
     );
-
-    /// Like [`Publisher::publish`], and names the sinks of each record. Not offered to other programs.
-    #[doc(hidden)]
-    fn publish_with_sinks(
-        &self,
-        records: &mut dyn Iterator<Item = Outgoing<'_>>,
-        _sinks: SinksOf<'_>,
-        now_us: u64,
-        deadline_us: u64,
-    ) {
-        self.publish(records, now_us, deadline_us);
-    }
 
     /// Appends a bounded number of available results to `out`, and registers the waker for more.
     /// Returns `Ready` if it appended any.
@@ -269,6 +258,8 @@ pub struct ReplayRequest {
     pub chunk_records: usize,
     /// A chunk ends once its values reach this many bytes.
     pub chunk_bytes: usize,
+    /// Whether hooks wait for this replay. A log in a bucket then spends more requests to save time.
+    pub is_urgent: bool,
 }
 
 /// One hook read from the log.
@@ -286,6 +277,8 @@ pub struct Replayed {
     pub incarnation: u32,
     /// The encoded hook.
     pub value: Bytes,
+    /// The sinks that wanted the hook when it was accepted.
+    pub sinks: WantedSinks,
 }
 
 /// A hook record that only a newer release can read. The offset must stay below it.
@@ -311,33 +304,6 @@ pub struct Chunk {
     pub newer: Vec<SkippedNewer>,
     /// The skipped malformed records of this node: the position and the invalid header of each.
     pub malformed: Vec<(u64, &'static str)>,
-}
-
-/// Counts over a whole replay.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplaySummary {
-    /// The number of the node's hooks.
-    pub records: u64,
-    /// The number of skipped records, except those of other nodes.
-    pub skipped: u64,
-    /// The number of records of other nodes.
-    pub other_nodes: u64,
-    /// Everything below this position was read.
-    pub read_below: u64,
-}
-
-impl ReplaySummary {
-    /// Adds the counts of one chunk.
-    pub fn add(&mut self, chunk: &Chunk) {
-        self.records += chunk.records.len() as u64;
-        self.read_below = self.read_below.max(chunk.read_below);
-        for (label, count) in &chunk.skipped {
-            match *label {
-                "other_node" => self.other_nodes += count,
-                _ => self.skipped += count,
-            }
-        }
-    }
 }
 
 /// A running replay: a bounded stream of chunks. Dropping it ends the replay.
@@ -374,13 +340,6 @@ pub trait IntakeLog {
 
     /// Starts reading one node's hooks from a partition.
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay>;
-
-    /// Like [`IntakeLog::replay`], but each value must be read with `internal::split_sinks`. Not
-    /// offered to other programs.
-    #[doc(hidden)]
-    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.replay(request)
-    }
 
     /// Chooses a partition for a node that has none: [`partition_of`] with the current partition
     /// count. The caller must record it and never ask again, because the count can change.

@@ -13,18 +13,17 @@ use bytes::Bytes;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::internal::Destination;
 use crate::jetstream::{self, JetstreamSettings};
 #[cfg(feature = "kafka")]
 use crate::kafka::{self, KafkaSettings};
 
-/// Begins the text of a [`SendError::Broker`] that is caused by throttling. The enum is released, so
-/// it cannot get a variant for this.
-pub(crate) const THROTTLED: &str = "the broker throttles this client";
 /// The result of a check has this text if the Kafka topic is compacted.
 pub const COMPACTED: &str = "cleanup.policy is compact";
 /// How long a check of a destination waits for the broker.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The name and the value of a header.
+pub type Header<'a> = (Cow<'static, str>, Cow<'a, [u8]>);
 
 /// A message to publish.
 pub struct Message<'a> {
@@ -35,36 +34,19 @@ pub struct Message<'a> {
     /// The name of the header whose value replaces `key` if the Kafka topic is compacted.
     pub key_if_compacted: Option<&'static str>,
     /// Header names and values.
-    pub headers: Vec<(&'static str, Cow<'a, [u8]>)>,
+    pub headers: Vec<Header<'a>>,
     /// The payload.
     pub value: Bytes,
 }
 
-/// The name of an entry of [`Message::headers`] whose value is `NAME:VALUE`. The type of the names is
-/// released, and cannot hold one that is known only at run time.
-const NAMED: &str = "\0named";
-
-/// An entry of [`Message::headers`] with a name that is not a constant.
-pub(crate) fn named_header(name: &str, value: &[u8]) -> (&'static str, Cow<'static, [u8]>) {
-    debug_assert!(!name.contains(':'), "a colon ends the name");
-    (NAMED, [name.as_bytes(), b":", value].concat().into())
-}
-
-/// The headers of a message as a broker gets them.
-pub(crate) fn headers_of<'m>(
-    message: &'m Message<'_>,
-) -> impl Iterator<Item = (&'m str, &'m [u8])> {
-    message.headers.iter().filter_map(|(name, value)| {
-        if *name != NAMED {
-            return Some((*name, &value[..]));
-        }
-        let colon = value.iter().position(|byte| *byte == b':')?;
-        Some((str::from_utf8(&value[..colon]).ok()?, &value[colon + 1..]))
-    })
-}
-
 impl Message<'_> {
-    pub(crate) fn into_owned(self) -> Message<'static> {
+    /// The names and values of the headers.
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.headers.iter().map(|(name, value)| (&**name, &**value))
+    }
+
+    /// Copies the headers that the message borrows.
+    pub fn into_owned(self) -> Message<'static> {
         let headers = self.headers.into_iter();
         Message {
             destination: self.destination,
@@ -93,9 +75,21 @@ pub enum SendError {
     /// The broker cannot store messages now, for example because the topic is missing.
     #[error("{0}")]
     Broker(String),
+    /// The broker refused the message because the client exceeds a quota.
+    #[error("the broker throttles this client: {0}")]
+    Throttled(String),
     /// The broker did not answer in time. It may have stored the message.
     #[error("{0}")]
     Timeout(String),
+}
+
+/// What a broker says about the topic or subject of a sink. Each variant has a text for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// It exists.
+    Found(String),
+    /// The login works, but the broker did not tell whether it exists.
+    Unknown(String),
 }
 
 /// Runs a producer until it is dropped. Call it on a new thread, whose CPU mask the threads of the
@@ -120,24 +114,7 @@ pub struct Producer {
 impl Producer {
     /// A Kafka producer. The `topic` and `max_record_bytes` of the settings are not used.
     #[cfg(feature = "kafka")]
-    pub fn kafka(
-        settings: KafkaSettings,
-        sasl_extensions: Vec<(String, String)>,
-    ) -> io::Result<(Producer, Driver)> {
-        let settings = kafka::settings::ClientSettings {
-            kafka: settings,
-            sasl_extensions,
-            compression: crate::compression::Compression::None,
-            memory_bytes: None,
-        };
-        Producer::kafka_with(settings, false)
-    }
-
-    #[cfg(feature = "kafka")]
-    pub(crate) fn kafka_with(
-        settings: kafka::settings::ClientSettings,
-        is_ordered: bool,
-    ) -> io::Result<(Producer, Driver)> {
+    pub fn kafka(settings: KafkaSettings, is_ordered: bool) -> io::Result<(Producer, Driver)> {
         let client = kafka::producer::Client::new(settings, is_ordered);
         // Without an I/O driver, handing a message to a busy thread needs no system call.
         Producer::new(
@@ -171,8 +148,17 @@ impl Producer {
         Ok((producer, Box::new(driver)))
     }
 
-    /// Looks up a topic or subject without publishing.
-    pub(crate) async fn check(
+    /// Connects, logs in and looks up a topic or subject. Publishes nothing.
+    pub async fn check(&self, name: &str) -> Result<Destination, SendError> {
+        self.look_up(name.into(), true).await
+    }
+
+    /// Whether the login works, and for Kafka whether the topic exists. Unlike [`Producer::check`], it reads no settings.
+    pub async fn is_reachable(&self, name: &str) -> bool {
+        self.look_up(name.into(), false).await.is_ok()
+    }
+
+    async fn look_up(
         &self,
         destination: Arc<str>,
         reads_settings: bool,

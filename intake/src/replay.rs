@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use crate::WantedSinks;
 use crate::log::{Chunk, ReplayRequest, Replayed, SkippedNewer};
 use crate::record::{Skip, parse, sinks};
 
@@ -18,8 +19,6 @@ const SILENT_MAX: usize = 50_000;
 /// Builds the chunks of one replay.
 pub struct Chunker {
     request: ReplayRequest,
-    /// See [`crate::IntakeLog::replay_with_sinks`].
-    with_sinks: bool,
     chunk: Chunk,
     bytes: usize,
     skipped: usize,
@@ -27,10 +26,9 @@ pub struct Chunker {
 
 impl Chunker {
     /// Starts the first chunk.
-    pub fn new(request: ReplayRequest, with_sinks: bool) -> Chunker {
+    pub fn new(request: ReplayRequest) -> Chunker {
         Chunker {
             request,
-            with_sinks,
             chunk: Chunk::default(),
             bytes: 0,
             skipped: 0,
@@ -47,7 +45,7 @@ impl Chunker {
         self.chunk.read_below = position + 1;
         let mut wanted = None;
         let headers = headers.inspect(|(name, value)| {
-            if self.with_sinks && *name == sinks::NAME {
+            if *name == sinks::NAME {
                 wanted = *value;
             }
         });
@@ -59,10 +57,6 @@ impl Chunker {
         match hook {
             Ok((head, value)) => {
                 self.bytes += value.len();
-                let value = match wanted {
-                    Some(names) => sinks::join_sinks(&value, names),
-                    None => value,
-                };
                 self.chunk.records.push(Replayed {
                     position,
                     shard: head.shard,
@@ -70,6 +64,7 @@ impl Chunker {
                     id: head.id,
                     incarnation: head.incarnation,
                     value,
+                    sinks: WantedSinks::of(wanted.unwrap_or_default()),
                 });
             }
             Err(skip) => self.skip(position, skip),

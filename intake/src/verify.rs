@@ -84,6 +84,12 @@ impl Verified {
         let is_unsafe = DURABILITY_SETTINGS.iter().any(has);
         (is_unsafe || !has(&UNREADABLE)).then_some(is_unsafe)
     }
+
+    /// The store's partition, unless the topic lacks it. Partitions are never removed, so such a topic is
+    /// another one than the store used, and the partition must be chosen again.
+    pub fn existing_partition(&self, stored: Option<u32>) -> Option<u32> {
+        stored.filter(|partition| self.partitions == 0 || *partition < self.partitions)
+    }
 }
 
 /// Whether `identity` identifies a log. Brokers without topic ids report the all-zero id, which

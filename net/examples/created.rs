@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_net::Listener;
-use ankusa_net::server::{Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server};
+use ankusa_net::server::{
+    Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server, Transport,
+};
 use glommio::{LocalExecutorBuilder, Placement};
 
 struct Created;
@@ -59,7 +61,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .make()?;
     executor.run(async move {
         let listener = Listener::bind(address)?;
-        let server = Server::start(listener, Rc::new(Created), Limits::default())?;
+        let server = Server::start(
+            listener,
+            Rc::new(Created),
+            Limits::default(),
+            Transport::default(),
+        )?;
         let gauges = server.gauges();
         println!("listening on {}", server.local_addr());
         loop {

@@ -10,8 +10,8 @@ use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{FromRawFd, IntoRawFd};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -51,23 +51,12 @@ pub struct ListenError {
 /// closed in between, so no queued connection is reset.
 #[derive(Clone)]
 pub struct ReservedPort {
-    socket: Arc<Mutex<Option<Socket>>>,
+    socket: Arc<Socket>,
     is_taken: Arc<AtomicBool>,
-    /// Whether another process may hold the socket. Such a socket is never shut down.
-    outlives_process: bool,
     address: SocketAddr,
 }
 
 impl ReservedPort {
-    /// Binds `address` and listens. May be called on any thread.
-    pub fn bind(address: SocketAddr) -> Result<ReservedPort, ListenError> {
-        let (socket, address) = listen(address)?;
-        Ok(ReservedPort {
-            outlives_process: false,
-            ..reserve(socket, address)?
-        })
-    }
-
     /// Returns a listener that accepts until [`ReservedPort::take`] is first called.
     pub fn lend(&self) -> Listener {
         Listener {
@@ -76,31 +65,18 @@ impl ReservedPort {
         }
     }
 
-    /// Returns a listener for the current glommio core. The first caller gets the reserved socket
-    /// with its queued connections; later callers get a new socket on the same address.
+    /// Returns a listener for the current core. The cores of a node share the socket, so that its queue can pass to a
+    /// process with any number of cores. It is never shut down, because that process may hold it.
     pub fn take(&self) -> Result<Listener, ListenError> {
         self.is_taken.store(true, Ordering::SeqCst);
-        // The cores of a node share the socket, so that its queue can pass to a process with any
-        // number of cores.
-        let ring = Ring::current();
-        let is_shared = self.outlives_process || ring.is_some();
-        if is_shared && let Some(socket) = &*self.socket() {
-            let socket = socket.try_clone().map_err(failed(self.address, "dup"))?;
-            let source = Source::Shared(Box::new(SharedSocket {
-                ring,
-                socket: RefCell::new(Some(Rc::new(socket))),
-                on_close: AtomicWaker::new(),
-            }));
-            let address = self.address;
-            return Ok(Listener { source, address });
-        }
-        let Some(socket) = self.socket().take() else {
-            return Listener::bind(self.address);
-        };
-        socket
-            .set_nonblocking(false)
-            .map_err(failed(self.address, "O_NONBLOCK"))?;
-        Listener::owning(socket, self.address)
+        let address = self.address;
+        let socket = self.socket.try_clone().map_err(failed(address, "dup"))?;
+        let source = Source::Shared(Box::new(SharedSocket {
+            ring: Ring::current(),
+            socket: RefCell::new(Some(Rc::new(socket))),
+            on_close: AtomicWaker::new(),
+        }));
+        Ok(Listener { source, address })
     }
 
     /// Whether [`ReservedPort::take`] has been called.
@@ -108,18 +84,10 @@ impl ReservedPort {
         self.is_taken.load(Ordering::SeqCst)
     }
 
-    fn socket(&self) -> MutexGuard<'_, Option<Socket>> {
-        self.socket.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// NOTE: polls, because cancelling an io_uring accept at the hand-over could lose a connection.
     async fn accept(&self) -> io::Result<TcpStream> {
         loop {
-            let accepted = self
-                .socket()
-                .as_ref()
-                .filter(|_| !self.is_taken())
-                .map(Socket::accept);
+            let accepted = (!self.is_taken()).then(|| self.socket.accept());
             match accepted.ok_or(io::ErrorKind::NotConnected)? {
                 Ok((socket, _)) => return Ok(socket.into()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
@@ -134,9 +102,8 @@ pub fn reserve(socket: Socket, address: SocketAddr) -> Result<ReservedPort, List
     (socket.set_nonblocking(true)).map_err(failed(address, "O_NONBLOCK"))?;
     (socket.set_send_buffer_size(SEND_BUFFER_BYTES)).map_err(failed(address, "SO_SNDBUF"))?;
     Ok(ReservedPort {
-        socket: Arc::new(Mutex::new(Some(socket))),
+        socket: Arc::new(socket),
         is_taken: Arc::default(),
-        outlives_process: true,
         address,
     })
 }

@@ -114,14 +114,16 @@ impl CurrentIdentity {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = identity;
     }
 
-    pub(crate) fn get(&self) -> Identity {
+    /// The identity that new connections get.
+    pub fn get(&self) -> Identity {
         self.0
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
 
-    pub(crate) fn edit(&self, edit: impl FnOnce(&mut ServerConfig)) {
+    /// Changes the TLS settings of new connections, until the identity is replaced.
+    pub fn edit(&self, edit: impl FnOnce(&mut ServerConfig)) {
         let mut identity = self.get();
         edit(Arc::make_mut(&mut identity.config));
         self.replace(identity);
@@ -136,7 +138,8 @@ impl CurrentIdentity {
         TlsAcceptor::from(self.http1_config())
     }
 
-    pub(crate) fn http1_config(&self) -> Arc<ServerConfig> {
+    /// The current TLS settings for an HTTP/1.1 server on another runtime.
+    pub fn http1_config(&self) -> Arc<ServerConfig> {
         let mut config = Arc::unwrap_or_clone(self.get().config);
         config.alpn_protocols.retain(|name| name != ALPN_HTTP2);
         Arc::new(config)

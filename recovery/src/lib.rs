@@ -22,9 +22,6 @@ pub mod apply;
 
 pub mod boot;
 
-#[doc(hidden)]
-pub mod internal;
-
 pub mod port;
 
 pub mod backup;
@@ -37,7 +34,5 @@ pub mod restore;
 mod tests;
 
 pub use apply::{Applied, Batch, CurrentSource, CurrentSources, Groups, ShardApply};
-#[doc(hidden)]
-pub use apply::{SourceToday, Today};
 pub use boot::{Options, Refusal, Start, Summary, run};
 pub use port::{NodePort, NodeState, PortError, Progress, Republished, ShardEnd, ShardMark, Stamp};

@@ -89,7 +89,7 @@ fn fill(state: &mut State, hooks: u64) -> Duration {
             lsn: Lsn(0),
         };
         let began = Instant::now();
-        state.apply_hook(&facts, &extra, at);
+        state.apply_hook(None, false, &facts, &extra, at);
         longest = longest.max(began.elapsed());
     }
     longest

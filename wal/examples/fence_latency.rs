@@ -14,9 +14,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ankusa_ring::{Class, Ring};
-use ankusa_wal::disk::BLOCK_BYTES;
 use ankusa_wal::disk::glommio::GlommioDisk;
-use ankusa_wal::internal::WriteCache;
+use ankusa_wal::disk::{BLOCK_BYTES, WriteCache};
 use ankusa_wal::{Disk, mutations};
 
 const ROUND: Duration = Duration::from_millis(100);

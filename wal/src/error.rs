@@ -27,9 +27,34 @@ pub enum Refusal {
     Closed,
 }
 
+/// What a [`Damage`] has affected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DamageKind {
+    /// The header, frames or records of a segment.
+    Data,
+    /// A segment has a format that only a newer release can read.
+    NewerVersion,
+    /// A segment that a checkpoint needs is missing.
+    SegmentMissing,
+    /// A slot file that a checkpoint or `slots.list` lists is missing.
+    SlotMissing,
+    /// A slot file is shorter than it was.
+    SlotTruncated,
+    /// A slot file has neither a header nor a frame of this store.
+    SlotOverwritten,
+    /// The disk cannot read blocks of a slot file.
+    UnreadableBlocks,
+    /// The disk cannot read a file of dedupe keys.
+    UnreadableGeneration,
+    /// The disk cannot read a checkpoint.
+    UnreadableCheckpoint,
+}
+
 /// Describes and locates acked data that is damaged or missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
+    /// What is damaged, which decides how it is repaired.
+    pub kind: DamageKind,
     /// A short description of the damage.
     pub what: &'static str,
     /// The file, when it is known.
@@ -140,9 +165,6 @@ pub enum OpenError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The feature is not available in this build. This release never returns it.
-    #[error("not available in this build: {0}")]
-    NotReady(&'static str),
 }
 
 /// Returns the advice to append to a read error, unless `doing` already gives it. An open never discards data
@@ -192,9 +214,6 @@ pub enum CheckpointError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The feature is not available in this build. This release never returns it.
-    #[error("not available in this build: {0}")]
-    NotReady(&'static str),
 }
 
 /// Why the store did not close cleanly. Durable data is not affected.

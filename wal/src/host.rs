@@ -35,8 +35,7 @@ pub trait Host {
     }
 
     /// The time by which stored data is deleted. It does not follow a jump ahead, because correcting the
-    /// clock cannot undo a deletion. Not offered to other programs.
-    #[doc(hidden)]
+    /// clock cannot undo a deletion.
     fn expiry_ms(&self) -> u64 {
         self.wall_ms().min(self.steady_ms())
     }
@@ -58,8 +57,7 @@ pub trait Host {
     fn yield_now(&self) -> LocalFuture<()>;
 
     /// Waits until no other task of this core holds the result. For computations that need much memory while
-    /// they yield. Not offered to other programs.
-    #[doc(hidden)]
+    /// they yield.
     fn exclusive_turn(&self) -> LocalFuture<Box<dyn std::any::Any>> {
         Box::pin(async { Box::new(()) as _ })
     }

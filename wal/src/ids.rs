@@ -106,7 +106,7 @@ impl HookId {
 
     /// Writes the 36 byte hyphenated form.
     pub fn write_text(self, out: &mut [u8; 36]) {
-        let pairs = crate::internal::hex_pairs(&self.0);
+        let pairs = crate::ids::hex_pairs(&self.0);
         *out = [b'-'; 36];
         out[..8].copy_from_slice(pairs[..4].as_flattened());
         out[9..13].copy_from_slice(pairs[4..6].as_flattened());
@@ -140,3 +140,16 @@ macro_rules! display_number {
     )*};
 }
 display_number!(Seq, Lsn, SegmentId, ShardId, SinkNo, LogOffset);
+
+/// The lower-case hex digits of each byte. Uses no table, so that the compiler handles many bytes per instruction.
+/// Inlined, it would handle them one by one.
+#[inline(never)]
+pub fn hex_pairs<const N: usize>(bytes: &[u8; N]) -> [[u8; 2]; N] {
+    let mut pairs = [[0; 2]; N];
+    for (pair, byte) in pairs.iter_mut().zip(bytes) {
+        let values = u16::from(byte >> 4) | u16::from(byte & 15) << 8;
+        let letters = (values + 0x0606) >> 4 & 0x0101;
+        *pair = (values + 0x3030 + letters * 39).to_le_bytes();
+    }
+    pairs
+}

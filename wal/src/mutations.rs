@@ -4,8 +4,8 @@
 //! enable. Otherwise, every check is `false` at compile time. One mutation is active at a time. It is selected
 //! by `ANKUSA_MUTATION` or, in the simulation, set per thread.
 
-/// The names of the mutations that this crate had in release 0.4.0.
-pub const NAMES: [&str; 15] = [
+/// The names of the mutations in this crate.
+pub const NAMES: [&str; 17] = [
     "ack_before_sync",
     "ack_before_write",
     "undo_at_mark",
@@ -21,6 +21,8 @@ pub const NAMES: [&str; 15] = [
     "move_before_durable",
     "refuse_torn_tail",
     "cut_damage",
+    "ack_before_other_syncs",
+    "failure_ends_delivery",
 ];
 
 #[cfg(any(test, feature = "mutations"))]
@@ -104,3 +106,6 @@ pub fn sync_delay() -> Option<std::time::Duration> {
 pub const fn sync_delay() -> Option<std::time::Duration> {
     None
 }
+
+/// Whether this build has the `mutations` feature.
+pub const IS_BUILT: bool = cfg!(feature = "mutations");

@@ -348,6 +348,11 @@ impl<D: Disk> Slots<D> {
     }
 }
 
+/// Whether `name` is that of a slot's file.
+pub fn is_slot_file(name: &str) -> bool {
+    SlotNo::parse(name).is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,7 +12,6 @@ use clap::{Parser, Subcommand};
 pub use load::LoadArgs;
 
 // The paths of release 0.1.0.
-#[doc(hidden)]
 pub use crate::args::{BenchArgs, NodeArgs, fresh_dir, parse_duration, parse_size};
 
 const EXIT_FAILURE: u8 = 1;

@@ -46,6 +46,9 @@ pub fn rate(topic: &str, bytes: usize, warmup: u64, records: u64) -> anyhow::Res
         max_record_bytes: 10_000_000,
         tls: None,
         sasl: None,
+        sasl_extensions: Vec::new(),
+        compression: Default::default(),
+        memory_bytes: None,
     })?;
     let publisher = wait_for(log.publisher(0, 0))?;
     let group = (GROUP_BYTES / bytes.max(1)).clamp(1, 1024);
@@ -60,7 +63,7 @@ pub fn rate(topic: &str, bytes: usize, warmup: u64, records: u64) -> anyhow::Res
         while handed < all && (handed - confirmed) as usize * bytes + GROUP_BYTES <= WINDOW_BYTES {
             let take = (all - handed).min(group as u64) as usize;
             let mut records = values[..take].iter().zip(handed..).map(outgoing);
-            publisher.publish(&mut records, now_us, now_us + DEADLINE_US);
+            publisher.publish(&mut records, &|_, _| {}, now_us, now_us + DEADLINE_US);
             handed += take as u64;
         }
         let polled = publisher.poll_answers(&mut cx, &mut answers);
@@ -77,7 +80,7 @@ pub fn rate(topic: &str, bytes: usize, warmup: u64, records: u64) -> anyhow::Res
                 }
                 let again = &values[token as usize % values.len()];
                 let again = &mut std::iter::once((again, token)).map(outgoing);
-                publisher.publish(again, now_us, now_us + DEADLINE_US);
+                publisher.publish(again, &|_, _| {}, now_us, now_us + DEADLINE_US);
                 continue;
             }
             confirmed += 1;

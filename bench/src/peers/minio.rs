@@ -20,7 +20,7 @@ pub(crate) fn start(
     address: SocketAddr,
     core: usize,
 ) -> Result<Server> {
-    let command = ankusa_harness::internal::minio(program, dir, address, LOGIN, LOGIN);
+    let command = ankusa_harness::programs::minio(program, dir, address, LOGIN, LOGIN);
     let server = Server::start(command, "minio", dir, address, core)
         .context("starting MinIO (run drills/tools install minio, or pass --minio)")?;
     let is_ready = || {

@@ -1,5 +1,7 @@
 //! Ack latency in dual mode on real brokers: a lone hook and constant rates, beside disk mode and a bare
 //! producer, for each round trip between the node and the brokers.
+//!
+//! Proxies on the generator's core add that round trip. The replication between the brokers is not delayed.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -11,7 +11,7 @@ mod store;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ankusa_engine::internal::BenchCore;
+use ankusa_engine::platform::runtime::bench::BenchCore;
 use clap::Args;
 use serde_json::json;
 
@@ -83,7 +83,7 @@ pub fn bench(args: &WalArgs) -> anyhow::Result<Report> {
     let file = device::prepare(&dir, bench.server_core)?;
     let on_core_args = args.clone();
     let (io_path, rounds) =
-        device::on_core_for(Some(&args.data), bench.server_core, move || async move {
+        device::on_core(Some(&args.data), bench.server_core, move || async move {
             Ok((
                 BenchCore::io_path(),
                 all_rounds(on_core_args, dir, file).await?,

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use ankusa_engine::platform::runtime::CoreHost;
 use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{
-    CheckpointError, GroupBuilder, HookDraft, HookExtra, HookId, Host, Outcome, Settled, Store,
-    StoreConfig, SyncMode, Verification,
+    GroupBuilder, HookDraft, HookExtra, HookId, Host, Outcome, Settled, Store, StoreConfig,
+    SyncMode, Verification,
 };
 use anyhow::{Context as _, bail};
 
@@ -176,7 +176,7 @@ impl StoreLoop {
     /// none.
     async fn build(&self, group_bytes: usize) -> Option<GroupBuilder<GlommioDisk>> {
         // The order matters: `poll_ready` later waits for whatever refused the first call.
-        let begun = self.store.try_begin_sized(group_bytes);
+        let begun = self.store.try_begin_with(group_bytes, 0);
         let mut group = begun.or_else(|| self.store.try_begin_ahead(group_bytes, 0))?;
         let (mut hook_bytes, mut paused_at) = (0, 0);
         // At least one hook, then as many as the size allows.
@@ -218,7 +218,6 @@ impl StoreLoop {
         for _ in 0..CHECKPOINTS_KEPT {
             match self.store.checkpoint().await {
                 Ok(_) => {}
-                Err(CheckpointError::NotReady(_)) => return Ok(false),
                 Err(e) => return Err(e).context("taking a checkpoint"),
             }
         }
@@ -230,10 +229,7 @@ impl StoreLoop {
     }
 
     pub(super) async fn close(&self) -> anyhow::Result<()> {
-        match self.store.close().await {
-            Err(ankusa_wal::CloseError::Checkpoint(CheckpointError::NotReady(_))) => Ok(()),
-            other => other.context("closing the store"),
-        }
+        self.store.close().await.context("closing the store")
     }
 }
 

@@ -27,7 +27,18 @@ pub fn check(input: &[u8]) {
         return;
     }
     let loaded = load(input);
-    assert_eq!(loaded, load(input), "loading twice");
+    let compared = |loaded: Loaded| {
+        (
+            loaded.config.effective,
+            loaded.config.sources,
+            loaded.warnings,
+        )
+    };
+    assert_eq!(
+        loaded.clone().map(compared),
+        load(input).map(compared),
+        "loading twice"
+    );
     match loaded {
         Ok(loaded) => check_print(&loaded),
         Err(error) => {

@@ -4,7 +4,7 @@
 //! A connection is reusable only if the response ends exactly with the input. Any bytes survive as
 //! the body of a response in each framing.
 
-use ankusa_net::internal::{Response, ResponseReader};
+use ankusa_net::client::{Response, ResponseReader};
 
 const BODY_BYTES_MAX: usize = 200;
 

@@ -4,14 +4,15 @@
 //! Callers write their own configuration and judge their own results. Every function blocks.
 
 pub mod azurite;
+pub mod backend;
 pub mod elasticmq;
 pub mod http;
-#[doc(hidden)]
-pub mod internal;
+pub mod manual;
 pub mod nats;
 pub mod node;
 mod ports;
 pub mod process;
+pub mod programs;
 pub mod stopped_thread;
 pub mod store_proxy;
 #[cfg(test)]

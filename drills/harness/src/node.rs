@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use crate::{http, internal, process};
+use crate::{backend, http, process};
 
 /// The name of the configuration file in a node's directory.
 pub const CONFIG_FILE: &str = "ankusa.yml";
@@ -53,7 +53,7 @@ pub fn wait_ready(
             return Ok(Boot::Exited(status));
         }
         let state = match http::get(address, "/ready") {
-            Ok((200, _)) => return internal::check_backend(child).map(|()| Boot::Ready),
+            Ok((200, _)) => return backend::check_backend(child).map(|()| Boot::Ready),
             Ok((_, body)) => body,
             Err(error) => error.to_string(),
         };

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_engine::commit::group::driver::Commit;
-use ankusa_engine::services::archive::{Batch, Feeder, Outlet};
+use ankusa_engine::records::archive::{Batch, Feeder, Outlet};
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::{Host, TaskClass};
 

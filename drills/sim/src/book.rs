@@ -132,6 +132,8 @@ pub struct Book {
     pub given_up: RefCell<BTreeSet<Id>>,
     /// The number of the node's current life.
     pub life: Cell<u32>,
+    /// The 429 responses that must not count as attempts.
+    pub overloads: Cell<u64>,
     /// Archived hooks, and the life in which each was last written.
     pub(super) archived: RefCell<BTreeMap<Id, u32>>,
     violations: RefCell<Vec<Violation>>,

@@ -12,11 +12,12 @@ use ankusa_engine::commit::dual::core_log::CoreLogParts;
 use ankusa_engine::commit::dual::{CoreLog, DualSettings, NodeLog};
 use ankusa_engine::config::Config;
 use ankusa_engine::dedupe::claims::store::Asked;
-use ankusa_engine::dedupe::claims::{Claim, ClaimRouter, ClaimStore, Claimed, KeyHash};
-use ankusa_engine::internal::{RecoveryPort, RecoveryTarget, serving_sources};
+use ankusa_engine::dedupe::claims::{Claim, ClaimRouter, ClaimStore, Claimed};
+use ankusa_engine::host_loss::recovery::adapter::{RecoveryPort, RecoveryTarget};
+use ankusa_engine::host_loss::recovery::current_sources::serving_sources;
+use ankusa_engine::host_loss::recovery::local::Facts;
+use ankusa_engine::host_loss::recovery::{Part, ShardRecovery};
 use ankusa_engine::platform::metrics::CoreMetrics;
-use ankusa_engine::services::recovery::local::Facts;
-use ankusa_engine::services::recovery::{Part, ShardRecovery};
 use ankusa_intake::{Expected, IntakeLog, Publisher, question};
 use ankusa_recovery::boot::may_deliver;
 use ankusa_recovery::port::{NodeState, PortError, PortFuture, Progress, Stamp};
@@ -24,7 +25,7 @@ use ankusa_recovery::{Options, Refusal, Start, Summary};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::sim::SimHost;
-use ankusa_wal::{HookId, Host, IntakeIdentity, ShardId, TaskClass};
+use ankusa_wal::{Host, IntakeIdentity, ShardId, TaskClass};
 
 use super::book::Book;
 use super::log::{NODE, SimLog};
@@ -261,7 +262,13 @@ impl Claims {
 }
 
 impl ClaimStore for Claims {
-    fn claim(&self, key: KeyHash, id: HookId, now_s: u32, now_us: u64) -> Asked<'_> {
+    fn claim(
+        &self,
+        _names: [&[u8]; 2],
+        Claim { key, id }: Claim,
+        now_s: u32,
+        now_us: u64,
+    ) -> Asked<'_> {
         Box::pin(async move {
             match self.desk.upgrade() {
                 Some(desk) => desk.claim(key, id, now_s, now_us).await,

@@ -23,7 +23,7 @@ mod archive;
 mod client;
 mod damage;
 mod dual;
-mod envelope;
+pub mod envelope;
 mod faults;
 mod finish;
 mod lives;
@@ -31,7 +31,7 @@ mod log;
 mod medium;
 mod node;
 mod operations;
-mod requests;
+pub mod requests;
 mod rows;
 mod sinks;
 mod trace;
@@ -40,19 +40,3 @@ mod wire;
 
 pub use book::{Kind, Violation};
 pub use run::{Plan, Report, run_seed};
-
-/// Items for the drills and for this crate's tests. They may change at any time.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::sinks::OVERLOADS;
-
-    /// An envelope parser for the oracle. It follows the documented layout and shares no code with the store.
-    pub mod envelope {
-        pub use crate::envelope::{Read, read};
-    }
-
-    /// The content of numbered test requests.
-    pub mod requests {
-        pub use crate::requests::{MARK, body, content_type, mark, number_of, sha256};
-    }
-}

@@ -194,7 +194,7 @@ impl Run {
             let config = faults::disk_config(&mut self.rng);
             *disk = SimDisk::with_image(&self.world, config, &snapshot.image(&mode));
         }
-        ankusa_wal::internal::share_cache(&self.disks);
+        ankusa_wal::disk::sim::share_cache(&self.disks);
         self.plug();
     }
 

@@ -152,7 +152,7 @@ pub(super) struct Inner {
     earliest: Cell<u64>,
     head: Cell<u64>,
     records: RefCell<Vec<Stored>>,
-    /// The sinks that each hook had in its latest publish. `Stored` is released and cannot grow.
+    /// The sinks that each hook had in its latest publish.
     sinks: RefCell<BTreeMap<[u8; 16], Vec<u8>>>,
     counters: Cell<LogCounters>,
 }

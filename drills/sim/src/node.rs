@@ -449,7 +449,7 @@ async fn boot(
         host,
         sources: Rc::new(sources),
         claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
-        commit: home.commit.clone(),
+        commit: home.commit.clone().into(),
         core: index as u8,
         hash_key: HASH_KEY,
         limits: IngestLimits {
@@ -467,6 +467,7 @@ async fn boot(
             })
         }),
         congested: Box::new(|| false),
+        services: Default::default(),
     });
     for shard in &shards {
         shard.dispatch.start();

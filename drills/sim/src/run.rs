@@ -77,6 +77,8 @@ tally! {
     acked,
     /// Acks that named an earlier hook.
     duplicates,
+    /// 429 responses that must not count as attempts.
+    overloads,
     /// Deliveries.
     delivered,
     /// Dead letters.
@@ -270,7 +272,7 @@ impl Run {
         let disks = (0..SHARDS)
             .map(|_| SimDisk::new(world, faults::disk_config(&mut rng)))
             .collect::<Vec<_>>();
-        ankusa_wal::internal::share_cache(&disks);
+        ankusa_wal::disk::sim::share_cache(&disks);
         let dual = plan
             .dual
             .then(|| Dual::new(SimLog::new(world, trace, plan.seed), book));
@@ -334,6 +336,7 @@ impl Run {
             tally.acked += u64::from(sent.is_acked());
             tally.duplicates += sent.answers.iter().filter(|a| a.duplicate).count() as u64;
         }
+        tally.overloads = self.book.overloads.get();
         tally.hosts_lost = self.book.host_losses.borrow().len() as u64;
         tally.gave_up = self.book.given_up.borrow().len() as u64;
         tally.delivered = self.book.deliveries.borrow().len() as u64;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_engine::delivery::dispatch::{
-    Attempt, Cause, Outcome, Plan, RetryPolicy, SinkHealth, SinkTable, Target,
+    Attempt, AttemptCause, AttemptOutcome, Plan, RetryPolicy, SinkHealth, SinkTable, Target,
 };
 use ankusa_wal::SinkName;
 use ankusa_wal::sim::{SimRng, SimWorld};
@@ -33,9 +33,6 @@ const LIMITED_INTERVAL_US: u64 = 200_000;
 /// the hook has been sent at most this often.
 const OVERLOAD_US: u64 = 60_000_000;
 const OVERLOAD_TRIES: u32 = 10;
-
-/// The 429 responses of all runs that must not count as attempts. `Tally` is released and cannot grow.
-pub static OVERLOADS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
 /// What a sink has seen during one life of the node.
 #[derive(Default)]
@@ -159,7 +156,7 @@ impl Sinks {
     }
 
     /// Returns the response of a limited sink that has no capacity.
-    fn limit(&self, sink: usize, id: [u8; 16], tries: u32) -> Option<Outcome> {
+    fn limit(&self, sink: usize, id: [u8; 16], tries: u32) -> Option<AttemptOutcome> {
         let (load, now_us) = (&mut self.loads.borrow_mut()[sink], self.world.now_us());
         if now_us >= load.free_us {
             load.free_us = now_us + LIMITED_INTERVAL_US;
@@ -169,20 +166,20 @@ impl Sinks {
             .confirmed_us
             .is_some_and(|at_us| now_us < at_us + OVERLOAD_US);
         if self.is_adaptive && is_working && tries <= OVERLOAD_TRIES {
-            OVERLOADS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            self.book.overloads.update(|count| count + 1);
             self.book
                 .attempts
                 .borrow_mut()
                 .entry((id, SINKS[sink]))
                 .and_modify(|n| *n -= 1);
         }
-        Some(Outcome::retry(Cause::Status(429)))
+        Some(AttemptOutcome::retry(AttemptCause::Status(429)))
     }
 
-    async fn attempt(&self, shard: u16, sink: usize, envelope: &[u8]) -> Outcome {
+    async fn attempt(&self, shard: u16, sink: usize, envelope: &[u8]) -> AttemptOutcome {
         let name = SINKS[sink];
         let Some((seq, id, number)) = self.book.recognise(envelope) else {
-            return Outcome::Delivered;
+            return AttemptOutcome::Delivered;
         };
         let life = self.book.life.get();
         *self
@@ -237,13 +234,13 @@ impl Sinks {
             self.trace
                 .note(format_args!("{name} rejects {number} permanently"));
             self.book.refused.borrow_mut().insert((id, name));
-            return Outcome::Permanent {
-                cause: Cause::Status(422),
+            return AttemptOutcome::Permanent {
+                cause: AttemptCause::Status(422),
             };
         }
         if draw < 2 {
-            return Outcome::NotMade {
-                cause: Cause::Busy,
+            return AttemptOutcome::NotMade {
+                cause: AttemptCause::Busy,
                 again_ms: 50,
             };
         }
@@ -259,15 +256,15 @@ impl Sinks {
             });
         }
         if mood == Mood::Failing || draw < 7 {
-            return Outcome::Retry {
-                cause: Cause::Status(503),
+            return AttemptOutcome::Retry {
+                cause: AttemptCause::Status(503),
                 retry_after_ms: (draw % 3 == 0).then_some(200),
             };
         }
         self.loads.borrow_mut()[sink].confirmed_us = Some(self.world.now_us());
         let mut confirmed = self.book.confirmed.borrow_mut();
         confirmed.entry((id, name)).or_default().push(life);
-        Outcome::Delivered
+        AttemptOutcome::Delivered
     }
 
     fn has(&self, delivered: Delivered) {

@@ -107,7 +107,7 @@ impl Run {
             self.past += disk.counters();
             *disk = SimDisk::new(&self.world, faults::disk_config(&mut self.rng));
         }
-        ankusa_wal::internal::share_cache(&self.disks);
+        ankusa_wal::disk::sim::share_cache(&self.disks);
         self.plug();
     }
 

@@ -46,7 +46,7 @@ fn seeds_keep_every_promise_and_meet_what_they_are_meant_to() {
     let deeds = [
         did.duplicates,
         did.dead,
-        ankusa_sim::internal::OVERLOADS.load(std::sync::atomic::Ordering::Relaxed),
+        did.overloads,
         did.cuts,
         did.kills,
         did.boots_killed,
@@ -95,8 +95,8 @@ fn seeds_of_the_dual_commit_keep_every_promise_and_meet_what_they_are_meant_to()
 /// Tests the oracle on fixed records. It must detect each kind of violation and pass a correct run.
 mod judged {
     use ankusa_sim::book::{Answer, Book, Delivered, Id, Kind, headers, target};
-    use ankusa_sim::internal::requests;
     use ankusa_sim::judge::judge;
+    use ankusa_sim::requests;
 
     const FIRST: Id = [1; 16];
     const SECOND: Id = [2; 16];

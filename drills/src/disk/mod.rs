@@ -37,12 +37,7 @@ pub struct DiskPlan {
     #[arg(long)]
     pub only: Option<String>,
     /// Duration of sustained faults, in milliseconds
-    #[arg(
-        long = "fault-ms",
-        alias = "trouble-ms",
-        value_name = "MS",
-        default_value_t = 4000
-    )]
+    #[arg(long = "fault-ms", value_name = "MS", default_value_t = 4000)]
     pub trouble_ms: u64,
     /// Skip the negative control
     #[arg(long)]

@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use ankusa_harness::internal::EXPECTED_BACKEND;
+use ankusa_harness::backend::EXPECTED_BACKEND;
 use anyhow::{Context, Result, bail};
 
 use super::hardware::Hardware;
@@ -42,11 +42,7 @@ const COMMANDS: &[&str] = &["mkfs.ext4", "mkfs.xfs", "dmsetup", "losetup", "bloc
 const END: &str = "GUEST-END rc=";
 
 /// Builds the guest, runs the drill in it, and prints its output.
-pub fn run(plan: &DmPlan) -> Result<bool> {
-    run_on(plan, &Hardware::default())
-}
-
-pub(super) fn run_on(plan: &DmPlan, hardware: &Hardware) -> Result<bool> {
+pub(super) fn run(plan: &DmPlan, hardware: &Hardware) -> Result<bool> {
     let needs = Needs {
         devices: Vec::new(),
         commands: vec![

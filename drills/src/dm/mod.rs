@@ -10,7 +10,7 @@
 
 pub(crate) mod bench;
 pub mod guest;
-pub(crate) mod hardware;
+pub mod hardware;
 pub mod log;
 mod pack;
 mod spare;
@@ -131,11 +131,7 @@ impl DmPlan {
 }
 
 /// Runs the drill and prints the results. Returns true if it passed and its control was caught.
-pub fn run(plan: &DmPlan) -> Result<bool> {
-    run_on(plan, &Hardware::default())
-}
-
-pub(crate) fn run_on(plan: &DmPlan, hardware: &Hardware) -> Result<bool> {
+pub fn run(plan: &DmPlan, hardware: &Hardware) -> Result<bool> {
     let named = plan.device.is_some() || plan.log_device.is_some();
     let spare = |path: &Option<PathBuf>| path.as_deref().map(Spare::claim).transpose();
     // The first claim is exclusive, so the second also fails if it names the same device.
@@ -152,7 +148,7 @@ pub(crate) fn run_on(plan: &DmPlan, hardware: &Hardware) -> Result<bool> {
             bail!("needs root and the device-mapper targets flakey and log-writes");
         }
         println!("power-dm: in a guest");
-        return guest::run_on(plan, hardware);
+        return guest::run(plan, hardware);
     }
     direct(plan, hardware, device, log)
 }

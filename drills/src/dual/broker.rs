@@ -52,7 +52,7 @@ pub struct BrokerPlan {
     #[arg(long, default_value = "drills/kafka")]
     pub kafka: PathBuf,
     /// Inject only these faults (comma-separated names)
-    #[arg(long, value_delimiter = ',', value_parser = fault_name)]
+    #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
     /// Inject only the quick faults. Timings are printed but not checked, because that needs an
     /// idle machine
@@ -70,17 +70,6 @@ pub struct BrokerPlan {
     /// How long all brokers are paused, in seconds
     #[arg(long, default_value_t = 90)]
     pub paused_s: u64,
-}
-
-/// Parses a value of `--only`. The fault names of release 0.1.0 are accepted as aliases.
-fn fault_name(text: &str) -> Result<String, std::convert::Infallible> {
-    let name = match text {
-        "certificate-ended" => "certificate-expired",
-        "brokers-cert-ended" => "brokers-cert-expired",
-        "rights-taken" => "access-revoked",
-        other => other,
-    };
-    Ok(name.to_owned())
 }
 
 impl BrokerPlan {
@@ -474,18 +463,5 @@ impl Drill {
         println!("broker: {verdict}");
         verdict.print_examples("broker:   ");
         Ok(verdict.holds() && is_clean)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{access, fault_name};
-
-    #[test]
-    fn fault_names_of_the_first_release_select_a_fault() {
-        for alias in ["certificate-ended", "brokers-cert-ended", "rights-taken"] {
-            let Ok(name) = fault_name(alias);
-            assert!(access::TROUBLES.iter().any(|(known, _)| *known == name));
-        }
     }
 }

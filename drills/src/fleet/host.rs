@@ -236,23 +236,7 @@ impl Host {
 
     /// Writes the configuration and reloads it.
     pub(super) fn reload(&self) -> Result<()> {
-        if output(Command::new(&self.binary).args(["reload", "--help"])).is_ok() {
-            return self.command("reload").map(drop);
-        }
-        // Releases 0.1.0 and 0.2.0 have only the signal.
-        let reloads = || {
-            let log = fs::read_to_string(self.dir.join("node.log"))?;
-            anyhow::Ok(log.matches("configuration reloaded").count())
-        };
-        let before = reloads()?;
-        self.write_config()?;
-        process::signal(
-            self.child.as_ref().context("the node is not running")?,
-            libc::SIGHUP,
-        );
-        until("the reload", || Ok(reloads()? > before))?;
-        // This request reaches every core after the new configuration.
-        self.status().map(drop)
+        self.command("reload").map(drop)
     }
 
     /// Waits until every delivery has ended or is a dead letter.
@@ -267,8 +251,6 @@ impl Host {
     /// Lists the backups, newest first.
     pub(super) fn backups(&self, store: Store) -> Result<Vec<Backup>> {
         let command = match store {
-            // Release 0.1.0 has neither a secondary store nor `--from`.
-            _ if self.config["backup"]["secondary"].is_null() => "backup list --json",
             Store::Primary => "backup list --json --from primary",
             Store::Secondary => "backup list --json --from secondary",
         };

@@ -38,10 +38,9 @@ const fn of(name: &'static str, noticed_by: NoticedBy, breaks: &'static str) -> 
     }
 }
 
-/// Every mutation. Not offered to other programs.
-#[doc(hidden)]
+/// Every mutation.
 pub fn all() -> impl Iterator<Item = &'static Mutation> {
-    MUTATIONS.iter().chain(ADDED).chain(&BUCKET_LOG)
+    MUTATIONS.iter().chain(&BUCKET_LOG)
 }
 
 const KEPT_MISMATCH: NoticedBy =
@@ -141,7 +140,138 @@ const FINAL_BACKUP: NoticedBy = Test(
     "simulation::bucket::tests::the_final_backup_has_the_hooks_that_arrive_during_its_preparation",
 );
 
-const ADDED: &[Mutation] = &[
+const MUTATIONS: &[Mutation] = &[
+    of(
+        "ack_before_write",
+        Sim(50),
+        "acks before the write is handed to the disk",
+    ),
+    of(
+        "ack_before_sync",
+        Sim(100),
+        "acks before the flush has returned",
+    ),
+    of("skip_sync", Sim(100), "does not flush what it wrote"),
+    of(
+        "skip_sync_of_two",
+        Sim(2_000),
+        "counts one flush for two groups in flight",
+    ),
+    of(
+        "retry_failed_sync",
+        Sim(200),
+        "retries a failed flush and trusts the result",
+    ),
+    of(
+        "undo_at_mark",
+        Sim(100),
+        "undoes an acked group when the next one fails",
+    ),
+    of(
+        "skip_frame_crc",
+        Sim(2_000),
+        "does not verify frame checksums",
+    ),
+    of(
+        "trust_above_mark",
+        Sim(2_000),
+        "trusts unflushed frames found at startup",
+    ),
+    of(
+        "recycle_early",
+        Sim(500),
+        "reuses a slot that the older checkpoint needs",
+    ),
+    of(
+        "checkpoint_named_early",
+        Sim(2_000),
+        "publishes a checkpoint of non-durable state",
+    ),
+    of(
+        "checkpoint_rename_without_sync",
+        Sim(500),
+        "renames a checkpoint that was not flushed",
+    ),
+    of(
+        "checkpoint_name_without_sync",
+        Sim(2_000),
+        "does not flush the rename of a checkpoint",
+    ),
+    of(
+        "move_before_durable",
+        Sim(2_000),
+        "reads a relocated hook from a non-durable copy",
+    ),
+    of(
+        "refuse_torn_tail",
+        Sim(2_000),
+        "refuses to open after an ordinary power cut",
+    ),
+    of(
+        "cut_damage",
+        Sim(500),
+        "truncates damaged acked hooks as if never acked",
+    ),
+    of(
+        "forget_keys",
+        Sim(100),
+        "loses the dedupe keys of acked hooks at startup",
+    ),
+    of("forget_delivered", Sim(100), "does not record deliveries"),
+    of(
+        "ack_before_confirm",
+        DualSim(200),
+        "acks before the intake log has confirmed",
+    ),
+    of(
+        "watermark_from_unconfirmed",
+        DualSim(500),
+        "counts an unconfirmed record as confirmed",
+    ),
+    of(
+        "offset_from_unconfirmed",
+        Test("commit::dual::tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log"),
+        "starts replay after records that only the log has",
+    ),
+    of(
+        "promote_on_one_half",
+        DualSim(500),
+        "reports a duplicate of a partly committed hook",
+    ),
+    of(
+        "release_on_half_failure",
+        DualSim(200),
+        "loses the dedupe key of a partly committed hook",
+    ),
+    of(
+        "drop_permanent",
+        DualSim(500),
+        "drops a hook that the log permanently rejects",
+    ),
+    of(
+        "assume_failed_absent",
+        Test(
+            "commit::dual::tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery",
+        ),
+        "assumes that a failed publish was not stored",
+    ),
+    of(
+        "forget_published_early",
+        Test(
+            "commit::dual::tests::ack::a_hook_published_before_its_groups_turn_is_carried_when_a_fence_overtakes_the_group",
+        ),
+        "forgets published hooks of an unwritten group",
+    ),
+    of(
+        "replay_trusts_order",
+        DualSim(200),
+        "skips out-of-order records during replay",
+    ),
+    of(
+        "replay_finished_as_new",
+        DualSim(100),
+        "delivers finished hooks again after a replay",
+    ),
     of(
         "failure_ends_delivery",
         Sim(100),
@@ -420,141 +550,6 @@ const ADDED: &[Mutation] = &[
 ];
 const FLEET_SIM: NoticedBy = Test("simulation::tests::the_fleet_keeps_its_invariants");
 
-/// The mutations of release 0.3.0.
-pub const MUTATIONS: [Mutation; 27] = [
-    of(
-        "ack_before_write",
-        Sim(50),
-        "acks before the write is handed to the disk",
-    ),
-    of(
-        "ack_before_sync",
-        Sim(100),
-        "acks before the flush has returned",
-    ),
-    of("skip_sync", Sim(100), "does not flush what it wrote"),
-    of(
-        "skip_sync_of_two",
-        Sim(2_000),
-        "counts one flush for two groups in flight",
-    ),
-    of(
-        "retry_failed_sync",
-        Sim(200),
-        "retries a failed flush and trusts the result",
-    ),
-    of(
-        "undo_at_mark",
-        Sim(100),
-        "undoes an acked group when the next one fails",
-    ),
-    of(
-        "skip_frame_crc",
-        Sim(2_000),
-        "does not verify frame checksums",
-    ),
-    of(
-        "trust_above_mark",
-        Sim(2_000),
-        "trusts unflushed frames found at startup",
-    ),
-    of(
-        "recycle_early",
-        Sim(500),
-        "reuses a slot that the older checkpoint needs",
-    ),
-    of(
-        "checkpoint_named_early",
-        Sim(2_000),
-        "publishes a checkpoint of non-durable state",
-    ),
-    of(
-        "checkpoint_rename_without_sync",
-        Sim(500),
-        "renames a checkpoint that was not flushed",
-    ),
-    of(
-        "checkpoint_name_without_sync",
-        Sim(2_000),
-        "does not flush the rename of a checkpoint",
-    ),
-    of(
-        "move_before_durable",
-        Sim(2_000),
-        "reads a relocated hook from a non-durable copy",
-    ),
-    of(
-        "refuse_torn_tail",
-        Sim(2_000),
-        "refuses to open after an ordinary power cut",
-    ),
-    of(
-        "cut_damage",
-        Sim(500),
-        "truncates damaged acked hooks as if never acked",
-    ),
-    of(
-        "forget_keys",
-        Sim(100),
-        "loses the dedupe keys of acked hooks at startup",
-    ),
-    of("forget_delivered", Sim(100), "does not record deliveries"),
-    of(
-        "ack_before_confirm",
-        DualSim(200),
-        "acks before the intake log has confirmed",
-    ),
-    of(
-        "watermark_from_unconfirmed",
-        DualSim(500),
-        "counts an unconfirmed record as confirmed",
-    ),
-    of(
-        "offset_from_unconfirmed",
-        Test("commit::dual::tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log"),
-        "starts replay after records that only the log has",
-    ),
-    of(
-        "promote_on_one_half",
-        DualSim(500),
-        "reports a duplicate of a partly committed hook",
-    ),
-    of(
-        "release_on_half_failure",
-        DualSim(200),
-        "loses the dedupe key of a partly committed hook",
-    ),
-    of(
-        "drop_permanent",
-        DualSim(500),
-        "drops a hook that the log permanently rejects",
-    ),
-    of(
-        "assume_failed_absent",
-        Test(
-            "commit::dual::tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery",
-        ),
-        "assumes that a failed publish was not stored",
-    ),
-    of(
-        "forget_published_early",
-        Test(
-            "commit::dual::tests::ack::a_hook_published_before_its_groups_turn_is_carried_when_a_fence_overtakes_the_group",
-        ),
-        "forgets published hooks of an unwritten group",
-    ),
-    of(
-        "replay_trusts_order",
-        DualSim(200),
-        "skips out-of-order records during replay",
-    ),
-    of(
-        "replay_finished_as_new",
-        DualSim(100),
-        "delivers finished hooks again after a replay",
-    ),
-];
-
 impl NoticedBy {
     /// The check's name in reports.
     pub fn name(self) -> &'static str {
@@ -609,7 +604,7 @@ mod tests {
     /// The store's own simulation tries only the mutations in its list.
     #[test]
     fn every_mutation_of_the_store_is_in_its_own_list() {
-        let listed = ankusa_wal::internal::mutation_names().map(str::to_owned);
+        let listed = ankusa_wal::mutations::NAMES.into_iter().map(str::to_owned);
         assert_eq!(asked_in(&["wal"]), listed.collect());
     }
 }

@@ -1,4 +1,4 @@
-# See docs/operate/kubernetes.md.
+# See docs/operate/containers.md#kubernetes.
 
 # The text of ankusa.yml. Required; pass it with --set-file config=ankusa.yml.
 config: ""

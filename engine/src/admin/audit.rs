@@ -71,6 +71,35 @@ pub struct AuditedAction {
     pub after: Value,
 }
 
+/// What an action has done.
+#[derive(Default)]
+pub struct Effect {
+    /// The result in place of `ok`, such as an error code.
+    pub result: Option<&'static str>,
+    /// Replaces [`AuditedAction::after`].
+    pub detail: Option<Value>,
+    /// See [`AuditRecord`].
+    pub changed_keys: Option<Vec<String>>,
+    /// See [`AuditRecord`].
+    pub affected: Option<u64>,
+}
+
+impl Effect {
+    pub(super) fn affecting(count: u64) -> Effect {
+        Effect {
+            affected: Some(count),
+            ..Effect::default()
+        }
+    }
+
+    fn of_result(code: &'static str) -> Effect {
+        Effect {
+            result: Some(code),
+            ..Effect::default()
+        }
+    }
+}
+
 /// The action that requests a backup.
 pub const BACKUP_START: &str = "backup.start";
 /// The result of an action that is still running, or was interrupted by a crash.
@@ -96,6 +125,7 @@ impl Trail {
         core: &Core,
         caller: &Caller,
         audited: &AuditedAction,
+        effect: Effect,
     ) -> Result<Record, Refused> {
         let no = self.next_no(&home(core)?.store.state());
         Ok(Record::Audit(row(
@@ -103,7 +133,7 @@ impl Trail {
             core.host.wall_ms(),
             caller,
             audited,
-            "ok",
+            effect,
         )))
     }
 
@@ -130,39 +160,41 @@ impl Trail {
         all: &[AuditedAction],
         work: impl Future<Output = Result<T, Refused>>,
     ) -> Result<T, Refused> {
-        self.run_described(core, caller, all, work, |_| None).await
+        self.run_described(core, caller, all, work, |_| Effect::default())
+            .await
     }
 
-    /// Like [`Trail::run_all`]. `describe` can replace the detail of the rows once the result is known.
+    /// Like [`Trail::run_all`]. `describe` says what the work has done.
     pub(super) async fn run_described<T>(
         &self,
         core: &Rc<Core>,
         caller: &Caller,
         all: &[AuditedAction],
         work: impl Future<Output = Result<T, Refused>>,
-        describe: impl Fn(&T) -> Option<Value>,
+        describe: impl Fn(&T) -> Effect,
     ) -> Result<T, Refused> {
         let home = home(core)?;
         let at_ms = core.host.wall_ms();
         let mut begun = Vec::new();
         for audited in all {
             let no = self.next_no(&home.store.state());
-            if !write(core, &home, row(no, at_ms, caller, audited, BEGUN)).await {
+            if !write(
+                core,
+                &home,
+                row(no, at_ms, caller, audited, Effect::of_result(BEGUN)),
+            )
+            .await
+            {
                 return Err(Refused::unavailable("store_unavailable"));
             }
             begun.push((no, audited));
         }
         let done = work.await;
-        let result = done.as_ref().map_or_else(|refused| refused.code, |_| "ok");
         // The action has already run, so a failure to record its result does not fail the request.
         for (no, audited) in begun {
-            let detail = done.as_ref().ok().and_then(&describe);
-            let described = detail.map(|after| AuditedAction {
-                after,
-                ..audited.clone()
-            });
-            let audited = described.as_ref().unwrap_or(audited);
-            write(core, &home, row(no, at_ms, caller, audited, result)).await;
+            let effect =
+                (done.as_ref()).map_or_else(|refused| Effect::of_result(refused.code), &describe);
+            write(core, &home, row(no, at_ms, caller, audited, effect)).await;
         }
         if all.iter().any(|audited| audited.action != BACKUP_START) {
             core.backups.request_early(Trigger::Admin);
@@ -171,7 +203,8 @@ impl Trail {
     }
 }
 
-fn row(no: u64, at_ms: u64, caller: &Caller, audited: &AuditedAction, result: &str) -> TrailRow {
+fn row(no: u64, at_ms: u64, caller: &Caller, audited: &AuditedAction, effect: Effect) -> TrailRow {
+    let detail = effect.detail.unwrap_or_else(|| audited.after.clone());
     let record = AuditRecord {
         actor: caller.principal.actor.clone(),
         remote_ip: caller.ip.map(|ip| ip.to_string()),
@@ -179,10 +212,12 @@ fn row(no: u64, at_ms: u64, caller: &Caller, audited: &AuditedAction, result: &s
         tenant: audited.tenant.clone(),
         resource: audited.resource.clone(),
         before_hash: audited.before.as_ref().map(hash),
-        after_hash: Some(hash(&audited.after)),
+        after_hash: Some(hash(&detail)),
         request_id: caller.request_id.clone(),
-        result: result.into(),
-        detail: audited.after.clone(),
+        result: effect.result.unwrap_or("ok").into(),
+        detail,
+        changed_keys: effect.changed_keys,
+        affected: effect.affected,
     };
     TrailRow {
         no,
@@ -262,12 +297,14 @@ pub async fn list(core: &Rc<Core>, query: &Query<'_>, who: &Principal) -> Result
     Ok(reply::page(&*core.host, &page, views).await)
 }
 
-/// Hides each `where`, which can quote the data of a customer.
+/// Hides each filter on the content of hooks, which can quote the data of a customer.
 pub(super) fn redact_search(members: &mut Map<String, Value>) {
     for (name, value) in members {
         match value {
             Value::Object(inner) => redact_search(inner),
-            _ if name == "where" || name == "field" => *value = crate::config::REDACTED.into(),
+            _ if matches!(name.as_str(), "where" | "text" | "field") => {
+                *value = crate::config::REDACTED.into()
+            }
             _ => {}
         }
     }

@@ -1,11 +1,13 @@
 //! `/v1/backups`: reports the status of the latest backup, and starts a backup on request.
 //!
-//! These routes do not read the backup store, because that blocks. `ankusa backup list` reads it without the
-//! node. Runs on the core that serves the admin port.
+//! Only `kept=true` reads the backup stores, on another thread. Runs on the core that serves the admin port.
 
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
 use ankusa_net::types::StatusCode;
+use ankusa_recovery::backup::catalog;
 use ankusa_wal::Host;
 use serde_json::{Map, Value, json};
 
@@ -15,13 +17,61 @@ use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
 use crate::cores::Core;
 use crate::cores::backups::Backups;
+use crate::fleet;
+use crate::host_loss::backup::stores::{Role, Stores};
 
 /// The size limit of a backup's note.
 const NOTE_BYTES_MAX: usize = 200;
+/// The backups of a store that a response lists. Each takes one read.
+const KEPT_MAX: usize = 20;
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `GET /v1/backups`.
-pub fn show(core: &Rc<Core>) -> Reply {
-    reply::ok(&view(&core.backups, core.host.wall_ms()))
+pub async fn show(core: &Rc<Core>, lists_kept: bool) -> Reply {
+    let mut primary = view(&core.backups, core.host.wall_ms());
+    if lists_kept {
+        add_kept(core, Role::Primary, &mut primary).await;
+        if let Some(secondary) = &mut primary.secondary {
+            add_kept(core, Role::Secondary, secondary).await;
+        }
+    }
+    reply::ok(&primary)
+}
+
+async fn add_kept(core: &Core, role: Role, view: &mut api::Backups) {
+    let Some(fleet) = fleet::get(core) else {
+        return;
+    };
+    let (config, system) = (Arc::clone(&core.config.borrow()), core.node.system.clone());
+    let listed = fleet.off_core(&*core.host, STORE_TIMEOUT, move |_| {
+        let stores = Stores::open(&system, &config, Some(role)).map_err(|e| e.to_string())?;
+        list(&stores).map_err(|error| error.to_string())
+    });
+    match listed.await.unwrap_or_else(|late| Err(late.to_string())) {
+        Ok(kept) => view.kept = Some(kept),
+        Err(error) => view.kept_error = Some(error),
+    }
+}
+
+/// The newest backups in the first of the stores. Blocks.
+fn list(stores: &Stores) -> std::io::Result<Vec<api::KeptBackup>> {
+    let folder = stores.list[0].objects.folder(&stores.names.prefix);
+    let describe = |backup| match catalog::read(&*folder, &stores.key, backup) {
+        Ok(manifest) => api::KeptBackup {
+            backup,
+            began_at: Some(manifest.began_at_ms),
+            hooks: Some(manifest.hooks()),
+            bytes: Some(manifest.bytes()),
+            unusable: None,
+        },
+        Err(error) => api::KeptBackup {
+            backup,
+            unusable: Some(error.to_string()),
+            ..api::KeptBackup::default()
+        },
+    };
+    let numbers = catalog::numbers(&*folder)?.into_iter();
+    Ok(numbers.take(KEPT_MAX).map(describe).collect())
 }
 
 fn view(backups: &Backups, now_ms: u64) -> api::Backups {
@@ -52,6 +102,8 @@ fn view(backups: &Backups, now_ms: u64) -> api::Backups {
                 text,
             }),
         }),
+        kept: None,
+        kept_error: None,
         secondary: backups.secondary().map(|store| view(store, now_ms).into()),
     }
 }

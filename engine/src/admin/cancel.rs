@@ -9,7 +9,7 @@ use ankusa_wal::Host;
 use serde_json::{Map, Value};
 
 use super::api::Cancellation;
-use super::audit::{AuditedAction, Caller, Trail};
+use super::audit::{AuditedAction, Caller, Effect, Trail};
 use super::dlq::Cursors;
 use super::gather::try_every_shard;
 use super::reply::{self, Refused, Reply};
@@ -34,7 +34,11 @@ pub(super) async fn cancel(
             resource: "hooks".into(),
             ..purge::audit_entry(&selection)
         };
-        return Ok(reply::ok(&trail.run(core, caller, &audited, work).await?));
+        let describe = |done: &Cancellation| Effect::affecting(done.cancelled + done.running);
+        let done = trail
+            .run_described(core, caller, &[audited], work, describe)
+            .await?;
+        return Ok(reply::ok(&done));
     }
     let mut found = work.await?;
     let page = found.examples.iter().map(|item| (&item.id, &item.names));

@@ -62,7 +62,7 @@ impl std::fmt::Display for Cursors {
     }
 }
 
-/// Reads the `since`, `until` and `status` of a request; `get` returns a parameter as text.
+/// Reads the `since`, `until`, `died_until` and `status` of a request; `get` returns a parameter as text.
 pub(super) fn filter(
     wanted: Wanted,
     get: impl Fn(&str) -> Option<String>,
@@ -86,6 +86,7 @@ pub(super) fn filter(
         wanted,
         since,
         until,
+        died_until: time("died_until")?,
         status: status.transpose()?,
     })
 }

@@ -84,7 +84,7 @@ pub(super) async fn sources(
     );
     for source in config.catalog().iter() {
         let names = SourceId::owned(source.id().tenant, source.id().source);
-        let options = source.options();
+        let options = source.as_written();
         if let Some(own) = paths
             .get_mut(&names.tenant)
             .filter(|own| own.len() <= PATHS_MAX)

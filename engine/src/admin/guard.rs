@@ -28,8 +28,8 @@ impl Tokens<'_> {
     pub fn of(config: &Config) -> Tokens<'_> {
         Tokens {
             admin: config.admin.token.as_ref(),
-            read: config.admin_read_token.as_ref(),
-            named: &config.extensions().access.credentials,
+            read: config.admin.read_token.as_ref(),
+            named: &config.admin.access.credentials,
         }
     }
 }

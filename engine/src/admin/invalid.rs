@@ -36,6 +36,7 @@ pub(super) fn invalid(key: &str) -> Refused {
             "NAME=VALUE, with an indexed field or *, and a value of 1 to 256 bytes; only for events"
         }
         "where" => "an expression of at most 4096 bytes; only for events",
+        "text" => "1 to 4096 bytes; only for events",
         "state" => "running, paused or cancelled",
         "deliveries" => "dead_letter",
         "cursor" => "the value of next in the previous response",
@@ -44,9 +45,8 @@ pub(super) fn invalid(key: &str) -> Refused {
         "headers" => "a list of NAME: VALUE",
         "revision" => "a whole number",
         "retry_now" => "true",
-        "archived" | "reveal" | "keep_secrets" | "body" | "details" | "dry_run" | "paused" => {
-            "true or false"
-        }
+        "archived" | "kept" | "reveal" | "keep_secrets" | "body" | "details" | "dry_run"
+        | "paused" => "true or false",
         _ => return Refused::bad("invalid_value").with("key", key),
     };
     invalid_because(key, format!("expected {expected}"))

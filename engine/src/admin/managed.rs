@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::Admin;
 use super::api::{self, SourceWarning, to_value};
-use super::audit::{self, AuditedAction, Caller};
+use super::audit::{self, AuditedAction, Caller, Effect};
 use super::input::{self, Query, invalid};
 use super::reply::{self, Refused, Reply};
 use super::routes::{Action, Route};
@@ -23,8 +23,10 @@ use crate::config::Config;
 use crate::config::managed::{InvalidSource, ManagedSource};
 use crate::cores::backups::Trigger;
 use crate::fleet::managed::{self, Change, ChangeError};
+use crate::fleet::settings::pauses;
 use crate::health::lifecycle;
-use crate::platform::names::SourceId;
+use crate::jobs::backlog::{self, Backlog};
+use crate::platform::names::{SinkId, SourceId};
 
 /// The members of a request body.
 pub(super) static MEMBERS: LazyLock<Vec<&str>> =
@@ -32,6 +34,8 @@ pub(super) static MEMBERS: LazyLock<Vec<&str>> =
 
 /// The limit of managed sources on a node.
 const SOURCES_MAX: usize = 20_000;
+/// The audit trail is kept in memory, so a row lists only this many keys.
+const AUDITED_KEYS_MAX: usize = 50;
 /// The timeout of a request, including the wait for earlier changes.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -87,12 +91,12 @@ impl Admin {
                 return Ok(has_deliveries(waiting, in_flight));
             }
         }
-        let backlogs = managed::backlog_warnings(core, &change).await?;
-        warnings.extend(backlogs.iter().map(|text| SourceWarning {
-            key: "sinks".into(),
-            message: text.clone(),
-        }));
-        let (batch, mut reply) = self.records_and_reply(request, &config, &change, warnings)?;
+        let backlogs = managed::removed_backlogs(core, &change).await?;
+        let effect = effect_of(&change, &settings, &backlogs);
+        let backlogs = backlog_warnings(backlogs);
+        warnings.extend(backlogs.iter().cloned());
+        let (batch, mut reply) =
+            self.records_and_reply(request, &config, &change, effect, warnings)?;
         // The change runs in its own task, so that it completes if the client disconnects.
         let (done, result) = oneshot::channel();
         let task_core = Rc::clone(core);
@@ -104,7 +108,10 @@ impl Admin {
         result
             .await
             .map_err(|_| Refused::unavailable("store_unavailable"))??;
-        for warning in backlogs {
+        for SourceWarning {
+            message: warning, ..
+        } in backlogs
+        {
             tracing::warn!("{}", config.in_commands(&warning));
             // The response to a deletion has no body.
             if let Ok(warning) = HeaderValue::from_str(&warning) {
@@ -120,6 +127,7 @@ impl Admin {
         request: &Request<Bytes>,
         config: &Config,
         change: &Change,
+        effect: Effect,
         warnings: Vec<SourceWarning>,
     ) -> Result<(Batch, Reply), Refused> {
         let core = &self.core;
@@ -151,7 +159,7 @@ impl Admin {
             Refused::unavailable("lifecycle_backlog").with("message", full.to_string())
         })?;
         let mut batch = Batch::default();
-        batch.record(self.trail.success_record(core, &caller, &audited)?);
+        batch.record(self.trail.success_record(core, &caller, &audited, effect)?);
         if let Some(event) = event {
             batch.record(event);
         }
@@ -166,6 +174,50 @@ impl Admin {
         }
         Ok((batch, reply))
     }
+}
+
+fn effect_of(change: &Change, settings: &Value, removed: &[Backlog]) -> Effect {
+    let updated = change.old.as_deref().filter(|_| change.new.is_some());
+    let changed_keys = updated.map(|old| {
+        let differences = ManagedSource::differences(Some(old), settings).into_iter();
+        Vec::from_iter(differences.take(AUDITED_KEYS_MAX).map(|found| found.key))
+    });
+    let waiting = removed.iter().map(|backlog| backlog.waiting).sum();
+    Effect {
+        changed_keys,
+        affected: (waiting > 0 || change.new.is_none()).then_some(waiting),
+        ..Effect::default()
+    }
+}
+
+pub(super) fn backlog_warnings(removed: Vec<Backlog>) -> Vec<SourceWarning> {
+    let warning = |message| SourceWarning {
+        key: "sinks".into(),
+        message,
+    };
+    Vec::from_iter(backlog::warnings(removed, None).into_iter().map(warning))
+}
+
+/// Warns of each sink that has `paused: false` in `settings`, and that a command has paused.
+fn pause_warnings(
+    config: &Config,
+    old: &ManagedSource,
+    new: &ManagedSource,
+    settings: &Value,
+) -> Vec<SourceWarning> {
+    let sinks = new.sinks().iter().enumerate();
+    let paused = sinks.filter(|(index, sink)| {
+        let is_set = !settings["sinks"][*index]["paused"].is_null();
+        is_set && !sink.paused && pauses::outlasts_setting(config, old, &sink.name)
+    });
+    Vec::from_iter(paused.map(|(index, sink)| {
+        let key = format!("sinks[{index}].paused");
+        let options = SinkId::new(new.tenant(), new.name(), sink.name.as_str()).name_options();
+        let message = format!(
+            "{key}: the sink stays paused, because a pause over the admin API overrides this setting. Run `ankusa sink resume {options}`"
+        );
+        SourceWarning { key, message }
+    }))
 }
 
 pub(super) fn check_writable(config: &Config) -> Result<(), Refused> {
@@ -274,6 +326,9 @@ pub(super) fn plan(
         managed::validate(&source, config)?;
         let found = findings.warnings(&source, config).into_iter();
         warnings.extend(found.map(|(key, message)| SourceWarning { key, message }));
+        if let Some(old) = &old {
+            warnings.extend(pause_warnings(config, old, &source, settings));
+        }
         new = Some(source);
     }
     let change = Change {

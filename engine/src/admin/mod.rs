@@ -56,14 +56,11 @@ pub(crate) mod verdict;
 mod views;
 mod waiting;
 
-pub(crate) use history::may_omit;
-
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ankusa_net::Listener;
-use ankusa_net::internal::start_web_server;
 use ankusa_net::tls::CurrentIdentity;
 use ankusa_net::types::{Request, Response, StatusCode};
 use ankusa_net::web::{WebLimits, WebService};
@@ -159,7 +156,7 @@ impl Admin {
                     body_bytes_max: BODY_BYTES_MAX,
                     ..WebLimits::default()
                 };
-                let server = start_web_server(
+                let server = ankusa_net::web::WebServer::start(
                     listener,
                     admin,
                     limits,
@@ -183,7 +180,7 @@ impl Admin {
             return self.change_source(request, route, &names, &query).await;
         }
         if route.action == Action::SourcePlan {
-            return source_plan::plan(core, request, route, &names, &query);
+            return source_plan::plan(core, request, route, &names, &query).await;
         }
         if let (Action::DraftPreview, [id]) = (route.action, &names[..]) {
             return preview::with_draft(core, request, route, id).await;
@@ -212,6 +209,7 @@ impl Admin {
             Action::Access => views::access(core, who),
             Action::SignInLink => self.sign_in(sign_in::Kind::Link, request)?,
             Action::SignIn => self.sign_in(sign_in::Kind::Session, request)?,
+            Action::SignOut => sign_in::sign_out(request)?,
             Action::Timeline => timeline::show(self, &query).await?,
             Action::Config => views::config(core, who),
             Action::Backlog => reload::backlog(core, who).await?,
@@ -247,7 +245,7 @@ impl Admin {
             Action::Audit => audit::list(core, &query, who).await?,
             Action::ArchiveSearch => archive::list(core, &query).await?,
             Action::ArchiveHook => archive::show(core, name(0), &query, who).await?,
-            Action::BackupShow => backups::show(core),
+            Action::BackupShow => backups::show(core, query.flag("kept")?).await,
             Action::FleetNodes => fleet::nodes::list(core, query.flag("backups")?).await,
             Action::FleetSync => fleet::nodes::sync(core).await?,
             Action::Notifications => status::notifications::list(self),

@@ -9,7 +9,7 @@ use ankusa_wal::{HookId, Host};
 use serde_json::{Map, Value, json};
 
 use super::api::DeadLetterPurge;
-use super::audit::{AuditedAction, Caller, Trail};
+use super::audit::{AuditedAction, Caller, Effect, Trail};
 use super::dlq::{self, Cursors};
 use super::gather::every_shard;
 use super::input::{invalid, name_of};
@@ -19,7 +19,7 @@ use crate::cores::Core;
 use crate::jobs::decisions::Finder;
 use crate::jobs::redrive::Wanted;
 use crate::jobs::redrive::job::sink_name;
-use crate::jobs::scan::purge::{Selection, discard};
+use crate::jobs::scan::purge::{Done, Selection, discard};
 
 /// How long one request works before it returns a cursor.
 pub(super) const WORK_US: u64 = 500_000;
@@ -61,11 +61,19 @@ pub async fn purge(
             .collect::<Result<Vec<_>, _>>()
             .map_err(Refused::unavailable)
     };
+    let count = |all: &Vec<Done>| all.iter().map(|done| done.matched).sum::<u64>();
     let all = match purge.dry_run {
         true => work.await?,
-        false => trail.run(core, caller, &audit_entry(&purge), work).await?,
+        false => {
+            let (audited, describe) = ([audit_entry(&purge)], |all: &_| {
+                Effect::affecting(count(all))
+            });
+            trail
+                .run_described(core, caller, &audited, work, describe)
+                .await?
+        }
     };
-    let matched: u64 = all.iter().map(|done| done.matched).sum();
+    let matched = count(&all);
     let purged = if purge.dry_run { 0 } else { matched };
     if purged > 0 {
         let Wanted {
@@ -163,7 +171,7 @@ pub(super) fn audit_entry(purge: &Selection) -> AuditedAction {
         after: json!({
             "tenant": wanted.tenant, "source": wanted.source, "sink": wanted.sink,
             "all": selects_all(purge), "since": filter.since, "until": filter.until,
-            "status": filter.status.map(|status| status.to_string()),
+            "died_until": filter.died_until, "status": filter.status.map(|status| status.to_string()),
             "ids": ids, "ids_count": purge.ids.len(), "only_decisions": purge.only_decisions,
         }),
     }

@@ -10,7 +10,7 @@ use serde_json::{Map, json};
 
 use super::access::Principal;
 use super::api::{Quarantine, QuarantinePurge, Quarantined, lossy};
-use super::audit::{AuditedAction, Caller};
+use super::audit::{AuditedAction, Caller, Effect};
 use super::gather::try_every_shard;
 use super::input::{Query, invalid};
 use super::invalid::out_of_range;
@@ -210,7 +210,12 @@ impl Admin {
             after: audit_detail(&selection, json!({ "limit": limit })),
         };
         let work = purge(core, selection, limit);
-        self.trail.run(core, &caller, &audited, work).await
+        let describe = |done: &QuarantinePurge| Effect::affecting(done.deleted);
+        let done = self
+            .trail
+            .run_described(core, &caller, &[audited], work, describe)
+            .await?;
+        Ok(reply::ok(&done))
     }
 }
 
@@ -235,7 +240,11 @@ async fn check_no_release(
         .with("reason", reason))
 }
 
-async fn purge(core: &Rc<Core>, selection: Selection, limit: usize) -> Result<Reply, Refused> {
+async fn purge(
+    core: &Rc<Core>,
+    selection: Selection,
+    limit: usize,
+) -> Result<QuarantinePurge, Refused> {
     let found = search(core, selection, Direction::OldestFirst, None, limit).await?;
     let rows = Arc::new(found.rows);
     check_no_release(core, Arc::clone(&rows)).await?;
@@ -244,9 +253,9 @@ async fn purge(core: &Rc<Core>, selection: Selection, limit: usize) -> Result<Re
         Ok(quarantine::delete(&core, &shard, &ids, End::Purged).await?)
     });
     let deleted = answers.await?;
-    Ok(reply::ok(&QuarantinePurge {
+    Ok(QuarantinePurge {
         deleted: deleted.iter().map(|usage| usage.hooks).sum(),
         bytes: deleted.iter().map(|usage| usage.bytes).sum(),
         more: found.has_more,
-    }))
+    })
 }

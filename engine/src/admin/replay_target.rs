@@ -75,6 +75,6 @@ fn decide(
 }
 
 fn signs_as_provider(source: &Source) -> bool {
-    let mut sinks = source.options().request_rules();
+    let mut sinks = source.as_written().request_rules();
     sinks.any(|(_, rules)| rules.provider_keys.is_some())
 }

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_net::types::{HeaderValue, StatusCode};
-use ankusa_wal::data_dir::STORE_FORMAT;
 use ankusa_wal::{Disk, Host, State};
 use serde_json::{Map, Value, json};
 
@@ -45,6 +44,7 @@ struct Job {
     /// A restore has paused it.
     is_restored: bool,
     has_gap: bool,
+    duplicates: u64,
     /// Never empty.
     parts: Vec<Part>,
 }
@@ -233,9 +233,6 @@ pub(super) fn audit_detail(selection: &Selection, mut detail: Value) -> Value {
 async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused> {
     let kind = selection.kind.word();
     let order_warning = super::replay_order::of_job(&core.config.borrow(), &selection);
-    let upgrades_store = !selection.is_by_name()
-        && core.keeper.facts().format < STORE_FORMAT
-        && !core.node.is_recent_store;
     let counts = try_every_shard(core, move |core, shard| async move {
         let share_us = SHARD_TIMEOUT.as_micros() as u64 / core.shards.borrow().len() as u64;
         let count =
@@ -251,7 +248,6 @@ async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused
         decisions: counts.iter().map(|count| count.decisions.found).sum(),
         possible_decisions: counts.iter().map(|count| count.decisions.unread).sum(),
         complete: counts.iter().all(|count| count.is_complete),
-        upgrades_store,
         order_warning,
     }))
 }
@@ -385,6 +381,7 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
                         job::error_of(&state, part.id),
                         restored::is_restored(&state, slot, &part),
                         job::has_gap(&state, part.id),
+                        job::duplicates_of(&state, part.id),
                     )
                 })
                 .collect()
@@ -395,12 +392,15 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
         }
     });
     let mut jobs: BTreeMap<u64, Job> = BTreeMap::new();
-    for (part, selection, error, is_restored, has_gap) in answers.await?.into_iter().flatten() {
+    for (part, selection, error, is_restored, has_gap, duplicates) in
+        answers.await?.into_iter().flatten()
+    {
         let job = jobs.entry(part.id.0).or_default();
         job.selection = job.selection.take().or(selection);
         job.error = job.error.take().or(error);
         job.is_restored |= is_restored;
         job.has_gap |= has_gap;
+        job.duplicates += duplicates;
         job.parts.push(part);
     }
     jobs.retain(|_, job| job.is_visible_to(who));
@@ -456,7 +456,8 @@ impl Job {
             error: self.error.clone(),
             incomplete: self.has_gap,
             scanned: sum(|p| p.moved + p.skipped),
-            moved: sum(|p| p.moved),
+            moved: sum(|p| p.moved).saturating_sub(self.duplicates),
+            duplicates: self.duplicates,
             skipped: sum(|p| p.skipped),
             shards: ReplayShards {
                 running: in_state("running"),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::Host;
-use ankusa_wal::internal::tally::{self, HOUR_MS};
+use ankusa_wal::state::tally;
+use ankusa_wal::state::tally::HOUR_MS;
 use serde_json::Map;
 
 use super::access::Principal;

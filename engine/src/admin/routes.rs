@@ -19,6 +19,7 @@ pub enum Action {
     Access,
     SignInLink,
     SignIn,
+    SignOut,
     Timeline,
     Config,
     Reload,
@@ -208,6 +209,7 @@ const PURGE: &[&str] = &[
     "ids",
     "since",
     "until",
+    "died_until",
     "status",
     "dry_run",
     "only_decisions",
@@ -239,6 +241,7 @@ const REPLAY: &[&str] = &[
     "outcome",
     "state",
     "where",
+    "text",
     "field",
     "per_second",
     "dry_run",
@@ -248,7 +251,7 @@ macro_rules! search_keys {
     ($($key:literal),+) => {
         &[
             "tenant", "source", "sink", "event_type", "group", "batch", "outcome", "state", "status", "reason",
-            "since", "until", "delivered_since", "delivered_until", "where", "field", "key", $($key),+
+            "since", "until", "delivered_since", "delivered_until", "where", "text", "field", "key", $($key),+
         ]
     };
 }
@@ -277,6 +280,7 @@ pub const ROUTES: &[Route] = &[
     no_wal("GET", "/v1/access", &[], Action::Access).allow(Viewer, Open),
     no_wal("POST", "/v1/access/links", &[], Action::SignInLink).allow(Viewer, Open),
     no_wal("POST", SESSIONS, &[], Action::SignIn).allow(Viewer, Open),
+    no_wal("DELETE", SESSIONS, &[], Action::SignOut).allow(Viewer, Open),
     no_wal("GET", "/v1/config", &[], Action::Config).allow(Viewer, Denied),
     no_wal("POST", "/v1/config/reload", &[], Action::Reload).allow(Admin, Denied),
     no_wal("GET", "/v1/backlog", &[], Action::Backlog).allow(Viewer, Owner),
@@ -402,7 +406,13 @@ pub const ROUTES: &[Route] = &[
     )
     .allow(Viewer, Filter),
     no_wal("GET", "/v1/providers", &[], Action::Providers).allow(Viewer, Open),
-    route("DELETE", SOURCE, &["deliveries"], Action::SourceDelete).allow(Admin, InPath),
+    route(
+        "DELETE",
+        SOURCE,
+        &["deliveries", "revision"],
+        Action::SourceDelete,
+    )
+    .allow(Admin, InPath),
     no_wal("GET", SINK, &[], Action::SinkShow).allow(Viewer, InPath),
     with_body("PATCH", SINK, &["paused", "retry_now"], Action::SinkChange).allow(Operator, InPath),
     no_wal("GET", BACKFILL, &[], Action::BackfillShow).allow(Viewer, InPath),
@@ -432,7 +442,7 @@ pub const ROUTES: &[Route] = &[
         Action::ArchiveHook,
     )
     .allow(Viewer, Owner),
-    route("GET", "/v1/backups", &[], Action::BackupShow).allow(Viewer, Denied),
+    route("GET", "/v1/backups", &["kept"], Action::BackupShow).allow(Viewer, Denied),
     with_body("POST", "/v1/backups", &["note"], Action::BackupStart).allow(Operator, Denied),
     no_wal("GET", "/v1/fleet/nodes", &["backups"], Action::FleetNodes).allow(Viewer, Denied),
     with_body(

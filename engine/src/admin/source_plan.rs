@@ -1,5 +1,8 @@
 //! What a client needs to edit a managed source: the provider presets, and the effect of a change.
 
+use std::rc::Rc;
+use std::sync::Arc;
+
 use ankusa_net::types::Request;
 use bytes::Bytes;
 
@@ -11,6 +14,7 @@ use super::routes::{Action, Route};
 use crate::config::managed::{ManagedSource, form};
 use crate::config::presets;
 use crate::cores::Core;
+use crate::fleet::managed::removed_backlogs;
 use crate::platform::names::SourceId;
 
 /// `GET /v1/providers`.
@@ -33,8 +37,8 @@ pub(super) fn providers(core: &Core) -> Reply {
 }
 
 /// `POST /v1/tenants/{t}/sources/{s}/plan`: checks settings like a write, and stores nothing.
-pub(super) fn plan(
-    core: &Core,
+pub(super) async fn plan(
+    core: &Rc<Core>,
     request: &Request<Bytes>,
     route: &Route,
     names: &[&str],
@@ -43,7 +47,7 @@ pub(super) fn plan(
     if !core.is_serving() {
         return Err(Refused::unavailable("starting"));
     }
-    let config = core.config.borrow();
+    let config = Arc::clone(&core.config.borrow());
     managed::check_writable(&config)?;
     let tenant = names.first().copied().unwrap_or_default();
     let (name, mut settings) = managed::read_body(request, route, names.get(1).copied())?;
@@ -53,7 +57,10 @@ pub(super) fn plan(
         Some(_) => Action::SourceReplace,
         None => Action::SourceCreate,
     };
-    let (change, warnings) = managed::plan(&config, action, tenant, name, &settings)?;
+    let (change, mut warnings) = managed::plan(&config, action, tenant, name, &settings)?;
+    warnings.extend(managed::backlog_warnings(
+        removed_backlogs(core, &change).await?,
+    ));
     let differences = ManagedSource::differences(change.old.as_deref(), &settings).into_iter();
     let changes = differences.map(|found| SourceChange {
         key: found.key,

@@ -226,7 +226,7 @@ fn source_view<S: Default>(
         managed: revision.is_some(),
         revision,
         ingest_path: format!("{}/{tenant}/{source}", config.http.prefix),
-        short_path: short_path(config, tenant, source, revision.is_some()),
+        short_path: config.http.short_path(tenant, source, revision.is_some()),
         settings,
         urls: None,
         definition: None,
@@ -268,19 +268,12 @@ pub(super) async fn show(
     Ok(reply::ok(&view))
 }
 
-fn short_path(config: &Config, tenant: &str, name: &str, is_managed: bool) -> Option<String> {
-    let has_one =
-        config.http.routing == crate::config::Routing::Path && tenant == "default" && !is_managed;
-    has_one.then(|| format!("{}/{name}", config.http.prefix.trim_end_matches('/')))
-}
-
 fn urls(config: &Config, source: &resolved::Source) -> SourceUrls {
     let origin = |has_tls: bool, address: SocketAddr| {
         format!("{}://{address}", if has_tls { "https" } else { "http" })
     };
     let (http, tenant, name) = (&config.http, &source.tenant, &source.name);
     let base = origin(http.tls.is_some(), SocketAddr::new(http.ip, http.port));
-    let prefix = http.prefix.trim_end_matches('/');
     let pull = config
         .pull_port()
         .map(|port| origin(port.tls.is_some(), port.address));
@@ -291,8 +284,7 @@ fn urls(config: &Config, source: &resolved::Source) -> SourceUrls {
             format!("{origin}/{tenant}/{name}/{}", sink.name),
         ))
     };
-    let path = short_path(config, tenant, name, source.is_managed())
-        .unwrap_or_else(|| format!("{prefix}/{tenant}/{name}"));
+    let path = source.path(http);
     SourceUrls {
         ingest: base + &path,
         public: config.public_url().map(|url| url + &path),

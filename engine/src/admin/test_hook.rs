@@ -11,7 +11,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
-use super::audit::{AuditedAction, Caller, Trail};
+use super::audit::{AuditedAction, Caller, Effect, Trail};
 use super::input::invalid;
 use super::reply::{self, Refused, Reply};
 use crate::config::VerifyConfig;
@@ -96,7 +96,11 @@ pub(super) async fn send(
             ..sent
         })
     };
-    let describe = |sent: &Sent| Some(json!({ "id": sent.id, "unsigned": sent.unsigned }));
+    let describe = |sent: &Sent| Effect {
+        result: (!sent.accepted).then_some("test_hook_refused"),
+        detail: Some(json!({ "id": sent.id, "unsigned": sent.unsigned, "status": sent.status })),
+        ..Effect::default()
+    };
     let sent = trail
         .run_described(core, caller, &[audited], work, describe)
         .await?;

@@ -133,7 +133,10 @@ fn read_token_cannot_act_or_read_hook_content() {
     for route in ROUTES {
         let line = format!("{} {}", route.method, route.path.replace(['{', '}'], ""));
         let reads = route.method == "GET" && route.action != Action::HookPreview;
-        let signs_in = matches!(route.action, Action::SignInLink | Action::SignIn);
+        let signs_in = matches!(
+            route.action,
+            Action::SignInLink | Action::SignIn | Action::SignOut
+        );
         let expected = (reads || signs_in).then_some(());
         assert_eq!(check(&line, "Bearer r"), expected.ok_or("read_only"));
         assert_eq!(check(&line, "Bearer a"), Ok(()));

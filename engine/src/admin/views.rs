@@ -10,16 +10,14 @@ use ankusa_net::types::{HeaderValue, StatusCode};
 use ankusa_wal::{Disk, Host};
 
 use super::access::Principal;
-use super::api;
-use super::fleet;
 use super::reply::{self, Refused, Reply};
+use super::{api, fleet};
 use crate::commit::log::Intake;
 use crate::config::access::Role;
 use crate::cores::Core;
 use crate::cores::ask::{self, NoAnswer};
 use crate::health::readiness;
-use crate::platform::metrics::added::AddedMetric;
-use crate::platform::metrics::{CONTENT_TYPE, Renderer};
+use crate::platform::metrics::{CONTENT_TYPE, Metric, Renderer};
 use crate::shard::Shard;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,9 +68,9 @@ pub async fn metrics(core: &Rc<Core>, watch: &super::status::Watch) -> Reply {
     let nodes = fleet::nodes::cached(core);
     let has_fault = fleet::problems::has_settings_fault(&nodes);
     let registry = core.observer.metrics.registry();
-    registry.node_set_series(AddedMetric::SettingsFault, 0, has_fault.into());
-    let waited = ankusa_wal::internal::sync_wait_time();
-    registry.node_set_series(AddedMetric::WalSyncWait, 0, waited.as_micros() as u64);
+    registry.node_set_series(Metric::SettingsFault, 0, has_fault.into());
+    let waited = ankusa_wal::disk::flush::sync_wait_time();
+    registry.node_set_series(Metric::WalSyncWait, 0, waited.as_micros() as u64);
     let mut renderer = Renderer::new(Arc::clone(registry));
     while renderer.next_slice(&mut out) {
         // There are hundreds of slices, and each yield waits behind all ready deliveries.

@@ -61,19 +61,7 @@ pub(super) enum CallError {
     },
 }
 
-impl CallError {
-    /// The parameter that the node does not know, because it runs an older release.
-    pub(super) fn unknown_key(&self) -> Option<&str> {
-        match self {
-            CallError::Refused {
-                code: Some(code),
-                detail,
-                ..
-            } if code == "unknown_key" => detail.as_deref(),
-            _ => None,
-        }
-    }
-}
+impl CallError {}
 
 /// An error code of the admin API, with the next step where there is a usual one.
 fn explain(code: &str, detail: Option<&str>) -> String {
@@ -172,7 +160,7 @@ impl<'a> From<&'a Config> for Port<'a> {
         Port {
             admin: &config.admin,
             client: Some(config.client()),
-            certificate: config.sharing().admin_tls.as_ref().map(|tls| &*tls.cert),
+            certificate: config.sharing.admin_tls.as_ref().map(|tls| &*tls.cert),
             is_scoped: true,
         }
     }
@@ -287,71 +275,9 @@ fn send(
         .map_err(|error| CallError::Broken(to.clone(), io::Error::other(error)))?;
     let response = http_client::exchange(request, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
     response.map_err(|error| match error {
-        ExchangeError::Connect(cause) if cause.contains("certificate") => {
-            CallError::Certificate(to, cause)
-        }
+        ExchangeError::Untrusted(cause) => CallError::Certificate(to, cause),
         ExchangeError::Connect(cause) => CallError::Unreachable(to, io::Error::other(cause)),
         ExchangeError::NotHttp => CallError::Invalid(to, "it is not HTTP"),
         error => CallError::Broken(to, io::Error::other(error)),
     })
-}
-
-/// Formats a response for reading: one `key: value` per line, nested values indented, and times as dates.
-pub(super) fn key_value_lines(value: &Value) -> String {
-    let mut out = String::new();
-    lines(value, 0, &mut out);
-    out
-}
-
-fn lines(value: &Value, depth: usize, out: &mut String) {
-    let lead = "  ".repeat(depth);
-    match value {
-        Value::Object(map) => {
-            for (key, value) in map {
-                match value {
-                    Value::Object(m) if !m.is_empty() => {
-                        *out += &format!("{lead}{key}:\n");
-                        lines(value, depth + 1, out);
-                    }
-                    Value::Array(a) if !a.is_empty() => {
-                        *out += &format!("{lead}{key}:\n");
-                        lines(value, depth + 1, out);
-                    }
-                    value => {
-                        let shown = date(key, value).unwrap_or_else(|| plain(value));
-                        *out += &format!("{lead}{key}: {shown}\n");
-                    }
-                }
-            }
-        }
-        Value::Array(items) => {
-            for (i, item) in items.iter().enumerate() {
-                if item.is_object() || item.is_array() {
-                    *out += &format!("{lead}{}.\n", i + 1);
-                    lines(item, depth + 1, out);
-                } else {
-                    *out += &format!("{lead}- {}\n", plain(item));
-                }
-            }
-        }
-        value => *out += &format!("{lead}{}\n", plain(value)),
-    }
-}
-
-/// Formats a time as a date. In the API, keys that end in `_at` hold Unix milliseconds, and 0 means none.
-fn date(key: &str, value: &Value) -> Option<String> {
-    let ms = value
-        .as_i64()
-        .filter(|ms| *ms > 0 && key.ends_with("_at"))?;
-    jiff::Timestamp::from_millisecond(ms)
-        .ok()
-        .map(|at| at.to_string())
-}
-
-/// Formats a value without quotes, on one line, with control characters escaped.
-fn plain(value: &Value) -> String {
-    match value {
-        Value::String(text) => escape(text),
-        value => escape(&value.to_string()),
-    }
 }

@@ -24,7 +24,7 @@ use super::send::SendArgs;
     after_help = "Examples:\n  ankusa serve --config ankusa.yml\n  ankusa status --config ankusa.yml\n\n\
                   Exit codes: 0 success, 1 failure, 64 invalid command line, 75 partial result, 78 invalid configuration."
 )]
-pub struct Cli {
+pub(super) struct Cli {
     /// The configuration file [default: the text of $ANKUSA_CONFIG_YAML, then $ANKUSA_CONFIG, then ./ankusa.yml, then
     /// /etc/ankusa/ankusa.yml, then the built-in try-out configuration]
     #[arg(long, short, global = true, value_name = "FILE")]
@@ -36,7 +36,7 @@ pub struct Cli {
 
 /// What to do.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub(super) enum Command {
     /// Run the node until a signal stops it
     Serve,
     /// Inspect, verify or repair the store of a stopped node, or benchmark a disk
@@ -88,9 +88,6 @@ pub enum Command {
         /// Print JSON
         #[arg(long)]
         json: bool,
-        /// No effect: secrets are always hidden
-        #[arg(long)]
-        redacted: bool,
     },
     /// Print the JSON Schema of the configuration file
     ConfigSchema,
@@ -112,54 +109,7 @@ pub enum Command {
         /// The output directory, created if missing
         dir: PathBuf,
     },
-}
 
-/// `recover`; the store must not be in use.
-#[derive(Debug, Args)]
-pub struct RecoverArgs {
-    /// Fail unless `intake.node_id` has this value
-    #[arg(long)]
-    pub node: Option<String>,
-    /// Where to start reading: a log position, `earliest`, or `backup` for the store's saved offset
-    #[arg(long, default_value = "backup", value_parser = recover_from)]
-    pub from: ankusa_recovery::Start,
-    /// Count the records without writing anything
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Continue when the intake log is missing records that this store never had. Those hooks are
-    /// permanently lost. The gap is recorded in the audit trail
-    #[arg(long)]
-    pub allow_gap: bool,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum InvalidArgument {
-    #[error("expected a log position, `earliest` or `backup`")]
-    Position,
-    #[error("expected a name of 1 to 64 letters, digits, - and _")]
-    Name,
-    #[error("give each name separately: {0}")]
-    JoinedNames(String),
-    #[error("expected a hook id (a UUID); for a provider's event id, use `ankusa hook find --key`")]
-    HookId,
-}
-
-fn recover_from(text: &str) -> Result<ankusa_recovery::Start, InvalidArgument> {
-    use ankusa_recovery::Start;
-    match text {
-        "backup" => Ok(Start::Stored),
-        "earliest" => Ok(Start::Earliest),
-        position => match position.parse() {
-            Ok(position) => Ok(Start::Position(position)),
-            Err(_) => Err(InvalidArgument::Position),
-        },
-    }
-}
-
-// Further top-level commands. They are not variants of the public `Command`, so that code which
-// matches it exhaustively keeps compiling.
-#[derive(Debug, Subcommand)]
-pub(super) enum OperatorCommand {
     /// Write a first configuration to ./ankusa.yml, or set up the installed service
     #[command(display_order = 0)]
     Init(Box<super::init::InitArgs>),
@@ -211,6 +161,48 @@ pub(super) enum OperatorCommand {
         #[arg(long)]
         json: bool,
     },
+}
+
+/// `recover`; the store must not be in use.
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// Fail unless `intake.node_id` has this value
+    #[arg(long)]
+    pub node: Option<String>,
+    /// Where to start reading: a log position, `earliest`, or `backup` for the store's saved offset
+    #[arg(long, default_value = "backup", value_parser = recover_from)]
+    pub from: ankusa_recovery::Start,
+    /// Count the records without writing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Continue when the intake log is missing records that this store never had. Those hooks are
+    /// permanently lost. The gap is recorded in the audit trail
+    #[arg(long)]
+    pub allow_gap: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidArgument {
+    #[error("expected a log position, `earliest` or `backup`")]
+    Position,
+    #[error("expected a name of 1 to 64 letters, digits, - and _")]
+    Name,
+    #[error("give each name separately: {0}")]
+    JoinedNames(String),
+    #[error("expected a hook id (a UUID); for a provider's event id, use `ankusa hook find --key`")]
+    HookId,
+}
+
+fn recover_from(text: &str) -> Result<ankusa_recovery::Start, InvalidArgument> {
+    use ankusa_recovery::Start;
+    match text {
+        "backup" => Ok(Start::Stored),
+        "earliest" => Ok(Start::Earliest),
+        position => match position.parse() {
+            Ok(position) => Ok(Start::Position(position)),
+            Err(_) => Err(InvalidArgument::Position),
+        },
+    }
 }
 
 /// `backup …`. `now` calls the running node; the others access the backup stores directly.

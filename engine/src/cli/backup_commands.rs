@@ -2,7 +2,7 @@
 //!
 //! `now` calls the running node. The other commands access the backup stores directly. Runs offline.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use ankusa_recovery::backup::{
 use ankusa_recovery::restore::search::{self, Found};
 use ankusa_wal::ShardId;
 use ankusa_wal::disk::blocking::block_on;
-use ankusa_wal::offline::{self, judge::Expect};
+use ankusa_wal::offline::judge::Expect;
+use ankusa_wal::offline::{self};
 use serde_json::{Value, json};
 
-use super::admin_client::{CallError, call, key_value_lines};
+use super::admin_client::{CallError, call};
 use super::args::{BackupCommand, From};
 use super::output;
 use super::progress::Progress;
@@ -179,7 +180,7 @@ fn now(config: &Config, as_json: bool, out: &mut impl Write) -> Result<(), Failu
     }
     if as_json {
         writeln!(out, "{last:#}")?;
-    } else if io::stdout().is_terminal() {
+    } else {
         let stores = [
             ("backup.store", Some(&*view)),
             ("backup.secondary", view.secondary.as_deref()),
@@ -189,8 +190,6 @@ fn now(config: &Config, as_json: bool, out: &mut impl Write) -> Result<(), Failu
                 writeln!(out, "{}", output::prose(&describe(key, run)))?;
             }
         }
-    } else {
-        write!(out, "{}", key_value_lines(&last))?;
     }
     let succeeded = |store: &Backups| store.last.as_ref().is_none_or(|run| run.failed.is_none());
     match (

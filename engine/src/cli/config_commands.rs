@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, arg, value_parser};
 
 use crate::config::certificate::{CertificateError, PemFiles};
-use crate::config::descriptors;
-use crate::config::{self, Env, Place, Warning};
+use crate::config::{self, Env, Place, Warning, descriptors};
 use crate::platform::exit::Exit;
 
 // These arguments are not fields of the public `Command`, so that code which builds or matches its
@@ -93,7 +92,7 @@ pub(super) fn check(
     let loaded = loaded.map(|mut loaded| {
         let missing = config::files::missing(&loaded.config);
         loaded.warnings.extend(missing);
-        loaded.add_notes(placement_warnings(&loaded.config));
+        loaded.notes.extend(placement_warnings(&loaded.config));
         loaded.warnings.extend(ignored_file(file));
         let backlogs = super::reload_command::backlog_warnings(&loaded.config);
         loaded.warnings.extend(backlogs);
@@ -125,7 +124,7 @@ pub(super) fn check(
                 writeln!(out, "{line}")?;
             }
             // Not a warning, because a single node needs no fleet, and `--strict` would fail.
-            if loaded.config.intake.is_some() && !loaded.config.sharing().is_shared {
+            if loaded.config.intake.is_some() && !loaded.config.sharing.is_shared {
                 writeln!(
                     out,
                     "note: without fleet.shared, no other node notices the loss of this one; its hooks wait until you replace or rescue it"

@@ -64,6 +64,7 @@ const FILTERS: &[&str] = &[
     "status",
     "reason",
     "field",
+    "text",
     "where",
     "key",
     "id",

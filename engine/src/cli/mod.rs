@@ -34,16 +34,14 @@ mod take_over;
 mod tests;
 mod wal_commands;
 
-pub use args::{Cli, Command};
-
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::error::ContextKind;
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
-use self::args::OperatorCommand;
+use self::args::{Cli, Command};
 use self::operator::{console, dlq, hook, node, quarantine, replay, report, sink, source, status};
 use crate::config::{self, Env, Loaded};
 use crate::platform::exit::Exit;
@@ -62,20 +60,12 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
         if let Some(exit) = service::enter(&matches, &args, &env) {
             return Ok(Ok(exit));
         }
-        Ok(
-            match matches
-                .subcommand_name()
-                .is_some_and(OperatorCommand::has_subcommand)
-            {
-                true => operator_command(
-                    OperatorCommand::from_arg_matches(&matches)?,
-                    &matches,
-                    env,
-                    &mut out,
-                ),
-                false => command(Cli::from_arg_matches(&matches)?, &matches, env, &mut out),
-            },
-        )
+        Ok(command(
+            Cli::from_arg_matches(&matches)?,
+            &matches,
+            env,
+            &mut out,
+        ))
     });
     let done = match parsed {
         Ok(done) => done.and_then(|exit| out.finish().map(|()| exit)),
@@ -107,7 +97,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> Exit {
 }
 
 fn parser() -> clap::Command {
-    let all = scope::add_option(OperatorCommand::augment_subcommands(Cli::command()));
+    let all = scope::add_option(Cli::command());
     let all = remote::add_options(all);
     let with_file = |command: clap::Command| command.arg(config_commands::file_arg());
     let all = examples::add(all.arg(env_file::arg()), "")
@@ -119,41 +109,39 @@ fn parser() -> clap::Command {
     groups::add(groups::add_headings(all))
 }
 
-fn operator_command(
-    command: OperatorCommand,
-    matches: &ArgMatches,
-    env: Env,
-    out: &mut impl Write,
-) -> io::Result<Exit> {
-    let file = config_commands::file_of(matches.get_one("config"), &env);
+fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io::Result<Exit> {
+    let named = match cli.command {
+        Command::Serve | Command::CheckConfig { .. } | Command::PrintConfig { .. } => matches
+            .subcommand()
+            .and_then(|(_, args)| args.get_one::<PathBuf>("FILE")),
+        _ => None,
+    };
+    let file = config_commands::file_of(named.or(cli.config.as_ref()), &env);
+    let loaded = || load_or_exit(file.as_deref(), &env);
     let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
     let admin = || config::client::load(file.as_deref(), &env).map_err(refuse);
-    match command {
-        OperatorCommand::Status(args) => operator::run(admin(), out, status::run, &args),
-        OperatorCommand::Console => operator::run(admin(), out, |cx, ()| console::run(cx), ()),
-        OperatorCommand::Report(args) => operator::run(admin(), out, report::run, args),
-        OperatorCommand::Init(args) => {
+    match cli.command {
+        Command::Status(args) => operator::run(admin(), out, status::run, &args),
+        Command::Console => operator::run(admin(), out, |cx, ()| console::run(cx), ()),
+        Command::Report(args) => operator::run(admin(), out, report::run, args),
+        Command::Init(args) => {
             let named = matches.get_one::<PathBuf>("config");
             init::run(named.map(PathBuf::as_path), &args, out)
         }
-        OperatorCommand::Config(command) => Ok(init::exit(init::config_command::run(
+        Command::Config(command) => Ok(init::exit(init::config_command::run(
             file.as_deref(),
             &command,
             out,
         ))),
-        OperatorCommand::Rehearse(args) => {
-            Ok(init::exit(init::rehearse::run(file.as_deref(), &args, out)))
-        }
-        OperatorCommand::TakeOver => {
-            match load_or_exit(file.as_deref(), &env).and_then(prepare_offline) {
-                Ok(loaded) => take_over::run(loaded.config, out),
-                Err(exit) => Ok(exit),
-            }
-        }
-        OperatorCommand::Reload(args) => reload_command::run(file.as_deref(), &env, &args, out),
-        OperatorCommand::Listen(args) => listen::run(file.as_deref(), &env, args, out),
-        OperatorCommand::Dlq(command) => operator::run(admin(), out, dlq::run, command),
-        OperatorCommand::Sink(command) => {
+        Command::Rehearse(args) => Ok(init::exit(init::rehearse::run(file.as_deref(), &args, out))),
+        Command::TakeOver => match load_or_exit(file.as_deref(), &env).and_then(prepare_offline) {
+            Ok(loaded) => take_over::run(loaded.config, out),
+            Err(exit) => Ok(exit),
+        },
+        Command::Reload(args) => reload_command::run(file.as_deref(), &env, &args, out),
+        Command::Listen(args) => listen::run(file.as_deref(), &env, args, out),
+        Command::Dlq(command) => operator::run(admin(), out, dlq::run, command),
+        Command::Sink(command) => {
             let config = match command {
                 sink::SinkCommand::Test(_) => {
                     config::load_for_preview(file.as_deref(), &env).map_err(refuse)
@@ -165,7 +153,7 @@ fn operator_command(
             };
             operator::run(config, out, sink::run, command)
         }
-        OperatorCommand::Source(command) => {
+        Command::Source(command) => {
             use source::SourceCommand::{Add, Change, Delete};
             let config = match command {
                 // These can edit the file's sources.
@@ -174,34 +162,20 @@ fn operator_command(
             };
             operator::run(config, out, source::run, command)
         }
-        OperatorCommand::Quarantine(command) => {
-            operator::run(admin(), out, quarantine::run, command)
-        }
-        OperatorCommand::Node(command) => operator::run(admin(), out, node::run, command),
-        OperatorCommand::Send(args) => {
+        Command::Quarantine(command) => operator::run(admin(), out, quarantine::run, command),
+        Command::Node(command) => operator::run(admin(), out, node::run, command),
+        Command::Send(args) => {
             match parts(&args.parts().iter().map(String::as_str).collect::<Vec<_>>()) {
                 Ok(config) => send::run(&config, || admin().ok(), &args, out),
                 Err(exit) => Ok(exit),
             }
         }
-        OperatorCommand::Doctor { json } => match load_with_hint(file.as_deref(), &env) {
+        Command::Doctor { json } => match load_with_hint(file.as_deref(), &env) {
             Ok(loaded) => doctor::run(loaded, json, out),
             Err(exit) => Ok(exit),
         },
-    }
-}
-
-fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io::Result<Exit> {
-    let named = matches
-        .subcommand()
-        .and_then(|(_, args)| args.try_get_one::<PathBuf>("FILE").ok()?);
-    let file = config_commands::file_of(named.or(cli.config.as_ref()), &env);
-    let loaded = || load_or_exit(file.as_deref(), &env);
-    let parts = |parts: &[&str]| config::load_parts(file.as_deref(), &env, parts).map_err(refuse);
-    let admin = || config::client::load(file.as_deref(), &env).map_err(refuse);
-    match cli.command {
         Command::Serve => Ok(match load_with_hint(file.as_deref(), &env) {
-            Ok(loaded) => crate::node::serve_with_warnings(&loaded.advice_lines(), loaded.config),
+            Ok(loaded) => crate::node::serve(&loaded.advice_lines(), loaded.config),
             Err(exit) => exit,
         }),
         Command::Wal { command } => {
@@ -243,9 +217,7 @@ fn command(cli: Cli, matches: &ArgMatches, env: Env, out: &mut impl Write) -> io
             let strict = args.is_some_and(|args| args.get_flag("strict"));
             config_commands::check(file.as_deref(), &env, json, strict, out)
         }
-        Command::PrintConfig { json, redacted: _ } => {
-            config_commands::print(file.as_deref(), &env, json, out)
-        }
+        Command::PrintConfig { json } => config_commands::print(file.as_deref(), &env, json, out),
         Command::ConfigSchema => config_commands::schema(out),
         Command::ConfigReference => config_commands::reference(out),
         Command::Version => {

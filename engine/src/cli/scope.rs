@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::output::{escape, text};
 use crate::admin::api::Scope;
-use crate::platform::exit::{Exit, SpecialExit};
+use crate::platform::exit::Exit;
 
 /// The commands that cover all nodes by default.
 const COMMANDS: [&str; 7] = [
@@ -102,7 +102,7 @@ pub(super) fn finish(exit: Exit) -> Exit {
         );
     }
     match exit {
-        Exit::Ok if !all.is_empty() => SpecialExit::Partial.into(),
+        Exit::Ok if !all.is_empty() => Exit::Partial,
         exit => exit,
     }
 }

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 
 use serde_json::{Value, json};
 
-use super::admin_client::{CallError, Response, call_json, key_value_lines};
+use super::admin_client::{CallError, Response, call_json};
 use super::args::Cli;
 use super::*;
 use crate::config::{AdminConfig, Config, Secret};
@@ -331,25 +331,6 @@ fn responses_of_other_releases_are_read_and_passed_on() {
 
     let retyped = Response::<Replay>::parse(json!({ "moved": "3" }));
     assert!(matches!(retyped, Err(CallError::Shape(_))));
-}
-
-#[test]
-fn key_value_lines_have_dates() {
-    let value =
-        json!({ "received_at": 1_797_487_860_088u64, "due_at": 0, "size": 1_797_487_860_088u64 });
-    assert_eq!(
-        key_value_lines(&value),
-        "received_at: 2026-12-17T06:11:00.088Z\ndue_at: 0\nsize: 1797487860088\n"
-    );
-}
-
-#[test]
-fn key_value_lines_have_no_control_characters() {
-    let value = json!({ "id": "a", "deliveries": [ { "sink": "x\u{1b}[2J", "attempts": 2 } ], "none": [], "tags": ["b"] });
-    assert_eq!(
-        key_value_lines(&value),
-        "id: a\ndeliveries:\n  1.\n    sink: x\\u{1b}[2J\n    attempts: 2\nnone: []\ntags:\n  - b\n"
-    );
 }
 
 #[test]

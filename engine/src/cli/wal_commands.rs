@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ankusa_wal::data_dir::{Home, HomeError};
+use ankusa_wal::disk::WriteCache;
 use ankusa_wal::disk::blocking::{BlockingDisk, block_on};
 use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::offline::judge::Expect;
@@ -84,7 +85,7 @@ pub(super) fn wal(
         } => repair(data_dir, *shard, *yes, *json, config, &with_options, out),
         WalCommand::Bench { dir, seconds, json } => {
             let backend = match config {
-                Some(config) => config.fixed().io_backend.clone(),
+                Some(config) => config.node.io_backend.clone(),
                 None => std::env::var("ANKUSA_NODE_IO_BACKEND").unwrap_or_else(|_| "auto".into()),
             };
             bench(
@@ -322,7 +323,9 @@ fn bench(
     let defaults = BenchConfig::default();
     let cells = 2 * defaults.sizes.len() * defaults.inflight.len();
     let whole = Duration::from_secs(seconds) / defaults.rounds;
+    let cache = WriteCache::of(dir).map_err(|error| ToolError::Disk(dir.to_path_buf(), error))?;
     let config = BenchConfig {
+        default_sync: cache.default_sync(),
         cell: whole / u32::try_from(cells).unwrap_or(u32::MAX),
         ..defaults
     };

@@ -6,10 +6,9 @@ use std::rc::Rc;
 use ankusa_wal::format::record::{hook_len, record_len};
 use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::internal::{CopyKind, add_copy};
 use ankusa_wal::{
-    Delivery, DeliveryState, Disk, GroupBuilder, HookExtra, KeyedRow, Outcome, Record, Seq, SinkNo,
-    Store, TableId,
+    CopyKind, Delivery, DeliveryState, Disk, GroupBuilder, HookExtra, KeyedRow, Outcome, Record,
+    Seq, SinkNo, Store, TableId,
 };
 
 use super::group::driver::Commit;
@@ -203,7 +202,7 @@ impl Batch {
                 Change::Hook(mut bytes, sinks) => {
                     crate::commit::replay_mark::mark_replayed(&mut bytes);
                     let seq = assign(&mut bytes);
-                    add_copy(group, seq, &bytes, &extra(&sinks), CopyKind::Replayed);
+                    group.add_copy(seq, &bytes, &extra(&sinks), CopyKind::Replayed);
                     sinks.iter().for_each(|sink| on_delivery(seq, *sink));
                 }
                 Change::Copy(mut bytes, deliveries, archive) => {
@@ -215,7 +214,7 @@ impl Batch {
                     };
                     match ankusa_wal::mutations::is("count_copy_as_accepted") {
                         true => group.hook_again(seq, &bytes, &extra),
-                        false => add_copy(group, seq, &bytes, &extra, CopyKind::TakenOver),
+                        false => group.add_copy(seq, &bytes, &extra, CopyKind::TakenOver),
                     }
                     // The store makes a mismatch a dead letter again, even if an operator has replayed it.
                     let is_mismatch = mismatch::is_marked(&bytes);
@@ -231,13 +230,9 @@ impl Batch {
                 Change::Quarantined(mut bytes, is_copy) => {
                     let seq = assign(&mut bytes);
                     match is_copy {
-                        true => add_copy(
-                            group,
-                            seq,
-                            &bytes,
-                            &extra(&[]),
-                            CopyKind::QuarantineTakenOver,
-                        ),
+                        true => {
+                            group.add_copy(seq, &bytes, &extra(&[]), CopyKind::QuarantineTakenOver)
+                        }
                         false => group.quarantined_hook(seq, &bytes),
                     }
                 }

@@ -112,13 +112,13 @@ impl Client {
         if self.url.is_some() && config.origin == Origin::Tryout {
             config.sources.clear();
         }
-        config.extensions_mut().client = self.clone();
+        config.runtime.client = self.clone();
     }
 }
 
 impl Config {
     pub(crate) fn client(&self) -> &Client {
-        &self.extensions().client
+        &self.runtime.client
     }
 }
 

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-#[cfg(feature = "kafka")]
-use ankusa_intake::internal::{Compression, KafkaClientSettings};
 use ankusa_intake::jetstream::{self, Auth, JetstreamSettings};
 #[cfg(feature = "kafka")]
 use ankusa_intake::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
@@ -38,7 +36,10 @@ pub(crate) fn jetstream(nats: &JetstreamConfig, node: &str, timeout_ms: u64) -> 
 /// Settings without a topic or record size. `node` is part of the client name.
 #[cfg(feature = "kafka")]
 pub(crate) fn kafka(kafka: &KafkaConfig, node: &str, timeout_ms: u64) -> KafkaSettings {
+    let extensions = kafka.sasl.iter().flat_map(|sasl| &sasl.extensions);
+    let extensions = extensions.map(|(name, value)| (name.clone(), value.expose_str().to_owned()));
     KafkaSettings {
+        sasl_extensions: extensions.collect(),
         brokers: kafka.brokers.clone(),
         topic: String::new(),
         node: node.into(),
@@ -64,22 +65,7 @@ pub(crate) fn kafka(kafka: &KafkaConfig, node: &str, timeout_ms: u64) -> KafkaSe
                 .map_or_else(String::new, |p| p.expose_str().to_owned()),
             token_file: sasl.token_file.clone(),
         }),
-    }
-}
-
-/// Adds to `settings` what the released type has no fields for.
-#[cfg(feature = "kafka")]
-pub(crate) fn kafka_client(
-    settings: KafkaSettings,
-    kafka: &KafkaConfig,
-    compression: Compression,
-) -> KafkaClientSettings {
-    let extensions = kafka.sasl.iter().flat_map(|sasl| &sasl.extensions);
-    let extensions = extensions.map(|(name, value)| (name.clone(), value.expose_str().to_owned()));
-    KafkaClientSettings {
-        kafka: settings,
-        sasl_extensions: extensions.collect(),
-        compression,
+        compression: Default::default(),
         memory_bytes: None,
     }
 }

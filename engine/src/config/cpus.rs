@@ -136,6 +136,11 @@ fn spoken(cpus: &[usize]) -> String {
     runs.iter().map(run).collect::<Vec<_>>().join(", ")
 }
 
+/// The CPUs that this thread may use: one thread of each physical core, then the second threads.
+pub fn allowed_by_thread() -> Vec<Vec<usize>> {
+    by_thread(&allowed())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

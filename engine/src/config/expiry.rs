@@ -48,7 +48,7 @@ impl Config {
             };
             Some((end, entry.path.clone()))
         });
-        let stores = self.extensions().credentials.values();
+        let stores = self.runtime.credentials.values();
         let variables = stores.flat_map(|store| &store.variables);
         let of_stores = variables
             .filter_map(|(name, value)| Some((expiry(value.as_ref()?)?, name.to_string())));
@@ -57,7 +57,7 @@ impl Config {
 
     /// Names the credentials that have expired or expire within two weeks, the earliest first.
     pub(crate) fn expiry_warning(&self, now_ms: u64) -> Option<String> {
-        let expiries = self.extensions().expiries.iter();
+        let expiries = self.runtime.expiries.iter();
         let due =
             expiries.take_while(|(end, _)| end.as_millisecond() < (now_ms + WARNING_MS) as i64);
         let lines = due

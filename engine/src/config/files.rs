@@ -21,7 +21,7 @@ pub fn missing(c: &Config) -> Vec<Warning> {
         let place = Place::Default;
         out.push(Warning { path, place, text });
     };
-    if let Some(tls) = &c.sharing().admin_tls
+    if let Some(tls) = &c.sharing.admin_tls
         && let Err(error) = PemFiles::read(tls).and_then(|files| files.parse())
     {
         warn("admin.tls".into(), error.to_string());
@@ -32,7 +32,7 @@ pub fn missing(c: &Config) -> Vec<Warning> {
         warn("pull.tls".into(), error.to_string());
     }
     if let Some(tls) = &c.http.tls
-        && c.fixed().acme.is_none()
+        && c.http.acme.is_none()
         && let Err(error) = PemFiles::read(tls).and_then(|files| files.parse())
     {
         warn("http.tls".into(), error.to_string());

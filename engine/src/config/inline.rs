@@ -1,6 +1,6 @@
 //! The whole configuration in one environment variable, for hosts that cannot mount a file.
 //!
-//! `Origin` is released and cannot gain a variant, so the variable is a file with a reserved name.
+//! Messages, `--config` and a reload name a configuration by its path, so the variable is a file with a reserved name.
 
 use std::io;
 use std::path::Path;

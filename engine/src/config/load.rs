@@ -231,7 +231,7 @@ pub(super) fn build_where(
     let mut config = read_all(origin, &Reader::new(&values));
     rules::check(&config, &values);
     if config.backup.enabled && !values.problems.borrow().iter().any(counts) {
-        config.extensions_mut().snapshot =
+        config.runtime.snapshot =
             super::snapshot::Snapshot::take(bytes, &config, &values, env.for_secrets()).into();
     }
     let mut problems = values.problems.take();
@@ -254,33 +254,42 @@ pub(super) fn build_where(
         written.restore(&mut warning.path);
     }
     match super::traces::TracesConfig::read(env, &config) {
-        Ok(traces) => config.extensions_mut().fixed.traces = traces.map(Into::into),
+        Ok(traces) => config.traces = traces.map(Into::into),
         Err(warning) => warnings.push(warning),
     }
-    config.extensions_mut().notes = notes.into();
     env.client.apply(&mut config);
     config.reset_catalog();
-    Ok(Loaded { config, warnings })
+    Ok(Loaded {
+        config,
+        warnings,
+        notes,
+    })
 }
 
 fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
     let dispatch = DispatchConfig::read(&r.at("dispatch"));
     let wal = WalConfig::read(&r.at("wal"));
+    let admin = AdminConfig::read(&r.at("admin"));
     let sources = r.at("sources");
     let mut tls = Default::default();
-    let read_source = |name: &String| {
-        let source = SourceConfig::read(&sources.named(name), name, &dispatch);
-        let endpoint = super::EndpointConfig::read(&sources.named(name), &source, &mut tls);
-        (source, (name.clone(), endpoint))
+    let read_source =
+        |name: &String| SourceConfig::read(&sources.named(name), name, &dispatch, &mut tls);
+    let sources = Vec::from_iter(sources.names().iter().map(read_source));
+    let counts = sources.iter().map(|source| {
+        (
+            source.name.clone(),
+            super::counts::SourceCounts::new(source).into(),
+        )
+    });
+    let runtime = super::runtime::Runtime {
+        counts: counts.collect(),
+        ..Default::default()
     };
-    let (configs, endpoints) = sources.names().iter().map(read_source).unzip();
     Config {
         origin,
         node: NodeConfig::read(&r.at("node")),
         log: LogConfig::read(&r.at("log")),
         http: HttpConfig::read(&r.at("http")),
-        admin: AdminConfig::read(&r.at("admin")),
-        admin_read_token: r.at("admin").secret("read_token"),
         quarantine: super::QuarantineConfig::read(&r.at("quarantine")),
         queue: QueueConfig::read(&r.at("queue")),
         rate_limits: super::rate_limits::RateLimitsConfig::read(&r.at("rate_limits")).into(),
@@ -288,14 +297,20 @@ fn read_all(origin: Origin, r: &Reader<'_>) -> Config {
         intake: (wal.kind == WalType::Dual).then(|| IntakeConfig::read(&r.at("intake"))),
         backup: BackupConfig::read(&r.at("backup")),
         archive: super::ArchiveConfig::read(&r.at("archive")),
-        delivery: super::delivery::DeliveryOptions::read(r),
+        outbound: super::delivery::OutboundConfig::read(&r.at("egress"), &admin.access),
+        history: super::HistoryConfig::read(&r.at("history")),
+        pull: super::sink_types::pull::PullPort::read(&r.at("pull")),
+        secrets: super::secrets::SecretsConfig::read(&r.at("secrets")),
+        sharing: super::sharing::Sharing::read(r),
+        traces: None,
         egress: EgressConfig::read(&r.at("egress")),
-        sources: configs,
-        endpoints,
+        sources,
         managed: super::ManagedSources::read(r),
         lifecycle: super::LifecycleConfig::read(&r.at("lifecycle"), &dispatch),
         compat: super::Compat::read(r),
         effective: Vec::new(),
+        runtime,
+        admin,
         wal,
         dispatch,
     }

@@ -12,18 +12,18 @@ pub(crate) mod client;
 mod commands;
 pub(crate) mod compat;
 pub(crate) mod connection;
+pub(crate) mod counts;
 pub mod cpus;
 pub mod descriptors;
 pub(crate) mod edit;
 mod effective;
-pub mod egress;
+pub(crate) mod egress;
 pub(crate) mod env_edits;
 pub(crate) mod env_file;
 mod expand;
 mod expiry;
 mod expressions;
-pub(crate) mod extensions;
-pub mod files;
+pub(crate) mod files;
 pub(crate) mod fit;
 pub(crate) mod inline;
 mod key;
@@ -41,6 +41,7 @@ pub(crate) mod providers;
 mod quantity;
 pub(crate) mod resolved;
 mod rules;
+pub(crate) mod runtime;
 mod scalars;
 mod schema;
 mod secret;
@@ -85,7 +86,7 @@ pub enum Origin {
 }
 
 /// The whole validated configuration.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Config {
     /// Where it came from.
     pub origin: Origin,
@@ -97,8 +98,6 @@ pub struct Config {
     pub http: HttpConfig,
     /// `admin.*`.
     pub admin: AdminConfig,
-    /// `admin.read_token`.
-    pub admin_read_token: Option<Secret>,
     /// `wal.*`.
     pub wal: WalConfig,
     /// `queue.*`.
@@ -119,12 +118,20 @@ pub struct Config {
     pub archive: ArchiveConfig,
     /// `egress.*`.
     pub egress: EgressConfig,
-    /// The egress proxy, and the brokers that managed sinks may use.
-    pub delivery: delivery::DeliveryOptions,
+    /// The other keys of `egress`.
+    pub outbound: delivery::OutboundConfig,
+    /// `history.*`.
+    pub(crate) history: HistoryConfig,
+    /// `pull.*`, as it is set.
+    pub(crate) pull: Option<sink_types::pull::PullPort>,
+    /// `secrets.*`.
+    pub(crate) secrets: secrets::SecretsConfig,
+    /// What the nodes of a fleet share.
+    pub(crate) sharing: sharing::Sharing,
+    /// From the `OTEL_*` variables.
+    pub(crate) traces: Option<std::sync::Arc<traces::TracesConfig>>,
     /// `sources.*`, in the order of the file; names are unique.
     pub sources: Vec<SourceConfig>,
-    /// The HTTP behavior of each source, by source name.
-    pub endpoints: std::collections::BTreeMap<String, EndpointConfig>,
     /// `source_store.*`, and the sources managed over the admin API.
     pub managed: ManagedSources,
     /// `lifecycle.*`.
@@ -133,6 +140,8 @@ pub struct Config {
     pub compat: Compat,
     /// The effective value of every key, with secrets redacted.
     pub effective: Vec<Entry>,
+    /// What is not the value of a key.
+    pub(crate) runtime: runtime::Runtime,
 }
 
 impl Config {
@@ -174,12 +183,14 @@ pub struct Warning {
 }
 
 /// A valid configuration with its warnings.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Loaded {
     /// The configuration.
     pub config: Config,
     /// The warnings about it.
     pub warnings: Vec<Warning>,
+    /// Advice that `check-config --strict` accepts.
+    pub(crate) notes: Vec<Warning>,
 }
 
 impl Loaded {

@@ -63,7 +63,7 @@ pub(super) fn check(c: &Config, root: &Reader<'_>) {
             );
             needs_wal(
                 &format!("{key}.sinks[{i}].rate"),
-                sink.options.pacing.rate.is_some(),
+                sink.config.pacing.rate.is_some(),
                 "a delivery rate",
             );
         }

@@ -3,8 +3,6 @@
 //! A file that passes the strict check of one release must pass that of the next, so new advice is a note.
 //! Apart from that check, notes are reported like warnings. They never contain a secret.
 
-use std::sync::Arc;
-
 use super::providers::{Retries, facts};
 use super::resolved::Source;
 use super::values::Values;
@@ -41,7 +39,7 @@ pub(super) fn notes(
         // A source without a preset lacks its default.
         let on_fleet_down = format!("sources.{}.dedupe.on_fleet_down", source.name);
         if config.dedupe.scope == DedupeScope::Fleet
-            && facts(&source.options().sender).retries == Retries::Never
+            && facts(&source.as_written().sender).retries == Retries::Never
             && source.dedupe.is_some()
             && !values.present(&on_fleet_down)
         {
@@ -51,8 +49,8 @@ pub(super) fn notes(
             );
         }
         // GitHub has a warning.
-        if let Some(text) = config.body_shortfall(&source.endpoint)
-            && source.options().sender != "github"
+        if let Some(text) = config.body_shortfall(source.as_written())
+            && source.as_written().sender != "github"
         {
             note(format!("sources.{}", source.name), text);
         }
@@ -68,8 +66,8 @@ pub(crate) const SEVERAL_SECRETS: &str = "has several secrets, and each gains th
 
 fn sink_notes(config: &Config, source: &Source, env: &Env, note: &mut impl FnMut(String, String)) {
     let name = &source.name;
-    let has_peers = config.sharing().is_shared || config.intake.is_some();
-    let splits_cloud_events = source.options().sender == "azure_event_grid"
+    let has_peers = config.sharing.is_shared || config.intake.is_some();
+    let splits_cloud_events = source.as_written().sender == "azure_event_grid"
         && source.routing().is_some_and(|own| own.split.is_some());
     for (i, sink) in source.sinks().enumerate() {
         let routing = sink.routing.map(|(routing, index)| &routing.sinks[index]);
@@ -80,10 +78,10 @@ fn sink_notes(config: &Config, source: &Source, env: &Env, note: &mut impl FnMut
         {
             note(format!("sources.{name}.sinks[{i}].debounce"), "can hide an event if several nodes receive this source: the retry of a hook that another node has delivered supersedes newer hooks, and the consumer skips its known idempotency key; set dedupe.scope to fleet, or send this source to one node".into());
         }
-        if (sink.options.request.as_ref()).is_some_and(|rules| rules.repeats_source_secret) {
+        if (sink.config.request.as_ref()).is_some_and(|rules| rules.repeats_source_secret) {
             note(format!("sources.{name}.sinks[{i}].secret"), "repeats a secret of the source, but does not follow its rotation; remove it, and the sink signs with the source's secrets".into());
         }
-        if (sink.options.request.as_ref()).is_some_and(|rules| {
+        if (sink.config.request.as_ref()).is_some_and(|rules| {
             rules
                 .provider_keys
                 .as_ref()
@@ -134,16 +132,8 @@ fn sink_notes(config: &Config, source: &Source, env: &Env, note: &mut impl FnMut
 }
 
 impl Loaded {
-    pub(crate) fn notes(&self) -> &[Warning] {
-        &self.config.extensions().notes
-    }
-
-    pub(crate) fn add_notes(&mut self, notes: impl IntoIterator<Item = Warning>) {
-        Arc::make_mut(&mut self.config.extensions_mut().notes).extend(notes);
-    }
-
     pub(crate) fn note_lines(&self) -> Vec<String> {
-        self.lines(self.notes())
+        self.lines(&self.notes)
     }
 
     /// The lines of the warnings and then of the notes.

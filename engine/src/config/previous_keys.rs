@@ -3,8 +3,7 @@
 //! A provider can retry an event across an upgrade. When a preset's key changes, its old key is added
 //! here, so that the retry is still a duplicate. Old keys are looked up, but never stored.
 
-use super::DedupeKeyFrom::{self, Header, Json, Parts};
-use super::dedupe_key::BODY_SHA256_KEY;
+use super::DedupeKeyFrom::{self, Json, Parts};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct PreviousKey<K = DedupeKeyFrom> {
@@ -16,8 +15,10 @@ pub(crate) struct PreviousKey<K = DedupeKeyFrom> {
 /// The previous key of a source with this provider and this key. A source that sets another key has none.
 pub(super) fn of(provider: &str, current: &DedupeKeyFrom) -> Option<PreviousKey> {
     let json = |name: &str| Json(vec![name.into()]);
-    let hash = Header(BODY_SHA256_KEY.into());
-    let hash_except = |path: &str| Header(format!("{BODY_SHA256_KEY}\0{path}"));
+    let hash = DedupeKeyFrom::BodySha256 { except: Vec::new() };
+    let hash_except = |path: &str| DedupeKeyFrom::BodySha256 {
+        except: vec![path.into()],
+    };
     let (preset, key, needs_same_body) = match provider {
         "docusign" => (hash_except("retryCount"), hash, false),
         "line" => (

@@ -145,7 +145,7 @@ impl Loaded {
             format!("ingest: POST {ingest}{}/{source}", c.http.prefix),
             format!(
                 "admin: {}://{admin}{}",
-                scheme(c.sharing().admin_tls.is_some()),
+                scheme(c.sharing.admin_tls.is_some()),
                 if c.admin.token.is_some() {
                     ", with a token"
                 } else {
@@ -163,7 +163,7 @@ impl Loaded {
     /// The summary, the warnings and the notes as JSON.
     pub fn summary_json(&self) -> Value {
         let warnings: Vec<Value> = self.warnings.iter().map(warning_json).collect();
-        let notes: Vec<Value> = self.notes().iter().map(warning_json).collect();
+        let notes: Vec<Value> = self.notes.iter().map(warning_json).collect();
         json!({ "ok": true, "summary": self.summary(), "warnings": warnings, "notes": notes })
     }
 }

@@ -106,9 +106,6 @@ pub enum Fault {
     /// A `${…}` that cannot be expanded.
     #[error("{0}")]
     Expansion(String),
-    /// Never reported. Kept for compatibility.
-    #[error("{0}")]
-    NotBuilt(&'static str),
     /// A violated rule, usually between several keys.
     #[error("{0}")]
     Rule(String),

@@ -4,11 +4,10 @@
 
 use std::net::IpAddr;
 
-use super::Config;
 use super::areas::{DedupeScope, IntakeConfig, KafkaConfig, SaslMechanism, WalType};
 use super::problem::{Fault, Place};
-use super::resolved::Log;
 use super::values::Values;
+use super::{Config, IntakeType};
 
 /// The maximum size of a stored hook apart from its body and request head.
 pub(super) const ENVELOPE_BYTES: u64 = 65_536;
@@ -131,7 +130,7 @@ pub(super) fn check(c: &Config, values: &Values) {
     }
     r.check(
         &["fleet.shared", "backup.enabled", "wal.type"],
-        !c.sharing().is_shared || (c.backup.enabled && c.has_wal()),
+        !c.sharing.is_shared || (c.backup.enabled && c.has_wal()),
         || "needs backup.enabled and wal.type: disk or dual, because nodes share their state through backup.store".into(),
     );
     archive(c, &r);
@@ -190,12 +189,12 @@ fn listeners(c: &Config, r: &Rules<'_>) {
             )
         },
     );
-    if c.admin_read_token.is_some() {
+    if c.admin.read_token.is_some() {
         let keys = ["admin.read_token", "admin.token"];
         r.check(&keys, c.admin.token.is_some(), || {
             "requires admin.token; without it, the node checks no token".into()
         });
-        r.check(&keys, c.admin.token != c.admin_read_token, || {
+        r.check(&keys, c.admin.token != c.admin.read_token, || {
             "must differ from admin.token".into()
         });
     }
@@ -314,11 +313,11 @@ fn dual(c: &Config, r: &Rules<'_>) {
     );
     let Some(intake) = &c.intake else { return };
     if found("intake.type") {
-        match Log::of(c, intake) {
-            Log::Bucket => {}
-            Log::Kafka => kafka(&intake.kafka, r),
-            Log::Jetstream => jetstream(intake, r),
-            Log::Memory => r.check(
+        match intake.kind {
+            IntakeType::Bucket => {}
+            IntakeType::Kafka => kafka(&intake.kafka, r),
+            IntakeType::Jetstream => jetstream(intake, r),
+            IntakeType::Memory => r.check(
                 &["intake.type", "http.ip", "intake.memory"],
                 c.http.ip.is_loopback() || intake.memory_allow_unsafe,
                 || {

@@ -30,7 +30,7 @@ fn check(yaml: &str, expected: &[&str]) {
 }
 
 fn example() -> &'static str {
-    ankusa_harness::internal::page("docs/examples/ankusa.yml")
+    ankusa_harness::manual::page("docs/examples/ankusa.yml")
 }
 
 const EXAMPLE_ENV: &[(&str, &str)] = &[
@@ -65,7 +65,7 @@ fn tryout_listens_on_loopback_only() {
 
 #[test]
 fn the_dual_example_is_accepted_with_brokers_and_without() {
-    let text = ankusa_harness::internal::page("docs/examples/dual.yml");
+    let text = ankusa_harness::manual::page("docs/examples/dual.yml");
     let kind = |env: &[(&str, &str)]| {
         let config = load_text(text, env)
             .unwrap_or_else(|e| panic!("{e}"))
@@ -270,4 +270,17 @@ fn cpus_are_a_number_or_a_list_of_them() {
         (by_variable("2"), by_variable("0,1")),
         (Cores::Count(2), Cores::List(vec![0, 1]))
     );
+}
+
+#[test]
+fn the_public_url_defaults_to_the_first_acme_domain() {
+    for (key, expected) in [
+        ("", "https://a.test"),
+        ("public_url: 'http://c/',", "http://c"),
+    ] {
+        let yaml = format!("http: {{ {key} acme: {{ domains: [a.test, b.test] }} }}");
+        let loaded = crate::config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default()).ok();
+        let url = loaded.and_then(|loaded| loaded.config.public_url());
+        assert_eq!(url.as_deref(), Some(expected));
+    }
 }

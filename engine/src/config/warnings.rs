@@ -12,12 +12,11 @@ use super::areas::{
 use super::expand::Env;
 use super::load::FILE_VARIABLE;
 use super::problem::Place;
-use super::resolved::{Log, Source};
+use super::resolved::Source;
 use super::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
 use super::unsafe_settings::{self, ANY_GOOGLE_ACCOUNT, VERIFIES_NOTHING, admits_callers};
 use super::values::{Reader, Values};
-use super::{Compat, Config, Secret, Warning, suggest, table};
-use super::{cpus, egress};
+use super::{Compat, Config, IntakeType, Secret, Warning, cpus, egress, suggest, table};
 use crate::syntax::may_never_go;
 
 /// A signing secret shorter than this can be guessed.
@@ -82,7 +81,7 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         }
     }
     for name in c.rate_limits.sources.keys() {
-        if is_static && name != "default" && !c.endpoints.contains_key(name) {
+        if is_static && name != "default" && c.sources.iter().all(|own| own.name != *name) {
             warn(
                 format!("rate_limits.sources.{name}"),
                 "no source has this name".into(),
@@ -127,7 +126,7 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         );
     }
     match &c.intake {
-        Some(intake) => dual_warnings(c, sources, intake, &mut warn),
+        Some(intake) => dual_warnings(sources, intake, &mut warn),
         None if values.present("intake") => warn(
             "intake".into(),
             "has no effect: wal.type is not dual".into(),
@@ -175,7 +174,8 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
             };
             warn(format!("sources.{}.forward_headers", source.name), why);
         }
-        let is_open = source.verify == VerifyConfig::None && source.options().allow_from.is_none();
+        let is_open =
+            source.verify == VerifyConfig::None && source.as_written().allow_from.is_none();
         if is_open && !c.http.ip.is_loopback() {
             warn(
                 format!("sources.{}.verify", source.name),
@@ -196,7 +196,7 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         }
         for (i, sink) in source.sinks().enumerate() {
             let routing = sink.routing.map(|(routing, index)| &routing.sinks[index]);
-            if routing.is_some_and(|own| own.sequence.is_ordered) && c.sharing().is_shared {
+            if routing.is_some_and(|own| own.sequence.is_ordered) && c.sharing.is_shared {
                 warn(
                     format!("sources.{}.sinks[{i}].ordered", source.name),
                     "holds only within each node; make the load balancer send this source to one node".into(),
@@ -217,7 +217,7 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
             if let Some(text) = closed(url, &source.egress) {
                 warn(format!("sources.{}.sinks[{i}].{key}", source.name), text);
             }
-            let auth = sink.options.auth;
+            let auth = sink.config.auth.as_ref();
             if let Some(text) = auth.and_then(|auth| closed(auth.token_url()?, &source.egress)) {
                 warn(
                     format!("sources.{}.sinks[{i}].auth.token_url", source.name),
@@ -299,12 +299,7 @@ fn variable_warnings(env: &Env, out: &mut Vec<Warning>) {
     }
 }
 
-fn dual_warnings(
-    c: &Config,
-    sources: &[Source],
-    intake: &IntakeConfig,
-    warn: &mut impl FnMut(String, String),
-) {
+fn dual_warnings(sources: &[Source], intake: &IntakeConfig, warn: &mut impl FnMut(String, String)) {
     if !intake.verify_topic {
         warn(
             "intake.verify_topic".into(),
@@ -327,13 +322,13 @@ fn dual_warnings(
             SaslMechanism::Plain | SaslMechanism::Oauthbearer
         )
     });
-    if Log::of(c, intake) == Log::Kafka && plain && intake.kafka.ssl.is_none() {
+    if intake.kind == IntakeType::Kafka && plain && intake.kafka.ssl.is_none() {
         warn(
             "intake.kafka.sasl".into(),
             "sends its secret in clear text: intake.kafka.ssl is not on".into(),
         );
     }
-    if Log::of(c, intake) == Log::Memory {
+    if intake.kind == IntakeType::Memory {
         warn(
             "intake.type".into(),
             "the memory log is stored on this host: losing the host loses both copies".into(),

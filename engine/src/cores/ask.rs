@@ -126,10 +126,6 @@ where
         .collect()
 }
 
-/// The released name of [`TIMEOUT`].
-#[doc(hidden)]
-pub use TIMEOUT as PATIENCE;
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

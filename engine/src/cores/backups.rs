@@ -30,6 +30,8 @@ pub struct LastRun {
     pub bytes_whole: u64,
     /// The error code and message, if the run failed.
     pub error: Option<(&'static str, String)>,
+    /// Set if the run failed because of another writer of the prefix.
+    pub(crate) conflict: Option<Conflict>,
 }
 
 /// What a failed run has found in the node's prefix.
@@ -39,17 +41,6 @@ pub(crate) enum Conflict {
     OtherHooks,
     /// Another copy of this store writes there.
     Shared,
-}
-
-impl LastRun {
-    /// Parses the error code, which the released type has only as text.
-    pub(crate) fn conflict(&self) -> Option<Conflict> {
-        match self.error.as_ref()?.0 {
-            "backup_ahead" | "foreign_backup" => Some(Conflict::OtherHooks),
-            "prefix_shared" => Some(Conflict::Shared),
-            _ => None,
-        }
-    }
 }
 
 /// A change that only a backup protects against the loss of the host.
@@ -224,7 +215,7 @@ impl Backups {
     /// Makes the next backups use the credentials in `config`, and the running one its rate limit.
     pub(crate) fn reload(&self, config: &Arc<Config>) {
         for store in self.stores().filter(|store| store.is_on()) {
-            let limit = config.extensions().backup_bytes_per_s;
+            let limit = config.backup.bytes_per_s;
             if store.shared.bytes_per_s.swap(limit, Ordering::Relaxed) != limit {
                 // Its mean rate no longer shows what limits it.
                 *lock(&store.shared.running) = None;

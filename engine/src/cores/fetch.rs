@@ -65,7 +65,7 @@ impl Core {
             false => config.managed_egress(),
         };
         rules.allow_private |= trusted;
-        let outbound = Rc::new(self.outbound(rules, config.delivery.proxy.clone()));
+        let outbound = Rc::new(self.outbound(rules, config.outbound.proxy.clone()));
         Box::new(move |url| {
             let (outbound, url) = (Rc::clone(&outbound), url.to_owned());
             Box::pin(async move { Ok(outbound.download(&url).await?) })

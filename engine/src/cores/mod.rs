@@ -6,12 +6,12 @@
 //! May import: `shard` and the modules below it.
 
 pub(crate) mod archive;
-pub mod ask;
+pub(crate) mod ask;
 pub(crate) mod backups;
 pub(crate) mod fetch;
-pub mod message;
+pub(crate) mod message;
 pub(crate) mod node_state;
-pub mod outside;
+pub(crate) mod outside;
 pub(crate) mod pins;
 pub(crate) mod ready;
 pub(crate) mod reload;

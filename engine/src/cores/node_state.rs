@@ -42,8 +42,6 @@ pub(crate) struct NodeState {
     pub(crate) busy_cores: AtomicU64,
     /// Set in a `dual` node of a shared fleet until it has written a heartbeat.
     pub(crate) is_unannounced: Arc<AtomicBool>,
-    /// Whether a release after 0.3.0 has created the store.
-    pub(crate) is_recent_store: bool,
     /// Whether this process has found its data directory empty.
     pub(crate) was_empty: bool,
     /// The tenant and name of each source with an ordered sink that has recently accepted a hook.
@@ -71,7 +69,6 @@ impl NodeState {
             archive_erasures: AtomicU64::new(0),
             busy_cores: AtomicU64::new(0),
             is_unannounced: Arc::default(),
-            is_recent_store: false,
             was_empty: false,
             recent_sources: Mutex::default(),
             network: None,

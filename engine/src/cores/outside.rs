@@ -30,6 +30,8 @@ pub struct Outside {
     pub tls: Option<TlsClient>,
     /// The writers of file sinks.
     pub files: FileWriters,
+    /// The other state that the sinks of all cores share.
+    pub(crate) sinks: std::sync::Arc<crate::delivery::sinks::Registry>,
 }
 
 impl Core {
@@ -51,6 +53,7 @@ impl Core {
             resolver: self.resolver.clone(),
             egress: Rc::new(config.egress.clone()),
             files: outside.files.clone(),
+            registry: Arc::clone(&outside.sinks),
         };
         let registry = self.observer.metrics.registry();
         let share = self.schedulers().concurrency(config.dispatch.concurrency);

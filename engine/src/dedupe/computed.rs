@@ -57,27 +57,20 @@ pub(super) async fn body_sha256<F: Future<Output = ()>>(
 }
 
 fn in_hex(sha256: &[u8]) -> Result<DedupeKey, MissingKey> {
-    let digits = sha256
-        .first_chunk::<32>()
-        .map(ankusa_wal::internal::hex_pairs);
+    let digits = sha256.first_chunk::<32>().map(ankusa_wal::ids::hex_pairs);
     digits
         .and_then(|digits| DedupeKey::of_bytes(digits.as_flattened()))
         .ok_or(MissingKey::Empty)
 }
 
-/// Like [`body_sha256`], without the values at `paths`, each of which follows a NUL. Every other byte
+/// Like [`body_sha256`], without the values at `paths`. Every other byte
 /// counts, so a body in which no path exists has the hash of the whole.
 pub(super) async fn body_sha256_except<F: Future<Output = ()>>(
     body: &[u8],
-    paths: &str,
+    paths: &[String],
     pause: &impl Fn() -> F,
 ) -> Result<DedupeKey, MissingKey> {
-    let paths = Vec::from_iter(
-        paths
-            .split('\0')
-            .skip(1)
-            .map(|path| Vec::from_iter(path.split('.'))),
-    );
+    let paths = Vec::from_iter(paths.iter().map(|path| Vec::from_iter(path.split('.'))));
     let (mut search, mut sha256) = (
         PathSearch::new(body, &paths),
         digest::Context::new(&digest::SHA256),

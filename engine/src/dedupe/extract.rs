@@ -8,7 +8,6 @@ use std::rc::Rc;
 use super::body::Chunks;
 use super::plan::KeyBytes;
 use super::{DedupeKey, Extraction, KeyPlan, computed};
-use crate::config::dedupe_key::{ADYEN_KEY, BODY_SHA256_KEY};
 use crate::platform::hasher::Hasher;
 use crate::syntax::{Absence, FormScan, JsonScan, Lookup, Scalar, ScanStep, all_bytes};
 
@@ -106,13 +105,13 @@ impl KeyPlan {
         hasher: Option<&Rc<Hasher>>,
         pause: &impl Fn() -> F,
     ) -> Result<DedupeKey, MissingKey> {
-        match self.reserved_name() {
-            Some(BODY_SHA256_KEY) => return computed::body_sha256(body, hasher, pause).await,
-            Some(name) if let Some(paths) = name.strip_prefix(BODY_SHA256_KEY) => {
+        match self {
+            KeyPlan::BodySha256 => return computed::body_sha256(body, hasher, pause).await,
+            KeyPlan::BodySha256Except(paths) => {
                 // Boxed, so that the hash state does not enlarge the future of every other request.
                 return Box::pin(computed::body_sha256_except(body, paths, pause)).await;
             }
-            Some(ADYEN_KEY) => return computed::adyen(body),
+            KeyPlan::Adyen => return computed::adyen(body),
             _ => {}
         }
         let is_encoded = || match headers("content-encoding") {

@@ -5,7 +5,6 @@ use std::cell::{Cell, OnceCell};
 use ankusa_wal::HookId;
 
 use super::{DedupeKey, KeyPlan};
-use crate::config::dedupe_key::BODY_SHA256_KEY;
 
 const BUCKET_BITS: u32 = 11;
 
@@ -28,9 +27,7 @@ impl HashedKeys {
             only => Some(only),
         };
         // A long key is replaced by its own hash.
-        if last.and_then(KeyPlan::reserved_name) == Some(BODY_SHA256_KEY)
-            && !key.as_bytes().starts_with(b"sha256:")
-        {
+        if matches!(last, Some(KeyPlan::BodySha256)) && !key.as_bytes().starts_with(b"sha256:") {
             self.insert(id, key.as_bytes());
         }
     }
@@ -73,8 +70,11 @@ mod tests {
 
     #[test]
     fn only_a_hash_of_the_whole_body_is_reused() {
-        let [id, hash, except] = ["id", BODY_SHA256_KEY, ":body-sha256\0a"]
-            .map(|name| KeyPlan::Headers([name.into()].into()));
+        let [id, hash, except] = [
+            KeyPlan::Header("id".into()),
+            KeyPlan::BodySha256,
+            KeyPlan::body_sha256(["a".into()].into()),
+        ];
         let (body, parts) = (br#"{"a":1}"#, |a: &KeyPlan, b: &KeyPlan| {
             KeyPlan::Parts([a.clone(), b.clone()].into())
         });
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn the_backlog_of_a_saturated_core_keeps_its_hashes() {
-        let plan = KeyPlan::Headers([BODY_SHA256_KEY.into()].into());
+        let plan = KeyPlan::BodySha256;
         let key_of = |body| plan.run(|_| Lookup::One(b""), body).unwrap();
         let (keys, key, other) = (HashedKeys::default(), key_of(b"a"), key_of(b"b"));
         let mut random = fastrand::Rng::with_seed(1);

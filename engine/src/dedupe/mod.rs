@@ -12,16 +12,13 @@ mod body;
 pub mod claims;
 mod computed;
 mod extract;
-pub mod fleet;
+pub(crate) mod fleet;
 mod hash;
 mod hashed;
 mod plan;
 #[cfg(test)]
 mod tests;
 pub(crate) mod window;
-
-#[doc(hidden)]
-pub use crate::released::in_dedupe::*;
 
 pub(crate) use body::{Chunks, expansion_limit, is_gzip};
 pub use extract::MissingKey;

@@ -6,14 +6,21 @@ use ankusa_wal::ids::HookId;
 use aws_lc_rs::digest;
 
 use crate::config::DedupeKeyFrom;
-use crate::config::dedupe_key::{BODY_SHA256_KEY, GITHUB_KEY};
 use crate::syntax::{JsonPath, JsonScan, KEY_BYTES_MAX, Lookup, PathError, Scalar};
 
 /// Where a source's requests carry their dedupe key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyPlan {
-    /// In the first of these headers that is present. The names are in lower case.
-    Headers(Box<[Box<str>]>),
+    /// The value of a header, whose name is in lower case.
+    Header(Box<str>),
+    /// The delivery ID of GitHub.
+    GitHub,
+    /// The fields that identify an event of Adyen.
+    Adyen,
+    /// The SHA-256 of the body.
+    BodySha256,
+    /// The SHA-256 of the body without the values at these paths.
+    BodySha256Except(std::sync::Arc<[String]>),
     /// In the id of Standard Webhooks, under either of its names.
     StandardWebhooks,
     /// In the topic, event id and webhook id of Shopify.
@@ -39,15 +46,15 @@ pub enum Extraction {
 impl KeyPlan {
     /// Builds the plan from a source's configuration.
     pub fn build(from: &DedupeKeyFrom) -> Result<KeyPlan, PathError> {
-        let headers =
-            |names: &[&str]| KeyPlan::Headers(names.iter().map(|n| Box::from(*n)).collect());
         Ok(match from {
-            DedupeKeyFrom::GitHub => headers(&[GITHUB_KEY]),
+            DedupeKeyFrom::GitHub => KeyPlan::GitHub,
+            DedupeKeyFrom::Adyen => KeyPlan::Adyen,
+            DedupeKeyFrom::BodySha256 { except } => KeyPlan::body_sha256(except[..].into()),
             DedupeKeyFrom::StandardWebhooks => KeyPlan::StandardWebhooks,
             DedupeKeyFrom::Shopify => KeyPlan::Shopify,
             DedupeKeyFrom::Stripe => KeyPlan::Json(JsonPath::parse("id")?),
-            DedupeKeyFrom::Header(name) if name.starts_with(':') => headers(&[name]),
-            DedupeKeyFrom::Header(name) => headers(&[&name.to_ascii_lowercase()]),
+
+            DedupeKeyFrom::Header(name) => KeyPlan::Header(name.to_ascii_lowercase().into()),
             DedupeKeyFrom::Json(members) => KeyPlan::Json(JsonPath::new(members)?),
             DedupeKeyFrom::Form(name) => KeyPlan::Form(name.as_str().into()),
             DedupeKeyFrom::Parts(parts) => {
@@ -63,8 +70,8 @@ impl KeyPlan {
             KeyPlan::Json(path) => {
                 return Extraction::Scan(Box::new(JsonScan::new(path.clone())));
             }
-            _ if self.reserved_name() == Some(GITHUB_KEY) => github(headers),
-            KeyPlan::Headers(names) => first_of(names.iter().map(|name| headers(name))),
+            KeyPlan::GitHub => github(headers),
+            KeyPlan::Header(name) => first_of(std::iter::once(headers(name))),
             KeyPlan::StandardWebhooks => {
                 // Use the id that was signed, which the verifier selects by the same header. Someone who
                 // replays a request could add an unsigned id under the other name.
@@ -75,16 +82,20 @@ impl KeyPlan {
                 first_of(names.into_iter().map(&headers))
             }
             KeyPlan::Shopify => shopify(headers),
-            KeyPlan::Form(_) | KeyPlan::Parts(_) => None,
+            KeyPlan::Form(_)
+            | KeyPlan::Parts(_)
+            | KeyPlan::Adyen
+            | KeyPlan::BodySha256
+            | KeyPlan::BodySha256Except(_) => None,
         };
         key.map_or(Extraction::Absent, Extraction::Key)
     }
 
-    /// The name of a key that has no variant of its own; see `config::dedupe_key`.
-    pub(super) fn reserved_name(&self) -> Option<&str> {
-        match self {
-            KeyPlan::Headers(names) => Some(&**names.first()?).filter(|name| name.starts_with(':')),
-            _ => None,
+    /// The plan of `body: sha256` with the paths of `except`.
+    pub(crate) fn body_sha256(except: std::sync::Arc<[String]>) -> KeyPlan {
+        match except.is_empty() {
+            true => KeyPlan::BodySha256,
+            false => KeyPlan::BodySha256Except(except),
         }
     }
 
@@ -92,16 +103,15 @@ impl KeyPlan {
     pub(crate) fn hashes_body(&self) -> bool {
         match self {
             KeyPlan::Parts(parts) => parts.iter().any(KeyPlan::hashes_body),
-            _ => self
-                .reserved_name()
-                .is_some_and(|name| name.starts_with(BODY_SHA256_KEY)),
+            _ => matches!(self, KeyPlan::BodySha256 | KeyPlan::BodySha256Except(_)),
         }
     }
 
     /// Whether the key, or a part of it, comes from headers.
     pub(crate) fn reads_headers(&self) -> bool {
         match self {
-            KeyPlan::Headers(_) => matches!(self.reserved_name(), None | Some(GITHUB_KEY)),
+            KeyPlan::Header(_) | KeyPlan::GitHub => true,
+            KeyPlan::Adyen | KeyPlan::BodySha256 | KeyPlan::BodySha256Except(_) => false,
             KeyPlan::StandardWebhooks | KeyPlan::Shopify => true,
             KeyPlan::Json(_) | KeyPlan::Form(_) => false,
             KeyPlan::Parts(parts) => parts.iter().any(KeyPlan::reads_headers),

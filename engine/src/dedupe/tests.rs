@@ -6,7 +6,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::DedupeKeyFrom;
-use crate::syntax::Lookup;
+use crate::syntax::{
+    Absence, DEPTH_MAX, JsonPath, JsonScan, Lookup, PathError, SCAN_STEP_BYTES, Scalar, ScanStep,
+};
 
 fn scan(path: &str, body: &[u8]) -> Result<Scalar, Absence> {
     JsonScan::new(JsonPath::parse(path).unwrap()).run(body)

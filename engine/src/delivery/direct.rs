@@ -115,7 +115,7 @@ impl Direct {
         self.in_flight.borrow().budget().set_limit(limit);
         *self.settings.borrow_mut() = Settings {
             sinks: sinks.collect(),
-            timeout_us: config.fixed().publish_timeout_ms * 1000,
+            timeout_us: config.wal.publish_timeout_ms * 1000,
         };
     }
 

@@ -70,7 +70,7 @@ impl Ending<'_> {
 impl End {
     /// Its number in the hourly counts.
     pub(crate) fn counter(self) -> u8 {
-        ankusa_wal::internal::tally::ENDED + self as u8
+        ankusa_wal::state::tally::ENDED + self as u8
     }
 
     /// The name in the history and in the `state` filter.

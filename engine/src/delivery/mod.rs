@@ -1,4 +1,4 @@
-//! Delivers durable hooks at least once. [`dispatch`] schedules attempts and retries, and [`sinks`]
+//! Delivers durable hooks at least once. [`dispatch`] schedules attempts and retries, and `sinks`
 //! performs them.
 //!
 //! May import: `ingest` and the modules below it.
@@ -9,6 +9,6 @@ pub(crate) mod end;
 pub(crate) mod history;
 mod replay_id;
 pub(crate) mod signing;
-pub mod sinks;
+pub(crate) mod sinks;
 
 pub use replay_id::ReplayId;

@@ -386,7 +386,7 @@ fn work_and_sizes_are_limited() {
 
 #[test]
 fn the_manual_lists_every_filter_and_test() {
-    let page = ankusa_harness::internal::page("docs/reference/expressions.md");
+    let page = ankusa_harness::manual::page("docs/reference/expressions.md");
     for name in Names::Filters.all().chain(Names::Tests.all()) {
         assert!(page.contains(&format!("`{name}`")), "{name}");
     }

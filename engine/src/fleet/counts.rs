@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Mutex;
 
 use ankusa_wal::format::envelope;
-use ankusa_wal::internal::tally::{ACCEPTED, HOUR_MS, hour_at, hour_of};
+use ankusa_wal::state::tally::{ACCEPTED, HOUR_MS, hour_at, hour_of};
 use ankusa_wal::{HookId, State};
 use serde::{Deserialize, Serialize};
 

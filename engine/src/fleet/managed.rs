@@ -72,7 +72,7 @@ pub(crate) struct Change {
 pub(crate) fn validate(source: &Arc<ManagedSource>, config: &Config) -> Result<(), InvalidSource> {
     source.check(config)?;
     let source = config.catalog().resolve_managed(Arc::clone(source));
-    if let Some(why) = &source.options().closed {
+    if let Some(why) = &source.as_written().closed {
         return Err(InvalidSource::new("verify", why));
     }
     Verifier::build(&source.verify).map_err(|error| InvalidSource::new("verify", error))?;
@@ -216,8 +216,7 @@ pub(crate) async fn activate(core: &Rc<Core>, changes: Vec<Change>) -> Result<()
             && !config.has_source(&change.tenant, &change.name)
         {
             let mut record = core.node.gaps.record();
-            if record.note_existence(key.clone(), core.host.wall_ms())
-                && !config.sharing().is_shared
+            if record.note_existence(key.clone(), core.host.wall_ms()) && !config.sharing.is_shared
             {
                 record.forget_test_events(crate::platform::names::SourceId::new(
                     &change.tenant,
@@ -302,11 +301,11 @@ pub(crate) async fn deliveries(
     })
 }
 
-/// Warnings for the backlogs of the sinks that a change removes.
-pub(crate) async fn backlog_warnings(
+/// The backlogs of the sinks that a change removes.
+pub(crate) async fn removed_backlogs(
     core: &Rc<Core>,
     change: &Change,
-) -> Result<Vec<String>, ChangeError> {
+) -> Result<Vec<backlog::Backlog>, ChangeError> {
     let is_kept = |sink: &str| {
         change
             .new
@@ -324,7 +323,7 @@ pub(crate) async fn backlog_warnings(
     backlogs.retain(|b| {
         b.tenant == change.tenant && b.source == change.name && removed.contains(&b.sink.as_str())
     });
-    Ok(backlog::warnings(backlogs, None))
+    Ok(backlogs)
 }
 
 /// Fills the catalog from the state of shard 0, without yielding. For offline commands.
@@ -344,7 +343,7 @@ fn load_stored(
     row: &[u8],
 ) -> Result<Option<Vec<u8>>, Unreadable> {
     let json = match cipher.decode(key, row) {
-        Err(_) if config.fixed().secrets.skips_unreadable => {
+        Err(_) if config.secrets.skips_unreadable => {
             let source = String::from_utf8_lossy(key);
             tracing::error!(%source, "a managed source cannot be decrypted and is skipped");
             return Ok(None);

@@ -150,7 +150,7 @@ pub(crate) fn start(
         return Ok(());
     }
     let system = &state.system;
-    let (place, is_shared) = (Place::open(system, config)?, config.sharing().is_shared);
+    let (place, is_shared) = (Place::open(system, config)?, config.sharing.is_shared);
     let (service, settings) = (is_shared || config.intake.is_some())
         .then(settings::Service::new)
         .unzip();
@@ -220,7 +220,7 @@ impl Fleet {
     }
 
     fn sharing(&self) -> Sharing {
-        self.config().sharing().clone()
+        self.config().sharing.clone()
     }
 
     pub(crate) fn place(&self) -> Arc<Place> {

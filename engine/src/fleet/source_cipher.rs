@@ -35,7 +35,7 @@ pub(super) struct SourceCipher {
 
 impl SourceCipher {
     pub(super) fn of(config: &Config) -> SourceCipher {
-        let secrets = &config.fixed().secrets;
+        let secrets = &config.secrets;
         let all = secrets.keys.iter().chain(config.backup_signing_keys());
         let keys = Keys::derive(all.map(Secret::expose));
         // Without backups, the rows stay in the data directory, which only the node's user can read.

@@ -47,7 +47,7 @@ impl Gate {
     /// Blocking.
     pub(super) fn new(config: &Config, now_ms: u64) -> Gate {
         Gate {
-            was_stopped_long: config.sharing().is_shared
+            was_stopped_long: config.sharing.is_shared
                 && super::registry::was_stopped_long(&config.node.data_dir, now_ms),
             ..Gate::default()
         }

@@ -16,7 +16,6 @@ use crate::cores::node_state::NodeState;
 use crate::platform::advice::Advice;
 use crate::platform::budget::headroom::{HOOKS_MIN, PAUSE_PERCENT};
 use crate::platform::budget::{Amount, Resource};
-use crate::platform::metrics::added::AddedMetric;
 use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::lock;
 
@@ -108,7 +107,7 @@ pub(crate) fn start(
     let Some(limit) = config.memory_limit() else {
         return Ok(());
     };
-    registry.node_set_series(AddedMetric::MemoryLimit, 0, limit.bytes);
+    registry.node_set_series(Metric::MemoryLimit, 0, limit.bytes);
     memory::fit_allocator(limit);
     let watch = Arc::new(Watch {
         limits: Mutex::new(Limits::of(config, limit)),

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use ankusa_wal::Host;
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::internal::{wait_until, write_empty_frame};
 
 use crate::cores::ready::Own;
 use crate::ingest::Readiness;
@@ -263,11 +262,14 @@ async fn probe(core: &Rc<Core>) -> StoreState {
 /// Prefers an empty frame, which causes neither a second frame nor a checkpoint for the next backup.
 async fn test_disk(shard: &Shard<NodeDisk>, within: Duration) -> bool {
     let store = &shard.store;
-    if !write_empty_frame(store) {
+    if !store.write_empty_frame() {
         return shard.commit.probe(within).await;
     }
     let lsn = store.applied_lsn();
     let fences = store.stats().fences;
     let was_fenced = || store.stats().fences != fences;
-    wait_until(store, within, || store.durable_lsn() >= lsn || was_fenced()).await && !was_fenced()
+    store
+        .wait_until(within, || store.durable_lsn() >= lsn || was_fenced())
+        .await
+        && !was_fenced()
 }

@@ -20,8 +20,7 @@ use futures_lite::FutureExt;
 
 use crate::commit::dual::{BreakerState, HeadAsked};
 use crate::commit::log::{Intake, Phase};
-use crate::cores::Core;
-use crate::cores::ask;
+use crate::cores::{Core, ask};
 use crate::host_loss::recovery::log_reset::are_offsets_reset;
 use crate::platform::metrics::Metric;
 use crate::platform::runtime::next_tick;
@@ -400,7 +399,7 @@ fn judge(core: &Rc<Core>, intake: &Arc<Intake>, answer: Result<Verified, AskErro
             }
             let mut findings: Vec<_> = verified.findings.iter().map(ToString::to_string).collect();
             let partition = intake.status.partition();
-            if ankusa_recovery::internal::existing_partition(partition, &verified) != partition {
+            if verified.existing_partition(partition) != partition {
                 findings
                     .push("it was recreated without this node's partition. Restart the node to choose another".into());
             }

@@ -23,8 +23,7 @@ use crate::dedupe::fleet::{
     Fleet, FleetError, Period, Periods, RecordComparison, Registration, Successor, unique_id,
     wall_ms,
 };
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::System;
 
 const FILE: &str = "lost-periods.json";
@@ -255,8 +254,8 @@ impl LostPeriods {
     pub(crate) fn set_gauges(&self, registry: &Registry) {
         if let Some(warning) = self.warning {
             let set = |metric, ms: u64| registry.node_set_series(metric, 0, ms / 1000);
-            set(AddedMetric::PossibleLossResendFrom, warning.resend_from_ms);
-            set(AddedMetric::PossibleLoss, warning.since_ms);
+            set(Metric::PossibleLossResendFrom, warning.resend_from_ms);
+            set(Metric::PossibleLoss, warning.since_ms);
         }
     }
 
@@ -322,7 +321,7 @@ pub(crate) fn record_abandoned_shards(dir: &Path) -> Result<(), WriteError> {
     let shards = Home::peek(dir).map_or(0, |facts| facts.shards);
     let has_slot = |shard: &Path| {
         let mut files = std::fs::read_dir(shard).into_iter().flatten().flatten();
-        files.any(|file| ankusa_wal::internal::is_slot_file(&file.file_name().to_string_lossy()))
+        files.any(|file| ankusa_wal::is_slot_file(&file.file_name().to_string_lossy()))
     };
     let is_abandoned = |shard: PathBuf| shard.join("start-anew").exists() && !has_slot(&shard);
     if (0..shards).any(|shard| is_abandoned(shard_dir(dir, ShardId(shard)))) {

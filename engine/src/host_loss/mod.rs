@@ -3,7 +3,7 @@
 //!
 //! May import: `jobs` and the modules below it.
 
-pub mod backup;
+pub(crate) mod backup;
 pub(crate) mod log_monitor;
 pub(crate) mod log_trim;
 pub(crate) mod lost_periods;

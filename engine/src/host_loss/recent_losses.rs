@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::lost_periods::{MARGIN_MS, QuarantineLoss, WARNING_MS, was_quarantining};
 use crate::commit::rows::{Batch, table};
 use crate::cores::Core;
-use crate::health::problems::{Loss, drops};
-use crate::platform::metrics::added::AddedMetric;
+use crate::health::problems::Loss;
+use crate::platform::metrics::Metric;
 
 const KEY: &str = "restores";
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -86,11 +86,8 @@ pub(crate) fn of_core(core: &Core) -> Vec<RecentLoss> {
         .map(|home| stored(&home.store.state()))
         .unwrap_or_default();
     let registry = core.observer.metrics.registry();
-    let [at, from] = [
-        AddedMetric::PossibleLoss,
-        AddedMetric::PossibleLossResendFrom,
-    ]
-    .map(|metric| registry.total(metric, 0) * 1000);
+    let [at, from] = [Metric::PossibleLoss, Metric::PossibleLossResendFrom]
+        .map(|metric| registry.total(metric, 0) * 1000);
     if at > 0 {
         all.push(RecentLoss {
             from,
@@ -143,7 +140,7 @@ pub(crate) fn was_restore_lossy(core: &Core) -> bool {
             .observer
             .metrics
             .registry()
-            .total(AddedMetric::PossibleLoss, 0)
+            .total(Metric::PossibleLoss, 0)
             > 0
         || core
             .service::<QuarantineLoss>()
@@ -161,7 +158,7 @@ pub(crate) async fn store(core: Rc<Core>) {
             && core.backups.runs().1 == 0;
         let current = of_core(&core);
         let is_new = !current.is_empty() && current != stored(&home.store.state());
-        if is_new && drops::may_write_unasked(&core) {
+        if is_new {
             let mut batch = Batch::default();
             batch.put(table::DROPS, KEY, serde_json::json!(current).to_string());
             let _ = home.commit.write_rows(batch).await;
@@ -173,5 +170,20 @@ pub(crate) async fn store(core: Rc<Core>) {
                 INTERVAL
             })
             .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_shown_for_a_day() {
+        let loss = RecentLoss {
+            at: 1_000,
+            ..RecentLoss::default()
+        };
+        let after_hours = |hours: u64| merge([loss], loss.at + hours * 3_600_000);
+        assert_eq!((after_hours(23), after_hours(24)), (vec![loss], vec![]));
     }
 }

@@ -8,13 +8,13 @@ use crate::commit::group::Item;
 use crate::commit::group::driver::{Commit, LogHalf, NotTaken};
 
 /// Delivers hooks without storing them.
-pub(crate) trait DirectDelivery {
+pub trait DirectDelivery {
     /// Starts the deliveries of a hook. On `Ok`, the item is settled later.
     fn submit(self: Rc<Self>, item: Rc<dyn Item>, since_us: u64) -> Result<(), NotTaken>;
 }
 
 /// The methods are those of [`Commit`].
-pub(crate) enum Acceptor<D: Disk> {
+pub enum Acceptor<D: Disk> {
     Wal(Commit<D>),
     Sinks(Rc<dyn DirectDelivery>),
 }

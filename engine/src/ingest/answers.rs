@@ -5,8 +5,7 @@
 //! any other header is stored and delivered unchanged. An empty or repeated dedupe header leaves the hook
 //! without a key, because a sink can detect a duplicate, whereas the provider may never retry a refused hook.
 
-use ankusa_net::internal::HeadLimit;
-use ankusa_net::server::{Body, HeaderValue, Refusal, Response};
+use ankusa_net::server::{Body, HeadLimit, HeaderValue, Refusal, Response};
 use ankusa_wal::HookId;
 use bytes::Bytes;
 
@@ -19,7 +18,7 @@ pub(super) fn accepted(id: HookId) -> Response {
     if let Some(text) = body[27..].first_chunk_mut() {
         id.write_text(text);
     }
-    Response::new(201, ankusa_net::internal::short_body(&body))
+    Response::new(201, Body::Inline(ankusa_net::server::InlineBody::of(&body)))
 }
 
 /// 201, with the id of the first hook that had the same dedupe key.
@@ -231,7 +230,7 @@ mod tests {
 
     /// The cells of each row of the table below `heading`, without backticks.
     fn table(heading: &str) -> Vec<Vec<String>> {
-        let (_, rest) = ankusa_harness::internal::page("docs/reference/ingest-api.md")
+        let (_, rest) = ankusa_harness::manual::page("docs/reference/ingest-api.md")
             .split_once(heading)
             .unwrap();
         rest.lines()

@@ -36,6 +36,28 @@ pub(crate) enum Fate {
     Refused(&'static str),
 }
 
+/// What became of a hook that was released from quarantine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReleasedAs {
+    /// It is stored under its id.
+    Hook,
+    /// Its event had already been accepted.
+    Duplicate,
+    /// It was a batch, and its elements are stored under their own ids.
+    Elements,
+}
+
+impl ReleasedAs {
+    /// The state of a hook that gets no deliveries. It is stored in the history.
+    pub(crate) fn state(self) -> Option<&'static str> {
+        match self {
+            ReleasedAs::Hook => None,
+            ReleasedAs::Duplicate => Some("duplicate"),
+            ReleasedAs::Elements => Some("split"),
+        }
+    }
+}
+
 /// A request, without its headers, query and body. Unknown values are empty.
 pub(crate) struct Arrival<'a> {
     pub(crate) id: HookId,
@@ -280,7 +302,7 @@ impl Headers for WithoutCredential<'_> {
 }
 
 fn type_parts(source: &Source) -> &[TypePart] {
-    let routing = source.endpoint.config.options.routing.as_ref();
+    let routing = source.endpoint.config.routing.as_ref();
     routing.map_or(&[], |routing| &routing.event_type)
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use ankusa_net::internal::client_network;
+use ankusa_net::server::client_network;
 use ankusa_wal::host::LocalFuture;
 use bytes::Bytes;
 use futures_util::future::{FutureExt, Shared};

@@ -157,7 +157,7 @@ pub(crate) fn content_type(of_request: &[u8], rule: &Split) -> &'static [u8] {
 /// It keeps the parts of the elements' key that come from headers. If that key names the shop in a header, equal bodies
 /// from two shops hold different events.
 pub(super) fn key_of_whole(of_elements: &KeyPlan) -> KeyPlan {
-    let hash = KeyPlan::Headers([crate::config::dedupe_key::BODY_SHA256_KEY.into()].into());
+    let hash = KeyPlan::BodySha256;
     match of_elements {
         KeyPlan::Parts(parts) if parts.iter().any(KeyPlan::reads_headers) => {
             let from_headers = parts.iter().filter(|part| part.reads_headers());
@@ -168,7 +168,7 @@ pub(super) fn key_of_whole(of_elements: &KeyPlan) -> KeyPlan {
 }
 
 async fn hash_of(json: &[u8], rule: &Split, host: &dyn Host) -> Result<DedupeKey, MissingKey> {
-    let plan = KeyPlan::Headers([rule.key.hash.as_str().into()].into());
+    let plan = KeyPlan::body_sha256(rule.key.except.clone());
     // Boxed, so that its state does not enlarge the future of every other request.
     Box::pin(plan.extract(|_| Lookup::Absent, json, || routing::yield_if_due(host))).await
 }
@@ -210,7 +210,7 @@ impl<'a> StoredBatch<'a> {
         if hook.headers().any(|(name, _)| name == BATCH_ID) {
             return None;
         }
-        let signatures = source.endpoint.verify.signature_headers();
+        let signatures = source.endpoint.config.verify.signature_headers();
         let headers = Vec::from_iter(
             hook.headers()
                 .filter(|(name, _)| *name != mismatch::MARK && !describes_body(name, &signatures)),
@@ -232,7 +232,7 @@ impl<'a> StoredBatch<'a> {
         let Divided { pieces, hold, .. } = match ingest.divide(&whole, async || Ok(())).await {
             Ok(divided) => divided,
             Err(NotDivided::Whole(error @ routing::SplitError::Shortage(_))) => {
-                ingest.report_whole(hook.id, rule, &error);
+                ingest.report_whole(hook.id, source, &error);
                 return None;
             }
             Err(_) => return None,

@@ -15,14 +15,13 @@ use super::fields::without_parameter;
 use super::verify::key_set::KeySet;
 use crate::config::resolved::Source;
 use crate::config::scheme::Proof;
-use crate::config::{Config, EndpointConfig, VerifyConfig};
+use crate::config::{Config, SourceConfig, VerifyConfig};
 use crate::platform::logging::Site;
 use crate::syntax::document;
 use crate::syntax::template::Field;
 
 pub(super) struct Endpoint {
-    pub config: EndpointConfig,
-    pub verify: VerifyConfig,
+    pub config: SourceConfig,
     pub certificates: Rc<Certificates>,
     pub key_set: KeySet,
     /// Limits how often this core logs a 413 for the source.
@@ -40,11 +39,10 @@ impl Endpoint {
         certificates: &Rc<Certificates>,
     ) -> Endpoint {
         let (prefix, name) = (config.http.prefix.trim_end_matches('/'), &source.name);
-        let mut own = EndpointConfig::clone(&source.endpoint);
+        let mut own = SourceConfig::clone(source);
         own.max_body_bytes = config.own_body_bytes(&own);
         Endpoint {
             config: own,
-            verify: source.verify.clone(),
             certificates: Rc::clone(certificates),
             key_set: KeySet::default(),
             too_large_log: Site::new(),
@@ -69,7 +67,7 @@ impl Endpoint {
 
     /// Whether `allow_from` admits this client.
     pub(super) fn allows(&self, client: IpAddr) -> bool {
-        let blocks = self.config.options.allow_from.as_ref();
+        let blocks = self.config.allow_from.as_ref();
         blocks.is_none_or(|blocks| {
             blocks
                 .iter()
@@ -93,7 +91,7 @@ impl Endpoint {
 
     /// Whether a request with this method can be a hook.
     pub(super) fn accepts(&self, method: &[u8]) -> bool {
-        match &self.config.options.methods {
+        match &self.config.methods {
             None => method == b"POST",
             Some(methods) => methods.iter().any(|own| own.as_bytes() == method),
         }
@@ -101,7 +99,7 @@ impl Endpoint {
 
     /// Adds the `Allow` header.
     pub(super) fn with_allow(&self, response: Response) -> Response {
-        let Some(methods) = &self.config.options.methods else {
+        let Some(methods) = &self.config.methods else {
             return response.header("Allow", HeaderValue::Static(self.default_allow()));
         };
         let others = ["POST", "GET", "OPTIONS"]
@@ -125,7 +123,7 @@ impl Endpoint {
 
     /// The path and query to store: as received, but without the parameter that holds the token.
     pub(super) fn stored_target<'a>(&self, target: &'a [u8]) -> Cow<'a, [u8]> {
-        if let VerifyConfig::Custom(custom) = &self.verify
+        if let VerifyConfig::Custom(custom) = &self.config.verify
             && let Proof::Token(Field::Query(name)) = &custom.proof
         {
             return without_parameter(target, name).into();

@@ -55,7 +55,8 @@ pub(super) async fn respond(
     if let Some((field, tokens)) = &handshake.token {
         match_token(tokens, field, &fields.require(field)?)?;
     }
-    if let (Some(field), VerifyConfig::Custom(verify)) = (&handshake.confirm_from, &endpoint.verify)
+    if let (Some(field), VerifyConfig::Custom(verify)) =
+        (&handshake.confirm_from, &endpoint.config.verify)
     {
         endpoint
             .certificates

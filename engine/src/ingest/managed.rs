@@ -107,7 +107,7 @@ impl ManagedTable {
         });
         let mut source = built.ok()?;
         // The file's limit may have been lowered since the source was stored. The limit of a preset always fits.
-        if settings.endpoint.max_body_bytes.is_some()
+        if settings.as_written().max_body_bytes.is_some()
             && let Some(bytes) = &mut source.endpoint.config.max_body_bytes
         {
             *bytes = self.body_bytes_max.min(*bytes);

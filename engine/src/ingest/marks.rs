@@ -9,7 +9,6 @@ use super::fields::{Fields, parameter};
 use super::sources::{Route, Source, SourceTable};
 use super::verify::index::CredentialIndex;
 use crate::config::VerifyConfig;
-use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::config::routing::TypePart;
 use crate::config::scheme::Proof;
 use crate::dedupe::KeyPlan;
@@ -50,7 +49,7 @@ pub(super) struct Marks {
 
 impl Marks {
     fn of(source: &Source) -> Marks {
-        let verify = &source.endpoint.verify;
+        let verify = &source.endpoint.config.verify;
         let credential = source.verifier.credential_header().map(String::from);
         let headers = verify.signature_headers().into_iter().chain(credential);
         let mut any = Vec::from_iter(headers.map(Field::Header));
@@ -88,9 +87,9 @@ impl Marks {
 fn key_fields(plan: &KeyPlan) -> Vec<Field> {
     let header = |name: &str| Field::Header(name.into());
     match plan {
-        KeyPlan::Headers(names) => {
-            let names = names.iter().filter(|name| ***name != *BODY_SHA256_KEY);
-            names.map(|name| header(name)).collect()
+        KeyPlan::Header(name) => vec![header(name)],
+        KeyPlan::GitHub | KeyPlan::Adyen | KeyPlan::BodySha256 | KeyPlan::BodySha256Except(_) => {
+            Vec::new()
         }
         KeyPlan::StandardWebhooks => vec![header("webhook-id"), header("svix-id")],
         KeyPlan::Shopify => vec![header("x-shopify-topic")],
@@ -175,7 +174,7 @@ impl SourceTable {
         }
         let index = || {
             let mut index = CredentialIndex::default();
-            sources().for_each(|source| index.add(&source.endpoint.verify));
+            sources().for_each(|source| index.add(&source.endpoint.config.verify));
             index
         };
         // Scanners try passwords at every path, and some crawlers sign their GET requests.

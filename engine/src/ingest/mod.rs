@@ -35,9 +35,6 @@ pub(crate) mod traffic;
 mod urls;
 pub mod verify;
 
-#[doc(hidden)]
-pub use crate::released::in_ingest::*;
-
 pub(crate) use acceptor::{Acceptor, DirectDelivery};
 pub use answers::refusal;
 pub(crate) use answers::starting;
@@ -46,9 +43,7 @@ pub use certificates::Fetch;
 pub use headers::is_kept;
 pub use item::{Dedupe, IngestItem};
 pub use mint::Minter;
-pub use pipeline::{
-    Ingest, IngestLimits, IngestParts, Observer, PipelineParts, Readiness, ReadyProbe,
-};
+pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness, ReadyProbe};
 pub(crate) use pipeline::{Services, batch, counts, reply};
 pub use screen::Screening;
 pub use sources::{Route, Source, SourceTable};

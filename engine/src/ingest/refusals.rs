@@ -6,12 +6,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ankusa_net::internal::{HeadLimit, Unserved};
-use ankusa_net::server::Head;
+use ankusa_net::server::{Head, HeadLimit, Unserved};
 
 use super::sources::Source;
 use super::{answers, handshake};
-use crate::platform::metrics::added::UnservedReason;
+use crate::platform::metrics::words::UnservedReason;
 
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 

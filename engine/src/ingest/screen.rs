@@ -90,7 +90,7 @@ impl Source {
                 _ => Screening::Closed,
             };
         }
-        if matches!(endpoint.verify, VerifyConfig::Custom(_))
+        if matches!(endpoint.config.verify, VerifyConfig::Custom(_))
             || !endpoint.config.handshakes.is_empty()
         {
             // Boxed, so that its state does not enlarge the future of every other request.
@@ -101,7 +101,7 @@ impl Source {
     }
 
     fn is_closed(&self) -> bool {
-        self.endpoint.config.options.closed.is_some()
+        self.endpoint.config.closed.is_some()
     }
 
     /// Whether the request has a hook's method, and is not a handshake.
@@ -124,7 +124,7 @@ impl Source {
         if !self.endpoint.allows(head.peer().ip()) {
             return Some(Reason::NoMatch);
         }
-        if self.is_closed() || matches!(self.endpoint.verify, VerifyConfig::Custom(_)) {
+        if self.is_closed() || matches!(self.endpoint.config.verify, VerifyConfig::Custom(_)) {
             return None;
         }
         let headers = |name: &str| Lookup::of(name, head.headers());
@@ -158,7 +158,7 @@ impl Source {
     ) -> Screening {
         let (endpoint, fields) = (&self.endpoint, Fields::new(request));
         let verification = async {
-            match &endpoint.verify {
+            match &endpoint.config.verify {
                 VerifyConfig::Custom(config) => {
                     custom::verify(config, endpoint, &fields, now_s, host, hasher).await
                 }
@@ -185,6 +185,7 @@ impl Source {
         let response = async {
             let secret = match handshake.verified {
                 true => endpoint
+                    .config
                     .verify
                     .secrets()
                     .get(verification.await?.secret_index),

@@ -56,6 +56,7 @@ pub struct Source {
     pub(crate) archive: bool,
     /// Set if a sink may skip hooks.
     pub(crate) filters: Option<Filters>,
+    pub(crate) counts: std::sync::Arc<crate::config::counts::SourceCounts>,
     pub(super) endpoint: Endpoint,
     pub(super) limits: super::limits::SourceLimits,
     pub(super) event_types: RefCell<crate::platform::metrics::event_types::KnownTypes>,
@@ -88,10 +89,10 @@ impl Source {
         };
         let endpoint = Endpoint::new(config, source, certificates);
         let stores_credentials =
-            (endpoint.config.options.request_rules()).any(|(_, rules)| rules.forwards_credentials);
-        let signature_key = (endpoint.config.options.request_rules())
-            .find_map(|(_, rules)| rules.signature_key.clone());
-        let previous_key = match &endpoint.config.options.previous_key {
+            (endpoint.config.request_rules()).any(|(_, rules)| rules.forwards_credentials);
+        let signature_key =
+            (endpoint.config.request_rules()).find_map(|(_, rules)| rules.signature_key.clone());
+        let previous_key = match &endpoint.config.previous_key {
             Some(previous) => Some(PreviousKey {
                 key: KeyPlan::build(&previous.key).map_err(|e| fault(e.to_string()))?,
                 needs_same_body: previous.needs_same_body,
@@ -109,6 +110,7 @@ impl Source {
             test: None,
             archive: config.archive.enabled,
             filters: Filters::of(config, source),
+            counts: source.counts.clone(),
             limits: Default::default(),
             event_types: RefCell::default(),
             marks: OnceCell::new(),
@@ -132,7 +134,7 @@ impl Source {
     }
 
     pub(super) fn routing(&self) -> Option<&crate::config::routing::RoutingConfig> {
-        self.endpoint.config.options.routing.as_deref()
+        self.endpoint.config.routing.as_deref()
     }
 
     pub(crate) fn split(&self) -> Option<&crate::config::split::Split> {
@@ -152,14 +154,14 @@ impl Source {
     pub(super) fn signs_in_headers(&self) -> bool {
         use VerifyConfig::{GitHub, Shopify, Slack, StandardWebhooks, Stripe};
         matches!(
-            self.endpoint.verify,
+            self.endpoint.config.verify,
             GitHub { .. } | Shopify { .. } | Slack { .. } | StandardWebhooks { .. } | Stripe { .. }
         )
     }
 
     /// Whether every request of `client` passes verification.
     pub(super) fn trusts(&self, client: std::net::IpAddr) -> bool {
-        matches!(self.endpoint.verify, VerifyConfig::None) && self.endpoint.allows(client)
+        matches!(self.endpoint.config.verify, VerifyConfig::None) && self.endpoint.allows(client)
     }
 }
 

@@ -62,9 +62,9 @@ fn copy_of(
     if live.sinks.len() != source.sinks.len() {
         return None;
     }
-    let egress = source.egress.clone();
+    let (counts, egress) = (live.counts.clone(), source.egress.clone());
     let mut source = SourceConfig::clone(source);
-    let mut endpoint = live.endpoint.config.clone();
+
     // A release from quarantine would store the hook without its mark.
     if source.on_verify_failure == OnVerifyFailure::Quarantine {
         source.on_verify_failure = OnVerifyFailure::Reject;
@@ -73,9 +73,9 @@ fn copy_of(
     if skips_verification {
         source.verify = VerifyConfig::None;
         // A handshake can respond with a signature.
-        endpoint.handshakes.clear();
+        source.handshakes.clear();
     }
-    let source = resolved::Source::new(source, endpoint, egress);
+    let source = resolved::Source::new(source, counts, egress);
     let mut sinks = live.sinks.iter().copied();
     let certificates = &live.endpoint.certificates;
     let copy = Source::build(config, &source, live.index, certificates, |_, _, _| {

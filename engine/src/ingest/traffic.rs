@@ -11,7 +11,7 @@ use ankusa_net::server::ConnectFailure;
 use ankusa_wal::Host;
 
 use super::sources::Source;
-use crate::platform::metrics::added::{
+use crate::platform::metrics::words::{
     RefusalCause as Cause, SourceRefusal as Refusal, UnservedReason,
 };
 use crate::platform::names::SourceId;
@@ -100,7 +100,9 @@ pub(crate) struct Delta {
     pub all: Counts,
     /// The refused and quarantined requests after the last accepted request.
     pub trailing: Counts,
-    /// The time of the last accepted request.
+    /// A quarantined hook has passed verification. Like an accepted request, it ends the trailing ones.
+    pub has_release: bool,
+    /// The time of the last accepted request or release.
     pub accepted_us: Option<i64>,
     /// The time of the first trailing refusal.
     pub trailing_us: Option<i64>,
@@ -111,6 +113,7 @@ impl Delta {
     /// accepted request does not count as trailing.
     pub(crate) fn merge(&mut self, other: &Delta) {
         let mut sum = Delta {
+            has_release: self.has_release || other.has_release,
             accepted_us: self.accepted_us.max(other.accepted_us),
             ..Delta::default()
         };
@@ -181,12 +184,21 @@ impl Traffic {
     /// Counts a new hook or a duplicate.
     pub(super) fn accepted(&self, source: &Rc<Source>, started_us: u64, is_test: bool) {
         if is_test {
-            source.endpoint.config.options.near_misses.note_test_hook();
+            source.counts.near_misses.note_test_hook();
         }
         self.update(source, |delta| {
             delta.all.accepted += 1;
             delta.all.tests += u64::from(is_test);
             delta.accepted_us = Some(started_us as i64);
+            (delta.trailing, delta.trailing_us) = (Counts::default(), None);
+        });
+    }
+
+    /// Notes that a quarantined hook has passed verification, which shows that the source has been repaired.
+    pub(super) fn verified_again(&self, source: &Rc<Source>) {
+        self.update(source, |delta| {
+            delta.has_release = true;
+            delta.accepted_us = Some(self.host.mono_us() as i64);
             (delta.trailing, delta.trailing_us) = (Counts::default(), None);
         });
     }

@@ -7,8 +7,8 @@ use siphasher::sip::SipHasher13;
 
 use super::Source;
 use super::pipeline::accept::NewHook;
+use crate::config::counts::url_repeats::Sighting;
 use crate::config::dedupe_key::UrlRule;
-use crate::config::resolved::url_repeats::Sighting;
 use crate::dedupe::DedupeKey;
 use crate::syntax::target;
 
@@ -47,8 +47,8 @@ impl Url {
     /// The part that belongs to the dedupe key. It can be empty.
     #[inline]
     pub(super) fn part_of_key(&self, source: &Source) -> &str {
-        match source.endpoint.config.options.urls {
-            UrlRule::Separate(_) => &self.text,
+        match source.endpoint.config.urls {
+            UrlRule::Separate => &self.text,
             UrlRule::SubPath if self.sub_path_bytes > 0 => &self.text[..=self.sub_path_bytes],
             UrlRule::SubPath | UrlRule::Compare | UrlRule::Merge => "",
         }
@@ -70,8 +70,8 @@ impl Url {
     /// What is remembered of the URL, if the source compares the URLs of requests with one key.
     #[inline]
     pub(super) fn checksum(&self, source: &Source) -> Option<u32> {
-        match source.endpoint.config.options.urls {
-            UrlRule::Separate(_) | UrlRule::Merge => None,
+        match source.endpoint.config.urls {
+            UrlRule::Separate | UrlRule::Merge => None,
             UrlRule::SubPath | UrlRule::Compare if self.text.is_empty() => Some(0),
             UrlRule::SubPath | UrlRule::Compare => Some(checksum(self.text.as_bytes())),
         }
@@ -91,9 +91,10 @@ pub(super) fn checksum(bytes: &[u8]) -> u32 {
 
 /// Lets `status` notice retries that `dedupe.per_url` takes for new events. `key` does not include the URL.
 pub(super) fn watch_for_retries(hook: &NewHook, key: &DedupeKey) {
-    let UrlRule::Separate(repeats) = &hook.source.endpoint.config.options.urls else {
+    if hook.source.endpoint.config.urls != UrlRule::Separate {
         return;
-    };
+    }
+    let repeats = &hook.source.counts.url_repeats;
     let target = hook.request.head().target();
     let query_at = memchr::memchr(b'?', target);
     if !repeats.wants(query_at.is_some()) {

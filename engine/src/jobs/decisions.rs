@@ -41,7 +41,7 @@ fn decides(config: &Config, sink: &SinkName) -> Option<bool> {
     let source = config.source(&*sink.tenant, &*sink.source)?;
     let mut sinks = source.sinks();
     let own = sinks.find(|own| *own.config.name.as_bytes() == *sink.name)?;
-    Some(own.options.handler.decides)
+    Some(own.config.handler.decides)
 }
 
 /// Whether the hook is a decision for this sink. Other sinks get it as an event.
@@ -59,7 +59,7 @@ async fn decider_by_rule(host: &dyn Host, config: &Config, envelope: &[u8]) -> O
         .ok()
         .filter(|hook| hook.dedupe_key.is_none())?;
     let source = config.source(hook.tenant, hook.source)?;
-    let reply = source.options().reply.as_ref()?;
+    let reply = source.as_written().reply.as_ref()?;
     let pause = || routing::yield_if_due(host);
     routing::is_decision(
         reply.decisions.as_ref()?,

@@ -4,8 +4,8 @@
 
 pub(crate) mod backlog;
 pub(crate) mod decisions;
-pub mod redrive;
-pub mod revive;
+pub(crate) mod redrive;
+pub(crate) mod revive;
 pub(crate) mod scan;
 
 /// The placeholder sink for hooks whose source is not configured. It is not a valid sink name.

@@ -15,11 +15,10 @@ use std::time::Duration;
 
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
-use ankusa_wal::internal::{CopyKind, add_copy};
 use ankusa_wal::state::{DeadCursor, RowState};
 use ankusa_wal::{
-    Disk, Envelope, GroupBuilder, HookExtra, HookId, Host, Outcome, Record, Resequenced, Seq,
-    ShardId, SinkName, SinkNo, Store, TaskClass,
+    CopyKind, Disk, Envelope, GroupBuilder, HookExtra, HookId, Host, Outcome, Record, Resequenced,
+    Seq, ShardId, SinkName, SinkNo, Store, TaskClass,
 };
 
 use super::NO_SOURCE;
@@ -249,7 +248,7 @@ async fn copy<D: Disk>(
             archive,
             ..HookExtra::default()
         };
-        add_copy(group, fresh, &value, &extra, CopyKind::Replayed);
+        group.add_copy(fresh, &value, &extra, CopyKind::Replayed);
         fresh_seq.set(Some(fresh));
         let mark = Record::Resequenced(Resequenced {
             old: seq,

@@ -57,7 +57,7 @@ fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
     // Without enough memory, these threads would fail first, with an error that names no limit.
     runtime::check_memory("a core")?;
     let (config, cores, state) = (&r.config, r.cpus.len(), &mut r.state);
-    let backups = Backups::start_on(&state.system, config, &r.home, &r.mesh, &r.registry)?;
+    let backups = Backups::start(&state.system, config, &r.home, &r.mesh, &r.registry)?;
     let archive = Archive::start(state, config, cores, &r.registry)
         .map_err(|error| format!("cannot start the archive: {error}"))?;
     let shards = usize::from(r.home.facts().shards);

@@ -80,7 +80,7 @@ pub fn listening_line(config: &Config, ingest: SocketAddr, admin: Option<SocketA
     let line = format!("listening: hooks on {}://{ingest}", scheme(config));
     match admin {
         Some(admin) => {
-            let has_tls = config.sharing().admin_tls.is_some();
+            let has_tls = config.sharing.admin_tls.is_some();
             let scheme = if has_tls { "https" } else { "http" };
             format!("{line}, administration on {scheme}://{admin} (web console at /console/)")
         }
@@ -155,7 +155,7 @@ mod tests {
             ]
         );
         // The README shows the same commands.
-        let readme = ankusa_harness::internal::page("README.md");
+        let readme = ankusa_harness::manual::page("README.md");
         for line in lines[1..].iter().map(|line| line.trim()) {
             let bare = line.replace("./", "");
             assert!(readme.contains(&format!("\n{bare}\n")), "{bare}");

@@ -3,11 +3,10 @@
 //! Blocks, and runs on the main thread. Every error names the cause and the remedy.
 
 use ankusa_wal::data_dir::Home;
-use ankusa_wal::internal::directory_findings;
+use ankusa_wal::disk::preflight::directory_findings;
 
 use super::error::StartError;
-use crate::config::cpus;
-use crate::config::{Config, Cores, Origin};
+use crate::config::{Config, Cores, Origin, cpus};
 use crate::host_loss::backup::text::size;
 use crate::platform::random;
 
@@ -29,6 +28,9 @@ pub(super) fn fit_to_host(config: &mut Config) {
     }
     if let Some(raised) = config.raised_defaults() {
         tracing::info!("defaults raised for on_intake_down: keep: {raised}");
+    }
+    if config.has_wal() && config.wal.sync == ankusa_wal::SyncMode::Dsync {
+        tracing::info!("the WAL is written with wal.sync: dsync");
     }
     // Those that do not depend on the host have a note.
     for (source, text) in config
@@ -76,7 +78,7 @@ fn check_and_open(config: &Config) -> Result<Prepared, StartError> {
     if !fatal.is_empty() {
         return Err(StartError::Preflight(fatal));
     }
-    if let Some(warning) = ankusa_wal::internal::flush_error_warning(home.dir()) {
+    if let Some(warning) = ankusa_wal::disk::flush_error_warning(home.dir()) {
         tracing::warn!("{warning}");
     }
     let gains_shards = home.is_fresh() || usize::from(home.facts().shards) < cpus.len();

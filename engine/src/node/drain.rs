@@ -31,7 +31,7 @@ fn is_falling_behind(elapsed: Duration, growth_bytes: i64) -> bool {
 impl Node<'_> {
     /// Copies ahead and drains. `serving` cores have started. Returns the timeout of the final backup.
     pub(super) fn prepare_stop(&mut self, serving: usize) -> Duration {
-        let drain = Duration::from_millis(self.config.extensions().drain_ms);
+        let drain = Duration::from_millis(self.config.node.drain_ms);
         let shutdown = Duration::from_millis(self.config.node.shutdown_ms) + SHUTDOWN_MARGIN;
         systemd::stopping();
         systemd::extend_timeout(
@@ -103,7 +103,7 @@ impl Node<'_> {
 
     /// Drains until `node.drain_ms` has passed, a second stop signal arrives or a core fails.
     fn drain(&mut self, serving: usize) {
-        let drain_ms = self.config.extensions().drain_ms;
+        let drain_ms = self.config.node.drain_ms;
         // Without backups, a node learns of no other. A drain period is of use only if there is one.
         let has_successor = self.fleet().map_or(drain_ms > 0, |fleet| {
             fleet

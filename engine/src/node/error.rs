@@ -68,7 +68,7 @@ pub(super) enum StartError {
     ManagedSource(#[from] TooManySinks),
     #[error(transparent)]
     Port(#[from] PortError),
-    /// The error of a released function that reports it as text.
+    /// The error of a function that reports it as text.
     #[error("{0}")]
     Message(String),
 }

@@ -12,19 +12,17 @@ use std::time::Duration;
 
 use ankusa_intake::{AskError, Asked, IntakeLog};
 use ankusa_recovery::Refusal;
-use ankusa_recovery::internal::existing_partition;
 use ankusa_wal::Host;
 
 use super::error::StartError;
 use crate::commit::log::status::Obstacle;
 use crate::commit::log::{Intake, Phase};
 use crate::config::Config;
-use crate::cores::Core;
-use crate::cores::ask;
 use crate::cores::message::Message;
+use crate::cores::{Core, ask};
 use crate::fleet::startup;
 use crate::host_loss::recovery::log_reset;
-use crate::host_loss::recovery::mesh::at_boot_with;
+use crate::host_loss::recovery::mesh::at_boot;
 use crate::host_loss::takeover::{self, PrefixClient};
 use crate::node::banner::{DualGuarantee, dual_line};
 use crate::platform::metrics::Metric;
@@ -68,7 +66,7 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     let mut stored = core.facts.intake_partition.filter(|_| !is_bucket);
     if stored.is_some() {
         let topic = retry_until_ok(core, intake, |log| log.verify(intake.topic.expected)).await;
-        stored = existing_partition(stored, &topic);
+        stored = topic.existing_partition(stored);
     }
     let partition = match stored {
         Some(partition) => partition,
@@ -99,7 +97,7 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     intake.log.overlap.limit_offset(Some(0));
     let history = startup::with_cover(core, survey.history(&config, &facts));
     let began_us = core.host.mono_us();
-    let summary = match at_boot_with(core, intake, &core.keeper, history).await {
+    let summary = match at_boot(core, intake, &core.keeper, history).await {
         Ok(summary) => summary,
         Err(refusal) if needs_operator(&refusal) => {
             let why = survey.explain(&refusal, &intake.topic, &facts);

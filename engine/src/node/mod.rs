@@ -6,8 +6,8 @@
 mod acme;
 mod assemble;
 mod banner;
-pub mod beats;
-pub mod boot;
+pub(crate) mod beats;
+pub(crate) mod boot;
 mod certificate;
 mod drain;
 mod error;
@@ -32,12 +32,8 @@ mod systemd;
 pub(crate) mod tryout;
 mod undelivered;
 
-#[doc(hidden)]
-pub use crate::released::in_node::*;
-
 use std::collections::VecDeque;
-use std::io::IsTerminal;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -50,9 +46,7 @@ use tracing::level_filters::LevelFilter;
 
 use self::assemble::Resources;
 use crate::commit::log::{Intake, Phase};
-use crate::config::cpus;
-use crate::config::descriptors;
-use crate::config::{Config, Cores, LogFormat, LogLevel};
+use crate::config::{Config, Cores, LogFormat, LogLevel, cpus, descriptors};
 use crate::cores::backups::Backups;
 use crate::cores::node_state::NodeState;
 use crate::cores::reload::ReloadNo;
@@ -64,8 +58,7 @@ use crate::operations::reload::requests::Requests;
 use crate::platform::exit::Exit;
 use crate::platform::logging::{LineFormat, Log};
 use crate::platform::mesh::Mesh;
-use crate::platform::metrics::added::AddedMetric;
-use crate::platform::metrics::{MetricsConfig, Registry};
+use crate::platform::metrics::{Metric, MetricsConfig, Registry};
 use crate::platform::runtime::{self, Backend};
 use crate::platform::system::System;
 use crate::pull;
@@ -91,13 +84,8 @@ const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
 /// The address space that the stacks of the threads beside the cores take at least.
 const SERVICE_STACK_BYTES: usize = 32 << 20;
 
-/// Sets up logging, runs the node, and flushes the log.
-pub fn serve_logged(config: Config) -> Exit {
-    serve_with_warnings(&[], config)
-}
-
-/// Like [`serve_logged`], and first logs the warnings about the configuration.
-pub(crate) fn serve_with_warnings(warnings: &[String], config: Config) -> Exit {
+/// Sets up logging, logs the warnings about the configuration, runs a node until a signal stops it, and flushes the log.
+pub(crate) fn serve(warnings: &[String], config: Config) -> Exit {
     let log = match Log::start(level(config.log.level), format(config.log.format)) {
         Ok(log) => log,
         Err(error) => {
@@ -108,23 +96,13 @@ pub(crate) fn serve_with_warnings(warnings: &[String], config: Config) -> Exit {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let exit = serve(config, &log);
+    let exit = start_and_run(config, &log).unwrap_or_else(|error| fail(&error.to_string()));
     if exit != Exit::Ok {
         // If every start fails, clients must be refused instead of waiting.
         systemd::release_socket();
     }
     log.close(LOG_FLUSH_TIMEOUT);
     exit
-}
-
-/// Records which release has created a new store. Returns whether the store has that record.
-fn note_creation(data_dir: &std::path::Path, is_new: bool) -> bool {
-    let file = data_dir.join("created-by");
-    if is_new {
-        // Without it, commands only warn of a downgrade that nobody plans.
-        drop(std::fs::write(&file, env!("CARGO_PKG_VERSION")));
-    }
-    file.exists()
 }
 
 fn level(level: LogLevel) -> LevelFilter {
@@ -148,18 +126,13 @@ fn format(format: LogFormat) -> LineFormat {
     }
 }
 
-/// Runs a node until a signal stops it.
-pub fn serve(config: Config, log: &Log) -> Exit {
-    start_and_run(config, log).unwrap_or_else(|error| fail(&error.to_string()))
-}
-
 fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::error::Error>> {
     tryout::check(&config)?;
     hidden_store::check(&config)?;
     boot::fit_to_host(&mut config);
     config.reset_catalog();
     let env = crate::config::Env::process();
-    config.extensions_mut().env_file = crate::config::env_edits::EnvFile::of(&env);
+    config.runtime.env_file = crate::config::env_edits::EnvFile::of(&env);
     config.read_credentials(&env);
     let (events, inbox) = channel();
     signals::watch(events.clone())
@@ -189,7 +162,6 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         return Ok(exit);
     }
     lost_periods::record_abandoned_shards(&config.node.data_dir)?;
-    let is_new = !config.node.data_dir.join("store.json").exists();
     let prepared = boot::prepare(&config).map_err(|why| config.in_commands(&why))?;
     let (home, cpus) = (HomeKeeper::new(prepared.home), prepared.cpus);
     let config = Arc::new(config);
@@ -230,7 +202,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         .map_err(|error| format!("cannot start the uptime thread: {error}"))?;
     crate::health::memory::start(&mut state, &config, &registry)
         .map_err(|error| format!("cannot start the thread that watches the memory: {error}"))?;
-    let admin_tls = certificate::watch_optional("admin.tls", config.sharing().admin_tls.as_ref());
+    let admin_tls = certificate::watch_optional("admin.tls", config.sharing.admin_tls.as_ref());
     if let Some(identity) = admin_tls.map_err(|error| format!("admin.tls: {error}"))? {
         state.services.insert(identity);
     }
@@ -258,7 +230,8 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         shares,
         resolver,
         tls,
-        files: FileWriters::with_client_cpus(&spared),
+        files: FileWriters::default(),
+        sinks: Arc::new(crate::delivery::sinks::Registry::on(&spared)),
     };
     if let Some(settings) = config.pull_port() {
         let open = || {
@@ -276,8 +249,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
             .inspect(|warning| tracing::warn!("{warning}"))
             .is_none();
     state.backend = backend;
-    registry.node_add_series(AddedMetric::IoBackend, backend as usize, 1);
-    state.is_recent_store = note_creation(&config.node.data_dir, is_new);
+    registry.node_add_series(Metric::IoBackend, backend as usize, 1);
     let exit = assemble::run(Resources {
         config,
         state,

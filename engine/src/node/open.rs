@@ -103,8 +103,8 @@ async fn open_shard(
         shard.commit.space_small_groups();
     }
     let history_bytes = config
-        .fixed()
-        .history_max_bytes
+        .history
+        .max_bytes
         .div_ceil(u64::from(facts.shards.max(1)));
     shard
         .dispatch
@@ -212,6 +212,7 @@ mod tests {
     #[test]
     fn a_damaged_shard_names_what_helps() {
         let damaged = OpenError::Damaged(Damage {
+            kind: ankusa_wal::DamageKind::Data,
             what: "a frame",
             file: None,
             segment: None,

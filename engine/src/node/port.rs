@@ -8,12 +8,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ankusa_net::internal::{group_with_memory, listen, reserve};
 use ankusa_net::server::{
     Handler, Head, HeadDecision, Limits, LimitsError, Refusal, Request, Response, Server,
-    Transport, TransportError,
+    ServerGroup, Transport, TransportError,
 };
-use ankusa_net::{ListenError, ReservedPort, ensure_unclaimed};
+use ankusa_net::{ListenError, ReservedPort, ensure_unclaimed, listen, reserve};
 use ankusa_wal::data_dir::{Home, HomeError};
 
 use super::certificate::Certificate;
@@ -97,30 +96,24 @@ impl IngestPort {
         Ok((port, certificate))
     }
 
-    /// Loads the certificate, if one is configured, and binds the port.
-    pub(super) fn bind(config: &Config) -> Result<(IngestPort, Option<Certificate>), PortError> {
-        let address = SocketAddr::new(config.http.ip, config.http.port);
-        IngestPort::new(config, || ReservedPort::bind(address))
-    }
-
     fn new(
         config: &Config,
         socket: impl FnOnce() -> Result<ReservedPort, ListenError>,
     ) -> Result<(IngestPort, Option<Certificate>), PortError> {
-        let certificate = match (&config.http.tls, &config.fixed().acme) {
+        let certificate = match (&config.http.tls, &config.http.acme) {
             (Some(paths), Some(acme)) => Some(Certificate::automatic(paths, acme)?),
             (Some(paths), None) => Some(Certificate::load(paths)?),
             (None, _) => None,
         };
         let mut transport = Transport::default();
         transport.tls = certificate.as_ref().map(|c| c.identity.clone());
-        transport.trusted_proxies = config.fixed().trusted_proxies.iter().copied().collect();
+        transport.trusted_proxies = config.http.trusted_proxies.iter().copied().collect();
         transport.trusted_proxies = transport
             .trusted_proxies
-            .with_header(config.fixed().client_ip_header.as_deref());
-        transport.proxy_protocol = config.fixed().proxy_protocol;
+            .with_header(config.http.client_ip_header.as_deref());
+        transport.proxy_protocol = config.http.proxy_protocol;
         transport.on_error = Some(log_rejected);
-        transport.group = Some(group_with_memory(config.connection_bytes_max()).into());
+        transport.group = Some(ServerGroup::with_memory(config.connection_bytes_max()).into());
         let port = IngestPort {
             socket: socket().map_err(|error| PortError::Listen("http", error))?,
             transport,
@@ -140,7 +133,7 @@ impl IngestPort {
             .socket
             .take()
             .map_err(|error| PortError::Listen("http", error))?;
-        Server::start_with(listener, handler, limits, self.transport).map_err(PortError::from)
+        Server::start(listener, handler, limits, self.transport).map_err(PortError::from)
     }
 
     async fn answer_until_taken(self, handler: Starting, limits: Limits) {
@@ -149,7 +142,7 @@ impl IngestPort {
             return;
         }
         let listener = self.socket.lend();
-        let server = match Server::start_with(listener, Rc::new(handler), limits, self.transport) {
+        let server = match Server::start(listener, Rc::new(handler), limits, self.transport) {
             Ok(server) => server,
             Err(error) => return tracing::error!("{}", PortError::from(error)),
         };

@@ -15,7 +15,6 @@ use crate::fleet::settings::pauses;
 use crate::operations::reload::requests::{Outcome, ReloadError, Report};
 use crate::operations::reload::{self, Next, trials};
 use crate::platform::metrics::Metric;
-use crate::platform::metrics::added::AddedMetric;
 
 /// How long the cores may take to prepare a new configuration.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,12 +28,12 @@ impl Node<'_> {
         let requests = self.reloads.take();
         systemd::reloading();
         let outcome = self.apply_file();
-        let restart = &self.config.extensions().pending_restart;
+        let restart = &self.config.runtime.pending_restart;
         let registry = &self.registry;
         registry.node_set(Metric::ConfigReloadFailed, outcome.is_err().into());
         for (metric, keys) in [
-            (AddedMetric::ConfigRestartNeeded, &restart.keys),
-            (AddedMetric::ConfigReplacementUnsafe, &restart.unsafe_keys),
+            (Metric::ConfigRestartNeeded, &restart.keys),
+            (Metric::ConfigReplacementUnsafe, &restart.unsafe_keys),
         ] {
             registry.node_set_series(metric, 0, (!keys.is_empty()).into());
         }
@@ -58,7 +57,7 @@ impl Node<'_> {
             mut config,
             mut diff,
             mut warnings,
-        } = reload::read_with(&self.config, self.body_bytes_held_max, &env)
+        } = reload::read(&self.config, self.body_bytes_held_max, &env)
             .map_err(|error| ReloadError::Refused(error.to_string()))?;
         let trials = trials::start(&self.state.system, &self.config, &mut config);
         let old = Arc::clone(&self.config);
@@ -72,7 +71,7 @@ impl Node<'_> {
         warnings.extend(self.removed_backlogs(Some(&old)));
         warnings.extend(reload::removed_urls(&old, &self.config));
         warnings.extend(self.data_dir_warning());
-        if !self.trials.is_empty() && self.config.sharing().is_shared {
+        if !self.trials.is_empty() && self.config.sharing.is_shared {
             warnings.push("`config pull` does not copy the keys of backup.store. Revoke an old key only after every host has the new one and has reloaded".into());
         }
         self.wait_for_trials();
@@ -90,7 +89,7 @@ impl Node<'_> {
             Origin::File(file) => std::path::absolute(file).ok(),
             Origin::Tryout => None,
         };
-        let restart = self.config.extensions().pending_restart.clone();
+        let restart = self.config.runtime.pending_restart.clone();
         Ok(Report {
             instance: self.config.node.name.clone(),
             file_sha256: file.as_deref().and_then(reload::requests::file_sha256),
@@ -128,10 +127,7 @@ impl Node<'_> {
         let mut config = Config::clone(&self.config);
         for key in &passed {
             config.set_credentials(key, self.trials[key].credentials.clone());
-            config
-                .extensions_mut()
-                .stores_on_trial
-                .retain(|own| own != key);
+            config.runtime.stores_on_trial.retain(|own| own != key);
         }
         // Otherwise a core would resolve the sources.
         config.catalog();

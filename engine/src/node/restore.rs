@@ -130,7 +130,7 @@ fn restore_with_retries(
             actor: "ankusa serve",
             choice: Choice::NewestValid,
             only: None,
-            may_fall_back: waited >= config.fixed().backup_fallback_after,
+            may_fall_back: waited >= config.backup.fallback_after,
         };
         let mut progress = |step: &str, done, total| set_status(text::progress(step, done, total));
         let asked = match must_ask {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Node, fail, signals, systemd};
 use crate::cores::message::Event;
 use crate::fleet::{Fleet, retire};
-use crate::platform::exit::{Exit, SpecialExit};
+use crate::platform::exit::Exit;
 
 impl Node<'_> {
     /// `is_interrupted` is set if a stop signal arrived while the cores were stopping.
@@ -24,7 +24,7 @@ impl Node<'_> {
         tracing::info!("retired; no undelivered hook depends on this node");
         // The unit restarts the node after exit code 0.
         match std::env::var_os("NOTIFY_SOCKET") {
-            Some(_) => SpecialExit::Retired.into(),
+            Some(_) => Exit::Retired,
             None => Exit::Ok,
         }
     }

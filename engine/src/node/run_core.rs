@@ -29,16 +29,14 @@ use crate::cores::{Core, Flag, body_bytes_held_max};
 use crate::dedupe::claims::{ClaimRouter, ClaimStore};
 use crate::dedupe::fleet::{Fleet, FleetClient};
 use crate::delivery::direct::Direct;
-use crate::fleet::managed;
-use crate::fleet::{settings, startup};
+use crate::fleet::{managed, settings, startup};
 use crate::health::lifecycle;
-use crate::ingest::{Acceptor, DirectDelivery, Ingest, PipelineParts};
+use crate::ingest::{Acceptor, DirectDelivery, Ingest, IngestParts};
 use crate::operations::reload;
 use crate::platform::hasher::Hasher;
 use crate::platform::mesh::{Mesh, Port};
 use crate::platform::metrics::Registry;
 use crate::platform::runtime::{CoreHost, next_tick};
-use crate::platform::system::System;
 use crate::shard::home::HomeKeeper;
 
 use super::beats::Beats;
@@ -92,22 +90,6 @@ impl Listener {
     pub(super) fn of(port: Option<IngestPort>) -> Listener {
         let quarantine = Arc::default();
         Listener { port, quarantine }
-    }
-}
-
-/// Runs a core on a listening socket of its own, without certificate reload or fleet dedupe. Its
-/// outcome goes to the main thread as events.
-pub async fn run(start: Start) {
-    // `Start` is released and has no field for this, so these cores count as one node.
-    static NODE: std::sync::OnceLock<Arc<NodeState>> = std::sync::OnceLock::new();
-    let shards = usize::from(start.facts.shards);
-    let node = NODE.get_or_init(|| Arc::new(NodeState::new(System::REAL, &start.config, shards)));
-    match IngestPort::bind(&start.config) {
-        Ok((port, _)) => run_on(start, Arc::clone(node), Listener::of(Some(port)), None).await,
-        Err(error) => {
-            let (core, why) = (start.index, error.to_string());
-            let _ = start.events.send(Event::Failed { core, why });
-        }
     }
 }
 
@@ -413,7 +395,10 @@ async fn serve(
     mutations::point("boot.sinks_numbered");
     let port = Rc::clone(&core.port);
     let ready_core = Rc::clone(core);
-    let parts = PipelineParts {
+    let home = core.home();
+    let home = home.as_ref().ok();
+    let metrics = &core.observer.metrics;
+    let parts = IngestParts {
         host: Rc::clone(&core.host) as Rc<dyn Host>,
         sources: Rc::new(sources),
         claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
@@ -425,35 +410,32 @@ async fn serve(
         health_body: start.health_body,
         ready: Box::new(move || readiness::ask(&ready_core)),
         congested: Box::new(move || port.held_back() > 0),
+        services: crate::ingest::Services {
+            quarantine: crate::records::quarantine::start(core, Arc::clone(&listener.quarantine)),
+            route_log: home.map(|home| home.route_log(Rc::clone(metrics))),
+            hashed_keys: home.map(|home| home.dispatch.hashed_keys()),
+            hasher: core.hasher.clone(),
+            body_scans: home.map(|home| Rc::clone(&home.body_scans)),
+            throttle: home.map(|home| Rc::clone(home.dispatch.throttle())),
+            replier: home.map(|home| Rc::new(home.dispatch.clone()) as _),
+            on_duplicate: home.map(|_| crate::operations::duplicates::listener(core)),
+            arrivals: home.and_then(|home| home.arrivals()),
+            metrics: Some(Rc::clone(metrics)),
+            limiter: Some(core.limiter()),
+            order: core.node.order().cloned(),
+            recent_urls: Arc::clone(&core.node.recent_urls),
+            batch_memory: crate::routing::BatchMemory::new(
+                config.queue.max_bytes / core.port.cores() as u64,
+            ),
+            batch_room: home.map(|_| crate::ingest::batch::Room {
+                shared: Arc::clone(&core.node.limits.large_batches),
+                log: core.intake.as_ref().map(|intake| Arc::clone(&intake.log)),
+            }),
+            request_deadline: Duration::from_millis(config.http.limits.request_deadline_ms),
+            gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
+        },
     };
-    let home = core.home();
-    let home = home.as_ref().ok();
-    let metrics = &core.observer.metrics;
-    let services = crate::ingest::Services {
-        quarantine: crate::records::quarantine::start(core, Arc::clone(&listener.quarantine)),
-        route_log: home.map(|home| home.route_log(Rc::clone(metrics))),
-        hashed_keys: home.map(|home| home.dispatch.hashed_keys()),
-        hasher: core.hasher.clone(),
-        body_scans: home.map(|home| Rc::clone(&home.body_scans)),
-        throttle: home.map(|home| Rc::clone(home.dispatch.throttle())),
-        replier: home.map(|home| Rc::new(home.dispatch.clone()) as _),
-        on_duplicate: home.map(|_| crate::operations::duplicates::listener(core)),
-        arrivals: home.and_then(|home| home.arrivals()),
-        metrics: Some(Rc::clone(metrics)),
-        limiter: Some(core.limiter()),
-        order: core.node.order().cloned(),
-        recent_urls: Arc::clone(&core.node.recent_urls),
-        batch_memory: crate::routing::BatchMemory::new(
-            config.queue.max_bytes / core.port.cores() as u64,
-        ),
-        batch_room: home.map(|_| crate::ingest::batch::Room {
-            shared: Arc::clone(&core.node.limits.large_batches),
-            log: core.intake.as_ref().map(|intake| Arc::clone(&intake.log)),
-        }),
-        request_deadline: Duration::from_millis(config.http.limits.request_deadline_ms),
-        gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
-    };
-    let ingest = Rc::new(Ingest::with_acceptor(parts, services));
+    let ingest = Rc::new(Ingest::new(parts));
     let limits = http_limits(&config, core.outside.shares, core.port.cores());
     let server = listener
         .port

@@ -63,7 +63,8 @@ pub(crate) fn serve(
         shares: descriptors::share_out(65_536, &config, cores, shards),
         resolver: machine.resolver,
         tls: None,
-        files: FileWriters::with_endpoints(Box::new(machine.network)),
+        files: FileWriters::default(),
+        sinks: crate::delivery::sinks::Registry::with_endpoints(Box::new(machine.network)).into(),
     };
     let (mut state, config) = (NodeState::new(system, &config, shards), Arc::new(config));
     state.was_empty = was_empty;

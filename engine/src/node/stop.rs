@@ -10,14 +10,12 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_net::internal::{drain_pools, stop_accepting};
 use ankusa_net::server::Server;
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
 
 use crate::cores::Core;
-use crate::host_loss::log_monitor;
-use crate::host_loss::takeover;
+use crate::host_loss::{log_monitor, takeover};
 use crate::records::{archive, history, uptime};
 
 /// How long an idle connection may take to send one more request, whose response then ends it. Closing
@@ -62,7 +60,8 @@ async fn prepare_restart(core: &Core, server: Option<&Server>, left: impl Fn() -
         shard.dispatch.stop(left()).await;
     }
     if let Some(server) = server {
-        drain_pools(server, LAST_REQUEST_WAIT)
+        server
+            .drain_pools(LAST_REQUEST_WAIT)
             .or(core.host.sleep(left()))
             .await;
     }
@@ -113,7 +112,7 @@ pub(super) async fn shut_down(
         } else {
             FIRST_REQUEST_WAIT
         };
-        stop_accepting(&server, wait).await;
+        server.stop_accepting(wait).await;
         let report = server.stop(left().max(REQUEST_GRACE)).await;
         if report.connections_left > 0 {
             faults.push(format!(

@@ -84,7 +84,7 @@ impl Node<'_> {
                 "stopped; no undelivered hooks remain"
             );
         }
-        let sharing = self.config.sharing();
+        let sharing = &self.config.sharing;
         let next = match sharing.rescue_after.filter(|_| sharing.is_shared) {
             Some(_) => {
                 "Another node rescues them after fleet.rescue_after_ms, unless this one starts again"

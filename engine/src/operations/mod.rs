@@ -6,7 +6,7 @@
 pub(crate) mod backfill;
 pub(crate) mod duplicates;
 pub(crate) mod erasure;
-pub mod offline;
-pub mod reload;
+pub(crate) mod offline;
+pub(crate) mod reload;
 pub(crate) mod replayers;
 pub(crate) mod test_hook;

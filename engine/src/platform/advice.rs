@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What to do about a problem. It is empty in responses up to release 0.9.0.
+/// What to do about a problem.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -72,14 +72,6 @@ impl Advice {
         self.likely_cause = self.likely_cause.or(other.likely_cause);
         self.steps.extend(other.steps);
         self
-    }
-
-    /// An earlier release sends only `next_step`.
-    pub(crate) fn or_text(&self, next_step: &str) -> Advice {
-        match self.steps.is_empty() && !next_step.is_empty() {
-            true => next_step.into(),
-            false => self.clone(),
-        }
     }
 
     /// For a node without other tenants. If a name becomes ambiguous later, a command that changes something refuses it.
@@ -211,11 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_an_earlier_release_is_one_step() {
-        assert_eq!(
-            Advice::new().or_text("Wait.").for_chat(),
-            "Next steps:\n- Wait."
-        );
-        assert_eq!(Advice::new().or_text(""), Advice::new());
+    fn a_text_is_one_step() {
+        assert_eq!(Advice::from("Wait.").for_chat(), "Next steps:\n- Wait.");
     }
 }

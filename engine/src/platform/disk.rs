@@ -1,5 +1,5 @@
 //! The disk of a running node's shards. In unit tests it is the disk of the fleet simulation, because
-//! the released type of a core has no parameter for it.
+//! a core has no type parameter for it.
 
 #[cfg(test)]
 pub(crate) use crate::simulation::disk::{SimulatedDisk as NodeDisk, has_volatile_cache, open};
@@ -18,5 +18,5 @@ pub(crate) fn open(
 
 #[cfg(not(test))]
 pub(crate) fn has_volatile_cache(_store: &ankusa_wal::data_dir::StoreFacts) -> bool {
-    ankusa_wal::internal::has_volatile_cache()
+    ankusa_wal::disk::flush::has_volatile_cache()
 }

@@ -9,7 +9,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client that follows no redirects, and trusts `ca` or else the system's certificates. Blocks.
 pub(crate) fn builder(ca: Option<&[u8]>) -> Result<reqwest::ClientBuilder, PemError> {
-    let tls = ankusa_net::internal::client_tls(&TlsClient::from_pem(ca, None)?);
+    let tls = TlsClient::from_pem(ca, None)?.config();
     Ok(reqwest::Client::builder()
         .tls_backend_preconfigured(rustls::ClientConfig::clone(&tls))
         .redirect(reqwest::redirect::Policy::none())
@@ -63,6 +63,9 @@ pub(crate) enum ExchangeError {
     Runtime(#[from] std::io::Error),
     #[error("{0}")]
     Connect(String),
+    /// The server's certificate is not trusted.
+    #[error("{0}")]
+    Untrusted(String),
     #[error("the response is not HTTP")]
     NotHttp,
     #[error("{0}")]
@@ -74,7 +77,9 @@ pub(crate) enum ExchangeError {
 impl From<reqwest::Error> for ExchangeError {
     fn from(error: reqwest::Error) -> ExchangeError {
         let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
-        if error.is_connect() {
+        if is_untrusted(&error) {
+            ExchangeError::Untrusted(cause(&error))
+        } else if error.is_connect() {
             ExchangeError::Connect(cause(&error))
         } else if causes.any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse)) {
             ExchangeError::NotHttp
@@ -98,4 +103,16 @@ pub(crate) fn cause(error: &(dyn Error + 'static)) -> String {
     error
         .source()
         .map_or_else(|| super::tls_errors::explain(error.to_string()), cause)
+}
+
+fn is_untrusted(error: &(dyn Error + 'static)) -> bool {
+    // The `source` of an I/O error skips the error that it wraps.
+    let next = match error.downcast_ref::<std::io::Error>() {
+        Some(error) => error.get_ref().map(|inner| inner as &(dyn Error + 'static)),
+        None => error.source(),
+    };
+    matches!(
+        error.downcast_ref(),
+        Some(rustls::Error::InvalidCertificate(_))
+    ) || next.is_some_and(is_untrusted)
 }

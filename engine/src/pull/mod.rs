@@ -88,7 +88,7 @@ impl Port {
         identity: Option<CurrentIdentity>,
         transport: Transport,
     ) -> Arc<Port> {
-        let queues = outside.files.pull_queues();
+        let queues = Arc::clone(&outside.sinks.queues);
         Arc::new(Port {
             config: Mutex::new(Arc::clone(config)),
             peers: Peers::new(transport, queues.clock.clone()),

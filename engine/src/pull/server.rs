@@ -86,7 +86,7 @@ async fn serve(port: &Port, stream: TcpStream) -> io::Result<()> {
     let Some(identity) = &port.identity else {
         return serve_http(port, stream).await;
     };
-    let acceptor = TlsAcceptor::from(ankusa_net::internal::server_tls(identity));
+    let acceptor = TlsAcceptor::from(identity.http1_config());
     serve_http(port, timeout(READ_TIMEOUT, acceptor.accept(stream)).await??).await
 }
 

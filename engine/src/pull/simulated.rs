@@ -55,7 +55,7 @@ impl Port {
         system: &System,
         network: Box<dyn Network>,
     ) -> Option<Arc<Port>> {
-        outside.files.pull_queues().clock.simulate(system);
+        outside.sinks.queues.clock.simulate(system);
         config.pull_port()?;
         let link = Link {
             system: system.clone(),

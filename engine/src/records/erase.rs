@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_wal::internal::wait_until;
 use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{HookId, Host, Record, Seq};
 
@@ -219,7 +218,7 @@ async fn clear(
         hooks.all(|hook| hook.rows_open == 0 && !hook.holds.has(Holds::ARCHIVE))
     };
     // IMPORTANT: no timeout, because the finished rows must be unscheduled whenever that happens.
-    while !wait_until(&shard.store, TIMEOUT, &is_applied).await && is_queued {}
+    while !shard.store.wait_until(TIMEOUT, &is_applied).await && is_queued {}
     if !due.is_empty() {
         shard.dispatch.unschedule(&due);
     }

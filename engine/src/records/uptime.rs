@@ -266,7 +266,7 @@ impl Uptime {
             state.begin_serving(
                 now_ms,
                 self.restart_hold,
-                config.sharing().is_shared,
+                config.sharing.is_shared,
                 &mut record,
             );
             note_sources(&mut record, config, now_ms);

@@ -222,12 +222,14 @@ fn payload(content_type: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
     Some(json.into_owned().into_bytes())
 }
 
-/// Many clients declare a form by default, so the content type alone does not show that it is one.
-fn is_form(content_type: &[u8], bytes: &[u8]) -> bool {
-    let bytes = &bytes[..bytes.len().min(DATA_BYTES_MAX)];
+pub(super) fn declares_form(content_type: &[u8]) -> bool {
     let start = content_type.get(..FORM_TYPE.len());
-    let is_encoded = |byte: &u8| byte.is_ascii_graphic() && !b"{}<>\"".contains(byte);
     start.is_some_and(|start| start.eq_ignore_ascii_case(FORM_TYPE))
-        && bytes.iter().all(is_encoded)
-        && bytes.contains(&b'=')
+}
+
+/// Many clients declare a form by default, so the content type alone does not show that it is one.
+pub(super) fn is_form(content_type: &[u8], bytes: &[u8]) -> bool {
+    let bytes = &bytes[..bytes.len().min(DATA_BYTES_MAX)];
+    let is_encoded = |byte: &u8| byte.is_ascii_graphic() && !b"{}<>\"".contains(byte);
+    declares_form(content_type) && bytes.iter().all(is_encoded) && bytes.contains(&b'=')
 }

@@ -5,8 +5,8 @@ use futures_lite::future::block_on;
 
 use super::body::Body;
 use super::{
-    EventType, Reading, Request, RoutingError, SplitError, SplitLimits, Unreadable, never_yield,
-    split,
+    EventType, Reading, Request, RoutingError, SplitError, SplitLimits, Text, Unreadable,
+    never_yield, split,
 };
 use crate::config::delivery::SuccessRule;
 use crate::config::reply::DecisionRule;
@@ -14,17 +14,28 @@ use crate::config::routing::RoutingConfig;
 use crate::expression::{Expression, SyntaxError};
 use crate::syntax::field_scan::FieldSet;
 
-/// A compiled condition, in the language of a sink's `when`.
-pub(crate) struct Condition {
-    expression: Expression,
-    fields: FieldSet,
+/// What a search requires of a request.
+pub(crate) enum Condition {
+    /// In the language of a sink's `when`.
+    Expression {
+        expression: Expression,
+        fields: FieldSet,
+    },
+    Text(Box<Text>),
 }
 
 impl Condition {
     pub(crate) fn compile(text: &str) -> Result<Condition, SyntaxError> {
         let expression = Expression::compile(text)?;
         let fields = FieldSet::new(expression.body_paths());
-        Ok(Condition { expression, fields })
+        Ok(Condition::Expression { expression, fields })
+    }
+
+    fn reads_body(&self) -> bool {
+        match self {
+            Condition::Expression { expression, .. } => expression.reads_body(),
+            Condition::Text(_) => true,
+        }
     }
 
     /// Like [`Condition::is_true`], and also examines the elements of a batch that is stored whole. There is no
@@ -36,8 +47,12 @@ impl Condition {
         event: Option<&str>,
     ) -> Result<bool, RoutingError> {
         let is_true = self.is_true(hook, event);
+        // No element has a text that its batch lacks.
+        if matches!((self, &is_true), (Condition::Text(_), Ok(false))) {
+            return is_true;
+        }
         let routing = routing.filter(|routing| {
-            self.expression.reads_body() && Request::stored(hook).of_source(routing).is_whole_batch
+            self.reads_body() && Request::stored(hook).of_source(routing).is_whole_batch
         });
         let Some((routing, Some(rule))) = routing.map(|routing| (routing, &routing.split)) else {
             return is_true;
@@ -71,9 +86,14 @@ impl Condition {
     /// Blocks.
     fn is_true(&self, hook: &Envelope<'_>, event: Option<&str>) -> Result<bool, RoutingError> {
         let request = Request::stored(hook);
-        let mut body = Body::new(&request, &self.fields);
-        let value = request.evaluate(&self.expression, &mut body, event, &never_yield);
-        Ok(block_on(value)?.is_true())
+        match self {
+            Condition::Expression { expression, fields } => {
+                let mut body = Body::new(&request, fields);
+                let value = request.evaluate(expression, &mut body, event, &never_yield);
+                Ok(block_on(value)?.is_true())
+            }
+            Condition::Text(text) => Ok(text.is_in(request)?),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::config::resolved::Source;
 use crate::config::routing::RoutingConfig;
 use crate::platform::logging::Site;
-use crate::platform::metrics::added::FilterResult;
+use crate::platform::metrics::words::FilterResult;
 use crate::platform::metrics::{CoreMetrics, SourceSinkLabel};
 use crate::platform::names::SinkId;
 
@@ -22,6 +22,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The filters of one source, on one core.
 pub(crate) struct Filters {
     pub(crate) config: Arc<RoutingConfig>,
+    counts: Arc<crate::config::counts::SourceCounts>,
     tenant: String,
     source: String,
     labels: OnceCell<Vec<SourceSinkLabel>>,
@@ -34,6 +35,7 @@ impl Filters {
         let routing = source.routing()?;
         routing.filters(config.archive.enabled).then(|| Filters {
             config: Arc::clone(routing),
+            counts: Arc::clone(&source.counts),
             tenant: source.tenant.clone(),
             source: source.name.clone(),
             labels: OnceCell::new(),
@@ -56,7 +58,7 @@ impl Filters {
                 .collect()
         });
         for (index, sink) in sinks.iter().enumerate().filter(|(_, s)| s.has_filter()) {
-            let counts = &sink.counts;
+            let counts = &self.counts.sinks[index].filter;
             // An example may be left out, so no core waits for the lock.
             // Notifications quote it, so it never comes from a hook that anyone can have sent.
             let latest = || {

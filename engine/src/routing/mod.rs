@@ -23,6 +23,7 @@ mod shape;
 mod split;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use ankusa_wal::Host;
 
@@ -38,6 +39,7 @@ pub(crate) use shape::{Shaped, hints, shape};
 #[cfg(test)]
 pub(crate) use split::ORDINARY_ELEMENTS_MAX;
 pub(crate) use split::{Piece, Shortage, SplitError, SplitLimits, split, split_within};
+pub(crate) use text::Text;
 
 use crate::config::routing::RoutingConfig;
 use crate::dedupe::MissingKey;

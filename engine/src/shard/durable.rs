@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use ankusa_wal::internal::wait_until;
 use ankusa_wal::{Disk, Host, Record, State};
 
 use super::Shard;
@@ -31,7 +30,9 @@ impl<D: Disk> Shard<D> {
             }
         }
         self.commit.nudge();
-        wait_until(&self.store, within, || is_applied(&self.store.state())).await
+        self.store
+            .wait_until(within, || is_applied(&self.store.state()))
+            .await
             && self.settled(host, within).await
             && self.store.stats().fences == fences
     }
@@ -40,6 +41,8 @@ impl<D: Disk> Shard<D> {
     /// `within`.
     pub async fn settled(&self, _host: &dyn Host, within: Duration) -> bool {
         let applied = self.store.applied_lsn();
-        wait_until(&self.store, within, || self.store.durable_lsn() >= applied).await
+        self.store
+            .wait_until(within, || self.store.durable_lsn() >= applied)
+            .await
     }
 }

@@ -12,8 +12,7 @@ use ankusa_recovery::port::{NodeState, PortError};
 use ankusa_wal::data_dir::{GaveUp, Home, HomeError, STORE_FORMAT, StoreFacts};
 
 use crate::commit::rows::{RowError, Upgrade};
-use crate::platform::system::System;
-use crate::platform::system::lock;
+use crate::platform::system::{System, lock};
 
 /// A shared handle to the data directory and its metadata. The directory stays locked until the last clone is
 /// dropped.
@@ -69,15 +68,7 @@ impl HomeKeeper {
         self.write(|home| home.change(|facts| facts.note_gave_up(gave_up)))
     }
 
-    /// Records the destination of the last backup. Blocks, so it must not run on a core.
-    pub fn note_backed_up(&self, place: &str) -> Result<(), HomeError> {
-        if self.facts().backed_up_to.as_deref() == Some(place) {
-            return Ok(());
-        }
-        self.write(|home| home.change(|facts| facts.backed_up_to = Some(place.into())))
-    }
-
-    /// Like [`HomeKeeper::note_backed_up`], for one of two stores. Each has a line of the value.
+    /// Records that a backup was completed at `place`, for one of two stores. Each has a line of the value.
     pub(crate) fn note_backup_store(&self, line: usize, place: &str) -> Result<(), HomeError> {
         self.write(|home| {
             let recorded = home.facts().backed_up_to.clone().unwrap_or_default();

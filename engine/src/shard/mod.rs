@@ -7,7 +7,7 @@ pub(crate) mod archived;
 pub(crate) mod dedupe_files;
 mod durable;
 mod history;
-pub mod home;
+pub(crate) mod home;
 pub mod observe;
 mod sink_names;
 #[cfg(test)]
@@ -21,20 +21,18 @@ use std::time::Duration;
 
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::generation::{GenerationDamage, GenerationFault, is_gone};
-use ankusa_wal::state::HookSlot;
-use ankusa_wal::state::{HOOKS_ADMITTED_MAX, NamesFull};
+use ankusa_wal::state::{HOOKS_ADMITTED_MAX, HookSlot, NamesFull};
 use ankusa_wal::{
     DedupeRow, Disk, Host, OpenError, OpenReport, Outcome, Seq, ShardId, SinkNo, Store,
-    StoreConfig, SyncMode, mutations,
+    StoreConfig, mutations,
 };
 
 use crate::commit::dual::feeder::{self, RepublishRequest};
 use crate::commit::dual::work::Work;
 use crate::commit::dual::{CoreLog, Republished, ShardLog};
 use crate::commit::group::QueueLimits;
-use crate::commit::group::driver::LogHalf;
-use crate::commit::group::driver::{Commit, GroupLimits, Listener};
-use crate::config::{Config, WalSync};
+use crate::commit::group::driver::{Commit, GroupLimits, Listener, LogHalf};
+use crate::config::Config;
 use crate::dedupe::claims::{Claim, ClaimRouter, KeyHash};
 use crate::delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
 use crate::platform::budget::Budgets;
@@ -96,10 +94,7 @@ pub fn store_config(
         store_uuid: facts.uuid.0,
         hash_key: facts.hash_key.0,
         segment_bytes: wal.segment_bytes,
-        sync: match wal.sync {
-            WalSync::Fdatasync => SyncMode::Fdatasync,
-            WalSync::Dsync => SyncMode::Dsync,
-        },
+        sync: wal.sync,
         groups_inflight: wal.groups_inflight as usize,
         group_bytes_max: wal.group_max_bytes as usize,
         group_records_max: wal.group_max_records as usize,

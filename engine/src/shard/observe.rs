@@ -16,7 +16,6 @@ use crate::dedupe::{MissingKey, WindowMonitor};
 use crate::ingest::Observer;
 use crate::ingest::verify::Reason;
 use crate::platform::logging::Site;
-use crate::platform::metrics::added::AddedMetric;
 use crate::platform::metrics::recent::RecentLatency;
 use crate::platform::metrics::{
     CoreMetrics, IngestOutcome, IntakeRefusal, Metric, RefusedReason, Registry, SourceLabel,
@@ -39,7 +38,7 @@ const VERIFY_FAILED_EVERY: Duration = Duration::from_secs(60);
 const KEY_MISSING_EVERY: Duration = Duration::from_secs(300);
 
 /// The log rate limits for a source's failed verifications, by reason. The last is for `allow_from`.
-type VerifySites = [Site; Reason::ALL.len() + 1];
+type VerifySites = [Site; Reason::ALL.len()];
 
 /// By source name, shared by all cores. Locked only at startup and on reload.
 static VERIFY_SITES: Mutex<BTreeMap<String, Arc<VerifySites>>> = Mutex::new(BTreeMap::new());
@@ -191,7 +190,7 @@ impl Observer for CoreObserver {
         let label = self.sources.borrow().get(source_index).map(|s| s.label);
         let series = label.unwrap_or_default().index();
         self.metrics
-            .add_at(AddedMetric::SourceDedupeMismatches, series, 1);
+            .add_at(Metric::SourceDedupeMismatches, series, 1);
     }
 
     fn key_missing(&self, source_index: usize, reason: MissingKey) {
@@ -237,9 +236,11 @@ impl Observer for CoreObserver {
             return;
         };
         self.metrics.verify_failed(source.label);
-        if let Some(left_out) = source.verify_sites[Reason::ALL.len()].admit(VERIFY_FAILED_EVERY) {
+        if let Some(left_out) =
+            source.verify_sites[Reason::AddressNotAllowed as usize].admit(VERIFY_FAILED_EVERY)
+        {
             let (tenant, source) = (&source.tenant, &source.name);
-            let reason = crate::ingest::verify::ADDRESS_NOT_ALLOWED;
+            let reason = Reason::AddressNotAllowed.as_str();
             tracing::warn!(left_out, tenant, source, reason, %client, "request verification failed");
         }
     }

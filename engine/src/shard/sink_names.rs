@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use ankusa_wal::internal::{free_sink_name, reuse_sink_numbers, sink_has_rows};
 use ankusa_wal::{Disk, SinkNo};
 
 use super::Shard;
@@ -118,9 +117,9 @@ impl<D: Disk> Shard<D> {
         while freed < count
             && let Some(sink) = next()
         {
-            let has_rows = sink_has_rows(&self.store.state(), sink);
+            let has_rows = self.store.state().has_rows(sink);
             if !has_rows && self.dispatch.forget_sink(sink) {
-                free_sink_name(&mut self.store.state_mut(), sink);
+                self.store.state_mut().free_name(sink);
                 freed += 1;
             }
             yield_if_due(host).await;
@@ -146,7 +145,7 @@ impl<D: Disk> Shard<D> {
                     .forget(&Vec::from_iter(hooks));
             }
         };
-        if let Err(error) = reuse_sink_numbers(&self.store, forget_events).await {
+        if let Err(error) = self.store.reuse_sink_numbers(forget_events).await {
             tracing::warn!(shard = %self.id, %error, "checkpoint after freeing sink names failed");
         }
     }
@@ -166,7 +165,7 @@ impl<D: Disk> Shard<D> {
         let state = self.store.state();
         let named = state.names().iter().map(|name| name.sink);
         named
-            .filter(|sink| !is_used[usize::from(sink.0)] && !sink_has_rows(&state, *sink))
+            .filter(|sink| !is_used[usize::from(sink.0)] && !state.has_rows(*sink))
             .collect()
     }
 

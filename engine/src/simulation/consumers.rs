@@ -2,8 +2,7 @@
 
 pub(super) mod handlers;
 
-use ankusa_net::client::CallError;
-use ankusa_net::internal::Response;
+use ankusa_net::client::{CallError, Response};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Envelope, HookId};
 

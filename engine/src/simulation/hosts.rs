@@ -141,7 +141,7 @@ impl World {
         let mut config = parse_text(&self.file_text(at, file));
         config.origin = Origin::File(self.file_path(at));
         // The file's short breaker periods would turn probes off, as they do again after a reload.
-        config.delivery.has_breaker_periods = !self.setup.choices.has("probes");
+        config.dispatch.has_breaker_periods = !self.setup.choices.has("probes");
         self.start_with(at, file, config);
     }
 
@@ -206,7 +206,7 @@ impl World {
                 Arc::new(Intake {
                     adapter: match config.has_bucket_log() {
                         true => {
-                            Adapter::of_bucket(BucketLog::open(&system, &config, settings).unwrap())
+                            Adapter::Bucket(BucketLog::open(&system, &config, settings).unwrap())
                         }
                         false => Adapter::Simulated(SimulatedLog(at)),
                     },

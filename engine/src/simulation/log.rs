@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use ankusa_intake::internal::{SinksOf, join_sinks};
 use ankusa_intake::{
     Answer, AskError, Asked, Bounds, Chunk, Class, Confirm, Expected, Failure, From, IntakeLog,
-    Outgoing, Publisher, Readiness, Replay, ReplayRequest, Replayed, Verified, question,
+    Outgoing, Publisher, Readiness, Replay, ReplayRequest, Replayed, SinksOf, Verified,
+    WantedSinks, question,
 };
 
 use super::{World, world};
@@ -69,29 +69,6 @@ impl SimulatedLog {
         });
         asked
     }
-
-    fn read(self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
-        Box::new(Reading(Some(self.ask(move |world| {
-            let from = match request.from {
-                From::Earliest => 0,
-                From::Position(position) => position as usize,
-            };
-            let records = world.records.borrow();
-            let own = records[from..].iter().filter(|r| r.node == request.node);
-            let hook = |record: &Record| Replayed {
-                value: match with_sinks {
-                    true => join_sinks(&record.hook.value, &record.sinks),
-                    false => record.hook.value.clone(),
-                },
-                ..record.hook.clone()
-            };
-            Chunk {
-                records: own.map(hook).collect(),
-                read_below: records.len() as u64,
-                ..Chunk::default()
-            }
-        }))))
-    }
 }
 
 impl IntakeLog for SimulatedLog {
@@ -117,11 +94,23 @@ impl IntakeLog for SimulatedLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.read(request, false)
-    }
-
-    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.read(request, true)
+        Box::new(Reading(Some(self.ask(move |world| {
+            let from = match request.from {
+                From::Earliest => 0,
+                From::Position(position) => position as usize,
+            };
+            let records = world.records.borrow();
+            let own = records[from..].iter().filter(|r| r.node == request.node);
+            let hook = |record: &Record| Replayed {
+                sinks: WantedSinks::of(&record.sinks),
+                ..record.hook.clone()
+            };
+            Chunk {
+                records: own.map(hook).collect(),
+                read_below: records.len() as u64,
+                ..Chunk::default()
+            }
+        }))))
     }
 
     fn assign_partition(&self, _: &str) -> Asked<u32> {
@@ -169,17 +158,8 @@ impl Attempts {
 }
 
 impl Publisher for Producer {
-    fn publish(
-        &self,
-        records: &mut dyn Iterator<Item = Outgoing<'_>>,
-        now_us: u64,
-        deadline_us: u64,
-    ) {
-        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
-    }
-
     /// A record can be stored after its process has ended, and without a confirmation.
-    fn publish_with_sinks(
+    fn publish(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
         sinks: SinksOf<'_>,
@@ -202,6 +182,7 @@ impl Publisher for Producer {
                     id: out.id,
                     incarnation: out.incarnation,
                     value: out.value.clone(),
+                    sinks: Default::default(),
                 },
                 sinks: Vec::new(),
             };

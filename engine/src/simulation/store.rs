@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use ankusa_recovery::backup::Folder;
 use ankusa_recovery::backup::folder::{Bucket, Condition, ReadFile, WriteFile};
-use ankusa_recovery::internal::{ListedRange, NameRange};
-use ankusa_recovery::objects::BackupStore;
+use ankusa_recovery::objects::{BackupStore, ListedRange, NameRange};
 use bytes::Bytes;
 
 use super::bucket::WriteFault;

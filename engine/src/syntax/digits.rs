@@ -39,7 +39,7 @@ mod tests {
                 hex::decode(digits).ok()
             );
             assert_eq!(
-                ankusa_wal::internal::hex_pairs(&[byte])[0],
+                ankusa_wal::ids::hex_pairs(&[byte])[0],
                 hex::encode([byte]).as_bytes()
             );
         }

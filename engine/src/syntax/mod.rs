@@ -26,7 +26,7 @@ pub(crate) mod template;
 pub(crate) mod tokens;
 pub(crate) mod wildcard;
 
-pub(crate) use ankusa_net::internal::all_bytes;
+pub(crate) use ankusa_net::all_bytes;
 pub(crate) use form_scan::FormScan;
 #[cfg(test)]
 pub(crate) use headers::NEVER;

@@ -15,7 +15,7 @@ mod request_shape;
 mod mistakes;
 mod moves;
 
-mod released;
+mod release_0_1;
 
 mod rollout;
 
@@ -189,6 +189,7 @@ impl Dual {
             below: None,
             chunk_records: 500,
             chunk_bytes: 1 << 20,
+            is_urgent: false,
         });
         let mut found = Vec::new();
         while let Some(chunk) = wait_for(replay.next()) {

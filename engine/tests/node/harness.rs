@@ -140,7 +140,7 @@ impl Node {
             write_config(dir, (ingest, admin), sink, settings, more_sources);
         });
         node.until_ready();
-        ankusa_harness::internal::check_backend(&node.child).unwrap();
+        ankusa_harness::backend::check_backend(&node.child).unwrap();
         node
     }
 

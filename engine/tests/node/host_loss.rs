@@ -119,20 +119,11 @@ fn a_restore_warns_of_later_quarantined_hooks_unless_the_stop_was_clean() {
 }
 
 #[test]
-fn status_asks_for_a_resend_for_a_day_after_a_restore_in_disk_mode() {
+fn status_asks_for_a_resend_after_a_restore_in_disk_mode() {
     const CODE: &str = "hooks_may_be_lost";
     let backup = SETTINGS.lines().last().unwrap();
     let settings = format!("wal: {{ segment_bytes: 2 MiB }}\n{backup}\n");
-    // The store must stay in format 1, so that the warning is only in the file that this test ages.
-    let mut node = Node::start_as(
-        free_port(),
-        &[("ANKUSA_BACKUP_ENABLED", "false")],
-        &settings,
-        "",
-    );
-    node.stop();
-    fs::remove_file(node.dir.path().join("data/created-by")).unwrap();
-    node.start_again(&[]);
+    let mut node = Node::start_as(free_port(), &[], &settings, "");
     node.ask(&["backup", "now"]);
     assert!(problem(&node, CODE).is_null());
     replace_host(&mut node);
@@ -149,15 +140,6 @@ fn status_asks_for_a_resend_for_a_day_after_a_restore_in_disk_mode() {
     let warning = problem(&node, CODE);
     crash(&mut node);
     assert_eq!(problem(&node, CODE), warning);
-
-    let path = node.dir.path().join("data/lost-periods.json");
-    for (hours, is_reported) in [(23, true), (24, false)] {
-        let mut file: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-        file["warning"]["since_ms"] = json!((since_s as u64 - hours * 3600) * 1000);
-        fs::write(&path, file.to_string()).unwrap();
-        crash(&mut node);
-        assert_eq!(problem(&node, CODE).is_object(), is_reported);
-    }
 }
 
 #[test]

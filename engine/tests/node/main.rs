@@ -555,7 +555,7 @@ fn a_build_without_the_feature_has_no_failpoints_and_no_mutations() {
     ] {
         let mut grep = std::process::Command::new("grep");
         grep.args(["-qF", name, env!("CARGO_BIN_EXE_ankusa")]);
-        let expected = i32::from(!ankusa_wal::internal::HAS_MUTATIONS);
+        let expected = i32::from(!ankusa_wal::mutations::IS_BUILT);
         assert_eq!(grep.status().unwrap().code(), Some(expected), "{name}");
     }
 }

@@ -190,6 +190,64 @@ fn purge(node: &Node, query: &str) -> Value {
 }
 
 #[test]
+fn a_release_reports_its_duplicates_and_ends_the_run_of_failures() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink, "disk", "burst: 1000");
+    let to = node.ingest;
+    let keys = [1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
+    let ids = keys.map(|key| hold(to, "signed", GENUINE, Some(key), "hi"));
+    let is_failing = || {
+        node.get("/v1/status")
+            .1
+            .to_string()
+            .contains("source_quarantining")
+    };
+    node.until("the error", is_failing);
+    edit(&node, WRONG, GENUINE);
+    node.reload();
+    let job = finish(&node, &start_job(&node, &json!({ "kind": "quarantine" })));
+    let counts = ["scanned", "moved", "duplicates"].map(|name| job[name].clone());
+    assert_eq!(counts, [12, 11, 1]);
+    hold(to, "signed", "a-guess", None, "forged");
+    node.until("the end of the error", || !is_failing());
+
+    // Only a duplicate is left to release.
+    edit(&node, GENUINE, WRONG);
+    node.reload();
+    hold(to, "signed", GENUINE, Some(2), "hi");
+    edit(&node, WRONG, GENUINE);
+    node.reload();
+    expect(
+        &node,
+        "quarantine release --wait",
+        0,
+        &["1 duplicate not queued"],
+    );
+
+    assert_eq!(delivered(&node, &sink).len(), 11);
+    node.stop();
+    node.start_again(ENV);
+    let state = |id: &String| {
+        let hook = node.get(&format!("/v1/hooks/{id}/history")).1;
+        assert!(
+            hook["release"]["at"].as_u64() >= hook["received_at"].as_u64(),
+            "{hook}"
+        );
+        hook["state"].as_str().unwrap().to_owned()
+    };
+    let states = BTreeSet::from_iter(ids[..2].iter().map(state));
+    assert_eq!(Vec::from_iter(states), ["delivered", "duplicate"]);
+    for (filter, count) in [
+        ("state=duplicate", 2),
+        ("state=unknown", 0),
+        ("outcome=released", 13),
+    ] {
+        let page = node.get(&format!("/v1/events?{filter}")).1;
+        assert_eq!(page["items"].as_array().unwrap().len(), count, "{filter}");
+    }
+}
+
+#[test]
 fn a_release_blocked_by_the_quota_is_reported_and_its_hooks_cannot_be_purged() {
     // The first released hook becomes a dead letter and fills the quota.
     let sink = Sink::start(422);

@@ -105,9 +105,9 @@ fn a_changed_tenant_is_repaired_in_the_old_tenant() {
     expect(&node, "reload", 0, &[]);
     expect(
         &node,
-        "replay start --tenant acme --source pay --wait",
+        "replay start --tenant acme --source pay --wait --json",
         0,
-        &["moved: 3"],
+        &[r#""moved": 3,"#],
     );
 }
 

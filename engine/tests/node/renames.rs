@@ -84,7 +84,12 @@ fn a_renamed_sink_gets_its_backlog_and_other_sinks_keep_theirs() {
         0,
         &["send 30 dead"],
     );
-    expect(&node, &format!("{replay} new --wait"), 0, &["moved: 30"]);
+    expect(
+        &node,
+        &format!("{replay} new --wait --json"),
+        0,
+        &[r#""moved": 30,"#],
+    );
     until_queue(&node, 0, 30);
     assert_received(&sink, "POST /new ", &ids);
     assert_received(&sink, "x-ankusa-replay", &ids);
@@ -190,7 +195,7 @@ fn managed_changes_warn_and_a_replay_stays_in_its_tenant() {
         );
     }
     create("acme", "billing", "other");
-    expect(&node, replay, 0, &["moved: 5"]);
+    expect(&node, &format!("{replay} --json"), 0, &[r#""moved": 5,"#]);
     until_queue(&node, 0, 3);
     assert_received(&sink, "POST /other ", &ids);
     assert_received(&sink, "x-ankusa-tenant: acme", &ids);

@@ -23,14 +23,7 @@ pub(crate) fn finish(node: &Node, path: &str) -> Value {
 #[test]
 fn filters_select_the_dead_letters_that_are_counted_and_resent() {
     let sink = Sink::start(422);
-    let mut node = Node::start(sink.address);
-    let by_status = json!({ "kind": "dlq", "status": 422, "dry_run": true });
-    let (_, counted) = node.order("POST", "/v1/replays", &by_status);
-    assert_eq!(counted["upgrades_store"], false);
-    // Without this file, the store may be one of release 0.1.0.
-    node.stop();
-    std::fs::remove_file(node.dir.path().join("data/created-by")).unwrap();
-    node.start_again(&[]);
+    let node = Node::start(sink.address);
     let dead = || node.get("/v1/dlq").1["items"].as_array().map(Vec::len);
     let mut ids = Vec::new();
     for status in [422, 422, 400] {
@@ -78,9 +71,8 @@ fn filters_select_the_dead_letters_that_are_counted_and_resent() {
         &node,
         &format!("replay start --id {} --dry-run", ids[0]),
         0,
-        &["format 2"],
+        &["send 1 dead letter"],
     );
-    assert_eq!(dry_run("source", &json!("app"))["upgrades_store"], false);
     assert_eq!(node.get("/v1/replays").1["items"], json!([]));
 
     let job = finish(
@@ -95,5 +87,4 @@ fn filters_select_the_dead_letters_that_are_counted_and_resent() {
         node.get(&format!("/v1/hooks/{}", ids[1])).0 == 404
     });
     assert_eq!(dead(), Some(2));
-    assert_eq!(dry_run("id", &json!(ids[0]))["upgrades_store"], false);
 }

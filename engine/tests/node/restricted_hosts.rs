@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use ankusa_harness::internal::{IO_URING_CALLS, backend_of, host_backend, refuse_calls};
+use ankusa_harness::backend::{IO_URING_CALLS, backend_of, host_backend, refuse_calls};
 use ankusa_harness::process;
 use serde_json::json;
 

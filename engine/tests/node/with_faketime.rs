@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ankusa_harness::internal::LIBFAKETIME;
+use ankusa_harness::programs::LIBFAKETIME;
 use serde_json::json;
 
 use crate::archive::{jq, shell};

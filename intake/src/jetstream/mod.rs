@@ -102,19 +102,14 @@ impl JetstreamLog {
         asked
     }
 
-    pub(crate) fn live_replicas(&self) -> Asked<u32> {
+    /// The replicas of the stream from which its leader has recently heard, including the leader.
+    pub fn live_replicas(&self) -> Asked<u32> {
         self.ask(|connection| async move { Ok(connection.stream().await?.live_replicas) })
     }
 
-    fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
-        let (mut feed, replay) = stream(2);
-        let connection = Arc::clone(&self.connection);
-        self.runtime.spawn(async move {
-            if let Err(error) = read::replay(&connection, request, with_sinks, &mut feed).await {
-                feed.push(Err(error)).await;
-            }
-        });
-        Box::new(replay)
+    /// The stream's `max_age` as of the last `verify`. `None` if it is unknown or unlimited.
+    pub fn retention_ms(&self) -> Option<u64> {
+        *crate::ask::lock(&self.retention_ms)
     }
 }
 
@@ -146,11 +141,14 @@ impl IntakeLog for JetstreamLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, false)
-    }
-
-    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, true)
+        let (mut feed, replay) = stream(2);
+        let connection = Arc::clone(&self.connection);
+        self.runtime.spawn(async move {
+            if let Err(error) = read::replay(&connection, request, &mut feed).await {
+                feed.push(Err(error)).await;
+            }
+        });
+        Box::new(replay)
     }
 
     fn assign_partition(&self, _node: &str) -> Asked<u32> {

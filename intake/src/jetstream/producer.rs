@@ -12,8 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::header_map;
 use super::settings::JetstreamSettings;
 use crate::ask::lock;
-use crate::internal::Destination;
-use crate::producer::{CHECK_TIMEOUT, Message, SendError, headers_of};
+use crate::producer::{CHECK_TIMEOUT, Destination, Message, SendError};
 
 /// Minimum time between two connects, and between two publishes of one message.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,7 +54,7 @@ impl Client {
         let subject = &*message.destination;
         loop {
             let request = Request::new()
-                .headers(header_map(headers_of(message)))
+                .headers(header_map(message.headers()))
                 .payload(message.value.clone());
             let reply = connection
                 .client

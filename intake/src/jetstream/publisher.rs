@@ -89,15 +89,6 @@ impl Publisher for JetstreamPublisher {
     fn publish(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
-        now_us: u64,
-        deadline_us: u64,
-    ) {
-        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
-    }
-
-    fn publish_with_sinks(
-        &self,
-        records: &mut dyn Iterator<Item = Outgoing<'_>>,
         sinks: SinksOf<'_>,
         now_us: u64,
         deadline_us: u64,

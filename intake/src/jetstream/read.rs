@@ -31,7 +31,6 @@ const CONSUMER_IDLE_NS: u64 = 10_000_000_000;
 pub(super) async fn replay(
     connection: &Connection,
     request: ReplayRequest,
-    with_sinks: bool,
     feed: &mut Feed,
 ) -> Result<(), AskError> {
     let mut stream = connection.stream().await?;
@@ -45,7 +44,7 @@ pub(super) async fn replay(
         may_skip_expired: request.from == From::Earliest,
         consumer: None,
     };
-    let mut chunker = Chunker::new(request, with_sinks);
+    let mut chunker = Chunker::new(request);
     let mut progressed = Instant::now();
     while reader.next < head && feed.is_read() {
         let batch = match reader.read_batch(head).await {

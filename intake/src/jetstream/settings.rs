@@ -129,7 +129,7 @@ impl JetstreamSettings {
         if self.tls.is_some() || self.servers.iter().any(|url| url.starts_with("tls://")) {
             let Tls { ca, identity } = self.tls.clone().unwrap_or_default();
             let tls =
-                ankusa_net::internal::tls_from_files(ca, identity).map_err(OpenError::Thread)?;
+                ankusa_net::client::tls_from_files(ca, identity).map_err(OpenError::Thread)?;
             options = options.require_tls(true).tls_client_config(tls);
         }
         Ok(options

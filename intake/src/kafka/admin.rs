@@ -17,7 +17,7 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::error::KafkaError;
 
 use super::codes::failure_of;
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use super::{bootstrap, token};
 use crate::log::{AskError, Class, PermanentAbout};
 
@@ -70,7 +70,7 @@ struct ClientError {
 /// An admin client and its most informative recent error. Used by one thread.
 pub(super) struct Admin {
     pub(super) client: AdminClient<DefaultClientContext>,
-    settings: Arc<ClientSettings>,
+    settings: Arc<KafkaSettings>,
     /// The most informative error since the last successful request. It is kept because the client reports it only
     /// once.
     last_error: RefCell<Option<ClientError>>,
@@ -78,7 +78,7 @@ pub(super) struct Admin {
 
 impl Admin {
     /// Creates the client. No broker needs to be reachable.
-    pub(super) fn new(settings: &Arc<ClientSettings>) -> Result<Admin, KafkaError> {
+    pub(super) fn new(settings: &Arc<KafkaSettings>) -> Result<Admin, KafkaError> {
         let mut config = settings.common("ask");
         // librdkafka keeps using the broker it used last until that connection is closed. With the
         // default of 60 s, one frozen broker would look like an outage of the whole cluster.

@@ -15,7 +15,7 @@ use atomic_waker::AtomicWaker;
 
 use super::admin::Admin;
 use super::raw::{ClientEvent, RawClient, Report};
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use super::topic;
 use crate::log::AskError;
 use crate::record::probe_headers;
@@ -27,7 +27,7 @@ const LOOK: Duration = Duration::from_millis(2);
 /// Publishes a probe record and returns its position once it is confirmed.
 pub(super) fn confirmed(
     admin: &Admin,
-    settings: &ClientSettings,
+    settings: &KafkaSettings,
     partition: u32,
 ) -> Result<u64, AskError> {
     topic::has_partition(admin, partition)?;

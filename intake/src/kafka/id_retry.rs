@@ -19,7 +19,7 @@ use rdkafka::producer::Producer;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use super::sink_client::{Kind, Native, PERMITS, close, open, unusable};
 use crate::ask::lock;
 
@@ -34,7 +34,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The parts of a sink that its return to idempotence needs.
 pub(super) struct IdRetry {
-    pub(super) settings: Arc<ClientSettings>,
+    pub(super) settings: Arc<KafkaSettings>,
     /// The sink's librdkafka producer.
     pub(super) current: Weak<Mutex<Option<Native>>>,
     pub(super) permits: Arc<Semaphore>,

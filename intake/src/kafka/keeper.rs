@@ -9,17 +9,16 @@
 //! The thread ends when the `KafkaLog` and its publishers are dropped. It is started before the cores are pinned, so
 //! that the threads of new clients are not pinned either.
 
-use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use atomic_waker::AtomicWaker;
 
 use super::admin::TRANSPORT;
 use super::raw::RawClient;
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use crate::ask::lock;
 use crate::attempts::{Attempts, Key};
 use crate::log::{Class, Failure};
@@ -161,7 +160,7 @@ impl Drop for RetiredClient {
 }
 
 /// Starts the keeper thread and returns its queue.
-pub(super) fn start(settings: Arc<ClientSettings>) -> std::io::Result<SyncSender<BlockingJob>> {
+pub(super) fn start(settings: Arc<KafkaSettings>) -> std::io::Result<SyncSender<BlockingJob>> {
     let (jobs, queue) = sync_channel(WAITING_MAX);
     std::thread::Builder::new()
         .name("ankusa-kafka-keep".into())
@@ -179,7 +178,7 @@ pub(super) fn core_role(core: u16) -> String {
 }
 
 /// Runs one job. Blocking.
-pub(super) fn run(settings: &ClientSettings, job: BlockingJob) {
+pub(super) fn run(settings: &KafkaSettings, job: BlockingJob) {
     match job {
         BlockingJob::RefreshMetadata { client, is_pending } => {
             if client.refresh(REFRESH_WAIT) == Err(TRANSPORT) {

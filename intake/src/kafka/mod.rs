@@ -58,15 +58,13 @@ use atomic_waker::AtomicWaker;
 use self::admin::Admin;
 use self::keeper::BlockingJob;
 use self::raw::RawClient;
-use self::settings::ClientSettings;
 use self::side::SideThread;
 use crate::ask::{Asked, lock, stream};
-use crate::compression::Compression;
 use crate::log::{AskError, Bounds, IntakeLog, Readiness, Replay, ReplayRequest, partition_of};
 use crate::verify::{Expected, Verified};
 
 struct Inner {
-    settings: Arc<ClientSettings>,
+    settings: Arc<KafkaSettings>,
     /// The request thread. Each request returns an `Asked`, a future for its result.
     asker: SideThread<Admin>,
     /// The keeper's queue.
@@ -89,30 +87,14 @@ struct Inner {
 pub struct KafkaLog(Arc<Inner>);
 
 impl KafkaLog {
-    pub(crate) fn retention_ms(&self) -> Option<u64> {
+    /// The topic's `retention.ms` as of the last `verify`. `None` if it is unknown or unlimited.
+    pub fn retention_ms(&self) -> Option<u64> {
         *lock(&self.0.retention_ms)
     }
 
     /// Creates the clients and starts the background threads. No broker needs to be reachable.
     /// Blocks for a few milliseconds, so call it at boot, before the cores are pinned.
     pub fn open(settings: KafkaSettings) -> Result<KafkaLog, AskError> {
-        KafkaLog::open_with_extensions(settings, Vec::new())
-    }
-
-    /// Like [`KafkaLog::open`], and sends these SASL extensions with every OAUTHBEARER token.
-    pub fn open_with_extensions(
-        kafka: KafkaSettings,
-        sasl_extensions: Vec<(String, String)>,
-    ) -> Result<KafkaLog, AskError> {
-        KafkaLog::open_with(ClientSettings {
-            kafka,
-            sasl_extensions,
-            compression: Compression::None,
-            memory_bytes: None,
-        })
-    }
-
-    pub(crate) fn open_with(settings: ClientSettings) -> Result<KafkaLog, AskError> {
         let settings = Arc::new(settings);
         let thread = |error: std::io::Error| AskError::Unreachable(error.to_string());
         // Create the clients now, so that an invalid setting or file is reported at once.
@@ -179,26 +161,6 @@ impl KafkaLog {
                 .map_err(|error| AskError::Unreachable(error.to_string()))
         })
     }
-
-    /// With `with_sinks`, the replay also returns the names of the sinks that each record has in a header.
-    fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
-        let (mut feed, replay) = stream(2);
-        let bounds = self.bounds(request.partition);
-        let settings = Arc::clone(&self.0.settings);
-        // Spawn from the request thread. Threads inherit the CPU mask of their creator, and the caller is pinned to one
-        // core. If the request queue is full, the replay ends before it has reached the end of the partition, which the
-        // caller must detect.
-        drop(self.0.asker.ask(move |_| {
-            let spawned = std::thread::Builder::new()
-                .name("ankusa-replay".into())
-                .spawn(move || read::read_back(&settings, request, with_sinks, bounds, &mut feed));
-            if let Err(error) = spawned {
-                tracing::error!(%error, "cannot start the replay thread");
-            }
-            Ok(())
-        }));
-        Box::new(replay)
-    }
 }
 
 impl IntakeLog for KafkaLog {
@@ -239,11 +201,22 @@ impl IntakeLog for KafkaLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, false)
-    }
-
-    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, true)
+        let (mut feed, replay) = stream(2);
+        let bounds = self.bounds(request.partition);
+        let settings = Arc::clone(&self.0.settings);
+        // Spawn from the request thread. Threads inherit the CPU mask of their creator, and the caller is pinned to one
+        // core. If the request queue is full, the replay ends before it has reached the end of the partition, which the
+        // caller must detect.
+        drop(self.0.asker.ask(move |_| {
+            let spawned = std::thread::Builder::new()
+                .name("ankusa-replay".into())
+                .spawn(move || read::read_back(&settings, request, bounds, &mut feed));
+            if let Err(error) = spawned {
+                tracing::error!(%error, "cannot start the replay thread");
+            }
+            Ok(())
+        }));
+        Box::new(replay)
     }
 
     fn assign_partition(&self, node: &str) -> Asked<u32> {

@@ -46,6 +46,9 @@ mod tests {
                 max_record_bytes: 1_000,
                 tls: Some(Tls::default()),
                 sasl: None,
+                sasl_extensions: Vec::new(),
+                compression: Default::default(),
+                memory_bytes: None,
             };
             let _client: BaseProducer = settings.common("test").create().unwrap();
             return;

@@ -22,20 +22,19 @@ use tokio::sync::{OnceCell, Semaphore};
 use super::admin::Admin;
 use super::compaction::{Policies, Policy, is_compacted};
 use super::id_retry::IdRetry;
-use super::settings::{ClientSettings, KafkaSettings};
+use super::settings::KafkaSettings;
 use super::sink_client::{
     IdRefusal, Kind, Native, PERMITS, SendPermits, Unusable, add_bootstrap_brokers, close, explain,
     is_outdated, open, produce, unusable,
 };
 use super::topic;
 use crate::ask::lock;
-use crate::internal::Destination;
-use crate::producer::{CHECK_TIMEOUT, COMPACTED, Message, SendError};
+use crate::producer::{CHECK_TIMEOUT, COMPACTED, Destination, Message, SendError};
 
 const NO_ID: &str = "the brokers refuse a producer ID, so after a timeout an old record can follow newer ones of its key";
 
 pub(crate) struct Client {
-    settings: Arc<ClientSettings>,
+    settings: Arc<KafkaSettings>,
     /// The librdkafka client that normally sends the records. It is opened on first use.
     batched: Arc<Mutex<Option<Native>>>,
     /// A second client, which puts each record in its own batch. An ordered sink does not use it.
@@ -49,7 +48,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(settings: ClientSettings, is_ordered: bool) -> Client {
+    pub(crate) fn new(settings: KafkaSettings, is_ordered: bool) -> Client {
         Client {
             settings: Arc::new(settings),
             batched: Arc::default(),
@@ -226,12 +225,9 @@ impl Client {
         let id_client = checks_id
             .then(|| open(&self.settings, Kind::IdCheck))
             .transpose()?;
-        let settings = Arc::new(ClientSettings {
-            kafka: KafkaSettings {
-                topic: topic.to_string(),
-                ..self.settings.kafka.clone()
-            },
-            ..ClientSettings::clone(&self.settings)
+        let settings = Arc::new(KafkaSettings {
+            topic: topic.to_string(),
+            ..KafkaSettings::clone(&self.settings)
         });
         let check = tokio::task::spawn_blocking(move || {
             let found = check_topic(&native, &settings, reads_settings)?;
@@ -277,7 +273,7 @@ fn check_id(native: &Native) -> Option<String> {
 }
 
 /// Looks for settings with which a topic loses confirmed records.
-fn check_settings(settings: &Arc<ClientSettings>, found: String) -> Destination {
+fn check_settings(settings: &Arc<KafkaSettings>, found: String) -> Destination {
     let facts = Admin::new(settings)
         .ok()
         .and_then(|admin| topic::facts(&admin).ok());
@@ -302,12 +298,12 @@ fn check_settings(settings: &Arc<ClientSettings>, found: String) -> Destination 
 
 fn check_topic(
     native: &Native,
-    settings: &ClientSettings,
+    settings: &KafkaSettings,
     needs_all_leaders: bool,
 ) -> Result<String, SendError> {
     let metadata = native
         .client()
-        .fetch_metadata(Some(&settings.kafka.topic), CHECK_TIMEOUT);
+        .fetch_metadata(Some(&settings.topic), CHECK_TIMEOUT);
     let metadata = metadata.map_err(|error| {
         add_bootstrap_brokers(native, settings);
         let cause = native.context().connection_error();

@@ -38,7 +38,7 @@ use super::codes::{INVALID_TIMESTAMP, failure_of};
 use super::flusher::Flusher;
 use super::keeper::BlockingJob;
 use super::raw::{ClientEvent, RawClient, Report};
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use crate::attempts::Key;
 use crate::compression::Compression;
 use crate::log::{Answer, Class, Failure, Outgoing, Publisher, Readiness};
@@ -104,7 +104,7 @@ impl KafkaPublisher {
         shared: Shared,
         client: RawClient,
         partition: u32,
-        settings: &ClientSettings,
+        settings: &KafkaSettings,
     ) -> std::io::Result<KafkaPublisher> {
         let generation = shared.files_changed.load(Ordering::Acquire);
         Ok(KafkaPublisher {
@@ -304,15 +304,6 @@ impl KafkaPublisher {
 
 impl Publisher for KafkaPublisher {
     fn publish(
-        &self,
-        records: &mut dyn Iterator<Item = Outgoing<'_>>,
-        now_us: u64,
-        deadline_us: u64,
-    ) {
-        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
-    }
-
-    fn publish_with_sinks(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
         sinks: SinksOf<'_>,

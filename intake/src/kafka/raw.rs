@@ -22,7 +22,7 @@ use std::time::Duration;
 use atomic_waker::AtomicWaker;
 use rdkafka::bindings as sys;
 
-use super::settings::{ClientSettings, LINGER_MS};
+use super::settings::{KafkaSettings, LINGER_MS};
 use super::{bootstrap, token};
 use crate::record::HEADERS;
 
@@ -99,7 +99,7 @@ unsafe extern "C" fn on_throttle(
 
 impl RawClient {
     pub(super) fn new(
-        settings: &ClientSettings,
+        settings: &KafkaSettings,
         role: &str,
         wake: Arc<AtomicWaker>,
     ) -> Result<RawClient, String> {
@@ -303,13 +303,13 @@ impl RawClient {
     }
 
     /// See [`bootstrap::add_brokers`].
-    pub(super) fn add_bootstrap_brokers(&self, settings: &ClientSettings) {
+    pub(super) fn add_bootstrap_brokers(&self, settings: &KafkaSettings) {
         // SAFETY: the handle is valid.
         unsafe { bootstrap::add_brokers(self.rk, settings) }
     }
 
     /// Gives the client a new token. Reads a file, so it must run on a background thread.
-    pub(super) fn give_token(&self, settings: &ClientSettings) -> Result<(), String> {
+    pub(super) fn give_token(&self, settings: &KafkaSettings) -> Result<(), String> {
         // SAFETY: the handle is valid.
         unsafe { token::give(self.rk, settings) }
     }

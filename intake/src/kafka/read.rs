@@ -28,7 +28,7 @@ use rdkafka::{Offset, TopicPartitionList};
 
 use super::admin::consumer_error;
 use super::fetch_size::{Change, FetchSize, Progress};
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use super::{headers, token};
 use crate::ask::{Asked, Feed, wait_for};
 use crate::log::{AskError, Bounds, ReplayRequest};
@@ -60,21 +60,19 @@ enum End {
 
 /// Runs a replay and sends its chunks, or its error, to `feed`.
 pub(super) fn read_back(
-    settings: &Arc<ClientSettings>,
+    settings: &Arc<KafkaSettings>,
     request: ReplayRequest,
-    with_sinks: bool,
     bounds: Asked<Bounds>,
     feed: &mut Feed,
 ) {
-    if let Err(error) = read(settings, request, with_sinks, bounds, feed) {
+    if let Err(error) = read(settings, request, bounds, feed) {
         feed.send(Err(error));
     }
 }
 
 fn read(
-    settings: &ClientSettings,
+    settings: &KafkaSettings,
     request: ReplayRequest,
-    with_sinks: bool,
     bounds: Asked<Bounds>,
     feed: &mut Feed,
 ) -> Result<(), AskError> {
@@ -94,7 +92,7 @@ fn read(
         missing_since: None,
         end: End::Ahead,
     };
-    let mut chunker = Chunker::new(request, with_sinks);
+    let mut chunker = Chunker::new(request);
     if start >= bounds.head {
         feed.send(Ok(chunker.finish(bounds.head)));
         return Ok(());
@@ -124,7 +122,7 @@ enum Stop {
 
 /// The progress of one replay.
 struct Reader<'a> {
-    settings: &'a ClientSettings,
+    settings: &'a KafkaSettings,
     partition: i32,
     bounds: Bounds,
     is_head_confirmed: bool,

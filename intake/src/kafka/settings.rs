@@ -29,27 +29,12 @@ pub struct KafkaSettings {
     pub tls: Option<Tls>,
     /// SASL settings, if the brokers require SASL.
     pub sasl: Option<Sasl>,
-}
-
-/// Everything needed to create a client.
-#[derive(Clone)]
-pub struct ClientSettings {
-    /// The settings of the public API. New settings go beside them, because a new field would break its users.
-    pub kafka: KafkaSettings,
     /// Names and values sent with an OAUTHBEARER token.
     pub sasl_extensions: Vec<(String, String)>,
     /// The codec of the producers. A consumer reads every codec.
     pub compression: Compression,
     /// The node's memory limit, which sizes the fetches when recovery reads the log back.
     pub memory_bytes: Option<u64>,
-}
-
-impl std::ops::Deref for ClientSettings {
-    type Target = KafkaSettings;
-
-    fn deref(&self) -> &KafkaSettings {
-        &self.kafka
-    }
 }
 
 /// The PEM files for TLS.
@@ -179,7 +164,7 @@ impl KafkaSettings {
     /// broker handles one request of a connection at a time, including the wait for replication, so
     /// a second request in flight would only queue there. See `batch` and `flusher` for when a
     /// request is sent.
-    pub(crate) fn producer(&self, role: &str, compression: Compression) -> ClientConfig {
+    pub fn producer(&self, role: &str, compression: Compression) -> ClientConfig {
         let mut config = self.common(role);
         let part = |percent: u32| {
             (self.publish_timeout_ms / 100 * percent)

@@ -25,13 +25,13 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use super::compaction::Policy;
 use super::epoch_watch::{EpochWatch, Partition};
 use super::leader_watch::{self, LeaderWatch};
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use super::turns::{LINGER, Turn, Turns, partition_of_key};
 use super::{bootstrap, codes, token};
 use crate::ask::lock;
 use crate::attempts::Key;
 use crate::log::{Class, PermanentAbout};
-use crate::producer::{Message, SendError, THROTTLED, headers_of};
+use crate::producer::{Message, SendError};
 
 /// How often an OAUTHBEARER token is read again.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
@@ -123,7 +123,7 @@ pub(super) async fn close(mut native: Native) {
     }
 }
 
-pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native, SendError> {
+pub(super) fn open(settings: &Arc<KafkaSettings>, kind: Kind) -> Result<Native, SendError> {
     let timeout_ms = settings.publish_timeout_ms.to_string();
     let batch_max = if kind == Kind::Unbatched { 1 } else { 10_000 };
     let mut config = settings.common("producer");
@@ -180,7 +180,7 @@ pub(super) fn open(settings: &Arc<ClientSettings>, kind: Kind) -> Result<Native,
 
 /// Until the client is closed, periodically refreshes its metadata if that is due, or fails its queued records if it is
 /// unusable.
-async fn watch(native: Weak<ThreadedProducer<Context>>, settings: Arc<ClientSettings>) {
+async fn watch(native: Weak<ThreadedProducer<Context>>, settings: Arc<KafkaSettings>) {
     loop {
         tokio::time::sleep(leader_watch::INTERVAL).await;
         let Some(native) = native.upgrade() else {
@@ -204,7 +204,7 @@ async fn watch(native: Weak<ThreadedProducer<Context>>, settings: Arc<ClientSett
 
 /// See [`bootstrap::add_brokers`].
 #[expect(unsafe_code, reason = "the call has no safe wrapper")]
-pub(super) fn add_bootstrap_brokers(native: &Native, settings: &ClientSettings) {
+pub(super) fn add_bootstrap_brokers(native: &Native, settings: &KafkaSettings) {
     // SAFETY: the client is borrowed.
     unsafe { bootstrap::add_brokers(native.client().native_ptr(), settings) }
 }
@@ -239,7 +239,7 @@ fn enqueue(
         return Err(Code::Outdated);
     }
     let mut headers = OwnedHeaders::new_with_capacity(message.headers.len());
-    for (key, value) in headers_of(message) {
+    for (key, value) in message.headers() {
         headers = headers.insert(Header {
             key,
             value: Some(value),
@@ -262,7 +262,9 @@ fn enqueue(
         // Only a partition has an order, so the records of an ordered sink stay in that of their shared key.
         let shared_key = record.key.filter(|_| is_ordered);
         record.partition = shared_key.map(|key| partition_of_key(key, partitions));
-        let unique = headers_of(message).find(|(name, _)| Some(*name) == message.key_if_compacted);
+        let unique = message
+            .headers()
+            .find(|(name, _)| Some(*name) == message.key_if_compacted);
         record.key = Some(unique.expect("the message has the header that it names").1);
     }
     native.send(record).map_err(|(error, _)| {
@@ -293,7 +295,7 @@ pub(super) fn explain(native: &Native, code: Code) -> SendError {
         _ => match codes::failure_of(code as i32).class {
             Class::Permanent(PermanentAbout::Record) => SendError::Invalid(code.to_string()),
             Class::NotFound => SendError::Broker("the topic does not exist".into()),
-            Class::Throttled { .. } => SendError::Broker(format!("{THROTTLED}: {code}")),
+            Class::Throttled { .. } => SendError::Throttled(code.to_string()),
             _ => SendError::Broker(code.to_string()),
         },
     }
@@ -329,7 +331,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    fn new(settings: &ClientSettings, kind: Kind) -> Context {
+    fn new(settings: &KafkaSettings, kind: Kind) -> Context {
         Context {
             connection_error: Mutex::default(),
             is_cut_off: AtomicBool::new(false),

@@ -13,7 +13,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use rdkafka::bindings as sys;
 use rdkafka::client::{Client, ClientContext};
 
-use super::settings::{ClientSettings, Sasl, SaslMechanism};
+use super::settings::{KafkaSettings, Sasl, SaslMechanism};
 
 /// The assumed lifetime of a token that has no expiry.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(300);
@@ -61,13 +61,13 @@ fn ends_s(token: &str) -> Option<i64> {
     digits.parse().ok()
 }
 
-fn bearer(settings: &ClientSettings) -> Option<&Sasl> {
+fn bearer(settings: &KafkaSettings) -> Option<&Sasl> {
     let sasl = settings.sasl.as_ref();
     sasl.filter(|sasl| sasl.mechanism == SaslMechanism::Oauthbearer)
 }
 
 /// Whether the settings use OAUTHBEARER.
-pub(super) fn is_used(settings: &ClientSettings) -> bool {
+pub(super) fn is_used(settings: &KafkaSettings) -> bool {
     bearer(settings).is_some()
 }
 
@@ -78,7 +78,7 @@ pub(super) fn is_used(settings: &ClientSettings) -> bool {
 /// `rk` must point to a live client.
 pub(super) unsafe fn give(
     rk: *mut sys::rd_kafka_t,
-    settings: &ClientSettings,
+    settings: &KafkaSettings,
 ) -> Result<(), String> {
     let Some(sasl) = bearer(settings) else {
         return Ok(());
@@ -140,7 +140,7 @@ unsafe fn set(
 
 /// Gives a client the current token. The caller repeats this periodically, because the refresh
 /// callback of the `rdkafka` crate cannot send extensions. A failure surfaces as a client error.
-pub(super) fn give_to_client(client: &Client<impl ClientContext>, settings: &ClientSettings) {
+pub(super) fn give_to_client(client: &Client<impl ClientContext>, settings: &KafkaSettings) {
     // SAFETY: the native handle lives as long as `client`.
     let _ = unsafe { give(client.native_ptr(), settings) };
 }

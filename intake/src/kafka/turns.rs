@@ -17,7 +17,7 @@ use rdkafka::bindings::rd_kafka_msg_partitioner_murmur2;
 use tokio::sync::oneshot;
 
 use crate::ask::lock;
-use crate::producer::{Message, headers_of};
+use crate::producer::Message;
 
 /// The client's `linger.ms`.
 pub(super) const LINGER: Duration = Duration::from_millis(2);
@@ -185,8 +185,9 @@ fn request(shared: &Arc<Mutex<Partition>>, bytes: usize) -> oneshot::Receiver<Tu
 }
 
 fn size_of_record(message: &Message<'_>) -> usize {
-    let headers =
-        headers_of(message).map(|(name, value)| name.len() + value.len() + HEADER_OVERHEAD);
+    let headers = message
+        .headers()
+        .map(|(name, value)| name.len() + value.len() + HEADER_OVERHEAD);
     let key_bytes = message.key.as_deref().map_or(0, <[u8]>::len);
     RECORD_OVERHEAD + key_bytes + message.value.len() + headers.sum::<usize>()
 }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::admin::Admin;
-use super::settings::ClientSettings;
+use super::settings::KafkaSettings;
 use super::{Inner, token, topic};
 use crate::log::{AskError, Readiness};
 
@@ -29,7 +29,7 @@ const FILES_EVERY: Duration = Duration::from_secs(10);
 const SET_BACK_MS: i64 = 5_000;
 
 /// The earliest certificate expiry, or `i64::MAX` if there is none.
-pub(super) fn certificate_end(settings: &ClientSettings) -> i64 {
+pub(super) fn certificate_end(settings: &KafkaSettings) -> i64 {
     let tls = settings.tls.as_ref();
     tls.and_then(|tls| {
         crate::certificate::earliest_end_s(tls.certificate.as_deref(), tls.ca.as_deref())
@@ -38,7 +38,7 @@ pub(super) fn certificate_end(settings: &ClientSettings) -> i64 {
 }
 
 /// When each watched file was last modified, or `None` if it is missing.
-fn modification_times(settings: &ClientSettings) -> Vec<Option<SystemTime>> {
+fn modification_times(settings: &KafkaSettings) -> Vec<Option<SystemTime>> {
     let files = settings.watched_files().into_iter();
     files
         .map(|file| std::fs::metadata(file).and_then(|m| m.modified()).ok())

@@ -6,16 +6,13 @@
 //! It gives *no* protection against the loss of the host. Publishing takes a short lock per batch,
 //! which a real adapter must not do. See `worker` for the invariants and threading.
 
-pub(crate) mod external;
 mod fault;
 mod file;
-mod publisher;
 #[cfg(test)]
 mod tests;
-mod worker;
+pub(crate) mod worker;
 
 pub use fault::Fault;
-pub use publisher::MemoryPublisher;
 
 use std::collections::hash_map::RandomState;
 use std::fs::{File, OpenOptions};
@@ -36,6 +33,7 @@ use crate::ask::{Asked, Feed, question, stream};
 use crate::log::{
     AskError, Bounds, From, IntakeLog, Readiness, Replay, ReplayRequest, partition_of,
 };
+use crate::queue::{Appender, QueuePublisher, Queued};
 use crate::replay::Chunker;
 use crate::verify::{Expected, TopicFacts, Verified};
 
@@ -71,7 +69,6 @@ pub struct MemoryLog {
     unclean: Arc<AtomicBool>,
     dir: PathBuf,
     _closer: Arc<Closer>,
-    external: Option<Arc<dyn external::Appender>>,
 }
 
 impl MemoryLog {
@@ -114,13 +111,12 @@ impl MemoryLog {
             dir: options.dir,
             _closer: Arc::new(Closer(Arc::clone(&shared), Some(thread))),
             shared,
-            external: None,
         })
     }
 
     /// Creates one core's publisher for a partition.
-    pub fn publisher(&self, partition: u32, node: &str) -> MemoryPublisher {
-        MemoryPublisher::new(self.clone(), partition, node)
+    pub fn publisher(&self, partition: u32, node: &str) -> QueuePublisher {
+        QueuePublisher::new(Arc::new(self.clone()), partition, node)
     }
 
     /// Sets the minimum delay of every later confirmation.
@@ -222,30 +218,6 @@ impl MemoryLog {
         self.shared.send([Op::Ask(Box::new(job))].into_iter());
         asked
     }
-
-    fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
-        let (mut feed, replay) = stream(2);
-        let start = self.ask({
-            let (partition, from) = (request.partition, request.from);
-            move |store| {
-                let file = store.partitions.get(partition as usize);
-                let file = file.ok_or_else(|| no_partition(partition))?;
-                let bounds = Bounds {
-                    earliest: file.first(),
-                    head: file.head(),
-                };
-                let from = bounds.start(from)?;
-                Ok((file.reader(from).map_err(broken)?, bounds.head))
-            }
-        });
-        let spawned = std::thread::Builder::new()
-            .name("ankusa-replay".into())
-            .spawn(move || read_back(request, with_sinks, start, &mut feed));
-        if let Err(error) = spawned {
-            tracing::error!(%error, "cannot start the replay thread");
-        }
-        Box::new(replay)
-    }
 }
 
 fn no_partition(partition: u32) -> AskError {
@@ -290,6 +262,13 @@ fn identity(dir: &Path, partitions: u32) -> io::Result<(String, u32)> {
             Ok((identity, partitions.max(1)))
         }
         Err(error) => Err(error),
+    }
+}
+
+impl Appender for MemoryLog {
+    fn append(&self, records: Vec<Queued>) {
+        let publish = |Queued(mailbox, key, record)| Op::Publish(mailbox, key, record);
+        self.shared.send(records.into_iter().map(publish));
     }
 }
 
@@ -345,11 +324,27 @@ impl IntakeLog for MemoryLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, false)
-    }
-
-    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, true)
+        let (mut feed, replay) = stream(2);
+        let start = self.ask({
+            let (partition, from) = (request.partition, request.from);
+            move |store| {
+                let file = store.partitions.get(partition as usize);
+                let file = file.ok_or_else(|| no_partition(partition))?;
+                let bounds = Bounds {
+                    earliest: file.first(),
+                    head: file.head(),
+                };
+                let from = bounds.start(from)?;
+                Ok((file.reader(from).map_err(broken)?, bounds.head))
+            }
+        });
+        let spawned = std::thread::Builder::new()
+            .name("ankusa-replay".into())
+            .spawn(move || read_back(request, start, &mut feed));
+        if let Err(error) = spawned {
+            tracing::error!(%error, "cannot start the replay thread");
+        }
+        Box::new(replay)
     }
 
     fn assign_partition(&self, node: &str) -> Asked<u32> {
@@ -392,12 +387,7 @@ impl Bounds {
     }
 }
 
-fn read_back(
-    request: ReplayRequest,
-    with_sinks: bool,
-    start: Asked<(file::Reader, u64)>,
-    feed: &mut Feed,
-) {
+fn read_back(request: ReplayRequest, start: Asked<(file::Reader, u64)>, feed: &mut Feed) {
     let (mut reader, head) = match crate::ask::wait_for(start) {
         Ok(start) => start,
         Err(error) => {
@@ -405,7 +395,7 @@ fn read_back(
             return;
         }
     };
-    let mut chunker = Chunker::new(request, with_sinks);
+    let mut chunker = Chunker::new(request);
     loop {
         match reader.next() {
             Ok(Some(stored)) => {

@@ -16,7 +16,7 @@ fn open(dir: &Path) -> MemoryLog {
     .unwrap()
 }
 
-fn publish(publisher: &MemoryPublisher, tokens: std::ops::Range<u64>) {
+fn publish(publisher: &QueuePublisher, tokens: std::ops::Range<u64>) {
     let mut records = tokens.map(|token| Outgoing {
         token,
         shard: 0,
@@ -27,11 +27,11 @@ fn publish(publisher: &MemoryPublisher, tokens: std::ops::Range<u64>) {
         source: b"s",
         value: Bytes::from_static(b"value"),
     });
-    publisher.publish(&mut records, 0, 1_000);
+    publisher.publish(&mut records, &|_, _| {}, 0, 1_000);
 }
 
 /// Waits for `count` results, and returns the token, position and late flag of each.
-fn answers(publisher: &MemoryPublisher, count: usize) -> Vec<(u64, Option<u64>, bool)> {
+fn answers(publisher: &QueuePublisher, count: usize) -> Vec<(u64, Option<u64>, bool)> {
     let mut out = Vec::new();
     wait_for(std::future::poll_fn(|cx| {
         while publisher.poll_answers(cx, &mut out).is_ready() {

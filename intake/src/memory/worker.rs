@@ -23,31 +23,31 @@ use crate::record::{NAMES, sinks};
 /// After this long, an attempt that gets no response is failed, so that its publisher frees it.
 const BACKSTOP: Duration = Duration::from_secs(5);
 
-pub(super) type Outcome = Result<Option<u64>, Failure>;
+pub(crate) type Outcome = Result<Option<u64>, Failure>;
 
 /// The queue of results for one publisher.
 #[derive(Default)]
-pub(super) struct Mailbox {
-    pub(super) answers: Mutex<VecDeque<(Key, Outcome)>>,
-    pub(super) waker: AtomicWaker,
+pub(crate) struct Mailbox {
+    pub(crate) answers: Mutex<VecDeque<(Key, Outcome)>>,
+    pub(crate) waker: AtomicWaker,
 }
 
 /// One record with its headers as they will be stored.
-pub(super) struct Record {
-    pub(super) partition: u32,
-    pub(super) headers: Headers,
-    pub(super) value: Bytes,
+pub(crate) struct Record {
+    pub(crate) partition: u32,
+    pub(crate) headers: Headers,
+    pub(crate) value: Bytes,
 }
 
 /// The header values in the order of [`NAMES`], and then the sinks. They share one allocation, because
 /// a core allocates them for every record and the log's thread frees them.
-pub(super) struct Headers {
+pub(crate) struct Headers {
     values: Vec<u8>,
     ends: [u32; NAMES.len()],
 }
 
 impl Headers {
-    pub(super) fn of(
+    pub(crate) fn of(
         values: [&[u8]; NAMES.len()],
         add_sinks: impl FnOnce(&mut Vec<u8>),
     ) -> Headers {
@@ -63,7 +63,7 @@ impl Headers {
         Headers { values: all, ends }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let mut from = 0;
         let fixed = NAMES.into_iter().zip(self.ends).map(move |(name, end)| {
             let value = &self.values[from..end as usize];

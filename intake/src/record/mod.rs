@@ -18,7 +18,7 @@
 //! [`parse`] reverses [`RecordHead::headers`], and no input makes it panic. It ignores unknown
 //! headers, so that adding one needs no new version. It never reads the value.
 
-pub(crate) mod sinks;
+pub mod sinks;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -56,17 +56,6 @@ pub const NAMES: [&str; HEADERS] = [
     H_TENANT,
     H_SOURCE,
 ];
-
-/// The kind of a record. A replay returns only hooks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// A record that holds one hook.
-    Hook,
-    /// An empty record that a node publishes to find the end of the log.
-    Probe,
-    /// Reserved. This release does not write it.
-    Tombstone,
-}
 
 /// The headers of a hook's record, which identify the hook and its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +172,7 @@ impl RecordHead<'_> {
 }
 
 /// The header values of a probe, for the first three of [`NAMES`].
-pub(crate) fn probe_headers(node: &[u8]) -> [&[u8]; 3] {
+pub fn probe_headers(node: &[u8]) -> [&[u8]; 3] {
     [b"2", b"probe", node]
 }
 

@@ -83,17 +83,22 @@ fn the_sinks_of_a_record_are_returned_only_on_request<H: Harness>(h: &H) {
         below: Some(ask(|| h.log().confirmed_head(2)).unwrap()),
         chunk_records: 100,
         chunk_bytes: 1 << 20,
+        is_urgent: false,
     };
-    let joined = ankusa_intake::internal::join_sinks(b"with", b"out,audit");
-    for (mut replay, second) in [
-        (h.log().replay(request.clone()), Bytes::from("with")),
-        (h.log().replay_with_sinks(request), joined),
-    ] {
-        let chunks = std::iter::from_fn(|| ankusa_intake::wait_for(replay.next()));
-        let records = chunks.flat_map(|chunk| chunk.unwrap().records);
-        let values: BTreeSet<_> = records.map(|record| record.value).collect();
-        assert_eq!(values, BTreeSet::from([Bytes::from("without"), second]));
-    }
+    let mut replay = h.log().replay(request);
+    let chunks = std::iter::from_fn(|| ankusa_intake::wait_for(replay.next()));
+    let records = chunks.flat_map(|chunk| chunk.unwrap().records);
+    let found = BTreeSet::from_iter(records.map(|record| {
+        (
+            record.value,
+            Vec::from_iter(record.sinks.names().map(Vec::from)),
+        )
+    }));
+    let expected = [
+        ("without".into(), vec![]),
+        ("with".into(), vec![b"out".to_vec(), b"audit".to_vec()]),
+    ];
+    assert_eq!(found, BTreeSet::from(expected));
 }
 
 fn every_record_gets_one_answer_and_its_bytes_are_given_back<H: Harness>(h: &H) {

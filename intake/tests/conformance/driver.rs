@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_intake::{
     Answer, AskError, Asked, Chunk, Failure, From, IntakeLog, Outgoing, Publisher, ReplayRequest,
-    ReplaySummary, wait_for,
+    wait_for,
 };
 use bytes::Bytes;
 
@@ -102,7 +102,7 @@ impl<P: Publisher> Driver<P> {
             value: value.clone(),
         });
         let sinks = |_: &Outgoing<'_>, out: &mut Vec<u8>| out.extend(self.sinks);
-        (self.publisher).publish_with_sinks(&mut records, &sinks, now, now + timeout_us);
+        (self.publisher).publish(&mut records, &sinks, now, now + timeout_us);
     }
 
     /// Polls and ticks the publisher until `enough` is true. Panics after the timeout.
@@ -237,6 +237,7 @@ pub fn read_back_to(
         below,
         chunk_records: 100,
         chunk_bytes: 4 << 20,
+        is_urgent: false,
     });
     let mut chunks = Vec::new();
     let mut summary = ReplaySummary::default();
@@ -246,4 +247,31 @@ pub fn read_back_to(
         chunks.push(chunk);
     }
     Ok((chunks, summary))
+}
+
+/// Counts over a whole replay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplaySummary {
+    /// The number of the node's hooks.
+    pub records: u64,
+    /// The number of skipped records, except those of other nodes.
+    pub skipped: u64,
+    /// The number of records of other nodes.
+    pub other_nodes: u64,
+    /// Everything below this position was read.
+    pub read_below: u64,
+}
+
+impl ReplaySummary {
+    /// Adds the counts of one chunk.
+    pub fn add(&mut self, chunk: &Chunk) {
+        self.records += chunk.records.len() as u64;
+        self.read_below = self.read_below.max(chunk.read_below);
+        for (label, count) in &chunk.skipped {
+            match *label {
+                "other_node" => self.other_nodes += count,
+                _ => self.skipped += count,
+            }
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Runs the conformance cases on the memory adapter.
 
-use ankusa_intake::memory::{MemoryLog, MemoryOptions, MemoryPublisher};
+use ankusa_intake::memory::{MemoryLog, MemoryOptions};
+use ankusa_intake::queue::QueuePublisher;
 use ankusa_intake::{IntakeLog, wait_for};
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -14,13 +15,13 @@ struct Memory {
 }
 
 impl Harness for Memory {
-    type Publisher = MemoryPublisher;
+    type Publisher = QueuePublisher;
 
     fn log(&self) -> &dyn IntakeLog {
         &self.log
     }
 
-    fn publisher(&self, partition: u32, node: &str) -> MemoryPublisher {
+    fn publisher(&self, partition: u32, node: &str) -> QueuePublisher {
         self.log.publisher(partition, node)
     }
 

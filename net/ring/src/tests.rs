@@ -5,7 +5,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use futures_lite::future::{poll_fn, poll_once, yield_now};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 
 use crate::idle::{Wait, Waits};
-use crate::testing::{has_io_uring, on_epoll};
+use crate::testing::on_epoll;
 use crate::uring::{BUFFER_BYTES, BUFFERS};
 use crate::{Class, Ring, TcpStream, Timer, install, sleep, with_glommio};
 
@@ -25,23 +26,63 @@ thread_local! {
     pub(crate) static IS_OLD_KERNEL: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a test on both back ends, and with both ways of waiting for io_uring.
-fn on_ring<F: Future<Output = ()> + 'static>(
-    test: impl FnOnce(&'static Ring) -> F + Copy + Send + 'static,
-) {
-    on_epoll(async move { test(Ring::current().unwrap()).await });
-    on_io_uring(test);
-    let on_old_kernel = std::thread::spawn(move || {
-        IS_OLD_KERNEL.set(true);
-        on_io_uring(test);
-    });
-    on_old_kernel.join().unwrap();
+#[derive(Clone, Copy)]
+enum Backend {
+    Epoll,
+    /// With both ways of waiting.
+    IoUring,
 }
 
-fn on_io_uring<F: Future<Output = ()> + 'static>(test: impl FnOnce(&'static Ring) -> F) {
-    if !has_io_uring() {
-        return eprintln!("not run on io_uring, which this host forbids");
+impl Backend {
+    fn run<F: Future<Output = ()> + 'static>(
+        self,
+        test: impl FnOnce(&'static Ring) -> F + Copy + Send + 'static,
+    ) {
+        match self {
+            Backend::Epoll => on_epoll(async move { test(Ring::current().unwrap()).await }),
+            Backend::IoUring => {
+                on_io_uring(test);
+                let on_old_kernel = std::thread::spawn(move || {
+                    IS_OLD_KERNEL.set(true);
+                    on_io_uring(test);
+                });
+                on_old_kernel.join().unwrap();
+            }
+        }
     }
+}
+
+/// Makes a test of each function for each back end.
+macro_rules! on_both_backends {
+    ($($name:ident),* $(,)?) => {
+        mod with_epoll {
+            $(#[test] fn $name() { super::$name(super::Backend::Epoll); })*
+        }
+
+        mod with_io_uring {
+            $(#[test] #[ignore = "needs io_uring"] fn $name() { super::$name(super::Backend::IoUring); })*
+        }
+    };
+}
+
+on_both_backends!(
+    writes_of_every_size_arrive_in_order_at_a_peer_that_reads_late,
+    a_dropped_stream_sends_its_queued_write_and_closes,
+    a_failed_send_ends_the_stream,
+    a_peer_that_is_not_read_from_is_stopped_and_loses_nothing,
+    an_idle_core_is_woken_by_a_socket_and_by_another_thread,
+    tasks_that_always_yield_stop_neither_timers_nor_maintenance,
+    a_dropped_write_keeps_its_buffer_until_it_has_ended,
+    a_refused_connection_is_an_error,
+    timers_fire_in_order_and_never_early,
+    the_end_of_a_stream_is_seen_if_it_arrives_with_the_last_bytes,
+    bytes_that_arrive_between_two_reads_are_not_missed,
+    a_cancelled_wait_releases_its_listener_and_can_be_repeated,
+    failed_file_operations_keep_their_errno,
+    deferred_work_runs_when_no_task_is_ready_or_the_slice_ends,
+);
+
+fn on_io_uring<F: Future<Output = ()> + 'static>(test: impl FnOnce(&'static Ring) -> F) {
     let executor = glommio::LocalExecutorBuilder::default().make().unwrap();
     executor.run(async {
         let ring = install().unwrap();
@@ -72,8 +113,7 @@ async fn join<T>(thread: std::thread::JoinHandle<T>) -> T {
     thread.join().unwrap()
 }
 
-#[test]
-fn writes_of_every_size_arrive_in_order_at_a_peer_that_reads_late() {
+fn writes_of_every_size_arrive_in_order_at_a_peer_that_reads_late(backend: Backend) {
     for size in [1_000, 16 << 10, (16 << 10) + 1, 300_000] {
         let test = move |_| async move {
             let (mut own, mut peer) = pair().await;
@@ -94,13 +134,14 @@ fn writes_of_every_size_arrive_in_order_at_a_peer_that_reads_late() {
             own.close().await.unwrap();
             assert!(join(reader).await == sent, "writes of {size} bytes");
         };
-        std::thread::spawn(move || on_ring(test)).join().unwrap();
+        std::thread::spawn(move || backend.run(test))
+            .join()
+            .unwrap();
     }
 }
 
-#[test]
-fn a_dropped_stream_sends_its_queued_write_and_closes() {
-    on_ring(|_| async {
+fn a_dropped_stream_sends_its_queued_write_and_closes(backend: Backend) {
+    backend.run(|_| async {
         let (mut own, mut peer) = pair().await;
         assert!(poll_once(own.read(&mut [0])).await.is_none());
         own.write_all(b"last").await.unwrap();
@@ -110,9 +151,8 @@ fn a_dropped_stream_sends_its_queued_write_and_closes() {
     });
 }
 
-#[test]
-fn a_failed_send_ends_the_stream() {
-    on_ring(|ring| async move {
+fn a_failed_send_ends_the_stream(backend: Backend) {
+    backend.run(|ring| async move {
         let (mut own, peer) = pair().await;
         let peer = socket2::Socket::from(peer);
         peer.set_linger(Some(Duration::ZERO)).unwrap();
@@ -124,9 +164,8 @@ fn a_failed_send_ends_the_stream() {
     });
 }
 
-#[test]
-fn a_peer_that_is_not_read_from_is_stopped_and_loses_nothing() {
-    on_ring(|_| async {
+fn a_peer_that_is_not_read_from_is_stopped_and_loses_nothing(backend: Backend) {
+    backend.run(|_| async {
         let (mut own, mut peer) = pair().await;
         assert!(poll_once(own.read(&mut [0])).await.is_none());
         // More than the input buffers and the sockets hold together.
@@ -142,7 +181,8 @@ fn a_peer_that_is_not_read_from_is_stopped_and_loses_nothing() {
 }
 
 #[test]
-fn streams_work_while_others_hold_every_buffer() {
+#[ignore = "needs io_uring"]
+fn streams_work_while_others_hold_every_buffer_with_io_uring() {
     on_io_uring(|ring| async move {
         let mut unread = Vec::new();
         while ring.with_io(|io| io.kernel.has_free_buffer()) {
@@ -173,8 +213,7 @@ fn streams_work_while_others_hold_every_buffer() {
     });
 }
 
-#[test]
-fn an_idle_core_is_woken_by_a_socket_and_by_another_thread() {
+fn an_idle_core_is_woken_by_a_socket_and_by_another_thread(backend: Backend) {
     for pause in [0, 300, 1_000, 30_000].map(Duration::from_micros) {
         let test = move |_| async move {
             let (mut own, mut peer) = pair().await;
@@ -203,13 +242,14 @@ fn an_idle_core_is_woken_by_a_socket_and_by_another_thread() {
                 own.read_exact(&mut [0]).await.unwrap();
             }
         };
-        std::thread::spawn(move || on_ring(test)).join().unwrap();
+        std::thread::spawn(move || backend.run(test))
+            .join()
+            .unwrap();
     }
 }
 
-#[test]
-fn tasks_that_always_yield_stop_neither_timers_nor_maintenance() {
-    on_ring(|ring| async move {
+fn tasks_that_always_yield_stop_neither_timers_nor_maintenance(backend: Backend) {
+    backend.run(|ring| async move {
         let classes = [
             Class::Ingest,
             Class::Commit,
@@ -232,15 +272,13 @@ fn tasks_that_always_yield_stop_neither_timers_nor_maintenance() {
 }
 
 #[test]
-fn a_reactor_turn_fires_the_timers_that_are_due() {
+#[ignore = "needs io_uring"]
+fn a_reactor_turn_fires_the_timers_that_are_due_with_io_uring() {
     struct Flag(AtomicBool);
     impl std::task::Wake for Flag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, SeqCst);
         }
-    }
-    if !has_io_uring() {
-        return eprintln!("not run: this host forbids io_uring");
     }
     let executor = glommio::LocalExecutorBuilder::default().make().unwrap();
     executor.run(async {
@@ -257,9 +295,8 @@ fn a_reactor_turn_fires_the_timers_that_are_due() {
     });
 }
 
-#[test]
-fn a_dropped_write_keeps_its_buffer_until_it_has_ended() {
-    on_ring(|ring| async move {
+fn a_dropped_write_keeps_its_buffer_until_it_has_ended(backend: Backend) {
+    backend.run(|ring| async move {
         let file: Rc<dyn AsRawFd> = Rc::new(tempfile::tempfile().unwrap());
         let mut buffer = glommio::allocate_dma_buffer_global(8192);
         buffer.as_bytes_mut().copy_from_slice(&pattern(8192));
@@ -277,9 +314,8 @@ fn a_dropped_write_keeps_its_buffer_until_it_has_ended() {
     });
 }
 
-#[test]
-fn a_refused_connection_is_an_error() {
-    on_ring(|_| async {
+fn a_refused_connection_is_an_error(backend: Backend) {
+    backend.run(|_| async {
         // The port is bound, so no other test can listen on it.
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
         let socket = socket.unwrap();
@@ -290,9 +326,8 @@ fn a_refused_connection_is_an_error() {
     });
 }
 
-#[test]
-fn timers_fire_in_order_and_never_early() {
-    on_ring(|ring| async move {
+fn timers_fire_in_order_and_never_early(backend: Backend) {
+    backend.run(|ring| async move {
         let began = std::time::Instant::now();
         let [late, mut early, mut never] =
             [TICK * 3, Duration::ZERO, Duration::MAX].map(Timer::new);
@@ -306,7 +341,8 @@ fn timers_fire_in_order_and_never_early() {
 }
 
 #[test]
-fn a_timer_of_glommio_fires_with_and_without_the_wrapper() {
+#[ignore = "needs io_uring"]
+fn a_timer_of_glommio_fires_with_and_without_the_wrapper_with_io_uring() {
     on_io_uring(|_| async {
         let began = std::time::Instant::now();
         with_glommio(glommio::timer::sleep(TICK)).await;
@@ -315,9 +351,8 @@ fn a_timer_of_glommio_fires_with_and_without_the_wrapper() {
     });
 }
 
-#[test]
-fn the_end_of_a_stream_is_seen_if_it_arrives_with_the_last_bytes() {
-    on_ring(|ring| async move {
+fn the_end_of_a_stream_is_seen_if_it_arrives_with_the_last_bytes(backend: Backend) {
+    backend.run(|ring| async move {
         // Each stream reuses the index of one that has ended.
         for _ in 0..3 {
             let (mut stream, mut peer) = pair().await;
@@ -333,9 +368,8 @@ fn the_end_of_a_stream_is_seen_if_it_arrives_with_the_last_bytes() {
     });
 }
 
-#[test]
-fn bytes_that_arrive_between_two_reads_are_not_missed() {
-    on_ring(|_| async {
+fn bytes_that_arrive_between_two_reads_are_not_missed(backend: Backend) {
+    backend.run(|_| async {
         let (mut stream, mut peer) = pair().await;
         for _ in 0..3 {
             peer.write_all(b"x").unwrap();
@@ -345,9 +379,8 @@ fn bytes_that_arrive_between_two_reads_are_not_missed() {
     });
 }
 
-#[test]
-fn a_cancelled_wait_releases_its_listener_and_can_be_repeated() {
-    on_ring(|ring| async move {
+fn a_cancelled_wait_releases_its_listener_and_can_be_repeated(backend: Backend) {
+    backend.run(|ring| async move {
         let (listener, address) = listen();
         let listener = Rc::new(socket2::Socket::from(listener));
         assert!(
@@ -363,9 +396,8 @@ fn a_cancelled_wait_releases_its_listener_and_can_be_repeated() {
     });
 }
 
-#[test]
-fn failed_file_operations_keep_their_errno() {
-    on_ring(|ring| async move {
+fn failed_file_operations_keep_their_errno(backend: Backend) {
+    backend.run(|ring| async move {
         let full: Rc<dyn AsRawFd> = Rc::new(
             std::fs::File::options()
                 .write(true)
@@ -465,9 +497,8 @@ async fn order_around_deferred_work(ring: &'static Ring, busy: Duration) -> Vec<
     order.take()
 }
 
-#[test]
-fn deferred_work_runs_when_no_task_is_ready_or_the_slice_ends() {
-    on_ring(|ring| async move {
+fn deferred_work_runs_when_no_task_is_ready_or_the_slice_ends(backend: Backend) {
+    backend.run(|ring| async move {
         assert_eq!(
             order_around_deferred_work(ring, Duration::ZERO).await.len(),
             4

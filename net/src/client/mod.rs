@@ -5,23 +5,27 @@
 //! Every call has a timeout and a limit on the response size. The client runs on a reactor core, but
 //! [`TlsClient::load`] reads files and must run on a thread that may block.
 //!
-//! [`Client::call`] is a general client built on hyper. Deliveries use the internal `send`, which shares
+//! [`Client::call`] is a general client built on hyper. Deliveries use [`send`], which shares
 //! its pool, limits, proxy and TLS code.
 
 mod body;
 mod call;
 mod deadlines;
 mod pool;
-pub(crate) mod request;
-pub(crate) mod response;
+mod request;
+mod response;
 mod route;
-pub(crate) mod send;
+mod send;
 mod stream;
-pub(crate) mod tls;
-pub(crate) mod trust;
+mod tls;
+mod trust;
 
 pub use body::Chunks;
 pub use call::{Answer, Call, CallError};
 pub use pool::{Client, ClientConfig, ClientGauges, Destination, Scheme};
+pub use request::{FixedHeaders, Headers, Request, RequestLine};
+pub use response::{Relay, Response, ResponseError, ResponseReader};
 pub use route::{Proxy, Route};
-pub use tls::{PemError, TlsClient, TlsError};
+pub use send::{SendError, send, try_connect};
+pub use tls::{PemError, TlsClient, TlsError, tls_from_files};
+pub use trust::Checks;

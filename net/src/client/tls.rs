@@ -141,11 +141,6 @@ impl TlsClient {
         })
     }
 
-    #[cfg(test)]
-    pub(crate) fn config(&self) -> &ClientConfig {
-        &self.config
-    }
-
     /// Verifies the chain that a server with this identity presents, but not its name.
     pub fn verify_chain(&self, identity: &crate::tls::Identity) -> Result<(), rustls::Error> {
         use rustls::client::danger::ServerCertVerifier;
@@ -168,6 +163,19 @@ impl TlsClient {
     pub fn roots_count(&self) -> usize {
         self.trusted.count()
     }
+
+    /// These settings, with other checks of the server's certificate.
+    pub fn with_checks(&self, checks: Checks) -> ClientConfig {
+        with_verifier(
+            self,
+            Verifier::new(Trust::Loaded(Arc::clone(&self.trusted)), checks),
+        )
+    }
+
+    /// The settings, for a client on another runtime.
+    pub fn config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.config)
+    }
 }
 
 fn parse_identity(cert: &[u8], key: &[u8]) -> Result<CertifiedKey, PemError> {
@@ -177,14 +185,6 @@ fn parse_identity(cert: &[u8], key: &[u8]) -> Result<CertifiedKey, PemError> {
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| PemError::Key)?;
     CertifiedKey::from_der(chain, key, &rustls::crypto::aws_lc_rs::default_provider())
         .map_err(PemError::Identity)
-}
-
-/// The settings of `client`, with other checks of the server's certificate.
-pub fn tls_with_checks(client: &TlsClient, checks: Checks) -> ClientConfig {
-    with_verifier(
-        client,
-        Verifier::new(Trust::Loaded(Arc::clone(&client.trusted)), checks),
-    )
 }
 
 /// Settings that read their files at each handshake, so that a library that reconnects by itself

@@ -19,7 +19,6 @@ use super::limits::SWEEP_MS;
 use super::state::ServerState;
 use super::{Gauges, Handler, Limits, LimitsError, Transport, connection, transport};
 use crate::Listener;
-use crate::tls::CurrentIdentity;
 
 /// Connections accepted in a row before other tasks get their turn.
 const ACCEPT_RUN_MAX: u32 = 32;
@@ -42,7 +41,6 @@ pub struct StopReport {
 }
 
 /// The clock of a server under test, see [`Server::manual_clock`].
-#[doc(hidden)]
 pub struct ManualClock(Rc<ServerState>);
 
 impl ManualClock {
@@ -55,31 +53,8 @@ impl ManualClock {
 }
 
 impl Server {
-    /// Starts serving plain HTTP.
-    pub fn start<H: Handler>(
-        listener: Listener,
-        handler: Rc<H>,
-        limits: Limits,
-    ) -> Result<Server, LimitsError> {
-        Server::start_with(listener, handler, limits, Transport::default())
-    }
-
-    /// Starts serving HTTP over TLS. Each new connection gets the current certificate of `identity`.
-    pub fn start_tls<H: Handler>(
-        listener: Listener,
-        handler: Rc<H>,
-        limits: Limits,
-        identity: Rc<CurrentIdentity>,
-    ) -> Result<Server, LimitsError> {
-        let transport = Transport {
-            tls: Some(Rc::unwrap_or_clone(identity)),
-            ..Transport::default()
-        };
-        Server::start_with(listener, handler, limits, transport)
-    }
-
     /// Starts serving HTTP over `transport`.
-    pub fn start_with<H: Handler>(
+    pub fn start<H: Handler>(
         listener: Listener,
         handler: Rc<H>,
         limits: Limits,
@@ -109,7 +84,6 @@ impl Server {
     }
 
     /// For tests: stops the clock that drives timeouts. Only the returned handle advances it.
-    #[doc(hidden)]
     pub fn manual_clock(&self) -> ManualClock {
         self.core.clock.advance_manually(0);
         ManualClock(Rc::clone(&self.core))
@@ -135,38 +109,38 @@ impl Server {
             connections_left: self.core.open_count(),
         }
     }
-}
 
-/// Waits until the connections that are open now have ended, or until none of them has ended for `pause`. A client with
-/// a connection pool uses its connections one by one, and closing them meanwhile would fail a request in transit.
-pub async fn drain_pools(server: &Server, pause: Duration) {
-    let core = &server.core;
-    let began_ms = core.clock.now_ms();
-    let mut changed_ms = began_ms;
-    let mut left = core.open_since(began_ms);
-    while left > 0 && core.clock.now_ms() < changed_ms + pause.as_millis() as u64 {
-        Timer::new(Duration::from_millis(5)).await;
-        let open = core.open_since(began_ms);
-        if open != left {
-            left = open;
-            changed_ms = core.clock.now_ms();
+    /// Waits until the connections that are open now have ended, or until none of them has ended for `pause`. A client with
+    /// a connection pool uses its connections one by one, and closing them meanwhile would fail a request in transit.
+    pub async fn drain_pools(&self, pause: Duration) {
+        let core = &self.core;
+        let began_ms = core.clock.now_ms();
+        let mut changed_ms = began_ms;
+        let mut left = core.open_since(began_ms);
+        while left > 0 && core.clock.now_ms() < changed_ms + pause.as_millis() as u64 {
+            Timer::new(Duration::from_millis(5)).await;
+            let open = core.open_since(began_ms);
+            if open != left {
+                left = open;
+                changed_ms = core.clock.now_ms();
+            }
         }
     }
-}
 
-/// Stops accepting, and waits until each connection has had its last response or is `age_max` old.
-/// [`Server::stop`] alone would close a new connection whose first request is in transit.
-pub async fn stop_accepting(server: &Server, age_max: Duration) {
-    let core = &server.core;
-    server.disable_keep_alive();
-    server.listener.shut();
-    core.member.iter().for_each(|member| member.leave());
-    let answered = async {
-        while core.has_new_connection(age_max.as_millis() as u64) {
-            Timer::new(Duration::from_millis(2)).await;
-        }
-    };
-    answered.or(ankusa_ring::sleep(age_max)).await;
+    /// Stops accepting, and waits until each connection has had its last response or is `age_max` old.
+    /// [`Server::stop`] alone would close a new connection whose first request is in transit.
+    pub async fn stop_accepting(&self, age_max: Duration) {
+        let core = &self.core;
+        self.disable_keep_alive();
+        self.listener.shut();
+        core.member.iter().for_each(|member| member.leave());
+        let answered = async {
+            while core.has_new_connection(age_max.as_millis() as u64) {
+                Timer::new(Duration::from_millis(2)).await;
+            }
+        };
+        answered.or(ankusa_ring::sleep(age_max)).await;
+    }
 }
 
 /// Serves one connection over any stream, for callers without a socket, and returns when it ends. Timeouts are not

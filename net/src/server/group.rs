@@ -31,15 +31,6 @@ pub struct ServerGroup {
     pub(super) totals: Arc<Totals>,
 }
 
-/// A group in which connections, TLS handshakes, HTTP/2 streams and heads may take `bytes` of memory together. A
-/// connection's own memory stops counting once one of its requests has passed verification.
-pub fn group_with_memory(bytes: u64) -> ServerGroup {
-    ServerGroup {
-        members: RwLock::default(),
-        totals: Arc::new(Totals::with_overhead_limit(bytes)),
-    }
-}
-
 /// One server of a group.
 #[derive(Default)]
 pub(super) struct Member {
@@ -105,6 +96,15 @@ impl ServerGroup {
             {
                 return Arc::clone(target);
             }
+        }
+    }
+
+    /// A group in which connections, TLS handshakes, HTTP/2 streams and heads may take `bytes` of memory together. A
+    /// connection's own memory stops counting once one of its requests has passed verification.
+    pub fn with_memory(bytes: u64) -> ServerGroup {
+        ServerGroup {
+            members: RwLock::default(),
+            totals: Arc::new(Totals::with_overhead_limit(bytes)),
         }
     }
 }

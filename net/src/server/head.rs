@@ -49,10 +49,6 @@ pub enum MalformedPart {
     Chunk,
 }
 
-/// An alias of [`MalformedPart`], so that programs that use this name still compile.
-#[doc(hidden)]
-pub use MalformedPart as Doubt;
-
 impl MalformedPart {
     /// All variants.
     pub const ALL: &'static [MalformedPart] = &[

@@ -32,13 +32,12 @@ mod table;
 mod transport;
 
 pub use accept::{ManualClock, Server, StopReport, serve_stream};
+pub use account::clients::client_network;
 pub use connect_failure::ConnectFailure;
 pub use gauges::{Counter, Gauges};
 pub use group::ServerGroup;
-#[doc(hidden)]
-pub use head::Doubt;
 pub use head::{Head, MalformedPart, Version};
 pub use limits::{Limits, LimitsError};
-pub use request::{Handler, HeadDecision, Refusal, Request};
+pub use request::{Handler, HeadDecision, HeadLimit, Refusal, Request, Unserved};
 pub use response::{Body, HeaderValue, InlineBody, Response};
 pub use transport::{Transport, TransportError};

@@ -112,8 +112,7 @@ impl FromIterator<IpNet> for TrustedProxies {
 }
 
 impl TrustedProxies {
-    /// Reads `header` in place of `X-Forwarded-For`. Not part of the public API.
-    #[doc(hidden)]
+    /// Reads `header` in place of `X-Forwarded-For`.
     pub fn with_header(self, header: Option<&str>) -> TrustedProxies {
         TrustedProxies(self.0, header.map(Into::into))
     }

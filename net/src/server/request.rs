@@ -10,9 +10,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 
-use super::ConnectFailure;
-use super::Response;
 use super::head::{self, Head, MalformedPart, ParsedHead};
+use super::{ConnectFailure, Response};
 
 /// A complete request. On HTTP/1.1, the head and the body are slices of the buffer that received them, unless the body
 /// is chunked. An HTTP/2 head is rebuilt in the form of HTTP/1.1.
@@ -48,6 +47,28 @@ impl Request {
     /// its whole buffer allocated. That is a shared receive buffer of 64 KiB, or the request's own, which can be larger.
     pub fn head_bytes(&self) -> &Bytes {
         &self.head
+    }
+
+    /// A request with this head and peer, and another body.
+    pub fn with_body(&self, body: Bytes) -> Request {
+        Request {
+            head: self.head.clone(),
+            parsed: self.parsed.clone(),
+            body,
+            peer: self.peer,
+        }
+    }
+
+    /// Moves a request out of a borrow, after which the original must not be read. Every `async fn` that takes
+    /// a request by value holds two copies of it, in memory that has usually left the CPU cache.
+    #[inline]
+    pub fn take(&mut self) -> Request {
+        Request {
+            head: std::mem::take(&mut self.head),
+            parsed: self.parsed.take(),
+            body: std::mem::take(&mut self.body),
+            peer: self.peer,
+        }
     }
 }
 
@@ -143,22 +164,19 @@ pub trait Handler: 'static {
     /// Called before [`Handler::refusal`] when the body of an admitted request exceeds `limit`.
     fn body_too_large(&self, _admitted: &Self::Admitted, _limit: u64) {}
 
-    /// The answer to [`Refusal::HeadTooLarge`], given the limit that applied. Not part of the public API.
-    #[doc(hidden)]
+    /// The answer to [`Refusal::HeadTooLarge`], given the limit that applied.
     fn head_too_large(&self, _limit: HeadLimit) -> Response {
         self.refusal(Refusal::HeadTooLarge)
     }
 
     /// The memory that the verification of `body` can allocate. It counts toward the limit on the memory of
-    /// connections, and not toward that of bodies. Not part of the public API.
-    #[doc(hidden)]
+    /// connections, and not toward that of bodies.
     fn verification_bytes(&self, _admitted: &Self::Admitted, _body: &[u8]) -> u64 {
         0
     }
 
     /// Counts a request or handshake that was not served. A client is verified if one of its requests has recently
-    /// passed verification. Not part of the public API.
-    #[doc(hidden)]
+    /// passed verification.
     fn unserved(&self, _cause: Unserved, _client: IpAddr, _is_client_verified: bool) {}
 
     /// Reports a connection that ended before its first request, because the client and the port do not match.
@@ -170,8 +188,7 @@ pub trait Handler: 'static {
     }
 
     /// Reports a request that was invalid, was incomplete or had too large a head. `head` is what could be read of it,
-    /// without any validation. Not part of the public API.
-    #[doc(hidden)]
+    /// without any validation.
     fn unreadable(&self, _head: &Head<'_>, _refusal: Refusal) {}
 
     /// The answer to a request that the server itself refuses.

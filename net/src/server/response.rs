@@ -4,9 +4,8 @@
 //! response therefore needs no allocation and one write.
 
 use bytes::Bytes;
-use hyper::StatusCode;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
-use hyper::http;
+use hyper::{StatusCode, http};
 
 use super::clock::DATE_LEN;
 
@@ -40,7 +39,8 @@ impl InlineBody {
         }
     }
 
-    pub(crate) fn of<const N: usize>(text: &[u8; N]) -> Self {
+    /// A body that needs no allocation and no formatting.
+    pub fn of<const N: usize>(text: &[u8; N]) -> Self {
         const { assert!(N <= INLINE_BODY_MAX) };
         let mut bytes = [0; INLINE_BODY_MAX];
         bytes[..N].copy_from_slice(text);
@@ -293,6 +293,12 @@ impl Response {
         if !how.without_body && self.status != 204 && self.status != 304 {
             out.extend_from_slice(body);
         }
+    }
+
+    /// Tells the server whether the request has passed verification. At a limit, such a client is dropped last.
+    #[inline]
+    pub fn set_verified(&mut self, is_verified: bool) {
+        self.is_verified = is_verified;
     }
 }
 

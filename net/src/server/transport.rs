@@ -24,7 +24,6 @@ use crate::tls::{ALPN_HTTP2, CurrentIdentity};
 
 /// How clients reach a server. The default is plain HTTP/1.1 without proxies.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Transport {
     /// Requires TLS, and offers HTTP/2 through ALPN.
     pub tls: Option<CurrentIdentity>,

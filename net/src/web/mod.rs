@@ -16,8 +16,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use ankusa_ring::TcpStream;
-use ankusa_ring::Timer;
+use ankusa_ring::{TcpStream, Timer};
 use bytes::{Bytes, BytesMut};
 use futures_lite::FutureExt;
 use http_body_util::{BodyExt, Full};
@@ -115,38 +114,27 @@ pub struct WebServer {
 }
 
 impl WebServer {
-    /// Starts accepting and serving connections.
+    /// Starts accepting and serving connections, with TLS if there is an identity.
     pub fn start<S: WebService>(
         listener: Listener,
         service: Rc<S>,
         limits: WebLimits,
+        identity: Option<CurrentIdentity>,
     ) -> WebServer {
-        start_web_server(listener, service, limits, None)
+        let shared = Rc::new(Shared {
+            identity,
+            limits,
+            stopping: Cell::new(false),
+            open: Cell::new(0),
+            accepting: Cell::new(None),
+            stopper: Cell::new(None),
+            connections: RefCell::default(),
+        });
+        let listener = Rc::new(listener);
+        ankusa_ring::spawn(accept(Rc::clone(&shared), Rc::clone(&listener), service));
+        WebServer { shared, listener }
     }
-}
 
-/// Like [`WebServer::start`], with TLS if there is an identity.
-pub(crate) fn start_web_server<S: WebService>(
-    listener: Listener,
-    service: Rc<S>,
-    limits: WebLimits,
-    identity: Option<CurrentIdentity>,
-) -> WebServer {
-    let shared = Rc::new(Shared {
-        identity,
-        limits,
-        stopping: Cell::new(false),
-        open: Cell::new(0),
-        accepting: Cell::new(None),
-        stopper: Cell::new(None),
-        connections: RefCell::default(),
-    });
-    let listener = Rc::new(listener);
-    ankusa_ring::spawn(accept(Rc::clone(&shared), Rc::clone(&listener), service));
-    WebServer { shared, listener }
-}
-
-impl WebServer {
     /// The address that the server listens on.
     pub fn local_addr(&self) -> SocketAddr {
         self.listener.local_addr()

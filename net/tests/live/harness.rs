@@ -12,6 +12,7 @@ use std::time::Duration;
 use ankusa_net::Listener;
 use ankusa_net::server::{
     Gauges, Handler, Head, HeadDecision, Limits, Refusal, Request, Response, Server, StopReport,
+    Transport,
 };
 use ankusa_net::tls::{CurrentIdentity, Identity};
 use ankusa_ring::Timer;
@@ -133,12 +134,11 @@ impl Live {
                     seen: seen_there,
                     serial: Cell::new(0),
                 });
-                let server = if tls {
-                    let identity = CurrentIdentity::new(hooks_test());
-                    Server::start_tls(listener, service, limits, identity).unwrap()
-                } else {
-                    Server::start(listener, service, limits).unwrap()
+                let transport = Transport {
+                    tls: tls.then(|| Rc::unwrap_or_clone(CurrentIdentity::new(hooks_test()))),
+                    ..Transport::default()
                 };
+                let server = Server::start(listener, service, limits, transport).unwrap();
                 let clock = server.manual_clock();
                 let _clock_task = ankusa_ring::testing::spawn(async move {
                     loop {

@@ -50,7 +50,7 @@ fn with_server(limits: WebLimits, client: impl FnOnce(SocketAddr)) -> usize {
     let thread = std::thread::spawn(move || {
         crate::harness::on_core(async move {
             let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-            let server = WebServer::start(listener, Rc::new(Echo), limits);
+            let server = WebServer::start(listener, Rc::new(Echo), limits, None);
             tell.send(server.local_addr()).unwrap();
             while !flag.load(Ordering::SeqCst) {
                 Timer::new(Duration::from_millis(2)).await;

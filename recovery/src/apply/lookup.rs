@@ -6,7 +6,6 @@
 use std::collections::HashSet;
 
 use ankusa_intake::Replayed;
-use ankusa_intake::internal::split_sinks;
 use ankusa_wal::format::envelope::{ENVELOPE_VERSION, writer_of};
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Envelope, HookId, Resequenced, Seq, State, WriterId, mutations};
@@ -58,7 +57,7 @@ impl Read<'_> {
 
 /// Parses and validates a record. The error classifies a record that must not be applied.
 pub(super) fn read(record: &Replayed) -> Result<Read<'_>, (Readable, &'static str)> {
-    let envelope = match Envelope::parse(split_sinks(&record.value).0) {
+    let envelope = match Envelope::parse(&record.value) {
         Ok(envelope) => envelope,
         Err(error) => {
             let version = record.value.first_chunk::<2>();
@@ -93,7 +92,7 @@ pub(crate) fn rejected(record: &Replayed) -> Option<(Readable, &'static str)> {
 }
 
 /// Whether applying the record would write no hook.
-pub(crate) fn is_present(state: &State, record: &Replayed, damaged: &[Seq]) -> bool {
+pub fn is_present(state: &State, record: &Replayed, damaged: &[Seq]) -> bool {
     let Ok(read) = read(record) else {
         return true;
     };

@@ -9,9 +9,9 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
-pub use lookup::DryShard;
-pub(crate) use lookup::{is_present, rejected};
-pub use routes::{CurrentSource, CurrentSources};
+pub(crate) use lookup::rejected;
+pub use lookup::{DryShard, is_present};
+pub use routes::{CurrentSource, CurrentSources, SinkFilter};
 pub use shard::{Back, Encode, Groups, Room, Settings, ShardApply};
 
 use ankusa_intake::Replayed;
@@ -150,6 +150,7 @@ pub fn lower(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 
-/// The released names of [`CurrentSource`] and [`CurrentSources`].
-#[doc(hidden)]
-pub use {CurrentSource as SourceToday, CurrentSources as Today};
+/// Why a record of the intake log is not a hook that this release can read.
+pub fn why_unreadable(record: &ankusa_intake::Replayed) -> Option<&'static str> {
+    rejected(record).map(|(_, what)| what)
+}

@@ -29,14 +29,12 @@ pub trait CurrentSources {
     /// Looks up a source. Returns `None` if it is not configured.
     fn source(&self, tenant: &[u8], source: &[u8]) -> Option<CurrentSource>;
 
-    /// The filter of a source whose sinks may skip hooks. Not offered to other programs.
-    #[doc(hidden)]
+    /// The filter of a source whose sinks may skip hooks.
     fn sink_filter(&self, _tenant: &[u8], _source: &[u8]) -> Option<SinkFilter> {
         None
     }
 
-    /// Whether the hook was erased. Not offered to other programs.
-    #[doc(hidden)]
+    /// Whether the hook was erased.
     fn is_erased(&self, _id: HookId) -> bool {
         false
     }

@@ -152,33 +152,6 @@ pub fn list(folder: &dyn Folder, key: &SigningKey) -> Result<Vec<Listed>, Catalo
     Ok(listed.collect())
 }
 
-/// Reads the requested manifest, or the newest. A damaged one is an error: there is no fallback to
-/// an older backup.
-pub fn pick(
-    folder: &dyn Folder,
-    key: &SigningKey,
-    requested: Option<u64>,
-) -> Result<Manifest, CatalogError> {
-    let found = numbers(folder).map_err(|source| CatalogError::Io {
-        path: MANIFESTS.into(),
-        source,
-    })?;
-    let none = |what: String| CatalogError::None {
-        prefix: folder.describe(),
-        what,
-    };
-    match requested {
-        Some(number) if !found.contains(&number) => Err(none(format!(
-            "there is no backup {number}; available: {found:?}"
-        ))),
-        Some(number) => read(folder, key, number),
-        None => match found.first() {
-            Some(newest) => read(folder, key, *newest),
-            None => Err(none("there is no manifest".into())),
-        },
-    }
-}
-
 /// Returns an error if the backup no longer exists. A running node deletes its oldest backups even
 /// while they are being read.
 pub fn superseded(folder: &dyn Folder, manifest: &Manifest) -> Option<CatalogError> {

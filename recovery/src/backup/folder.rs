@@ -46,18 +46,15 @@ pub trait Folder {
     /// The path or URL of the prefix, for messages.
     fn describe(&self) -> String;
     /// The names of the directories in the prefix. Empty if the prefix does not exist.
-    #[doc(hidden)]
     fn subdirectories(&self) -> io::Result<Vec<String>> {
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Like [`Folder::list`], for a directory with a series of files: their names have one length,
     /// ascend, and sort before the other names. It may skip those that [`Folder::remove_oldest`] has passed.
-    #[doc(hidden)]
     fn list_series(&self, dir: &str) -> io::Result<Vec<(String, u64)>> {
         self.list(dir)
     }
     /// Removes the first file of a series.
-    #[doc(hidden)]
     fn remove_oldest(&self, path: &str) -> io::Result<()> {
         self.remove(path)
     }

@@ -53,6 +53,12 @@ impl SigningKey {
         let mut keys = std::iter::once(&self.current).chain(&self.old);
         keys.any(|key| hmac::verify(key, body, tag).is_ok())
     }
+
+    /// A key that signs with the first of `keys` and verifies with all. `None` if there are none.
+    pub fn of_all<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> Option<SigningKey> {
+        let first = SigningKey::new(keys.next()?);
+        Some(keys.fold(first, SigningKey::accept))
+    }
 }
 
 /// Why a manifest cannot be read or written.

@@ -44,4 +44,5 @@ pub use manifest::{MANIFEST_FORMAT, Manifest, ManifestError, ShardEntry, Signing
 pub use owner::Owner;
 pub use prefix::Prefix;
 pub use send::{Meter, Run, SendError, Sent};
+pub use shard_copy::{CopiedFile, CopiedShard, ShardCopy, ShardFile};
 pub use source::{ShardDir, ShardFiles};

@@ -3,8 +3,7 @@
 //! Invariant: a process that lost the prefix to another never takes it back. Otherwise two running
 //! copies would take it from each other indefinitely. Blocking; runs on a background thread.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -224,6 +223,34 @@ impl Prefix {
             prune::remove_leftovers(folder, &self.me)?;
         }
         Ok(known)
+    }
+
+    /// Copies the segments and dedupe files of the shards that `add_shards` adds, so that the next backup
+    /// has little left to read and write. Writes no manifest, so no backup expires.
+    pub fn copy_ahead<E: From<SendError>>(
+        &mut self,
+        now_ms: u64,
+        add_shards: impl FnOnce(&mut Run<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut run = self.begin(now_ms)?;
+        run.is_ahead = true;
+        add_shards(&mut run)?;
+        Ok(run.end_ahead()?)
+    }
+
+    /// Once another thread sets `flag`, a running deletion of expired backups ends, and no other begins.
+    pub fn defer_pruning_when(&mut self, flag: Arc<AtomicBool>) {
+        self.defers_pruning = flag;
+    }
+
+    /// Sets `flag` before this process takes the prefix from another one with the same store and incarnation.
+    pub fn report_own_incarnation(&mut self, flag: Arc<AtomicBool>) {
+        self.follows_own_incarnation = flag;
+    }
+
+    /// Whether the last complete backup has deleted all expired ones, with their objects.
+    pub fn is_pruned(&self) -> bool {
+        self.is_pruned
     }
 }
 

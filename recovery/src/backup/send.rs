@@ -99,7 +99,8 @@ impl Run<'_> {
         self.add_shard(copied)
     }
 
-    pub(crate) fn plan_shard(&mut self, source: &BackupSource) -> Result<ShardCopy, SendError> {
+    /// The part of [`Run::shard`] before the copy. Sends no request.
+    pub fn plan_shard(&mut self, source: &BackupSource) -> Result<ShardCopy, SendError> {
         let checked = self.check_not_behind(source);
         self.prefix.is_behind = checked.is_err();
         self.prefix.lost |= matches!(checked, Err(SendError::Shared { .. }));
@@ -112,10 +113,8 @@ impl Run<'_> {
         })
     }
 
-    pub(crate) fn add_shard(
-        &mut self,
-        copied: Result<CopiedShard, SendError>,
-    ) -> Result<(), SendError> {
+    /// The part of [`Run::shard`] after the copy.
+    pub fn add_shard(&mut self, copied: Result<CopiedShard, SendError>) -> Result<(), SendError> {
         self.prefix.lost |= matches!(copied, Err(SendError::Shared { .. }));
         let copied = copied?;
         self.dirty.insert(layout::shard_dir(copied.entry.shard));

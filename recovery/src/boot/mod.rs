@@ -78,10 +78,8 @@ pub struct History {
     /// The log identity and the lowest shard offset in the newest backup of this store.
     pub backup_offset: Option<(String, u64)>,
     /// Other nodes have taken over all hooks of the id, so the store needs no record of the log.
-    #[doc(hidden)]
     pub is_retired: bool,
     /// Other nodes have copied the hooks of these logs and partitions below these positions.
-    #[doc(hidden)]
     pub rescued: Vec<(String, u32, u64)>,
 }
 

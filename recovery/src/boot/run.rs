@@ -23,7 +23,6 @@ use super::{
     Gap, History, Identity, LogIdentity, Options, Reach, Refusal, Start, Summary, Truncation,
     identity, log_identity, truncation,
 };
-use crate::internal::existing_partition;
 use crate::port::{NodePort, NodeState, Progress, ShardEnd, ShardMark, Stamp};
 
 /// Runs steps 1 to 5. On `Ok` the node may serve.
@@ -142,7 +141,7 @@ impl<'a> Run<'a> {
     /// metadata.
     async fn identify_log(&mut self) -> Result<(u32, Verified), Refusal> {
         let verified = self.verified().await?;
-        let existing = existing_partition(self.node.partition, &verified);
+        let existing = verified.existing_partition(self.node.partition);
         let is_partition_gone = existing != self.node.partition;
         let partition = match existing {
             Some(partition) => partition,
@@ -439,6 +438,7 @@ impl<'a> Run<'a> {
                     below: (!self.options.dry_run).then_some(below),
                     chunk_records: 1,
                     chunk_bytes: 1,
+                    is_urgent: false,
                 });
                 let mut read_below = 0;
                 while let Some(chunk) = replay.next().await {

@@ -7,11 +7,10 @@ mod local;
 
 use std::io;
 
-pub use bucket::{S3Settings, S3Store};
+pub use bucket::{S3Settings, S3Store, S3WriteOptions, Traffic, Variables, is_in_cold_storage};
 pub use local::LocalStore;
 
 use crate::backup::Folder;
-use crate::internal::{ListedRange, NameRange};
 
 /// The directory that receives prefixes that were set aside. `=` is not valid in a node name.
 fn set_aside_dir(label: &str) -> String {
@@ -35,16 +34,14 @@ pub trait BackupStore: Send + Sync {
     /// The path or URL of the store, for messages.
     fn describe(&self) -> String;
 
-    /// Like [`Folder::list`], for the names that sort after `after`. Internal to this workspace.
-    #[doc(hidden)]
+    /// Like [`Folder::list`], for the names that sort after `after`.
     fn list_after(&self, dir: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         let mut files = self.folder(dir).list("")?;
         files.retain(|(name, _)| name.as_str() > after);
         Ok(files)
     }
 
-    /// Like [`Folder::list`], but may omit the names outside `range`. Internal to this workspace.
-    #[doc(hidden)]
+    /// Like [`Folder::list`], but may omit the names outside `range`.
     fn list_range(&self, dir: &str, _range: NameRange<'_>) -> io::Result<ListedRange> {
         Ok(ListedRange {
             files: self.folder("").list(dir)?,
@@ -52,15 +49,32 @@ pub trait BackupStore: Send + Sync {
         })
     }
 
-    /// Whether a listed directory has no file at any depth. The answer can be hours old. Internal to this workspace.
-    #[doc(hidden)]
+    /// Whether a listed directory has no file at any depth. The answer can be hours old.
     fn is_left_empty(&self, _dir: &str) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// Whether an earlier response has shown that the bucket has versioning. Internal to this workspace.
-    #[doc(hidden)]
+    /// Whether an earlier response has shown that the bucket has versioning.
     fn keeps_versions(&self) -> bool {
         false
     }
+}
+
+/// The names that a listing must include. The default is all.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NameRange<'a> {
+    /// Only names that sort after this one.
+    pub after: Option<&'a str>,
+    /// Only names up to this one.
+    pub through: Option<&'a str>,
+    /// The size of the first page, if few names are expected.
+    pub first_page: Option<usize>,
+}
+
+/// The result of listing a [`NameRange`].
+pub struct ListedRange {
+    /// Names and sizes, in any order.
+    pub files: Vec<(String, u64)>,
+    /// Names may be missing that sort after all of `files`.
+    pub has_more: bool,
 }

@@ -7,20 +7,23 @@
 //!
 //! The functions block, except [`stamp`], which runs on the executor of the disk that it is given.
 
-pub(crate) mod files;
+mod download;
+mod files;
 pub mod search;
+
+pub use download::{Download, ForEachFile};
 
 use std::io;
 use std::rc::Rc;
 
-use ankusa_wal::data_dir::{HomeError, Restoring, StoreFacts, StoreOrigin};
+use ankusa_wal::data_dir::{HomeError, StoreFacts, StoreOrigin};
 use ankusa_wal::{
     CloseError, Disk, Host, Incarnation, OpenError, Record, ShardId, State, Store, StoreConfig,
     TrailRow, mutations,
 };
 use thiserror::Error;
 
-use crate::backup::catalog::{self, CatalogError, Progress};
+use crate::backup::catalog::{self, CatalogError};
 use crate::backup::folder::Folder;
 use crate::backup::manifest::{Manifest, SigningKey};
 use crate::backup::owner;
@@ -53,7 +56,7 @@ pub enum RestoreError {
         /// The shard that failed to open.
         shard: ShardId,
         /// The error from opening it.
-        source: OpenError,
+        source: Box<OpenError>,
     },
     /// The new incarnation could not be written to a shard.
     #[error("cannot record the new incarnation in shard {shard}: {why}")]
@@ -84,20 +87,7 @@ pub struct Plan {
     pub facts: StoreFacts,
 }
 
-/// Selects backup `requested`, or the newest, and verifies all its objects. Writes nothing.
-pub fn plan(
-    folder: &dyn Folder,
-    key: &SigningKey,
-    node: &str,
-    requested: Option<u64>,
-    progress: Progress<'_>,
-) -> Result<Plan, RestoreError> {
-    let plan = plan_for(folder, key, node, catalog::pick(folder, key, requested)?)?;
-    catalog::check_objects(folder, &plan.manifest, progress)?;
-    Ok(plan)
-}
-
-/// Checks the manifest of a backup without reading its objects. [`unpack`] verifies those.
+/// Checks the manifest of a backup without reading its objects. [`Download::unpack`] verifies those.
 pub fn prepare(
     folder: &dyn Folder,
     key: &SigningKey,
@@ -160,47 +150,6 @@ fn next_incarnation(
     Ok(highest.saturating_add(1))
 }
 
-/// Durably writes the files of every shard into the directory that is being restored. To make it a
-/// store, then call [`stamp`] for each shard, followed by [`Restoring::finish`].
-pub fn unpack(
-    folder: &dyn Folder,
-    manifest: &Manifest,
-    into: &Restoring,
-    progress: Progress<'_>,
-) -> Result<(), RestoreError> {
-    let (mut done, of) = (0, manifest.bytes());
-    for shard in &manifest.shards {
-        let dir = into.shard_dir(ShardId(shard.shard));
-        for file in &shard.files {
-            files::unpack_file(folder, manifest, &dir, file, &mut |bytes| {
-                done += bytes;
-                progress(done, of);
-            })?;
-        }
-        files::sync_unpacked(&dir)?;
-    }
-    Ok(())
-}
-
-/// Durably records the new incarnation in an unpacked shard, with an optional lifecycle event, and
-/// closes the shard with a checkpoint. A later replay raises the incarnation's first seq.
-pub async fn stamp<D: Disk>(
-    disk: D,
-    host: Rc<dyn Host>,
-    config: StoreConfig,
-    incarnation: u32,
-    event: Option<Box<[u8]>>,
-) -> Result<(), RestoreError> {
-    stamp_with(
-        disk,
-        host,
-        config,
-        incarnation,
-        Trail { event, audit: None },
-    )
-    .await
-}
-
 /// The JSON records that announce a restore.
 #[derive(Debug, Default)]
 pub struct Trail {
@@ -210,19 +159,10 @@ pub struct Trail {
     pub audit: Option<Box<[u8]>>,
 }
 
-/// Like [`stamp`], and can also write an audit record.
-pub async fn stamp_with<D: Disk>(
-    disk: D,
-    host: Rc<dyn Host>,
-    config: StoreConfig,
-    incarnation: u32,
-    trail: Trail,
-) -> Result<(), RestoreError> {
-    stamp_and_amend(disk, host, config, incarnation, trail, |_| Vec::new()).await
-}
-
-/// Like [`stamp_with`], and also writes the records that `amend` returns for the restored state.
-pub(crate) async fn stamp_and_amend<D: Disk>(
+/// Durably records the new incarnation in an unpacked shard, with its lifecycle event and audit record, and closes the
+/// shard with a checkpoint. Also writes the records that `amend` returns for the restored state. A later replay raises
+/// the incarnation's first seq.
+pub async fn stamp<D: Disk>(
     disk: D,
     host: Rc<dyn Host>,
     config: StoreConfig,
@@ -233,7 +173,10 @@ pub(crate) async fn stamp_and_amend<D: Disk>(
     let shard = config.shard;
     let at_ms = host.wall_ms();
     let opened = Store::open(disk, host, config).await;
-    let (store, _) = opened.map_err(|source| RestoreError::Open { shard, source })?;
+    let (store, _) = opened.map_err(|source| RestoreError::Open {
+        shard,
+        source: source.into(),
+    })?;
     let no = store.state().meta().lifecycle_last() + 1;
     let row = event.map(|body| Record::Lifecycle(TrailRow { no, at_ms, body }));
     let no = store.state().meta().audit_last() + 1;

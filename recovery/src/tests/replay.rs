@@ -29,7 +29,17 @@ fn restored(backup: &Remains, incarnation: u32) -> Remains {
     let stamp = |image| {
         let world = SimWorld::new(4);
         let disk = SimDisk::with_image(&world, SimDiskConfig::new(4), image);
-        let stamped = restore::stamp(disk.clone(), world.host(), config(0), incarnation, None);
+        let stamped = restore::stamp(
+            disk.clone(),
+            world.host(),
+            config(0),
+            incarnation,
+            restore::Trail {
+                event: None,
+                audit: None,
+            },
+            |_| Vec::new(),
+        );
         world.block_on(stamped).unwrap().unwrap();
         disk.snapshot().as_seen()
     };

@@ -84,20 +84,12 @@ impl Restoring {
         sync_dir(dir)
     }
 
-    /// Locks the directory, creates the restore marker, and creates `count` empty shards.
+    /// Locks the directory, creates the restore marker, and creates `count` empty shards. The directory must be
+    /// [vacant](Restoring::is_vacant) or pass [`Restoring::check`].
     pub fn begin(dir: &Path, count: u16) -> Result<Restoring, HomeError> {
-        Restoring::begin_if(dir, count, |_| false)
-    }
-
-    /// Like [`Restoring::begin`], and also accepts a directory that [`Restoring::is_vacant`].
-    pub fn begin_vacant(dir: &Path, count: u16) -> Result<Restoring, HomeError> {
-        Restoring::begin_if(dir, count, Restoring::is_vacant)
-    }
-
-    fn begin_if(dir: &Path, count: u16, accept: fn(&Path) -> bool) -> Result<Restoring, HomeError> {
         make_dir(dir)?;
         let lock = lock(dir)?;
-        if !accept(dir) {
+        if !Restoring::is_vacant(dir) {
             Restoring::check(dir)?;
         }
         let mark = dir.join(RESTORE_FILE);
@@ -204,16 +196,16 @@ mod tests {
         let dir = dir.path();
         drop(Home::open(dir, 1, |b| b.fill(1)).unwrap());
         fs::create_dir(dir.join("shard-000.old")).unwrap();
-        drop(Restoring::begin_vacant(dir, 1).unwrap());
+        drop(Restoring::begin(dir, 1).unwrap());
         Restoring::discard(dir).unwrap();
         assert!(dir.join("shard-000.old").exists());
 
         drop(Home::open(dir, 1, |b| b.fill(1)).unwrap());
         let wal = dir.join("shard-000/slot-0000.wal");
         fs::write(&wal, b"hooks").unwrap();
-        assert!(Restoring::begin_vacant(dir, 1).is_err());
+        assert!(Restoring::begin(dir, 1).is_err());
         fs::remove_file(dir.join(STORE_FILE)).unwrap();
-        assert!(Restoring::begin_vacant(dir, 1).is_err());
+        assert!(Restoring::begin(dir, 1).is_err());
         Restoring::discard(dir).unwrap();
         assert!(wal.exists());
     }
@@ -222,13 +214,13 @@ mod tests {
     fn directory_with_anything_in_it_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         drop(Home::open(dir.path(), 1, |b| b.fill(1)).unwrap());
-        let refused = Restoring::begin(dir.path(), 1).unwrap_err();
+        let refused = Restoring::check(dir.path()).unwrap_err();
         assert!(matches!(refused, HomeError::NotEmpty { .. }), "{refused}");
         assert!(dir.path().join(STORE_FILE).exists());
         assert!(!dir.path().join(RESTORE_FILE).exists());
         let file = dir.path().join("notes");
         fs::write(&file, b"mine").unwrap();
-        assert!(Restoring::begin(dir.path(), 1).is_err());
+        assert!(Restoring::check(dir.path()).is_err());
         assert!(file.exists());
     }
 }

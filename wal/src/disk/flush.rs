@@ -48,12 +48,13 @@ pub(super) fn watch(dir: &File, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the device of an open store has a volatile cache.
-pub(crate) fn is_volatile() -> bool {
+/// Whether the device of an open store has a volatile cache. Each sync then waits for the others that run.
+pub fn has_volatile_cache() -> bool {
     CACHE.is_volatile()
 }
 
-pub(crate) fn waited() -> std::time::Duration {
+/// The total time that completed syncs have waited for other syncs of the store's device.
+pub fn sync_wait_time() -> std::time::Duration {
     CACHE.running.waited()
 }
 

@@ -35,6 +35,9 @@ pub(crate) mod write_cache;
 #[cfg(test)]
 mod tests;
 
+pub use sys::is_memlock_unlimited;
+pub use write_cache::{WriteCache, flush_error_warning};
+
 /// Every position, length and buffer of an I/O is a multiple of this.
 pub const BLOCK_BYTES: usize = 4096;
 
@@ -118,8 +121,7 @@ pub trait Disk: Clone + 'static {
     fn sync_data(&self, file: &Self::File) -> impl Future<Output = io::Result<()>>;
 
     /// Like [`Disk::sync_data`], for a task of low priority or one that may be cancelled. Commits wait for
-    /// the result of every sync, so this one records it without the task. Not offered to other programs.
-    #[doc(hidden)]
+    /// the result of every sync, so this one records it without the task.
     fn sync_in_background(&self, file: &Self::File) -> impl Future<Output = io::Result<()>> {
         self.sync_data(file)
     }

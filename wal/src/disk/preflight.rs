@@ -1,14 +1,13 @@
 //! Checks the machine and the data directory before a store is opened. Each failure gets a clear message,
 //! whereas the executor would end the process without one.
 //!
-//! [`inspect`] collects the facts and blocks. The checks themselves are pure functions. They run at startup and
+//! Collecting the facts blocks. The checks themselves are pure functions. They run at startup and
 //! in the `check` commands.
 
-use std::fmt;
 use std::fs::OpenOptions;
-use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use super::{BLOCK_BYTES, sys};
 
@@ -52,20 +51,14 @@ pub fn judge_fs(magic: u64) -> FsTrust {
 
 /// The facts that [`inspect`] collected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+struct Found {
     /// The data directory.
     pub dir: PathBuf,
     /// Magic number of its file system.
     pub magic: u64,
-    /// The errno of a failed io_uring setup, or `None` if it succeeded.
-    pub io_uring: Option<i32>,
-    /// The soft memlock limit, in bytes.
-    pub memlock_bytes: u64,
     /// The errno of a failed direct write and read in the directory. `None` if they succeeded or the disk is
     /// full.
     pub direct_io: Option<i32>,
-    /// A problem in the block device's sysfs entries that would make the executor panic, if any.
-    pub block_device: Option<String>,
 }
 
 /// One failed check.
@@ -83,8 +76,8 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Returns the problems in `found`. None of them depends on the number of cores.
-pub fn judge(found: &Found, _cores: u64) -> Vec<Finding> {
+/// Returns the problems in `found`.
+fn judge(found: &Found) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut add = |fatal, message| findings.push(Finding { message, fatal });
     let dir = found.dir.display();
@@ -105,9 +98,6 @@ pub fn judge(found: &Found, _cores: u64) -> Vec<Finding> {
             ),
         ),
     }
-    for message in executor_problems(found.io_uring, found.memlock_bytes) {
-        add(true, message);
-    }
     match (found.direct_io, judge_fs(found.magic)) {
         // On a memory file system the executor falls back to buffered I/O.
         (None, _) | (Some(_), FsTrust::Volatile(_)) => {}
@@ -119,12 +109,6 @@ pub fn judge(found: &Found, _cores: u64) -> Vec<Finding> {
                 io::Error::from_raw_os_error(errno)
             ),
         ),
-    }
-    if let Some(what) = &found.block_device {
-        add(
-            true,
-            format!("{dir}: cannot read the block device's limits: {what}"),
-        );
     }
     findings
 }
@@ -143,7 +127,7 @@ pub fn prepare_process() -> Vec<Finding> {
 
 /// Raises the soft memlock limit, and returns why a core cannot use io_uring here, or for the files in `dir`. The
 /// directory need not exist yet. `ring_obstacle` says why a core would have no ring of its own.
-pub(crate) fn io_uring_obstacle(
+pub fn io_uring_obstacle(
     dir: Option<&Path>,
     ring_obstacle: impl FnOnce() -> Option<String>,
 ) -> Option<String> {
@@ -204,29 +188,16 @@ fn io_uring_message(errno: i32) -> String {
     )
 }
 
-/// The released name of [`inspect`].
-#[doc(hidden)]
-pub use inspect as look;
-
-/// Collects the facts about the machine and `dir`, which must exist.
-pub fn inspect(dir: &Path) -> io::Result<Found> {
-    Ok(Found {
-        io_uring: errno(ankusa_ring::probe_io_uring()),
-        memlock_bytes: sys::memlock()?.0,
-        block_device: block_device_fault(Path::new(BLOCK_DEVICES), dir.metadata()?.dev()),
-        ..inspect_directory(dir)?
-    })
+/// The problems of a data directory, which must exist, that affect both I/O back ends.
+pub fn directory_findings(dir: &Path) -> io::Result<Vec<Finding>> {
+    Ok(judge(&inspect(dir)?))
 }
 
-/// Like [`inspect`], but assumes the best of what only io_uring needs.
-pub(crate) fn inspect_directory(dir: &Path) -> io::Result<Found> {
+fn inspect(dir: &Path) -> io::Result<Found> {
     let dir = dir.canonicalize()?;
     Ok(Found {
         magic: sys::fs_magic(&dir)?,
-        io_uring: None,
-        memlock_bytes: u64::MAX,
         direct_io: errno(try_direct_io(&dir)).filter(|errno| !is_full(*errno)),
-        block_device: None,
         dir,
     })
 }

@@ -10,7 +10,8 @@
 //! `engine/build.rs`) creates its rings through this module instead of liburing. Other programs never call
 //! it.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 const IOPOLL: u32 = 1 << 0;
 const COOP_TASKRUN: u32 = 1 << 8;
@@ -79,10 +80,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ring_is_made() {
-        if !ankusa_ring::testing::has_io_uring() {
-            return eprintln!("not run: this host forbids io_uring");
-        }
+    #[ignore = "needs io_uring"]
+    fn a_ring_is_made_with_io_uring() {
         for (flags, entries, works) in [(0, 8, true), (IOPOLL, 8, true), (0, 0, false)] {
             let mut params = Params {
                 sq_entries: 0,

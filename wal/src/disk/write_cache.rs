@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::sys;
+use crate::config::SyncMode;
 
 /// The first Linux release in which `fdatasync` on XFS returns the error of its cache flush.
 const XFS_REPORTS_FLUSH_ERRORS: (u32, u32) = (6, 0);
@@ -32,6 +33,15 @@ impl WriteCache {
         let dev = dir.metadata()?.dev();
         let device = format!("/sys/dev/block/{}:{}", libc::major(dev), libc::minor(dev));
         Ok(WriteCache::from_sysfs(Path::new(&device)))
+    }
+
+    /// The safest way to sync on this device. A FUA write does not pass through the cache, so the failed flush of
+    /// another program cannot discard it.
+    pub fn default_sync(self) -> SyncMode {
+        match self {
+            WriteCache::WriteBack { has_fua: true } => SyncMode::Dsync,
+            _ => SyncMode::Fdatasync,
+        }
     }
 
     fn from_sysfs(device: &Path) -> WriteCache {

@@ -184,18 +184,6 @@ pub(crate) fn facts_of(envelope: &[u8]) -> Result<HookFacts, FormatError> {
     Ok(facts)
 }
 
-/// The size of the envelope that `bytes` begins with, according to its fixed part. `None` if that part is
-/// incomplete or has another version.
-pub(crate) fn stated_len(bytes: &[u8]) -> Option<usize> {
-    let fixed = bytes.first_chunk::<ENVELOPE_FIXED_BYTES>()?;
-    let (lens, _) = fixed[60..WRITER_OFFSET].as_chunks();
-    let rest: usize = lens
-        .iter()
-        .map(|len| u32::from_le_bytes(*len) as usize)
-        .sum();
-    (fixed[..2] == ENVELOPE_VERSION.to_le_bytes()).then_some(ENVELOPE_FIXED_BYTES + rest)
-}
-
 /// Where a valid envelope has the name of its first header, if it has any.
 #[inline]
 pub(super) fn first_header_name(bytes: &[u8]) -> Option<std::ops::Range<usize>> {

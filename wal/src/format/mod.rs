@@ -36,10 +36,26 @@ pub const FORMAT_VERSION: u32 = 1;
 pub struct FormatError {
     /// A short description of what is invalid.
     pub what: &'static str,
+    /// Why the input cannot be used.
+    pub kind: FormatErrorKind,
+}
+
+/// The causes of a [`FormatError`] that need different handling.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormatErrorKind {
+    /// The bytes are damaged, or something else.
+    Invalid,
+    /// A newer release has written them.
+    NewerVersion,
+    /// They are the header of a segment that is now in another slot.
+    MovedOut,
 }
 
 pub(crate) const fn bad(what: &'static str) -> FormatError {
-    FormatError { what }
+    FormatError {
+        what,
+        kind: FormatErrorKind::Invalid,
+    }
 }
 
 /// `bytes` rounded up to whole blocks.

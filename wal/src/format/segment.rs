@@ -164,7 +164,10 @@ impl SegmentHeader {
             return Err(bad("segment header checksum mismatch"));
         }
         if version > FORMAT_VERSION {
-            return Err(bad(NEWER_VERSION));
+            return Err(FormatError {
+                what: "newer format version",
+                kind: super::FormatErrorKind::NewerVersion,
+            });
         }
         if header.segment.0 == 0 || header.first_lsn <= header.cut.lsn {
             return Err(bad("invalid segment header fields"));
@@ -198,9 +201,6 @@ impl SegmentHeader {
         self.flags & SEGMENT_FLAG_GAP != 0
     }
 }
-
-/// The error text that [`SegmentHeader::decode`] returns for an intact header from a newer release.
-pub const NEWER_VERSION: &str = "newer format version";
 
 /// The tag that binds a frame to its store and shard.
 pub fn store_tag(store_uuid: &[u8; 16], shard: ShardId) -> u32 {

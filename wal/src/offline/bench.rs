@@ -34,6 +34,8 @@ pub struct BenchConfig {
     pub cell: Duration,
     /// The number of rounds. Each runs all combinations in turn, and the results cover all rounds.
     pub rounds: u32,
+    /// The default sync mode on this device.
+    pub default_sync: SyncMode,
 }
 
 impl Default for BenchConfig {
@@ -44,6 +46,7 @@ impl Default for BenchConfig {
             inflight: vec![1, 2, 4],
             cell: Duration::from_millis(500),
             rounds: 3,
+            default_sync: SyncMode::Fdatasync,
         }
     }
 }
@@ -93,7 +96,7 @@ pub async fn device_bench<D: Disk>(
     let after = cpu_times();
     let _ = disk.remove(FILE).await;
     let cells = result?;
-    let (sync, groups_inflight) = recommend(&cells);
+    let (sync, groups_inflight) = recommend(&cells, config.default_sync);
     let idle_percent = before
         .zip(after)
         .and_then(|((idle_0, all_0), (idle_1, all_1))| {
@@ -280,11 +283,11 @@ fn summarize(
 
 /// Recommends a sync mode and a number of groups in flight, judged by write sizes up to 64 KiB.
 ///
-/// The default (`fdatasync`, two in flight) is kept unless another choice is at least 25% faster. In that
+/// The default (`default_sync`, two in flight) is kept unless another choice is at least 25% faster. In that
 /// case, the choice with the fewest in flight within 10% of the best is taken, because each further group in
-/// flight adds latency.
-pub fn recommend(cells: &[BenchCell]) -> (SyncMode, usize) {
-    const DEFAULT: (SyncMode, usize) = (SyncMode::Fdatasync, 2);
+/// flight adds latency. Where `dsync` is the default it is safer, so `fdatasync` is no choice there.
+pub fn recommend(cells: &[BenchCell], default_sync: SyncMode) -> (SyncMode, usize) {
+    let default = (default_sync, 2);
     const SPEEDUP_MIN: f64 = 1.25;
     let rate = |choice: (SyncMode, usize)| -> Option<f64> {
         let rates = cells
@@ -296,13 +299,14 @@ pub fn recommend(cells: &[BenchCell]) -> (SyncMode, usize) {
     let mut choices: Vec<(SyncMode, usize)> = cells.iter().map(|c| (c.sync, c.inflight)).collect();
     choices.sort_by_key(|(sync, inflight)| (*inflight, *sync != SyncMode::Fdatasync));
     choices.dedup();
+    choices.retain(|(sync, _)| [default_sync, SyncMode::Dsync].contains(sync));
     let best = choices.iter().filter_map(|c| rate(*c)).fold(0.0, f64::max);
-    match rate(DEFAULT) {
-        Some(default) if best < default * SPEEDUP_MIN => DEFAULT,
+    match rate(default) {
+        Some(of_default) if best < of_default * SPEEDUP_MIN => default,
         _ => choices
             .into_iter()
             .find(|c| rate(*c).is_some_and(|r| r >= best * 0.9))
-            .unwrap_or(DEFAULT),
+            .unwrap_or(default),
     }
 }
 

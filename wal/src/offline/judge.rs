@@ -18,18 +18,19 @@ mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::scan::{FrameScan, MOVED_OUT, ShardScan, SlotScan};
+use super::scan::{FrameScan, ShardScan, SlotScan};
+use crate::DamageKind;
 use crate::checkpoint::SegmentNeed;
 use crate::disk::BLOCK_BYTES;
 use crate::error::Damage;
-use crate::format::segment::{Cut, NEWER_VERSION, SEGMENT_DATA_OFFSET, SegmentHeader, store_tag};
+use crate::format::FormatErrorKind;
+use crate::format::segment::{Cut, SEGMENT_DATA_OFFSET, SegmentHeader, store_tag};
 use crate::ids::{Lsn, SegmentId, Seq, ShardId};
 use crate::slots::{SLOT_CUT_SHORT, SLOT_OVERWRITTEN, SlotNo};
 
 pub(crate) use place::find_headless;
 use place::place_frames;
 use unreadable::check_unreadable;
-pub(crate) use unreadable::{BLOCKS_UNREADABLE, CHECKPOINT_UNREADABLE, GENERATION_UNREADABLE};
 
 /// The store and shard that the directory should belong to, where they are known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -125,9 +126,9 @@ const SALVAGE: &str = "`ankusa wal repair` copies the intact frames into a new s
 const NEEDED: &str = "put the file back if it was moved; otherwise restore and recover the node (dual mode), or \
      run `ankusa wal repair`, which replaces it with an empty segment: the hooks in it are lost";
 /// The damage reported for a missing segment that a checkpoint lists.
-pub(crate) const NEEDED_ABSENT: &str = "a segment that the newest checkpoint needs is missing";
+const NEEDED_ABSENT: &str = "a segment that the newest checkpoint needs is missing";
 /// The damage reported for a missing slot that a checkpoint or `slots.list` lists.
-pub(crate) const SLOT_ABSENT: &str =
+const SLOT_ABSENT: &str =
     "a slot file is missing, with all data written to it since the newest checkpoint";
 const FOREIGN: &str = "move the file away: it belongs to another store or shard";
 
@@ -173,8 +174,15 @@ pub fn judge(scan: &ShardScan, expect: Expect, checkpoint: Option<&CheckpointCla
     out
 }
 
-fn damage(what: &'static str, file: &SlotScan, segment: Option<SegmentId>, offset: u64) -> Damage {
+fn damage(
+    kind: DamageKind,
+    what: &'static str,
+    file: &SlotScan,
+    segment: Option<SegmentId>,
+    offset: u64,
+) -> Damage {
     Damage {
+        kind,
         what,
         file: Some(file.name.clone()),
         segment,
@@ -206,8 +214,8 @@ fn own_headers(
         let header = match &file.header {
             Ok(header) => *header,
             Err(error) => {
-                if error.what == NEWER_VERSION {
-                    let damage = damage(NEWER_VERSION, file, None, 0);
+                if error.kind == FormatErrorKind::NewerVersion {
+                    let damage = damage(DamageKind::NewerVersion, error.what, file, None, 0);
                     let advice = "use the newer release that wrote it";
                     out.found.push(Found {
                         damage,
@@ -229,7 +237,7 @@ fn own_headers(
         };
         match foreign {
             Some(what) => {
-                let damage = damage(what, file, Some(header.segment), 0);
+                let damage = damage(DamageKind::Data, what, file, Some(header.segment), 0);
                 out.found.push(Found {
                     damage,
                     salvage: Vec::new(),
@@ -284,6 +292,7 @@ fn check_needs(
             continue;
         }
         let damage = Damage {
+            kind: DamageKind::SegmentMissing,
             what: NEEDED_ABSENT,
             file: None,
             segment: Some(need.segment),
@@ -303,7 +312,11 @@ fn check_needs(
 /// data since it was listed.
 fn check_slots(scan: &ShardScan, checkpoint: Option<&CheckpointClaim>, out: &mut Judgement) {
     let is_there = |name: &String| scan.slots.iter().any(|s| s.name == *name);
-    let absent_needs = |out: &Judgement| out.found.iter().any(|f| f.damage.what == NEEDED_ABSENT);
+    let absent_needs = |out: &Judgement| {
+        out.found
+            .iter()
+            .any(|f| f.damage.kind == DamageKind::SegmentMissing)
+    };
     let listed = checkpoint.iter().flat_map(|c| &c.slots);
     let listed = listed.copied().chain(scan.listed.iter().map(|s| s.no));
     let listed: BTreeSet<u32> = listed.collect();
@@ -316,6 +329,7 @@ fn check_slots(scan: &ShardScan, checkpoint: Option<&CheckpointClaim>, out: &mut
         let next = out.kept.last().map_or(Seq(0), |p| p.frame.header.next_seq);
         out.found.push(Found {
             damage: Damage {
+                kind: DamageKind::SlotMissing,
                 what: SLOT_ABSENT,
                 file: Some(name),
                 segment: None,
@@ -338,7 +352,9 @@ fn check_slot_contents(scan: &ShardScan, out: &mut Judgement) {
         .map(|(uuid, shard)| store_tag(&uuid, shard));
     for (slot, file) in scan.slots.iter().enumerate() {
         let is_newest = out.chain.last().is_some_and(|p| p.slot == slot);
-        let is_headless = file.header.is_err_and(|error| error.what != MOVED_OUT);
+        let is_headless = file
+            .header
+            .is_err_and(|error| error.kind != FormatErrorKind::MovedOut);
         let is_named = |f: &Found| f.damage.file.as_ref() == Some(&file.name);
         if !is_newest && !is_headless || out.found.iter().any(is_named) {
             continue;
@@ -348,18 +364,18 @@ fn check_slot_contents(scan: &ShardScan, out: &mut Judgement) {
         let is_own = |f: &FrameScan| tag.is_none_or(|tag| f.header.store_tag == tag);
         let is_empty = file.is_blank || file.is_empty || !file.unreadable.is_empty();
         let is_entered = !file.is_blank || file.bytes < BLOCK_BYTES as u64;
-        let what = if is_entered && listed.is_some_and(|listed| file.bytes < listed.bytes) {
-            SLOT_CUT_SHORT
+        let (kind, what) = if is_entered && listed.is_some_and(|listed| file.bytes < listed.bytes) {
+            (DamageKind::SlotTruncated, SLOT_CUT_SHORT)
         } else if is_headless && !is_empty && !file.frames.iter().any(is_own) {
-            SLOT_OVERWRITTEN
+            (DamageKind::SlotOverwritten, SLOT_OVERWRITTEN)
         } else {
             continue;
         };
         let segment = file.header.as_ref().ok().map(|h| h.segment);
         let next = out.kept.last().map_or(Seq(0), |p| p.frame.header.next_seq);
-        let mut damage = damage(what, file, segment, 0);
+        let mut damage = damage(kind, what, file, segment, 0);
         damage.seqs = Some((next, Seq(u64::MAX)));
-        if what == SLOT_CUT_SHORT {
+        if kind == DamageKind::SlotTruncated {
             damage.offset = file.bytes;
         }
         out.found.push(Found {

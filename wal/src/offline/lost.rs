@@ -13,6 +13,7 @@ use super::checkpoints::{CheckpointScan, MinimalHost};
 use super::judge::{Judgement, Placed};
 use super::scan::{FrameScan, ShardScan, SlotScan, read_slot};
 use super::verify::hex;
+use crate::DamageKind;
 use crate::checkpoint::{self, GenerationRef};
 use crate::disk::{DirEntry, Disk};
 use crate::error::Damage;
@@ -185,6 +186,7 @@ fn lost_hook(hook: &LiveHook, file: Option<String>) -> LostHook {
         id: hook.id,
         dedupe_hash: None,
         damage: Damage {
+            kind: DamageKind::Data,
             what: "a live hook cannot be read",
             file,
             segment: Some(hook.at.segment),

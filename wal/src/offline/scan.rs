@@ -8,7 +8,7 @@ use crate::disk::{BLOCK_BYTES, DirEntry, Disk, IO_BYTES_MAX};
 use crate::format::frame::{FRAME_HEADER_BYTES, FRAME_MAGIC, FrameHeader};
 use crate::format::record::{check_payload, kind, records};
 use crate::format::segment::{SEGMENT_DATA_OFFSET, SegmentHeader};
-use crate::format::{Envelope, FormatError, bad};
+use crate::format::{Envelope, FormatError, FormatErrorKind};
 use crate::generation;
 use crate::ids::Seq;
 use crate::slots::{ListedSlot, SlotNo, list};
@@ -92,9 +92,6 @@ pub struct ShardScan {
     pub unreadable_checkpoints: Vec<String>,
 }
 
-/// The header error reported for a slot whose segment was moved to another slot.
-pub(super) const MOVED_OUT: &str = "its segment was moved to another slot";
-
 /// Whether an open would treat this file name as a slot. A copy under another name is not one.
 pub fn is_slot(name: &str) -> bool {
     SlotNo::parse(name).is_some()
@@ -146,7 +143,10 @@ fn forget_moved_out(slots: &mut [SlotScan]) {
     for slot in slots {
         let header = slot.header.as_ref().ok();
         if header.is_some_and(|old| headers.iter().any(|new| new.replaces(old))) {
-            slot.header = Err(bad(MOVED_OUT));
+            slot.header = Err(FormatError {
+                what: "its segment was moved to another slot",
+                kind: FormatErrorKind::MovedOut,
+            });
         }
     }
 }

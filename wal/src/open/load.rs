@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use crate::DamageKind;
 use crate::checkpoint::{self, CHECKPOINTS_KEPT, GenerationRef, LoadError, SegmentNeed};
 use crate::config::StoreConfig;
 use crate::disk::Disk;
@@ -115,6 +116,7 @@ fn check_listed(
         // A segment that had no durable frames at the time of the checkpoint may have been abandoned since.
         if !is_there && (need.has_live || need.has_tail && need.end > 4096) {
             return Err(OpenError::Damaged(Damage {
+                kind: DamageKind::SegmentMissing,
                 what: "a segment that the checkpoint needs is missing or was replaced",
                 file: Some(SlotNo(need.slot).file_name()),
                 segment: Some(need.segment),
@@ -127,6 +129,7 @@ fn check_listed(
     for no in listed {
         if !slots.iter().any(|slot| slot.no.0 == *no) {
             return Err(OpenError::Damaged(Damage {
+                kind: DamageKind::SlotMissing,
                 what: label,
                 file: Some(SlotNo(*no).file_name()),
                 segment: None,

@@ -30,9 +30,6 @@ mod start;
 
 mod moving;
 
-#[cfg(test)]
-mod tests;
-
 use std::rc::Rc;
 
 use crate::config::StoreConfig;

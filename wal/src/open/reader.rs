@@ -122,12 +122,12 @@ impl<D: Disk> SlotReader<D> {
         };
         if header.store_tag != tag {
             let what = "frame of another store";
-            return Ok(FrameAt::Bad(FormatError { what }, None));
+            return Ok(FrameAt::Bad(crate::format::bad(what), None));
         }
         let end = pos + header.frame_bytes();
         if end > self.len {
             let what = "frame beyond the end of its slot";
-            return Ok(FrameAt::Bad(FormatError { what }, Some(header)));
+            return Ok(FrameAt::Bad(crate::format::bad(what), Some(header)));
         }
         let frame = self.get(pos, header.frame_bytes() as usize).await?;
         let payload = frame.get(FRAME_HEADER_BYTES..).unwrap_or_default();

@@ -19,7 +19,6 @@ use crate::format::frame::FrameHeader;
 use crate::format::segment::{SEGMENT_DATA_OFFSET, SegmentHeader, store_tag};
 use crate::host::Host;
 use crate::ids::{Lsn, SegmentId, Seq};
-use crate::mutations;
 use crate::open::decide::{Before, Decision, Piece, Place, decide};
 use crate::open::fold::{apply_frame, first_new_seq};
 use crate::open::reader::{FrameAt, SlotReader};
@@ -28,6 +27,7 @@ use crate::open::survey::{FoundSlot, io_error};
 use crate::slots::{SLOT_OVERWRITTEN, SlotNo};
 use crate::state::State;
 use crate::store::inner::LogEnd;
+use crate::{DamageKind, mutations};
 
 /// An intact frame of the last segment that nothing scanned so far records as durable.
 #[derive(Clone, Copy, Debug)]
@@ -246,6 +246,7 @@ fn chain_broken(piece: Piece, by: &SegmentHeader) -> OpenError {
         _ => (by.segment, label),
     };
     OpenError::Damaged(Damage {
+        kind: DamageKind::Data,
         what,
         file: None,
         segment: Some(segment),
@@ -263,6 +264,7 @@ impl<D: Disk> Scan<'_, D> {
         };
         if first.cut.lsn > self.start_lsn {
             return Err(OpenError::Damaged(Damage {
+                kind: DamageKind::Data,
                 what: "the WAL before this segment is missing",
                 file: Some(no.file_name()),
                 segment: Some(first.segment),
@@ -296,6 +298,7 @@ impl<D: Disk> Scan<'_, D> {
         let headless = self.strays.iter().find(|(_, newest)| *newest >= broken.lsn);
         if let (None, Some((slot, _))) = (broken.after, headless) {
             return Some(OpenError::Damaged(Damage {
+                kind: DamageKind::Data,
                 what: "segment header",
                 file: Some(slot.file_name()),
                 segment: None,
@@ -309,6 +312,7 @@ impl<D: Disk> Scan<'_, D> {
             .map_or(self.claimed, |(lsn, _)| lsn.prev().max(broken.lsn));
         let seqs_end = broken.after.map(|(_, seq)| seq);
         Some(OpenError::Damaged(Damage {
+            kind: DamageKind::Data,
             what: broken.what,
             file: broken.file.clone(),
             segment: Some(broken.segment),
@@ -329,6 +333,7 @@ impl<D: Disk> Scan<'_, D> {
         }
         if let Some(slot) = self.overwritten.filter(|_| !mutations::is("cut_damage")) {
             return Err(OpenError::Damaged(Damage {
+                kind: DamageKind::SlotOverwritten,
                 what: SLOT_OVERWRITTEN,
                 file: Some(slot.file_name()),
                 segment: None,
@@ -340,6 +345,7 @@ impl<D: Disk> Scan<'_, D> {
         let last_lsn = self.ends.back().map_or(self.start_lsn, |end| end.lsn);
         if last_lsn < self.claimed && chain.is_empty() {
             return Err(OpenError::Damaged(Damage {
+                kind: DamageKind::Data,
                 what: "no segment header is intact, but frames are recorded as durable",
                 file: None,
                 segment: None,

@@ -1,11 +1,12 @@
 //! The first step of an open: lists the slots and reads their headers.
 
+use crate::DamageKind;
 use crate::config::StoreConfig;
 use crate::data_dir::shards::UNUSED_FILE;
 use crate::disk::{BLOCK_BYTES, Disk};
 use crate::error::{Damage, OpenError};
-use crate::format::FORMAT_VERSION;
-use crate::format::segment::{NEWER_VERSION, SegmentHeader};
+use crate::format::segment::SegmentHeader;
+use crate::format::{FORMAT_VERSION, FormatErrorKind};
 use crate::ids::Seq;
 use crate::open::decide::{Before, Decision, Piece, Place, decide};
 use crate::slots::{ListedSlot, SLOT_CUT_SHORT, SlotNo, list};
@@ -151,14 +152,15 @@ pub(crate) async fn check_list<D: Disk>(
             SlotHead::MovedOut => false,
             SlotHead::Bad => true,
         };
-        let (what, offset) = match there {
-            None => (SLOT_ABSENT, 0),
+        let (kind, what, offset) = match there {
+            None => (DamageKind::SlotMissing, SLOT_ABSENT, 0),
             Some(there) if there.bytes < slot.bytes && is_open_ended(there) => {
-                (SLOT_CUT_SHORT, there.bytes)
+                (DamageKind::SlotTruncated, SLOT_CUT_SHORT, there.bytes)
             }
             Some(_) => continue,
         };
         return Err(OpenError::Damaged(Damage {
+            kind,
             what,
             file: Some(SlotNo(slot.no).file_name()),
             segment: there.and_then(FoundSlot::header).map(|h| h.segment),
@@ -187,7 +189,7 @@ async fn read_head<D: Disk>(
         }
         Ok(header) if header.shard != config.shard => (Piece::WrongShard, SlotHead::Header(header)),
         Ok(header) => (Piece::Intact, SlotHead::Header(header)),
-        Err(error) if error.what == NEWER_VERSION => (Piece::Newer, SlotHead::Bad),
+        Err(error) if error.kind == FormatErrorKind::NewerVersion => (Piece::Newer, SlotHead::Bad),
         Err(_) if block.iter().all(|byte| *byte == 0) => (Piece::Bad, SlotHead::Blank),
         Err(_) => (Piece::Bad, SlotHead::Bad),
     };

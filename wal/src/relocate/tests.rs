@@ -24,7 +24,7 @@ fn put(state: &mut State, seq: u64, segment: u64, len: u32) {
         lsn: Lsn(segment * 10),
     };
     state.settle(state.durable().max(at.lsn));
-    state.apply_hook(&facts, &extra, at);
+    state.apply_hook(None, false, &facts, &extra, at);
 }
 
 fn sealed(segment: u64) -> SegmentUse {

@@ -18,21 +18,12 @@ use super::{Deferred, Holds, HookEnd, HookSlot, Inserted, RowState, State};
 const RELEASED_AT_ONCE: usize = 256;
 
 impl State {
-    /// Applies the hook record at `at`. Records must be applied in LSN order. If the hook is already live (a
-    /// relocation or a second copy), its location moves to `at` once the group is durable.
-    pub fn apply_hook(
-        &mut self,
-        facts: &HookFacts,
-        extra: &HookExtra<'_>,
-        at: Location,
-    ) -> Inserted {
-        self.apply_hook_of(None, false, facts, extra, at)
-    }
-
-    /// Like [`State::apply_hook`], and records the writer named in the hook's envelope.
+    /// Applies the hook record at `at`, and records the writer named in its envelope. Records must be applied in LSN
+    /// order. If the hook is already live (a relocation or a second copy), its location moves to `at` once the group is
+    /// durable.
     ///
     /// An ordinary hook replaces the quarantined hook with the same id, which makes a release atomic.
-    pub(crate) fn apply_hook_of(
+    pub fn apply_hook(
         &mut self,
         writer: Option<WriterId>,
         is_quarantined: bool,
@@ -94,7 +85,7 @@ impl State {
         let is_quarantined = flags & RECORD_FLAG_QUARANTINED != 0;
         let is_release =
             self.quarantined_bytes > 0 && !is_quarantined && self.quarantined(facts.id).is_some();
-        let inserted = self.apply_hook_of(writer_of(envelope), is_quarantined, facts, extra, at);
+        let inserted = self.apply_hook(writer_of(envelope), is_quarantined, facts, extra, at);
         if matches!(inserted, Inserted::New(_) | Inserted::Passed) {
             self.count_hook(envelope, flags, extra.sinks, is_release, at.lsn);
         }

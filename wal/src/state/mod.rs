@@ -35,7 +35,7 @@ mod rows;
 mod segments;
 pub(crate) mod sink_counts;
 mod table;
-pub(crate) mod tally;
+pub mod tally;
 #[cfg(test)]
 mod tests;
 mod writers;
@@ -52,9 +52,6 @@ pub use names::{NamesFull, SinkNames};
 pub use rows::{ATTEMPTS_MAX, RowId, SINKS_PER_HOOK_MAX};
 pub use segments::SegmentLive;
 pub use sink_counts::SinkCounts;
-
-#[doc(hidden)]
-pub use crate::hash_index::counting_sort;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -133,7 +133,7 @@ pub(crate) fn apply_entry(state: &mut State, lsn: Lsn, entry: &Entry) {
                 archive: hook.archive,
                 log: hook.log,
             };
-            state.apply_hook(&facts, &extra, location(hook, lsn));
+            state.apply_hook(None, false, &facts, &extra, location(hook, lsn));
         }
     }
 }
@@ -167,7 +167,7 @@ pub(crate) struct Snapshot {
     pub(crate) names: SinkNames,
 }
 
-/// Reads a state through its public API, and checks that its indexes, totals, per-segment counts and dead
+/// Reads a state through its accessors, and checks that its indexes, totals, per-segment counts and dead
 /// letters agree with its table.
 pub(crate) fn snapshot(state: &State) -> Snapshot {
     let mut hooks = BTreeMap::new();

@@ -130,14 +130,15 @@ impl SinkNames {
 
 impl State {
     /// Whether a live hook has a delivery to `sink`, finished or not.
-    pub(crate) fn has_rows(&self, sink: SinkNo) -> bool {
+    pub fn has_rows(&self, sink: SinkNo) -> bool {
         self.by_sink
             .get(usize::from(sink.0))
             .is_some_and(|sink| sink.rows > 0)
     }
 
-    /// Removes the name of `sink` unless it has rows, and withholds its number from reuse.
-    pub(crate) fn free_name(&mut self, sink: SinkNo) {
+    /// Removes the name of `sink` unless it has rows, and withholds its number from reuse. The name's record must be
+    /// durable. The caller must not use the number for this sink again, because another sink may get it later.
+    pub fn free_name(&mut self, sink: SinkNo) {
         if !self.has_rows(sink) {
             self.names.remove(sink);
             self.names.withheld.insert(sink);

@@ -27,12 +27,6 @@ pub(super) struct SinkRows {
     pub(super) rows: u64,
 }
 
-/// The number of waiting deliveries of `sink` that have failed at least three times. Takes constant time.
-pub fn repeatedly_failed(state: &State, sink: SinkNo) -> u64 {
-    let rows = state.by_sink.get(usize::from(sink.0));
-    rows.map_or(0, |rows| rows.repeatedly_failed)
-}
-
 impl State {
     /// The unfinished deliveries of `sink`. Takes constant time.
     pub fn sink_counts(&self, sink: SinkNo) -> SinkCounts {
@@ -68,5 +62,11 @@ impl State {
         };
         self.tally
             .count_live(self.hooks.at(row.slot).id, row.sink, counter, change);
+    }
+
+    /// The number of waiting deliveries of `sink` that have failed at least three times. Takes constant time.
+    pub fn repeatedly_failed(&self, sink: SinkNo) -> u64 {
+        let rows = self.by_sink.get(usize::from(sink.0));
+        rows.map_or(0, |rows| rows.repeatedly_failed)
     }
 }

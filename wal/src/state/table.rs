@@ -13,8 +13,7 @@ use super::dead::{DeadCursor, DeadPlace};
 use super::hooks::{HookEntry, HookSlot};
 use super::in_flight::Change;
 use super::rows::{ATTEMPTS_MAX, RowFields, RowId, RowTag};
-use super::{Counts, State, Undone};
-use super::{Holds, Hook, HookEnd, Inserted, Row, RowState};
+use super::{Counts, Holds, Hook, HookEnd, Inserted, Row, RowState, State, Undone};
 
 /// Due times are stored in 40 bits, as milliseconds since this epoch, 2026-01-01T00:00Z.
 const DUE_EPOCH_MS: u64 = 1_767_225_600_000;
@@ -310,20 +309,6 @@ impl State {
         }
         if end == HookEnd::Lives {
             self.release(slot, holds);
-        }
-    }
-
-    /// Removes a hook as if it had never been applied, without finishing its seq. Returns false and does
-    /// nothing if the hook is not live or its group is durable.
-    #[deprecated(note = "the store rolls back failed groups itself")]
-    pub fn undo_hook(&mut self, seq: Seq) -> bool {
-        match self.slot_of_seq(seq) {
-            Some(slot) if self.hooks.at(slot).in_flight => {
-                self.fences += 1;
-                self.remove_hook(slot);
-                true
-            }
-            _ => false,
         }
     }
 

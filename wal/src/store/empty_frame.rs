@@ -88,16 +88,18 @@ impl<D: Disk> OpenStore<D> {
     }
 }
 
-/// Submits an empty frame if the store is open and idle. Returns whether it has.
-pub fn write_empty_frame<D: Disk>(store: &Store<D>) -> bool {
-    let inner = &store.inner;
-    let is_idle = inner.writer.borrow().pipeline.inflight() == 0;
-    is_idle && !inner.is_closed.get() && inner.submit_empty_frame()
-}
+impl<D: Disk> Store<D> {
+    /// All frames after this LSN are empty.
+    pub fn last_record_lsn(&self) -> Lsn {
+        self.inner.writer.borrow().recorded.last_with_records()
+    }
 
-/// All frames after this LSN are empty.
-pub fn last_record_lsn<D: Disk>(store: &Store<D>) -> Lsn {
-    store.inner.writer.borrow().recorded.last_with_records()
+    /// Submits an empty frame if the store is open and idle. Returns whether it has.
+    pub fn write_empty_frame(&self) -> bool {
+        let inner = &self.inner;
+        let is_idle = inner.writer.borrow().pipeline.inflight() == 0;
+        is_idle && !inner.is_closed.get() && inner.submit_empty_frame()
+    }
 }
 
 /// Writes the empty frame once no group has been submitted for a whole `pause`. After a fence, the new segment

@@ -51,6 +51,10 @@ pub(crate) mod wait;
 #[cfg(test)]
 mod tests;
 
+pub use read::envelope_of_record;
+pub use scrub::{Scrub, ScrubError, ScrubSpace};
+pub use space::ShardSpace;
+
 use std::cell::{Ref, RefMut};
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -249,12 +253,7 @@ impl<D: Disk> Store<D> {
     }
 
     /// Like [`Store::try_begin`], but sizes the buffer for `planned_bytes` of records (see
-    /// [`crate::HookDraft::record_bytes`]), so that it need not grow.
-    pub fn try_begin_sized(&self, planned_bytes: usize) -> Option<GroupBuilder<D>> {
-        self.inner.begin(planned_bytes, 0, submit::Purpose::Caller)
-    }
-
-    /// Like [`Store::try_begin_sized`], but limits the queued records that are added first, to leave space
+    /// [`crate::HookDraft::record_bytes`]), so that it need not grow. Limits the queued records that are added first, to leave space
     /// for a first record of `first_bytes`. One large queued record may still be added, so check
     /// [`GroupBuilder::fits`].
     pub fn try_begin_with(

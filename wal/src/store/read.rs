@@ -14,6 +14,7 @@ use std::ops::{Deref, Range};
 use super::Store;
 use super::inner::OpenStore;
 use super::spans::Blocks;
+use crate::DamageKind;
 use crate::disk::{Disk, IO_BYTES_MAX};
 use crate::error::{Damage, ReadError};
 use crate::format::envelope::ENVELOPE_SEQ_OFFSET;
@@ -224,6 +225,7 @@ pub fn envelope_of_record(record: &[u8], seq: Seq) -> Option<&[u8]> {
 
 fn damage(what: &'static str, file: Option<String>, at: Location, seq: Seq) -> Damage {
     Damage {
+        kind: DamageKind::Data,
         what,
         file,
         segment: Some(at.segment),

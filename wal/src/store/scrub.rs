@@ -21,7 +21,6 @@ use std::time::Duration;
 use super::Store;
 use super::fill::fill;
 use super::inner::OpenStore;
-use super::space::free_finished_segments;
 use crate::checkpoint::{CHECKPOINTS_KEPT, SegmentUse};
 use crate::disk::{BLOCK_BYTES, Disk, IO_BYTES_MAX};
 use crate::error::CheckpointError;
@@ -167,7 +166,7 @@ impl<D: Disk> Scrub<D> {
         let bytes = self.store.inner.config.segment_bytes;
         self.rewritten.remove(&segment);
         if !space.request(self.held_bytes(), bytes) {
-            free_finished_segments(&self.store).await;
+            self.store.free_finished_segments().await;
             self.zero_unused().await?;
             if !space.request(self.held_bytes(), bytes) {
                 return Err(ScrubError::Paused);
@@ -212,7 +211,7 @@ impl<D: Disk> Scrub<D> {
                     writer.current.capacity = writer.current.pos;
                 }
             }
-            super::empty_frame::write_empty_frame(&self.store);
+            self.store.write_empty_frame();
             inner.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -282,7 +281,7 @@ impl<D: Disk> Scrub<D> {
             } else {
                 // The slot must wait until the current segment's header is durable. A new header is written with
                 // the segment's first group, so an idle shard needs an empty frame.
-                super::empty_frame::write_empty_frame(&self.store);
+                self.store.write_empty_frame();
             }
         }
     }

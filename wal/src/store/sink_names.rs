@@ -17,37 +17,25 @@ use super::Store;
 use crate::checkpoint::CHECKPOINTS_KEPT;
 use crate::disk::Disk;
 use crate::error::CheckpointError;
-use crate::ids::SinkNo;
-use crate::state::State;
 
-/// Whether a live hook has a delivery to `sink`, finished or not.
-pub fn sink_has_rows(state: &State, sink: SinkNo) -> bool {
-    state.has_rows(sink)
-}
-
-/// Removes the name of `sink`, unless a live hook has a delivery to it. The name's record must be
-/// durable. The caller must not use the number for this sink again, because another sink may get it
-/// later.
-pub fn free_sink_name(state: &mut State, sink: SinkNo) {
-    state.free_name(sink);
-}
-
-/// Makes the numbers of freed names, which are *withheld* until then, reusable. It first replaces both
-/// retained checkpoints, so that neither a crash nor a repair can give the hooks of one sink to
-/// another. `forget` runs before that, if there are such numbers, and must drop whatever the caller has
-/// stored under them. For example, the events of the history in memory have only the number of their
-/// sink, and would appear to belong to the new one.
-pub async fn reuse_sink_numbers<D: Disk>(
-    store: &Store<D>,
-    forget: impl Future<Output = ()>,
-) -> Result<(), CheckpointError> {
-    let withheld = store.state().withheld();
-    if !withheld.is_empty() {
-        forget.await;
-        for _ in 0..CHECKPOINTS_KEPT {
-            store.checkpoint().await?;
+impl<D: Disk> Store<D> {
+    /// Makes the numbers of freed names, which are *withheld* until then, reusable. It first replaces both
+    /// retained checkpoints, so that neither a crash nor a repair can give the hooks of one sink to
+    /// another. `forget` runs before that, if there are such numbers, and must drop whatever the caller has
+    /// stored under them. For example, the events of the history in memory have only the number of their
+    /// sink, and would appear to belong to the new one.
+    pub async fn reuse_sink_numbers(
+        &self,
+        forget: impl Future<Output = ()>,
+    ) -> Result<(), CheckpointError> {
+        let withheld = self.state().withheld();
+        if !withheld.is_empty() {
+            forget.await;
+            for _ in 0..CHECKPOINTS_KEPT {
+                self.checkpoint().await?;
+            }
+            self.state_mut().allow_reuse(&withheld);
         }
-        store.state_mut().allow_reuse(&withheld);
+        Ok(())
     }
-    Ok(())
 }

@@ -36,17 +36,19 @@ impl ShardSpace {
     }
 }
 
-/// Takes up to two checkpoints to free the slots of the sealed segments without a live hook. Returns false if a
-/// backup or an error keeps such a slot in use.
-pub async fn free_finished_segments<D: Disk>(store: &Store<D>) -> bool {
-    let inner = &store.inner;
-    for _ in 0..CHECKPOINTS_KEPT {
-        if inner.dead_segments() > 0
-            && (inner.admit_internal().is_err() || store.checkpoint().await.is_err())
-        {
-            return false;
+impl<D: Disk> Store<D> {
+    /// Takes up to two checkpoints to free the slots of the sealed segments without a live hook. Returns false if a
+    /// backup or an error keeps such a slot in use.
+    pub async fn free_finished_segments(&self) -> bool {
+        let inner = &self.inner;
+        for _ in 0..CHECKPOINTS_KEPT {
+            if inner.dead_segments() > 0
+                && (inner.admit_internal().is_err() || self.checkpoint().await.is_err())
+            {
+                return false;
+            }
         }
+        let is_needed = |segment| inner.is_end(segment) || self.state().live_in(segment).hooks > 0;
+        self.segments().iter().all(|used| is_needed(used.segment))
     }
-    let is_needed = |segment| inner.is_end(segment) || store.state().live_in(segment).hooks > 0;
-    store.segments().iter().all(|used| is_needed(used.segment))
 }

@@ -507,6 +507,20 @@ impl<D: Disk> GroupBuilder<D> {
     pub(crate) fn store(&self) -> &Rc<OpenStore<D>> {
         &self.inner
     }
+
+    /// Like [`GroupBuilder::hook_again`], for a copy that the store's hourly counters must not count as a newly
+    /// accepted hook.
+    pub fn add_copy(&mut self, seq: Seq, envelope: &[u8], extra: &HookExtra<'_>, kind: CopyKind) {
+        let flags = match kind {
+            CopyKind::Replayed => codec::RECORD_FLAG_REPLAYED,
+            CopyKind::TakenOver => codec::RECORD_FLAG_TAKEN_OVER,
+            CopyKind::QuarantineTakenOver => {
+                codec::RECORD_FLAG_TAKEN_OVER | codec::RECORD_FLAG_QUARANTINED
+            }
+        };
+        self.begin_envelope(seq, envelope, extra, flags);
+        self.hook_step(envelope, usize::MAX);
+    }
 }
 
 impl<D: Disk> Drop for GroupBuilder<D> {
@@ -532,24 +546,4 @@ pub enum CopyKind {
     TakenOver,
     /// It comes from another node's quarantine.
     QuarantineTakenOver,
-}
-
-/// Like [`GroupBuilder::hook_again`], for a copy that the store's hourly counters must not count as a newly
-/// accepted hook.
-pub fn add_copy<D: Disk>(
-    group: &mut GroupBuilder<D>,
-    seq: Seq,
-    envelope: &[u8],
-    extra: &HookExtra<'_>,
-    kind: CopyKind,
-) {
-    let flags = match kind {
-        CopyKind::Replayed => codec::RECORD_FLAG_REPLAYED,
-        CopyKind::TakenOver => codec::RECORD_FLAG_TAKEN_OVER,
-        CopyKind::QuarantineTakenOver => {
-            codec::RECORD_FLAG_TAKEN_OVER | codec::RECORD_FLAG_QUARANTINED
-        }
-    };
-    group.begin_envelope(seq, envelope, extra, flags);
-    group.hook_step(envelope, usize::MAX);
 }

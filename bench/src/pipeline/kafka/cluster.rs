@@ -3,11 +3,8 @@
 //! Invariants: a [`Topic`] was created by this process, or was named by the user and found empty. Only the former
 //! is deleted.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use ankusa_intake::internal::kafka_producer_config;
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
 use ankusa_intake::{AskError, wait_for};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -46,13 +43,6 @@ fn unique_name() -> String {
     format!("ankusa-bench-{:012x}", fastrand::u64(..1 << 48))
 }
 
-/// False for a baseline up to release 0.9.0.
-fn can_compress(program: &Path) -> Result<bool> {
-    let reference = Command::new(program).arg("config-reference").output();
-    let reference = reference.with_context(|| format!("running {}", program.display()))?;
-    Ok(String::from_utf8_lossy(&reference.stdout).contains("intake.kafka.compression"))
-}
-
 fn admin_options() -> AdminOptions {
     AdminOptions::new()
         .request_timeout(Some(TIMEOUT))
@@ -78,8 +68,7 @@ impl Cluster {
             Err(AskError::NotFound(_)) if args.topic.is_none() => {}
             Err(error) => bail!("cannot use the topic {}: {error}", settings.topic),
         }
-        let admin: AdminClient<_> =
-            kafka_producer_config(&settings, args.compression()).create()?;
+        let admin: AdminClient<_> = settings.producer("bare", args.compression()).create()?;
         let metadata = admin
             .inner()
             .fetch_metadata(Some(&settings.topic), TIMEOUT)?;
@@ -164,10 +153,8 @@ impl Topic<'_> {
             "type": "kafka", "node_id": self.node, "topic": self.name, "verify_topic": false,
             "kafka": self.cluster.args.of_node()?,
         });
-        if can_compress(&setup.plan.program)? {
-            setup.config["intake"]["kafka"]["compression"] =
-                self.cluster.args.compression().word().into();
-        }
+        setup.config["intake"]["kafka"]["compression"] =
+            self.cluster.args.compression().word().into();
         setup.config["backup"] = json!({
             "enabled": true, "wait_for_owner": false, "interval_ms": "1d", "max_age_ms": "2d", "signing_key": SINK_SECRET,
             "store": { "type": "local", "root": root },
@@ -181,7 +168,9 @@ impl Topic<'_> {
 
     /// The connection and durability settings of the node's producer.
     pub(super) fn client_config(&self) -> ClientConfig {
-        kafka_producer_config(&self.cluster.settings, self.cluster.args.compression())
+        self.cluster
+            .settings
+            .producer("bare", self.cluster.args.compression())
     }
 }
 

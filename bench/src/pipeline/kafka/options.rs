@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ankusa_intake::internal::Compression;
+use ankusa_intake::Compression;
 use ankusa_intake::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
 use anyhow::{Context as _, Result};
 use clap::builder::PossibleValuesParser;
@@ -103,6 +103,9 @@ impl KafkaArgs {
                 .sasl
                 .map(|mechanism| self.login(mechanism))
                 .transpose()?,
+            sasl_extensions: Vec::new(),
+            compression: Default::default(),
+            memory_bytes: None,
         })
     }
 

@@ -1,5 +1,8 @@
 //! CPU time and ack latency for traffic like that of production: random arrivals, JSON bodies, TLS, new
 //! connections and a slow consumer.
+//!
+//! The shape `production` understates its cost: with its log in a directory more hooks share a sync, and its sink
+//! forwards the verified signature instead of computing one.
 
 pub(super) mod traffic;
 

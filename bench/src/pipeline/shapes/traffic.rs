@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use ankusa_net::tls::{CurrentIdentity, Identity};
@@ -41,11 +42,9 @@ impl Traffic {
         let (mut client, mut tls) = (reqwest::Client::builder().no_proxy().timeout(TIMEOUT), None);
         if let Some(pem) = pem.map(std::fs::read).transpose()? {
             let identity = CurrentIdentity::from(Identity::from_pem(&pem, &pem)?);
-            tls = Some(TlsAcceptor::from(ankusa_net::internal::server_tls(
-                &identity,
-            )));
+            tls = Some(TlsAcceptor::from(identity.http1_config()));
             let trust = ankusa_net::client::TlsClient::from_pem(Some(&pem[..]), None)?;
-            let mut config = (*ankusa_net::internal::client_tls(&trust)).clone();
+            let mut config = (*trust.config()).clone();
             config.resumption = tokio_rustls::rustls::client::Resumption::disabled();
             config.alpn_protocols = Vec::from_iter((shape == Shape::Http2).then(|| b"h2".to_vec()));
             client = client.tls_backend_preconfigured(config);

@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use ankusa_harness::internal::{EXPECTED_BACKEND, IO_URING_CALLS, host_backend, refuse_calls};
+use ankusa_harness::backend::{EXPECTED_BACKEND, IO_URING_CALLS, host_backend, refuse_calls};
 
 const USAGE: &str = "\
 usage: io-backend                       print the back end that this host allows

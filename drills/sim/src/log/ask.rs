@@ -58,15 +58,11 @@ impl IntakeLog for SimLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        Box::new(SimReplay::new(self, &request))
-    }
-
-    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
         let (mut replay, sinks) = (SimReplay::new(self, &request), self.0.sinks.borrow());
         let chunks = replay.chunks.iter_mut().flatten();
         for record in chunks.flat_map(|chunk| &mut chunk.records) {
             if let Some(names) = sinks.get(&record.id) {
-                record.value = ankusa_intake::internal::join_sinks(&record.value, names);
+                record.sinks = ankusa_intake::WantedSinks::of(names);
             }
         }
         Box::new(replay)
@@ -133,6 +129,7 @@ impl SimReplay {
                 id: record.id,
                 incarnation: record.incarnation,
                 value: record.value.clone(),
+                sinks: Default::default(),
             });
             let bytes: usize = chunk.records.iter().map(|r| r.value.len()).sum();
             if chunk.records.len() >= request.chunk_records.max(1) || bytes >= request.chunk_bytes {

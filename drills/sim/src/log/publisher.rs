@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use ankusa_intake::{Answer, Class, Confirm, Failure, Outgoing, Publisher};
+use ankusa_intake::{Answer, Class, Confirm, Failure, Outgoing, Publisher, SinksOf};
 
 use super::{Fate, SimLog, Stored, failure};
 
@@ -132,28 +132,17 @@ impl SimPublisher {
 }
 
 impl Publisher for SimPublisher {
-    fn publish_with_sinks(
-        &self,
-        records: &mut dyn Iterator<Item = Outgoing<'_>>,
-        sinks: ankusa_intake::internal::SinksOf<'_>,
-        now_us: u64,
-        deadline_us: u64,
-    ) {
-        let mut records = records.inspect(|record| {
-            let mut names = Vec::new();
-            sinks(record, &mut names);
-            self.log.0.sinks.borrow_mut().insert(record.id, names);
-        });
-        self.publish(&mut records, now_us, deadline_us);
-    }
-
     fn publish(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        sinks: SinksOf<'_>,
         _now_us: u64,
         deadline_us: u64,
     ) {
         for out in records {
+            let mut names = Vec::new();
+            sinks(&out, &mut names);
+            self.log.0.sinks.borrow_mut().insert(out.id, names);
             let key = self.next_key.get();
             self.next_key.set(key + 1);
             let attempt = Attempt {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use ankusa_harness::{free_address, http, internal};
+use ankusa_harness::{free_address, http, programs};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ pub(crate) struct Minio {
 impl Minio {
     pub(crate) fn start(root: &Path) -> Result<Minio> {
         let address = free_address()?;
-        let mut command = internal::minio(&program("minio")?, "".as_ref(), address, USER, PASSWORD);
+        let mut command = programs::minio(&program("minio")?, "".as_ref(), address, USER, PASSWORD);
         let mut minio = Minio {
             server: Server::start(root, "minio", address, &mut command, None)?,
             command,

@@ -95,7 +95,7 @@ impl Admin {
         }
         let known = guard::check(request, guard::Tokens::of(&config));
         let (oidc, token) = (
-            &config.extensions().access.oidc,
+            &config.admin.access.oidc,
             guard::bearer_token(request.headers()),
         );
         let mut principal = match (known, oidc, token) {

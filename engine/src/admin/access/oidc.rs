@@ -76,7 +76,7 @@ impl Issuer {
     }
 
     pub(in crate::admin) fn problem(&self, config: &Config) -> Option<Problem> {
-        config.extensions().access.oidc.as_ref()?;
+        config.admin.access.oidc.as_ref()?;
         self.has_failed.get().then(|| {
             Problem::warning(Code::IssuerUnavailable, Subject::Node,
                 "The last download of admin.oidc.jwks_url failed. Tokens whose key is not cached are refused.",

@@ -14,13 +14,16 @@ use crate::admin::routes::{Route, TenantRule};
 use crate::config::access::Role;
 
 /// The query keys that need a higher role than their route. Every route returns the content of a hook
-/// only with `body=true`, the results of `where` and `field` depend on it, and a sink's URL can contain a secret.
-const KEY_ROLES: [(&str, Role); 4] = [
+/// only with `body=true`, the results of `where`, `text` and `field` depend on it, and a sink's URL can contain a secret.
+const KEY_ROLES: [(&str, Role); 5] = [
     ("body", Role::Operator),
     ("field", Role::Operator),
     ("where", Role::Operator),
+    ("text", Role::Operator),
     ("reveal", Role::Admin),
 ];
+/// Those of them for which `false` is the same as no value.
+const FLAGS: [&str; 2] = ["body", "reveal"];
 /// The keys of a purge that select nothing.
 const NOT_FILTERS: [&str; 4] = ["all", "cursor", "dry_run", "limit"];
 
@@ -51,7 +54,7 @@ pub(in crate::admin) fn check<'a, B>(
     {
         if let Some((_, role)) = KEY_ROLES
             .iter()
-            .find(|(own, _)| *own == key && (value != "false" || key == "where"))
+            .find(|(own, _)| *own == key && (value != "false" || !FLAGS.contains(own)))
         {
             require(principal, *role)?;
         }

@@ -6,7 +6,7 @@
 //! Without `admin.token`, the credential is the local user. A link then lets in a browser whose connections belong to
 //! another user, as they do through an SSH tunnel.
 
-use ankusa_net::types::{HeaderValue, Request};
+use ankusa_net::types::{HeaderValue, Request, StatusCode};
 use ankusa_wal::Host;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use bytes::Bytes;
@@ -88,15 +88,20 @@ impl Tickets {
     }
 
     /// Replaces the token of a link or session by its credential. A link works once, to open a session.
+    /// A sign-out ends its session here, so that it does so even if the credential is no longer valid.
     pub(super) fn resolve(&mut self, request: &mut Request<Bytes>, now_ms: u64) -> Option<Kind> {
         self.0.retain(|ticket| now_ms < ticket.expires_ms);
         let given = guard::bearer_token(request.headers())?;
         let is_given = |own: &Ticket| verify_slices_are_equal(own.token.as_bytes(), given).is_ok();
         let at = self.0.iter().position(is_given)?;
         let kind = self.0[at].kind;
+        let is_for_sessions = request.uri().path() == SESSIONS;
         let authorization = match kind {
+            Kind::Session if is_for_sessions && request.method() == "DELETE" => {
+                self.0.remove(at).authorization
+            }
             Kind::Session => self.0[at].authorization.clone(),
-            Kind::Link if request.uri().path() == SESSIONS => self.0.remove(at).authorization,
+            Kind::Link if is_for_sessions => self.0.remove(at).authorization,
             Kind::Link => return None,
         };
         request.headers_mut().remove("authorization");
@@ -107,6 +112,15 @@ impl Tickets {
         request.extensions_mut().insert(kind);
         Some(kind)
     }
+}
+
+/// `DELETE /v1/access/sessions`. [`Tickets::resolve`] has already ended the session.
+pub(in crate::admin) fn sign_out(request: &Request<Bytes>) -> Result<Reply, Refused> {
+    if request.extensions().get() != Some(&Kind::Session) {
+        let reason = "only a session can be ended; a credential stays valid while it is configured";
+        return Err(Refused::bad("wrong_token_type").with("reason", reason));
+    }
+    Ok(reply::json_text(StatusCode::NO_CONTENT, String::new()))
 }
 
 impl Admin {

@@ -20,6 +20,9 @@ responses! {
         pub undecided: Vec<UndecidedHook>,
         /// Other nodes that have objects in the archive, which were not searched. `archived=true` searches them.
         pub other_writers: Vec<String>,
+        /// With `field`, up to 20 sources of each node that were not searched because their index lacks it, as
+        /// `tenant/source`. `text` searches them.
+        pub unindexed_sources: Vec<String>,
         /// About the time of the oldest event on the node's disk. Null with `archived`.
         pub kept_since: Option<u64>,
         /// With `scope=fleet`, the rescued and retired nodes whose history of the period the search needs and lacks.

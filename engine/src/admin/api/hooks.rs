@@ -211,9 +211,16 @@ responses! {
         pub age_ms: Option<u64>,
     }
 
+    pub(crate) struct HookRelease {
+        /// Null if the history does not have the time.
+        pub at: Option<u64>,
+        /// Why the hook was put in quarantine.
+        pub quarantine_reason: Option<String>,
+    }
+
     pub(crate) struct HookHistory {
         pub id: String,
-        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "quarantined", "skipped", "superseded", "discarded", "expired", "handed_over", "refused", "erased", "unknown"])))]
+        #[cfg_attr(test, schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "quarantined", "skipped", "superseded", "discarded", "expired", "handed_over", "duplicate", "split", "refused", "erased", "unknown"])))]
         pub state: String,
         #[cfg_attr(test, schemars(extend("items" = { "type": "string", "enum": ["store", "history", "quarantine", "archive", "dedupe"] })))]
         pub found_in: Vec<String>,
@@ -255,6 +262,9 @@ responses! {
         pub headers: Option<Vec<[String; 2]>>,
         #[serde(skip_serializing_if = "Option::is_none")]
         pub quarantine_reason: Option<String>,
+        /// Present if the hook was released from quarantine.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub release: Option<HookRelease>,
         #[serde(skip_serializing_if = "Option::is_none")]
         pub refusal_reason: Option<String>,
         #[serde(skip_serializing_if = "Option::is_none")]

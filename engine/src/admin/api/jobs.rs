@@ -37,9 +37,12 @@ responses! {
         pub error: Option<String>,
         /// True if the search of the job could not examine some hooks, so that it may have missed matches.
         pub incomplete: bool,
-        /// The sum of `moved` and `skipped`.
+        /// The sum of `moved`, `duplicates` and `skipped`.
         pub scanned: u64,
+        /// The hooks that were queued for delivery.
         pub moved: u64,
+        /// The hooks that left the quarantine without a delivery, because their event was already accepted.
+        pub duplicates: u64,
         pub skipped: u64,
         pub shards: ReplayShards,
     }
@@ -64,9 +67,6 @@ responses! {
         pub possible_decisions: u64,
         /// False if counting stopped at its time limit, or could not examine some hooks.
         pub complete: bool,
-        /// True if the job would upgrade the store to format 2, which release 0.1.0 cannot open. False for a
-        /// store that a release after 0.3.0 has created.
-        pub upgrades_store: bool,
         /// Text for people, if hooks could reach an ordered sink after newer ones.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub order_warning: Option<String>,

@@ -188,9 +188,25 @@ responses! {
         pub runs_ended: u64,
         pub newest: Option<NewestBackup>,
         pub last: Option<BackupResult>,
+        /// With `kept=true`, the newest 20 backups of this node in the store, newest first.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub kept: Option<Vec<KeptBackup>>,
+        /// Why they could not be listed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub kept_error: Option<String>,
         /// The same fields for `backup.secondary`, if it is configured.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub secondary: Option<Box<Backups>>,
+    }
+
+    pub(crate) struct KeptBackup {
+        pub backup: u64,
+        /// Milliseconds since 1970.
+        pub began_at: Option<u64>,
+        pub hooks: Option<u64>,
+        pub bytes: Option<u64>,
+        /// Why its manifest cannot be used. The members above are then null.
+        pub unusable: Option<String>,
     }
 
     pub(crate) struct NewestBackup {
@@ -254,5 +270,12 @@ responses! {
         /// `begun` while the action runs or if the node stopped during it; afterwards `ok` or the error code.
         pub result: String,
         pub detail: Value,
+        /// For `source.update`, the first 50 keys whose values have changed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub changed_keys: Option<Vec<String>>,
+        /// The quarantined hooks or the deliveries of this node that a purge, a cancellation, or the removal of a
+        /// source or sink has deleted or turned into dead letters.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub affected: Option<u64>,
     }
 }

@@ -67,7 +67,7 @@ responses! {
         pub since: u64,
         /// The last millisecond of the period.
         pub until: u64,
-        /// When the report was begun, by the latest clock of the nodes. 0 up to release 0.7.0.
+        /// When the report was begun, by the latest clock of the nodes.
         pub now: u64,
         /// The parameter of that name.
         pub before: Option<u64>,
@@ -88,15 +88,15 @@ responses! {
         pub settled: Vec<MissedEvents>,
         /// For the sources with `expect_every_ms`. At most 1,000 for each node, the silent ones first.
         pub watched: Vec<WatchedSource>,
-        /// Null if a node has too many hooks to examine, and up to release 0.7.0.
+        /// Null if a node has too many hooks to examine.
         pub unfinished: Option<Unfinished>,
         pub older: OlderCounts,
         pub unverified: UnverifiedCounts,
         pub verdict: Verdict,
         /// Also covers older hooks, and the events that may have been missed. It ignores stray requests, and
-        /// what has happened since `before`. Null up to release 0.6.0.
+        /// what has happened since `before`.
         pub strict_verdict: Option<Verdict>,
-        /// What `strict_verdict` becomes if the running deliveries succeed. Null up to release 0.7.0.
+        /// What `strict_verdict` becomes if the running deliveries succeed.
         pub expected_verdict: Option<Verdict>,
         /// The main reason for `expected_verdict`, in one sentence. The wording can change.
         pub headline: String,
@@ -129,7 +129,7 @@ responses! {
         pub daily_until: u64,
         /// Whether a cause is known to continue. The gaps cannot be settled until it has ended.
         pub continues: bool,
-        /// What a settlement would cover. Empty for settled gaps, and up to release 0.9.0.
+        /// What a settlement would cover. Empty for settled gaps.
         pub listed: Vec<ListedGaps>,
     }
 
@@ -160,11 +160,11 @@ responses! {
         pub silent: Vec<MissedPeriod>,
         /// The other periods in which the node had the source, and the gaps that explain a silence.
         pub active: Vec<MissedPeriod>,
-        /// `active` without those gaps. Null up to release 0.9.0.
+        /// `active` without those gaps.
         pub receiving: Option<Vec<MissedPeriod>>,
         /// The periods that an operator has settled.
         pub settled: Vec<MissedPeriod>,
-        /// Whether the source is silent now. Null for a node that has left, and up to release 0.8.0.
+        /// Whether the source is silent now. Null for a node that has left.
         pub is_silent: Option<bool>,
     }
 
@@ -243,7 +243,7 @@ responses! {
         pub skipped: u64,
         pub duplicates: u64,
         pub refused: u64,
-        /// The refused requests that had passed verification. Releases up to 0.6.0 counted only `refused`.
+        /// The refused requests that had passed verification. Counts that releases up to 0.6.0 have stored lack it.
         pub refused_verified: u64,
         /// The refused requests that lacked the provider's signature.
         pub refused_unsigned: u64,

@@ -91,6 +91,7 @@ responses! {
         pub revision: Option<u64>,
         /// Empty if the settings equal the stored ones.
         pub changes: Vec<SourceChange>,
+        /// The warnings that the change itself would return.
         pub warnings: Vec<SourceWarning>,
     }
 

@@ -248,8 +248,6 @@ responses! {
         #[cfg_attr(test, schemars(extend("enum" = ["node", "source", "sink", "fleet"])))]
         pub scope: String,
         pub acknowledged_until: Option<u64>,
-        /// Its id in release 0.4.0, if that differs. An acknowledgement of that id covers all problems that share it.
-        pub former_id: Option<String>,
         pub subject: ProblemSubject,
         /// Set if acknowledged hooks are or may be lost.
         pub loss: Option<Loss>,
@@ -322,7 +320,7 @@ impl From<Listed> for Problem {
             note: problem.is_note,
             scope: problem.code.scope().word().into(),
             acknowledged_until,
-            former_id: problem.former_id,
+
             subject: ProblemSubject {
                 kind: problem.subject.kind().into(),
                 name: problem.subject.name(),

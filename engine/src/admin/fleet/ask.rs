@@ -13,10 +13,10 @@ use serde_json::{Map, Value};
 use super::merge::{self, Answer, Rule};
 use super::pages;
 use super::peer::JOB_KEY;
+use crate::admin::Admin;
 use crate::admin::access::Principal;
 use crate::admin::reply::{self, Refused, Reply};
 use crate::admin::routes::{Action, Route};
-use crate::admin::{Admin, api, may_omit};
 use crate::delivery::ReplayId;
 use crate::fleet::Fleet;
 use crate::fleet::peers::{self, Message, Peer, PeerError};
@@ -86,22 +86,6 @@ impl Question {
         }
     }
 
-    /// The same question without the key that `refusal` names, if it can do without.
-    fn for_older_node(&self, refusal: &[u8]) -> Option<Question> {
-        let refusal: api::Error = serde_json::from_slice(refusal).ok()?;
-        let key = refusal.key?;
-        if refusal.error != "unknown_key" || !may_omit(&key, &self.query_text()) {
-            return None;
-        }
-        let mut older = self.clone();
-        if older.query.remove(&key).is_none() {
-            let mut body: Map<String, Value> = serde_json::from_slice(&self.body).ok()?;
-            body.remove(&key)?;
-            older.body = Value::Object(body).to_string().into();
-        }
-        Some(older)
-    }
-
     /// A request for this node, with the credentials of `original`.
     pub(super) fn to_request(&self, original: &Request<Bytes>) -> Request<Bytes> {
         let mut request = original.clone();
@@ -126,27 +110,7 @@ impl Asker<'_> {
         peer: &Peer,
         question: &Question,
     ) -> Result<(StatusCode, Bytes), PeerError> {
-        let (status, body) = self.call_once(peer, question).await?;
-        if status == StatusCode::BAD_REQUEST
-            && let Some(older) = question.for_older_node(&body)
-        {
-            return Box::pin(self.call_once(peer, &older)).await;
-        }
-        Ok((status, body))
-    }
-
-    async fn call_once(
-        &self,
-        peer: &Peer,
-        question: &Question,
-    ) -> Result<(StatusCode, Bytes), PeerError> {
-        // IMPORTANT: an older node would answer for all tenants. This node has already checked the role.
-        if self.principal.is_limited() && !peer.knows_principals {
-            return Err(PeerError::NoTenants);
-        }
-        let principal = peer
-            .knows_principals
-            .then(|| super::peer::encode(self.principal));
+        let principal = super::peer::encode(self.principal);
         let mut question = question.clone();
         (question.query).extend(question.job.map(|job| (JOB_KEY.into(), job.to_string())));
         let message = Message {
@@ -162,7 +126,7 @@ impl Asker<'_> {
         (peer.call(
             &self.admin.core,
             self.fleet,
-            (self.principal.reads_content(), principal.as_deref()),
+            (self.principal.reads_content(), Some(&principal)),
             message,
             timeout,
         ))
@@ -249,8 +213,8 @@ impl Asker<'_> {
         let retention_ms = core
             .config
             .borrow()
-            .fixed()
-            .history_retention_days
+            .history
+            .retention_days
             .saturating_mul(DAY_MS);
         let since = search
             .query

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::merge::{self, Answer};
 
 /// If several nodes know a hook, the row with the first of these states is shown.
-const STATES: [&str; 9] = [
+const STATES: [&str; 11] = [
     "dead",
     "waiting",
     "quarantined",
@@ -15,6 +15,8 @@ const STATES: [&str; 9] = [
     "superseded",
     "discarded",
     "expired",
+    "duplicate",
+    "split",
     "handed_over",
 ];
 

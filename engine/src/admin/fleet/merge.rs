@@ -322,13 +322,9 @@ fn is_about_peer(problem: &Value) -> bool {
     (problem["code"].as_str()).is_some_and(|code| code.starts_with("peer_"))
 }
 
-/// Whether another node's problem is the same as `own`. Release 0.3.0 sends no ids.
+/// Whether another node's problem is the same as `own`.
 fn is_same(own: &Value, other: &Value) -> bool {
-    let is_older = |a: &Value, b: &Value| {
-        a["id"].is_null() || a["subject"].is_null() && a["id"] == b["former_id"]
-    };
-    own["code"] == other["code"]
-        && (own["id"] == other["id"] || is_older(own, other) || is_older(other, own))
+    own["code"] == other["code"] && own["id"] == other["id"]
 }
 
 /// The number of problems that a node has left out of its status.
@@ -337,12 +333,12 @@ fn omitted(body: &Value) -> usize {
         .saturating_sub(rows(body, "problems").len())
 }
 
-/// The source that a `source_silent` problem is about. Releases up to 0.4.0 send no subject.
+/// The source that a `source_silent` problem is about.
 fn silent_source(problem: &Value) -> Option<&str> {
     if problem["code"] != Code::SourceSilent.word() {
         return None;
     }
-    (problem["subject"]["name"].as_str()).or_else(|| problem["message"].as_str()?.split(' ').nth(1))
+    problem["subject"]["name"].as_str()
 }
 
 /// A load balancer can leave a node without traffic, so a silent source is only a warning if another

@@ -10,7 +10,7 @@ use crate::fleet::registry::Setting;
 use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::host_loss::backup::text::time;
 use crate::platform::advice::Advice;
-use crate::platform::metrics::added::PEER_FAMILIES;
+use crate::platform::metrics::families::PEER_FAMILIES;
 use crate::platform::names::SourceId;
 use crate::platform::states::{PeerState, Presence, RescueState, SettingsState};
 

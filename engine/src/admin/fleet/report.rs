@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ankusa_net::types::{Request, StatusCode};
 use ankusa_wal::Host;
-use ankusa_wal::internal::tally::hour_at;
+use ankusa_wal::state::tally::hour_at;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;

@@ -138,7 +138,7 @@ fn a_source_fails_the_status_only_if_it_is_silent_on_every_node() {
     let silent = |sources: &[&str]| {
         let problems = sources.iter().map(|source| {
             let message = format!("Source {source} has received no hook on this node for 2h.");
-            json!({ "severity": "error", "code": "source_silent", "message": message })
+            json!({ "severity": "error", "code": "source_silent", "message": message, "id": format!("source_silent:{source}"), "subject": { "name": source } })
         });
         json!({ "healthy": sources.is_empty(), "problems": problems.collect::<Vec<_>>() })
     };

@@ -59,7 +59,7 @@ totals! {
     Quarantine { first: items next, sum: total bytes }
     Events {
         first: items next, all: complete, sum: damaged unevaluated, max: kept_since,
-        extend: departed undecided, common: other_writers, some: archive_error,
+        extend: departed undecided, common: other_writers, sorted_union: unindexed_sources, some: archive_error,
     }
     Report {
         first: since until items next summary headline, some: before, add_unfinished: unfinished,
@@ -88,10 +88,10 @@ totals! {
     Tenant { first: tenant, any: configured, sum: waiting dead quarantined }
     Replay {
         first: id kind names filter per_second started_at, job_state: state, some: reason error,
-        max: updated_at, known_max: finished_at, sum: scanned moved skipped, nested: shards, any: incomplete,
+        max: updated_at, known_max: finished_at, sum: scanned moved duplicates skipped, nested: shards, any: incomplete,
     }
     ReplayShards { sum: running paused done cancelled }
-    DryRun { first: dry_run kind, sum: matched skipped decisions possible_decisions, all: complete, any: upgrades_store, some: order_warning }
+    DryRun { first: dry_run kind, sum: matched skipped decisions possible_decisions, all: complete, some: order_warning }
     Cancellation { sum: matched cancelled running, max: until, extend: examples, some: next }
     DeadLetterPurge { sum: purged matched, some: next }
     QuarantinePurge { sum: deleted bytes, any: more }

@@ -15,14 +15,17 @@ use crate::admin::invalid::invalid_because;
 use crate::admin::replays::parse_selection;
 use crate::admin::reply::{self, Refused, Reply};
 use crate::admin::routes::EVENTS;
+use crate::config::resolved::Source;
 use crate::cores::Core;
 use crate::jobs::redrive::job::{Kind, Selection};
 use crate::jobs::scan::dead_letters::received_ms;
-use crate::records::history::search::{Purpose, Reach, Row, Search};
+use crate::records::history::search::{InvalidSearch, Purpose, Reach, Row, Search};
 use crate::records::history::{self, HistoryError, Writers};
 
 /// After this time a request returns what it has found, with a cursor.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(2);
+/// The sources without the field of a search that a page names.
+const UNINDEXED_MAX: usize = 20;
 
 impl From<HistoryError> for Refused {
     fn from(error: HistoryError) -> Refused {
@@ -36,7 +39,38 @@ impl From<HistoryError> for Refused {
     }
 }
 
-/// Compiles the `where` of a selection, and checks that a selected source has its `field`.
+/// Whether a source has the field `name` in its index. `None` if the selection excludes the source.
+fn has_field(source: &Source, selection: &Selection, name: &str) -> Option<bool> {
+    let id = source.id();
+    let mut fields = source
+        .routing()
+        .into_iter()
+        .flat_map(|own| own.fields_named(name));
+    let is_selected = selection.has_source(id.tenant.as_bytes(), id.source.as_bytes());
+    is_selected.then(|| fields.next().is_some())
+}
+
+/// The sources that the caller has selected, and that a search by `field` leaves out.
+async fn unindexed_sources(core: &Core, selection: &Selection, who: &Principal) -> Vec<String> {
+    let mut found = Vec::new();
+    let Some((name, _)) = &selection.field else {
+        return found;
+    };
+    let config = std::sync::Arc::clone(&core.config.borrow());
+    for source in config.catalog().iter() {
+        let id = source.id();
+        if who.sees(id.tenant) && has_field(&source, selection, name) == Some(false) {
+            found.push(format!("{}/{}", id.tenant, id.source));
+        }
+        if found.len() == UNINDEXED_MAX {
+            break;
+        }
+        crate::routing::yield_if_due(&*core.host).await;
+    }
+    found
+}
+
+/// Compiles the `text` and the `where` of a selection, and checks that a selected source has its `field`.
 pub(in crate::admin) fn compile(
     core: &Core,
     selection: Selection,
@@ -45,24 +79,20 @@ pub(in crate::admin) fn compile(
 ) -> Result<Search, Refused> {
     if let Some((name, _)) = &selection.field {
         let config = core.config.borrow();
-        let has_field = |source: crate::config::resolved::Source| {
-            let id = source.id();
-            selection.has_source(id.tenant.as_bytes(), id.source.as_bytes())
-                && source
-                    .routing()
-                    .is_some_and(|own| own.fields_named(name).next().is_some())
-        };
-        if !config.catalog().iter().any(has_field) {
+        let is_indexed = |source| has_field(&source, &selection, name) == Some(true);
+        if !config.catalog().iter().any(is_indexed) {
             return Err(invalid_because(
                 "field",
                 format!(
-                    "no selected source has the field {name} in its index; add it there, or search with `where`"
+                    "no selected source has the field {name} in its index; add it there, or search with `text`"
                 ),
             ));
         }
     }
-    Search::new(selection, who.tenants.as_ref(), purpose)
-        .map_err(|error| invalid_because("where", error.to_string()))
+    Search::new(selection, who.tenants.as_ref(), purpose).map_err(|error| match error {
+        InvalidSearch::Where(error) => invalid_because("where", error.to_string()),
+        InvalidSearch::Text(error) => invalid_because("text", error.to_string()),
+    })
 }
 
 fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
@@ -83,19 +113,6 @@ pub(in crate::admin) fn needs_history(query: &str) -> bool {
     };
     query.get("archived").is_some()
         || selection(&query).is_ok_and(|own| own.depends_on_history() || own.sink.is_some())
-}
-
-/// Whether a request may be repeated without the `key` that a node before release 0.6 has refused. Such a node
-/// cannot tell that a selection misses hooks whose outcome is not recorded.
-pub(crate) fn may_omit(key: &str, query: &str) -> bool {
-    match key {
-        "batches" | "before" => true,
-        "purpose" => Query::parse(query, EVENTS).is_ok_and(|query| {
-            let selects_sink = query.get(key) == Some("erase") && query.get("sink").is_some();
-            selection(&query).is_ok_and(|own| own.with_unknown_outcome(selects_sink).is_none())
-        }),
-        _ => false,
-    }
 }
 
 /// Where a search reads unless its request says otherwise.
@@ -128,6 +145,7 @@ pub(in crate::admin) async fn events(
         Some(_) if is_archived => Reach::Archive,
         Some(_) => Reach::Node,
     };
+    let unindexed_sources = unindexed_sources(core, &selection, who).await;
     let search = compile(core, selection, who, purpose)?
         .with_key(key)
         .with_reach(reach);
@@ -164,6 +182,7 @@ pub(in crate::admin) async fn events(
             })
             .collect(),
         other_writers: page.other_writers.into_iter().collect(),
+        unindexed_sources,
         kept_since,
         departed: Vec::new(),
     };

@@ -2,7 +2,7 @@
 
 use ankusa_wal::HookId;
 
-use crate::admin::api::{ArchivedHook, Hook, HookHistory, HookRequest, Quarantined};
+use crate::admin::api::{ArchivedHook, Hook, HookHistory, HookRelease, HookRequest, Quarantined};
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::records::history::trace::Trace;
 
@@ -57,6 +57,16 @@ impl HookHistory {
 
     /// Adds what the history on disk has, except for the events.
     pub(super) fn add_trace(&mut self, trace: Trace) {
+        if let Some(state) = trace
+            .state_after_release()
+            .filter(|_| self.found_in.is_empty())
+        {
+            self.state = state.into();
+        }
+        self.release = trace.is_released().then(|| HookRelease {
+            at: trace.released_at,
+            quarantine_reason: trace.quarantined.clone(),
+        });
         if trace.refused.is_some() {
             self.state = "refused".into();
             (self.client, self.target) = (trace.client, trace.path);

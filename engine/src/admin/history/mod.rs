@@ -16,7 +16,6 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::state::SINKS_PER_HOOK_MAX;
 use ankusa_wal::{HookId, Host};
 
-pub(crate) use self::events::may_omit;
 pub(super) use self::events::{compile, events as list_events, needs_history, usual_reach};
 pub(super) use search::search;
 
@@ -30,7 +29,8 @@ use crate::cores::Core;
 use crate::jobs::redrive::Wanted;
 use crate::jobs::redrive::job::Selection;
 use crate::jobs::scan::history::{EventView, events};
-use crate::records::history::{self, search::Purpose};
+use crate::records::history::search::Purpose;
+use crate::records::history::{self};
 
 /// The most events returned for one hook.
 const EVENTS_MAX: usize = 100;

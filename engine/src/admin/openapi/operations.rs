@@ -30,6 +30,9 @@ pub(super) fn operation(action: Action) -> Operation {
             .details("The link is `/console/#link=TOKEN`. An actor keeps its newest 16 links and sessions.")
             .fails("503", "`too_many_sessions`: the node has 1,024."),
         A::SignIn => ok::<SignIn>("Exchange a link's bearer token for a session's"),
+        A::SignOut => new("End the session whose token the request has")
+            .details("Any other token gets 400 `wrong_token_type`, and stays valid.")
+            .with("204", "The session has ended.", None),
         A::Timeline => ok::<Timeline>("Get requests, attempts, backlog and delay by minute"),
         A::Config => ok::<ConfigView>("Get the effective configuration, with secrets redacted"),
         A::Reload => new("Reload the configuration file and wait for the result")
@@ -213,6 +216,8 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "event_type") => (string, "For events: event types or patterns such as `invoice.*`, separated by commas."),
         (_, "field") => (string, "For events: `NAME=VALUE`, where the name is a field in the source's `index`, or `*` for any. Requires the role `operator`."),
         (_, "where") => (string, "For events: an expression that must be true for the request. Requires the role `operator`."),
+        (_, "text") => (string, "For events: text in the body, in any letter case, also inside JSON escapes and form values. Requires the role `operator`."),
+        (_, "kept") => (boolean, "Also list the backups in each store."),
         (_, "archived") => (boolean, "Reads the hooks and the history that all nodes have archived, in place of this node's disk. `false` skips the archive."),
         (_, "purpose") => (one_of(&["resend", "erase"]), "Lists the hooks that this action would select, and the gaps that it would have."),
         (_, "batches") => (boolean, "`false` says that no id is that of a batch, which saves a search."),
@@ -231,7 +236,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "until") => (time, "Latest time of receipt, inclusive, in milliseconds or RFC 3339."),
         (_, "delivered_since" | "delivered_until") => (time, "For events: an inclusive bound on the time of a successful delivery, to `sink` or to any sink."),
         (_, "died_since") => (time, "For `dlq`: the first `died_at`."),
-        (_, "died_until") => (time, "For `dlq`: the last `died_at`."),
+        (_, "died_until") => (time, "For dead letters: the last `died_at`."),
         (_, "status") => (json!({ "type": ["integer", "string"] }), "The last failure of a dead letter: a status (404), a class (5xx), a cause (timeout), cancelled or unknown."),
         (A::ReplayStart, "reason") => (string, "For `dlq` and `quarantine`."),
         (_, "reason") | (A::ReplayStart, "id") => (string, ""),

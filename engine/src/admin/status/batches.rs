@@ -1,11 +1,17 @@
 //! Reports batches that are not split, or only in part.
 
+use crate::config::counts::SourceCounts;
 use crate::config::split::{Remedy, Split, Unsplit};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::advice::Advice;
 use crate::platform::names::SourceId;
 
-pub(super) fn stored_whole(names: SourceId<&str>, rule: &Split, since_ms: u64) -> Option<Problem> {
+pub(super) fn stored_whole(
+    names: SourceId<&str>,
+    rule: &Split,
+    counts: &SourceCounts,
+    since_ms: u64,
+) -> Option<Problem> {
     let (
         count,
         Unsplit {
@@ -13,7 +19,7 @@ pub(super) fn stored_whole(names: SourceId<&str>, rule: &Split, since_ms: u64) -
             cause,
             remedy,
         },
-    ) = rule.failures.since(since_ms)?;
+    ) = counts.unsplit.since(since_ms)?;
     let text = format!(
         "Batches that source {} stored whole: {count}. Each is delivered as one hook, regardless of filters on its body, or becomes a dead letter. The latest could not be split: {cause}.",
         names.full_name()
@@ -59,8 +65,13 @@ pub(super) fn stored_whole(names: SourceId<&str>, rule: &Split, since_ms: u64) -
     ))
 }
 
-pub(super) fn invalid_lines(names: SourceId<&str>, rule: &Split, since_ms: u64) -> Option<Problem> {
-    let (count, Unsplit { hook, cause, .. }) = rule.rests.since(since_ms)?;
+pub(super) fn invalid_lines(
+    names: SourceId<&str>,
+
+    counts: &SourceCounts,
+    since_ms: u64,
+) -> Option<Problem> {
+    let (count, Unsplit { hook, cause, .. }) = counts.rests.since(since_ms)?;
     let text = format!(
         "Batches of source {} with invalid lines: {count}. The invalid lines of each form one hook, which is delivered regardless of filters on its body, or becomes a dead letter. In the latest, {cause}.",
         names.full_name()

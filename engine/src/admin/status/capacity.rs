@@ -106,7 +106,7 @@ pub(super) fn history(status: &Status, peak_bytes: u64, config: &Config) -> Opti
     let (used, limit, days) = (
         history.disk_bytes,
         config.history_max_disk_bytes(),
-        config.fixed().history_retention_days,
+        config.history.retention_days,
     );
     let kept_ms = status.now.saturating_sub(history.kept_since);
     // An eighth of the limit can be reserved for the open file.

@@ -9,7 +9,7 @@ use crate::platform::advice::Advice;
 use crate::platform::names::SourceId;
 
 pub(super) fn of_source(source: &Source) -> Option<Problem> {
-    let (why, names) = (source.options().closed.as_ref()?, source.id());
+    let (why, names) = (source.as_written().closed.as_ref()?, source.id());
     let advice = match source.is_managed() {
         true => "Correct the source in the console or with `ankusa source apply`.".into(),
         false => Advice::new().run("Correct the source, and reload", "ankusa reload"),

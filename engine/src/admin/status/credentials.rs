@@ -11,7 +11,7 @@ pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Pro
         let advice = Advice::new().run("Replace the credential, and reload", "ankusa reload");
         Problem::warning(Code::CredentialExpiring, Subject::Node, message, advice)
     });
-    let stores = config.extensions().stores_on_trial.join(", ");
+    let stores = config.runtime.stores_on_trial.join(", ");
     let pending = (!stores.is_empty()).then(|| {
         Problem::warning(
             Code::CredentialsPending,

@@ -6,9 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use ankusa_wal::Host;
 
 use crate::config::Config;
-use crate::config::dedupe_key::UrlRule;
-use crate::config::resolved::SourceOptions;
-use crate::config::routing::SinkRouting;
+use crate::config::counts::FilterCounts;
+use crate::config::resolved::Source;
 use crate::health::problems::{Code, Problem, Set, Subject};
 use crate::platform::advice::Advice;
 use crate::platform::names::{SinkId, SourceId};
@@ -30,19 +29,11 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
         yield_if_due(host).await;
         let names = source.id();
         found.extend(super::closed::of_source(&source));
-        found.extend(dropped_query(names, source.options(), since_ms));
-        found.extend(missing_key(names, source.options(), since_ms));
-        found.extend(super::mismatches::unwanted(
-            names,
-            source.options(),
-            since_ms,
-        ));
-        found.extend(super::mismatches::refused(
-            names,
-            source.options(),
-            since_ms,
-        ));
-        found.extend(changing_urls(names, source.options(), since_ms));
+        found.extend(dropped_query(&source, since_ms));
+        found.extend(missing_key(&source, since_ms));
+        found.extend(super::mismatches::unwanted(&source, since_ms));
+        found.extend(super::mismatches::refused(&source, since_ms));
+        found.extend(changing_urls(&source, since_ms));
         let Some(routing) = source.routing() else {
             continue;
         };
@@ -50,29 +41,53 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
             found.report(ignored(names));
         }
         if let Some(rule) = &routing.split {
-            found.extend(super::batches::stored_whole(names, rule, since_ms));
-            found.extend(super::batches::invalid_lines(names, rule, since_ms));
+            found.extend(super::batches::stored_whole(
+                names,
+                rule,
+                &source.counts,
+                since_ms,
+            ));
+            found.extend(super::batches::invalid_lines(
+                names,
+                &source.counts,
+                since_ms,
+            ));
         }
-        found.extend(super::groups::of_source(config, names, routing, since_ms));
-        for sink in routing.sinks.iter().filter(|sink| sink.has_filter()) {
+        found.extend(super::groups::of_source(
+            config,
+            names,
+            routing,
+            &source.counts,
+            since_ms,
+        ));
+        let sinks = routing.sinks.iter().zip(&source.counts.sinks);
+        for (sink, counts) in sinks.filter(|(sink, _)| sink.has_filter()) {
             let names = SinkId::new(names.tenant, names.source, sink.name.as_str());
-            found.extend(matches_nothing(names, sink, config.archive.enabled));
-            found.extend(errors(names, sink, now_ms));
+            found.extend(matches_nothing(
+                names,
+                &counts.filter,
+                config.archive.enabled,
+            ));
+            found.extend(errors(names, &counts.filter, now_ms));
         }
     }
 }
 
 /// Reports a query that an existing handler would have received from the provider, and that no sink receives.
-fn dropped_query(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) -> Option<Problem> {
+fn dropped_query(source: &Source, since_ms: u64) -> Option<Problem> {
+    let (names, options) = (source.id(), source.as_written());
     if options
         .request_rules()
         .any(|(_, rules)| rules.forwards_query)
     {
         return None;
     }
-    let (sink, (count, _)) = options
-        .request_rules()
-        .find_map(|(sink, rules)| Some((sink, rules.dropped_queries.since(since_ms)?)))?;
+    let (sink, (count, _)) = options.request_rules().find_map(|(sink, _)| {
+        Some((
+            &options.sinks[sink].name,
+            source.counts.sinks[sink].dropped_queries.since(since_ms)?,
+        ))
+    })?;
     let source = names.full_name();
     Some(Problem::warning(
         Code::QueryNotForwarded,
@@ -84,8 +99,9 @@ fn dropped_query(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) 
     ))
 }
 
-fn missing_key(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) -> Option<Problem> {
-    let run = options.key_counts.long_run(since_ms)?;
+fn missing_key(source: &Source, since_ms: u64) -> Option<Problem> {
+    let names = source.id();
+    let run = source.counts.keys.long_run(since_ms)?;
     let source = names.full_name();
     let source_options = names.name_options();
     let (code, finding) = match run.follows_a_key {
@@ -119,10 +135,9 @@ fn missing_key(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) ->
     ))
 }
 
-fn changing_urls(names: SourceId<&str>, options: &SourceOptions, since_ms: u64) -> Option<Problem> {
-    let UrlRule::Separate(repeats) = &options.urls else {
-        return None;
-    };
+fn changing_urls(source: &Source, since_ms: u64) -> Option<Problem> {
+    let names = source.id();
+    let repeats = &source.counts.url_repeats;
     let retries = repeats.retries(since_ms)?;
     Some(Problem::warning(
         Code::DedupeUrlChanges,
@@ -148,8 +163,11 @@ fn ignored(names: SourceId<&str>) -> Problem {
     )
 }
 
-fn matches_nothing(names: SinkId<&str>, sink: &SinkRouting, has_archive: bool) -> Option<Problem> {
-    let counts = &sink.counts;
+fn matches_nothing(
+    names: SinkId<&str>,
+    counts: &FilterCounts,
+    has_archive: bool,
+) -> Option<Problem> {
     let skipped = counts.skipped.load(Relaxed);
     if skipped < SKIPPED_MIN || counts.matched.load(Relaxed) > 0 {
         return None;
@@ -175,8 +193,7 @@ fn matches_nothing(names: SinkId<&str>, sink: &SinkRouting, has_archive: bool) -
     ))
 }
 
-fn errors(names: SinkId<&str>, sink: &SinkRouting, now_ms: u64) -> Option<Problem> {
-    let counts = &sink.counts;
+fn errors(names: SinkId<&str>, counts: &FilterCounts, now_ms: u64) -> Option<Problem> {
     let latest = counts.latest.lock().unwrap_or_else(PoisonError::into_inner);
     let (at_ms, error) = latest.error.as_ref()?;
     let (sink, options) = (names.full_name(), names.name_options());

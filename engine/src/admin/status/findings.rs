@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_wal::Host;
-use ankusa_wal::internal::tally::{HOUR_MS, WAITING};
+use ankusa_wal::state::tally::{HOUR_MS, WAITING};
 
 use super::{CORE_TIMEOUT, PROBLEMS_MAX, loss, mismatches, quarantine, traffic};
 use crate::admin::access::Principal;
@@ -275,7 +275,7 @@ fn of_backups(core: &Core) -> impl Iterator<Item = (Verdict, Problem)> {
     let stores = std::iter::once(&core.backups).chain(core.backups.secondary());
     stores.filter_map(|store| {
         let (.., last) = store.runs();
-        let verdict = match last.conflict()? {
+        let verdict = match last.conflict? {
             Conflict::OtherHooks => Verdict::Failed,
             Conflict::Shared => Verdict::Pending,
         };

@@ -2,14 +2,13 @@
 
 use crate::health::problems::{Code, Problem, Subject};
 use crate::platform::advice::Advice;
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::{Metric, Registry};
 
 /// How long a loss is reported.
 const WINDOW_S: u64 = 3600;
 
 pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
-    let reset_s = registry.total(AddedMetric::DedupeFleetLastReset, 0);
+    let reset_s = registry.total(Metric::DedupeFleetLastReset, 0);
     let age_s = (now_ms / 1000).saturating_sub(reset_s);
     (reset_s > 0 && age_s < WINDOW_S).then(|| {
         Problem::warning(

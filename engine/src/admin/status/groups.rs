@@ -15,6 +15,7 @@ pub(super) fn of_source(
     config: &Config,
     names: SourceId<&str>,
     routing: &RoutingConfig,
+    counts: &crate::config::counts::SourceCounts,
     since_ms: u64,
 ) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -25,11 +26,7 @@ pub(super) fn of_source(
             format!("ankusa sink test {source_options} --last 5"),
         )
     };
-    if let Some((count, error)) = routing
-        .group_by
-        .as_ref()
-        .and_then(|rule| rule.failures.since(since_ms))
-    {
+    if let Some((count, error)) = counts.ungrouped.since(since_ms) {
         let source = names.full_name();
         let text = format!(
             "Hooks of source {source} for which group_by had no result: {count}. They share one group and are not debounced. The latest error: {error}."

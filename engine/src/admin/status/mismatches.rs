@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use crate::admin::api::SinkStatus;
 use crate::config::Config;
 use crate::config::dedupe_key::UrlRule;
-use crate::config::resolved::SourceOptions;
 use crate::health::problems::drops::Dropped;
 use crate::health::problems::{Code, Problem, Subject};
 use crate::host_loss::backup::text::time;
@@ -41,12 +40,9 @@ pub(super) fn kept(config: &Config, sinks: &[SinkStatus]) -> Vec<Problem> {
 }
 
 /// The problem for recent mismatches that no sink wanted. Only the archive can have those.
-pub(super) fn unwanted(
-    names: SourceId<&str>,
-    options: &SourceOptions,
-    since_ms: u64,
-) -> Option<Problem> {
-    let (count, hook) = options.key_counts.unwanted_mismatches.since(since_ms)?;
+pub(super) fn unwanted(source: &crate::config::resolved::Source, since_ms: u64) -> Option<Problem> {
+    let names = source.id();
+    let (count, hook) = source.counts.keys.unwanted_mismatches.since(since_ms)?;
     let message = format!(
         "Hooks of source {} that had the dedupe key of another hook, but another body or URL, and that no sink wanted: {count}. A replay of the archive skips them.",
         names.full_name()
@@ -66,12 +62,9 @@ pub(super) fn unwanted(
 }
 
 /// The problem for recent mismatches that the node could not keep.
-pub(super) fn refused(
-    names: SourceId<&str>,
-    options: &SourceOptions,
-    since_ms: u64,
-) -> Option<Problem> {
-    let (count, original) = options.key_counts.refused_mismatches.since(since_ms)?;
+pub(super) fn refused(source: &crate::config::resolved::Source, since_ms: u64) -> Option<Problem> {
+    let names = source.id();
+    let (count, original) = source.counts.keys.refused_mismatches.since(since_ms)?;
     let message = format!(
         "Requests to source {} that got 503, because they had the dedupe key of another hook, but another body or URL, and the node had no room to keep them: {count}. The latest had the key of hook {original}.",
         names.full_name()
@@ -120,8 +113,8 @@ pub(super) fn discarded(
     let is_ignored = config
         .source(names.tenant, names.source)
         .is_some_and(|source| match digest {
-            OF_URLS => source.options().urls == UrlRule::Merge,
-            _ => source.options().ignores_mismatch,
+            OF_URLS => source.as_written().urls == UrlRule::Merge,
+            _ => source.as_written().ignores_mismatch,
         });
     let message = format!(
         "Requests to source {} that were discarded as duplicates although their body or URL differed: at least {}, one of them at {}.",

@@ -81,7 +81,7 @@ pub(super) async fn problems(
         merge(&mut of_node, Vec::from_iter(common));
         let mut own = Vec::from_iter(rule.missed(&open));
         // In a fleet, only all nodes together can judge a silence.
-        if !config.sharing().is_shared && !shown.has(&rule.names, Cause::Silence) {
+        if !config.sharing.is_shared && !shown.has(&rule.names, Cause::Silence) {
             let watched = gaps::watched(&rule, expect_every_ms, node, &record, &last_day);
             merge(
                 &mut own,
@@ -152,8 +152,8 @@ impl Times {
             started_ms: view.started_at,
             ready_ms: admin.watch.ready_ms.get().max(view.started_at),
             // The next heartbeats show whether another node was running.
-            peers_ms: match config.sharing().is_shared {
-                true => 3 * config.sharing().heartbeat.as_millis() as u64,
+            peers_ms: match config.sharing.is_shared {
+                true => 3 * config.sharing.heartbeat.as_millis() as u64,
                 false => 0,
             },
         }

@@ -58,11 +58,10 @@ use crate::config::WalType;
 use crate::cores::backups::Backups;
 use crate::cores::{Core, ask};
 use crate::delivery::dispatch::driver::GroupStatus;
-use crate::health::problems::drops as stored_drops;
-use crate::health::problems::{Listed, Problem, Scope};
+use crate::health::problems::{Listed, Problem, Scope, drops as stored_drops};
 use crate::health::readiness;
-use crate::platform::metrics::added::SourceRefusal;
 use crate::platform::metrics::recent::{self, RecentLatency};
+use crate::platform::metrics::words::SourceRefusal;
 use crate::platform::metrics::{DeliveryResult, IngestOutcome, Metric, RefusedReason, Registry};
 use crate::platform::names::SinkId;
 use crate::records::quarantine::by_source;
@@ -196,7 +195,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     let now_ms = core.host.wall_ms();
     let placement = risk::placement(core);
     let (mode, promise) = risk::promise(&config, &placement);
-    let pending = &config.extensions().pending_restart;
+    let pending = &config.runtime.pending_restart;
     let mut view = Status {
         instance: config.node.name.clone(),
         version: env!("CARGO_PKG_VERSION").into(),

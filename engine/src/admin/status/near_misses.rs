@@ -6,11 +6,11 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ankusa_wal::internal::tally;
+use ankusa_wal::state::tally;
 
 use super::CORE_TIMEOUT;
 use crate::config::Config;
-use crate::config::resolved::near_misses::NearMiss;
+use crate::config::counts::near_misses::NearMiss;
 use crate::cores::{Core, ask};
 use crate::health::problems::{Code, Problem, Subject};
 use crate::ingest::counts::DUPLICATES;
@@ -32,7 +32,7 @@ struct Candidate {
 pub(super) async fn problems(core: &Rc<Core>, config: &Config, now_ms: u64) -> Vec<Problem> {
     let mut candidates = Vec::new();
     for source in config.catalog().iter() {
-        let counts = &source.options().near_misses;
+        let counts = &source.counts.near_misses;
         if let Some((refusals, cause)) = counts.many_since(now_ms.saturating_sub(SHOWN_MS)) {
             let names = source.id();
             candidates.push(Candidate {

@@ -4,8 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::admin::api::Status;
 use crate::commit::log::status::Obstacle;
-use crate::config::resolved::Log;
-use crate::config::{Config, WalType};
+use crate::config::{Config, IntakeType, WalType};
 use crate::cores::Core;
 use crate::host_loss::placement::Placement;
 use crate::platform::states::{BackupState, Mode};
@@ -57,7 +56,10 @@ enum Undelivered {
 
 fn undelivered(config: &Config, placement: &Placement, status: &Status) -> Undelivered {
     use Undelivered::{AtRisk, NotStored, SafeUnless};
-    let has_remote_log = matches!(config.intake_log(), Some(Log::Kafka | Log::Jetstream));
+    let has_remote_log = matches!(
+        config.intake_log(),
+        Some(IntakeType::Kafka | IntakeType::Jetstream)
+    );
     let obstacle = status.intake.as_ref().and_then(|log| log.obstacle);
     let backup = status.backup.as_ref().and_then(|own| own.state.known());
     match (has_remote_log, backup.unwrap_or(BackupState::Off)) {

@@ -81,7 +81,7 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRo
         forbidden_broker: None,
         load: SinkLoad::of(shard, sink),
         waiting: counts.waiting,
-        repeatedly_failed: ankusa_wal::internal::repeatedly_failed(&shard.store.state(), sink),
+        repeatedly_failed: shard.store.state().repeatedly_failed(sink),
         has_failed_retry: shard.dispatch.has_failed_retry(sink),
         dead: counts.dead,
         mismatches: counts.mismatches,
@@ -162,7 +162,7 @@ pub(super) async fn views(
                 let outage_left_ms = match row.load.breaker() {
                     SinkBreaker::Closed => 0,
                     _ => config
-                        .delivery
+                        .dispatch
                         .outage_ms_of(&source)
                         .saturating_sub(failing_ms),
                 };

@@ -10,7 +10,7 @@ use crate::health::problems::{Code, Problem, Severity, Subject};
 use crate::health::traffic::{Finding, Report, Silent, UnknownPath, WINDOW_MS};
 use crate::host_loss::backup::text::duration;
 use crate::platform::advice::Advice;
-use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
+use crate::platform::metrics::words::{RefusalCause as Cause, SourceRefusal as Refusal};
 use crate::platform::names::SourceId;
 
 const SOURCES_MAX: usize = 1000;

@@ -9,13 +9,12 @@ use std::time::Duration;
 use ankusa_wal::{Host, TaskClass};
 use serde_json::json;
 
-use crate::admin::Admin;
 use crate::admin::access::Principal;
-use crate::admin::api;
+use crate::admin::{Admin, api};
 use crate::config::access::Role;
 use crate::health::notifications::{self, Notice, Notices, Notifier};
 use crate::health::problems::{Code, Effect, Listed, Problem, Severity, Subject};
-use crate::platform::metrics::added::{STATUS_FAMILIES, TENANT_SERIES_MAX};
+use crate::platform::metrics::families::{STATUS_FAMILIES, TENANT_SERIES_MAX};
 
 const INTERVAL_MS_MIN: u64 = 200;
 const INTERVAL_MS_MAX: u64 = 5000;

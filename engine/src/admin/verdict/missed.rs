@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use ankusa_wal::internal::tally::HOUR_MS;
+use ankusa_wal::state::tally::HOUR_MS;
 
 use super::advice::{self, own_step};
 use crate::admin::api::{ListedGaps, MissedEvents, MissedPeriod, Resend, Verdict};

@@ -21,7 +21,7 @@ const RECENT_MARGIN_MS: u64 = 60_000;
 /// Stores that cannot be read are reported by the check of the stores.
 pub(super) fn check(config: &Config) -> Vec<Check> {
     let has_work =
-        !config.fixed().old_signing_keys.is_empty() || Restoring::is_vacant(&config.node.data_dir);
+        !config.backup.old_signing_keys.is_empty() || Restoring::is_vacant(&config.node.data_dir);
     let stores =
         (config.backup.enabled && has_work).then(|| Stores::open(&System::REAL, config, None));
     let Some(Ok(stores)) = stores else {
@@ -75,7 +75,7 @@ fn other_host(config: &Config, folder: &dyn Folder, key: &SigningKey) -> Option<
 
 /// One check for each entry of `backup.signing_key` after the first.
 fn old_keys(config: &Config, folders: &[Box<dyn Folder>]) -> Vec<Check> {
-    let keys = config.fixed().old_signing_keys.iter();
+    let keys = config.backup.old_signing_keys.iter();
     let check = |(key, entry): (&Secret, usize)| match count_signed(
         folders,
         &SigningKey::new(key.expose()),
@@ -102,7 +102,7 @@ fn old_keys(config: &Config, folders: &[Box<dyn Folder>]) -> Vec<Check> {
 
 /// The check for a key that no backup of this node needs. A node that has left cannot run `doctor`.
 fn unused_here(config: &Config, key: &Secret, entry: usize) -> Check {
-    let peers = match config.sharing().is_shared {
+    let peers = match config.sharing.is_shared {
         true => peers_signed_with(config, &SigningKey::new(key.expose())),
         false => Ok(Vec::new()),
     };

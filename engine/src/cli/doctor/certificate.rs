@@ -24,7 +24,7 @@ pub(super) fn check(config: &Config) -> Option<Check> {
     let wrong_name = public_host(config).filter(|host| !identity.has_name(host));
     let wrong_name = wrong_name.map(|host| format!("it lacks the name {host} of http.public_url"));
     // A proxy can present another certificate to the senders.
-    let has_failed = wrong_name.is_some() && config.fixed().trusted_proxies.is_empty();
+    let has_failed = wrong_name.is_some() && config.http.trusted_proxies.is_empty();
     let faults = Vec::from_iter(wrong_name.into_iter().chain(chain_fault(&identity)));
     let detail = format!("{validity}, but {}", faults.join(". Also, "));
     Some(match (has_failed, faults.is_empty()) {

@@ -4,8 +4,7 @@ use std::error::Error;
 use std::rc::Rc;
 use std::sync::mpsc;
 
-use ankusa_intake::internal::Destination;
-use ankusa_intake::producer::COMPACTED;
+use ankusa_intake::producer::{COMPACTED, Destination};
 use ankusa_net::client::{Client, ClientConfig, TlsClient};
 use ankusa_net::dns::{Resolver, ResolverThreads};
 use futures_util::{StreamExt, stream};
@@ -40,6 +39,7 @@ fn check_all(config: Config) -> Result<Vec<Check>, Box<dyn Error>> {
             resolver: Resolver::new(threads),
             egress: Rc::new(config.egress.clone()),
             files: FileWriters::default(),
+            registry: Default::default(),
         };
         let checks = stream::iter(config.sinks()).map(|sink| check_one(sink, &config, &context));
         let _ = done.send(

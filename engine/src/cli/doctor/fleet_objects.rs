@@ -11,7 +11,7 @@ const NAME: &str = "fleet objects";
 const SLOW_LISTING: Duration = Duration::from_secs(1);
 
 pub(super) fn check(config: &Config) -> Vec<Check> {
-    if !config.backup.enabled || !config.sharing().is_shared {
+    if !config.backup.enabled || !config.sharing.is_shared {
         return Vec::new();
     }
     match inspect(config) {

@@ -4,8 +4,7 @@ use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use ankusa_wal::disk::preflight::{FsTrust, judge_fs};
-use ankusa_wal::internal::directory_findings;
+use ankusa_wal::disk::preflight::{FsTrust, directory_findings, judge_fs};
 
 use super::Check;
 use crate::admin::api::{Severity, Status};
@@ -153,7 +152,7 @@ fn too_few_spare_cpus(cores: u64, allowed: u64) -> Option<Check> {
     (cores >= FEW_CORES && spare > 0 && 2 * spare < cores).then(|| {
         let most = 2 * allowed / 3;
         let detail = format!(
-            "{cores} cores leave {spare} of {allowed} CPUs for the Kafka client, the archive and backups, which can limit the rate. Set node.cores to at most {most}, as in docs/operate/tuning.md"
+            "{cores} cores leave {spare} of {allowed} CPUs for the Kafka client, the archive and backups, which can limit the rate. Set node.cores to at most {most}, as in docs/operate/sizing.md"
         );
         Check::warning("spare CPUs", detail)
     })

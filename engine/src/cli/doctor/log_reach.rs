@@ -9,8 +9,7 @@ use futures_lite::future::block_on;
 
 use super::Check;
 use crate::commit::log::{Adapter, Topic};
-use crate::config::Config;
-use crate::config::resolved::Log;
+use crate::config::{Config, IntakeType};
 use crate::host_loss::backup::stores::Stores;
 use crate::host_loss::backup::text;
 use crate::platform::system::System;
@@ -26,7 +25,7 @@ fn compare(config: &Config) -> Option<Check> {
     let intake = config
         .intake
         .as_ref()
-        .filter(|intake| Log::of(config, intake) != Log::Memory)?;
+        .filter(|intake| intake.kind != IntakeType::Memory)?;
     let manifest = newest_backup(config)?;
     // A backup from disk mode has no position in the log.
     let partition = manifest.store.intake_partition?;

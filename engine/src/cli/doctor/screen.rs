@@ -57,7 +57,7 @@ pub(in crate::cli) fn finding(config: &Config, message: &str, command: Option<&s
     render(config, "", &message, &Advice::new().run(step, command))
 }
 
-/// The command in a message about the intake log. The log's errors are released as plain text.
+/// The command in a message about the intake log.
 struct Quoted<'a> {
     before: &'a str,
     command: &'a str,

@@ -1,14 +1,13 @@
 //! Checks the intake log and the object stores with the node's own clients and credentials.
 
 use ankusa_intake::{AskError, Verified};
-use ankusa_recovery::internal::Traffic;
+use ankusa_recovery::objects::Traffic;
 use futures_lite::future::block_on;
 
 use super::{About, Check};
 use crate::commit::log::bucket::BucketLog;
 use crate::commit::log::{Adapter, Topic, access};
-use crate::config::resolved::Log;
-use crate::config::{Config, IntakeConfig, WalType};
+use crate::config::{Config, IntakeConfig, IntakeType, WalType};
 use crate::host_loss::backup::stores::Stores;
 use crate::platform::system::System;
 
@@ -33,7 +32,7 @@ fn check_intake(config: &Config) -> Vec<Check> {
     if config.has_bucket_log() {
         return vec![Check::of(INTAKE, bucket_log(config, intake))];
     }
-    if Log::of(config, intake) == Log::Memory {
+    if intake.kind == IntakeType::Memory {
         return vec![Check::warning(
             INTAKE,
             "the test log is on this host and would be lost with it",
@@ -42,8 +41,8 @@ fn check_intake(config: &Config) -> Vec<Check> {
     let topic = Topic::of(config, intake);
     let verified = Adapter::open(config, intake).and_then(|adapter| {
         let verified = block_on(adapter.log().verify(topic.expected));
-        let verified = verified
-            .map_err(|error| topic.what_to_do(&error) + security_hint(config, intake, &error))?;
+        let verified =
+            verified.map_err(|error| topic.what_to_do(&error) + security_hint(intake, &error))?;
         Ok((verified, block_on(adapter.in_sync_replicas()), adapter))
     });
     let (verified, in_sync, adapter) = match verified {
@@ -80,13 +79,15 @@ fn check_intake(config: &Config) -> Vec<Check> {
 }
 
 /// A broker that expects TLS or a login closes other connections, or never answers them.
-fn security_hint(config: &Config, intake: &IntakeConfig, error: &AskError) -> &'static str {
+fn security_hint(intake: &IntakeConfig, error: &AskError) -> &'static str {
     let kafka = &intake.kafka;
-    match (error, Log::of(config, intake)) {
-        (AskError::Unreachable(_), Log::Kafka) if kafka.ssl.is_none() || kafka.sasl.is_none() => {
+    match (error, intake.kind) {
+        (AskError::Unreachable(_), IntakeType::Kafka)
+            if kafka.ssl.is_none() || kafka.sasl.is_none() =>
+        {
             ". If the brokers run, they may need intake.kafka.ssl and intake.kafka.sasl"
         }
-        (AskError::Unreachable(_), Log::Jetstream) if intake.jetstream.tls.is_none() => {
+        (AskError::Unreachable(_), IntakeType::Jetstream) if intake.jetstream.tls.is_none() => {
             ". If the servers run, they may need intake.jetstream.tls"
         }
         _ => "",

@@ -59,7 +59,12 @@ pub(super) fn http(config: &Config) -> Vec<Check> {
     for source in &config.catalog().in_file {
         for sink in source.sinks() {
             if let SinkKind::Http(http) = &sink.config.kind {
-                let tls = sink.options.tls.map(|tls| tls.client);
+                let tls = sink
+                    .config
+                    .exchange
+                    .tls
+                    .as_ref()
+                    .map(|tls| tls.client.clone());
                 targets.push(HttpTarget {
                     name: format!(
                         "sink {}",
@@ -79,7 +84,7 @@ pub(super) fn http(config: &Config) -> Vec<Check> {
 
 fn connect_all(config: &Config, targets: Vec<HttpTarget>) -> Result<Vec<Check>, Box<dyn Error>> {
     let (threads, tls) = (ResolverThreads::start()?, TlsClient::load(None)?);
-    let (rules, proxy) = (config.egress.clone(), config.delivery.proxy.clone());
+    let (rules, proxy) = (config.egress.clone(), config.outbound.proxy.clone());
     let (done, result) = mpsc::channel();
     let backend = config.probe_backend()?.backend();
     spawn_small(backend, "doctor", move || async move {

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_recovery::backup::folder::{Bucket, Condition, read_small};
 use ankusa_recovery::backup::{Folder, LocalFolder, hex};
-use ankusa_recovery::internal::Traffic;
-use ankusa_recovery::objects::BackupStore;
+use ankusa_recovery::objects::{BackupStore, Traffic};
 
 use super::Check;
 use crate::commit::log::bucket::VERSIONING_ADVICE;
@@ -47,7 +46,7 @@ fn backup(config: &Config, role: Role) -> Vec<Check> {
     let node = prefix_of(config);
     let has_log = role == Role::Primary && config.has_bucket_log();
     if let Some(identity) = config.store_identity(role.key()) {
-        let needs_links = has_log || (role == Role::Primary && config.sharing().is_shared);
+        let needs_links = has_log || (role == Role::Primary && config.sharing.is_shared);
         return vec![report(
             role.key(),
             &*store.objects,

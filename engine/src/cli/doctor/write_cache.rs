@@ -3,10 +3,11 @@
 use std::io;
 use std::path::Path;
 
-use ankusa_wal::internal::{WriteCache, flush_error_warning};
+use ankusa_wal::SyncMode;
+use ankusa_wal::disk::{WriteCache, flush_error_warning};
 
 use super::Check;
-use crate::config::{Config, WalSync, WalType};
+use crate::config::{Config, WalType};
 
 const NAME: &str = "write cache";
 
@@ -16,21 +17,20 @@ pub(super) fn checks(config: &Config, dir: &Path) -> io::Result<Vec<Check>> {
     Ok(kernel.into_iter().chain(cache).collect())
 }
 
-fn judge(cache: WriteCache, sync: WalSync, wal: WalType) -> Option<Check> {
+fn judge(cache: WriteCache, sync: SyncMode, wal: WalType) -> Option<Check> {
     let remedy = match (cache, sync) {
         (WriteCache::Unknown, _) => return None,
         (WriteCache::WriteThrough, _) => {
             return Some(Check::ok(NAME, "the disk reports no volatile write cache"));
         }
-        (WriteCache::WriteBack { has_fua: true }, WalSync::Dsync) => {
+        (WriteCache::WriteBack { has_fua: true }, SyncMode::Dsync) => {
             return Some(Check::ok(NAME, "the WAL bypasses it with FUA writes"));
         }
         (WriteCache::WriteBack { has_fua: true }, _) => {
-            "This disk supports FUA writes, which bypass the cache: set wal.sync: dsync"
+            "This disk supports FUA writes, which bypass the cache: remove wal.sync"
         }
         (WriteCache::WriteBack { has_fua: false }, _) => {
-            "Use a disk with power-loss protection, one with FUA writes and wal.sync: dsync, or \
-             wal.type: dual"
+            "Use a disk with power-loss protection, one with FUA writes, or wal.type: dual"
         }
     };
     Some(match wal {
@@ -53,11 +53,11 @@ mod tests {
 
     #[test]
     fn a_volatile_cache_is_a_warning_unless_fua_or_the_intake_log_covers_it() {
-        use WalSync::{Dsync, Fdatasync};
+        use SyncMode::{Dsync, Fdatasync};
         use WalType::{Disk, Dual};
         let [no_fua, fua] = [false, true].map(|has_fua| WriteCache::WriteBack { has_fua });
         for (cache, sync, wal, result, detail) in [
-            (fua, Fdatasync, Disk, "warning", "set wal.sync: dsync"),
+            (fua, Fdatasync, Disk, "warning", "remove wal.sync"),
             (fua, Dsync, Disk, "ok", "FUA"),
             (no_fua, Dsync, Disk, "warning", "one with FUA writes"),
             (no_fua, Fdatasync, Dual, "ok", "intake log"),

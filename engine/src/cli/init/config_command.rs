@@ -135,7 +135,7 @@ fn share(
     let access = Access::for_service(Service::of(file).ok_or(InitError::NotInstalled)?);
     let _lock = changes::lock(file)?;
     let certificate = format!("{DIRECTORY}{FLEET_CERTIFICATE}");
-    let sharing = config.sharing();
+    let sharing = &config.sharing;
     if sharing
         .admin_tls
         .as_ref()

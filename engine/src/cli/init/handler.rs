@@ -56,7 +56,7 @@ pub(super) fn notes(args: &SourceArgs) -> String {
         notes += "\nThis provider does not send a refused event again. So that a wrong secret loses none, add\n`on_verify_failure: quarantine` to the source; see docs/guides/verification.md.\n";
     }
     if args.provider() == "github" {
-        notes += "With `backfill`, the node also asks GitHub for missed events; see docs/guides/backfill.md.\n";
+        notes += "With `backfill`, the node also asks GitHub for missed events; see docs/guides/providers.md.\n";
     }
     if facts.reads_replies {
         notes += match is_http(args) {

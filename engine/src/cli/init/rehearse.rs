@@ -16,13 +16,13 @@ use super::dual::{DualArgs, Store, store};
 use super::stored::{self, FILE_NAME, Remote, Unpacked};
 use crate::cli::restore_command;
 use crate::config::fit::volume::free_bytes;
-use crate::config::resolved::Log;
-use crate::config::{self, Config, Env};
+use crate::config::{self, Config, Env, IntakeType};
 use crate::fleet::configuration::record::{FindError, Record};
 use crate::fleet::place::Place;
 use crate::host_loss::backup::restore::{self, Choice};
 use crate::host_loss::backup::text;
-use crate::operations::offline::{self, error::RecoverError};
+use crate::operations::offline::error::RecoverError;
+use crate::operations::offline::{self};
 use crate::platform::system::System;
 
 #[derive(Debug, Args)]
@@ -123,7 +123,10 @@ pub(in crate::cli) fn run(
     config.node.data_dir = scratch.0.join("data");
     config.fit_data_volume();
     check_files(&config)?;
-    if matches!(config.intake_log(), Some(Log::Kafka | Log::Jetstream)) {
+    if matches!(
+        config.intake_log(),
+        Some(IntakeType::Kafka | IntakeType::Jetstream)
+    ) {
         eprintln!(
             "note: a rehearsal only reads the brokers. `ankusa doctor` also checks that the node may write"
         );
@@ -241,7 +244,7 @@ fn recover(config: Config, node: &str) -> Result<String, RehearsalError> {
     }
     let summary = offline::count(config).map_err(|error| match error {
         // The rest of that text is for a host that is already lost.
-        RecoverError::Log(text) if text.contains("--allow-gap") => {
+        RecoverError::Gap(text) => {
             RehearsalError::Gap(text.split(". ").next().unwrap_or_default().into())
         }
         error => error.into(),

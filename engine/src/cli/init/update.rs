@@ -193,7 +193,7 @@ impl<'a> LockedFile<'a> {
 
     /// Retired nodes do not count.
     fn has_peers(&self) -> bool {
-        self.config.sharing().is_shared
+        self.config.sharing.is_shared
             && !call::<Nodes>(self.config, "GET", "/v1/fleet/nodes", None).is_ok_and(|nodes| {
                 nodes
                     .items

@@ -18,7 +18,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>) -> Result<(), Failure> {
         link => link?.body,
     };
     let address = local_address(config.admin.ip, config.admin.port);
-    let base = match (config.client().base(), &config.sharing().admin_tls) {
+    let base = match (config.client().base(), &config.sharing.admin_tls) {
         (Some(url), _) => url,
         (None, Some(_)) => format!("https://{address}"),
         (None, None) => format!("http://{address}"),

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::filters::{DeadFilter, Page, PurgeArgs, counted};
+use super::filters::{DeadFilter, Page, PurgeArgs, counted, pin_dead_letters};
 use super::requests::{Filter, PurgeRequest, Query};
 use super::{Context, Failure, Format};
 use crate::admin::api::{DeadLetter, DeadLetterCause, DeadLetterCauses, DeadLetterPurge, Names};
@@ -62,8 +62,6 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                 ..filter.clone().into()
             };
             let page = context.list::<DeadLetter>("/v1/dlq", query, &page)?;
-            // The list is sorted by the time of failure. Scripts expect the time of receipt.
-            let is_piped = format.is_key_value();
             let rows = page.items.iter().enumerate().map(|(row, item)| {
                 let failure = match item.last.last_failure {
                     Some(_) if item.reason.as_deref() != Some("cancelled") => {
@@ -75,10 +73,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
                     text(&item.id),
                     node_of(&page.json, "items", row),
                     path(item.names.parts()),
-                    match is_piped {
-                        true => date(item.received_at),
-                        false => date(item.died_at),
-                    },
+                    date(item.died_at),
                     text(crate::admin::api::Details::requests(
                         item.details.as_ref(),
                         item.attempts,
@@ -99,14 +94,7 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, command: DlqCommand) -> Res
             });
             let table = table_with_optional(
                 [
-                    "ID",
-                    "NODE",
-                    "SINK",
-                    if is_piped { "RECEIVED" } else { "FAILED" },
-                    "ATTEMPTS",
-                    "FAILURE",
-                    "KEY",
-                    "KIND",
+                    "ID", "NODE", "SINK", "FAILED", "ATTEMPTS", "FAILURE", "KEY", "KIND",
                 ],
                 &["KIND", "SINK", "FAILED", "ATTEMPTS", "NODE", "KEY"],
                 rows,
@@ -202,10 +190,16 @@ fn purge(
     only_decisions: bool,
     args: &PurgeArgs,
 ) -> Result<u64, Failure> {
+    let asks = !args.yes && !args.dry_run;
+    let mut filter = filter.clone();
+    if asks {
+        pin_dead_letters(context, &mut filter)?;
+    }
     let request = |dry_run| PurgeRequest {
-        filter,
+        filter: &filter,
         ids: args.ids.as_deref(),
-        all: args.all,
+        // The API refuses `all` beside a filter.
+        all: args.all && !asks,
         only_decisions: only_decisions.then_some(true),
         dry_run,
         cursor: None,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::filters::{Page, confirm_deletion, counted};
 use super::requests::{Filter, Query};
-use super::search::{collect, note_other_writers, warn_of_gaps};
+use super::search::{collect, note_unsearched, warn_of_gaps};
 use super::{Context, Failure, Format};
 use crate::admin::api::{Erasure, Event, Events};
 use crate::cli::admin_client::{CallError, Response};
@@ -27,6 +27,8 @@ const TAIL_MAX: usize = 10_000;
 /// The hooks that one command erases, and that one request does.
 const ERASE_MAX: usize = 100_000;
 const ERASE_BATCH: usize = 100;
+/// The hooks that an erasure lists before it asks.
+const ERASE_LISTED_MAX: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct EraseArgs {
@@ -94,7 +96,7 @@ pub(super) fn list(
         let list = Response::<super::List<Value>>::parse(found.json.clone())?;
         context.print_list(format, &list, &names, table)?;
     }
-    note_other_writers(&found.other_writers);
+    note_unsearched(&found);
     warn_of_gaps(&found);
     let starts_earlier =
         |kept_since: &u64| since.map_or(found.items.is_empty(), |since| since < *kept_since);
@@ -115,10 +117,10 @@ fn note_start(kept_since: u64) {
     );
 }
 
-/// The hooks that the node selects for an erasure. Prints their counts.
-fn to_erase(context: &Context<'_>, filter: Filter, key: Option<String>) -> Result<Events, Failure> {
+/// The hooks that the node selects for an erasure. Prints their counts and, unless `--yes` is given, the hooks.
+fn to_erase(context: &Context<'_>, filter: Filter, args: &EraseArgs) -> Result<Events, Failure> {
     let query = Query {
-        key,
+        key: args.key.clone(),
         purpose: Some("erase"),
         ..filter.clone().into()
     };
@@ -127,7 +129,7 @@ fn to_erase(context: &Context<'_>, filter: Filter, key: Option<String>) -> Resul
     if scope::is_fleet() && !scope::is_partial() && filter.state.is_none() {
         found.complete &= found.other_writers.is_empty();
     }
-    note_other_writers(&found.other_writers);
+    note_unsearched(&found);
     warn_of_gaps(&found);
     if found.items.len() > ERASE_MAX {
         return Err(Failure::Failed(
@@ -144,10 +146,28 @@ fn to_erase(context: &Context<'_>, filter: Filter, key: Option<String>) -> Resul
         eprintln!("warning: no hook matches. Names and values are compared exactly");
         context.warn_if_unknown(&filter.names);
     } else {
+        if !args.yes {
+            list_matches(&found.items);
+        }
         let rows = counts.into_iter().map(row);
         eprintln!("{}\n", table(["TENANT", "SOURCE", "STATE", "HOOKS"], rows));
     }
     Ok(found)
+}
+
+fn list_matches(hooks: &[Event]) {
+    let rows = hooks.iter().take(ERASE_LISTED_MAX).map(|hook| {
+        let [id, received, source, event_type, _, _, key] = cells(hook);
+        [id, received, source, event_type, key]
+    });
+    eprintln!(
+        "{}",
+        table(["ID", "RECEIVED", "SOURCE", "TYPE", "KEY"], rows)
+    );
+    if let more @ 1.. = hooks.len().saturating_sub(ERASE_LISTED_MAX) {
+        eprintln!("and {more} more, which `ankusa hook list` shows with the same filters");
+    }
+    eprintln!();
 }
 
 /// Erases the hooks with these ids, or else all that match the filter, after counting them.
@@ -171,7 +191,7 @@ pub(super) fn erase(
             if args.key.is_some() {
                 context.resolve_tenant(&mut filter.names)?;
             }
-            let found = to_erase(context, filter, args.key.clone())?;
+            let found = to_erase(context, filter, args)?;
             is_complete = found.complete;
             ids.extend(found.items.into_iter().map(|item| item.id));
         }

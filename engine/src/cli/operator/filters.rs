@@ -1,15 +1,16 @@
 //! Arguments that several commands share.
 
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
 
-use super::Failure;
 use super::requests::Filter;
 use super::tenant::scope;
-use crate::admin::api::Names;
+use super::{Context, Failure};
+use crate::admin::api::{Names, Status};
 use crate::cli::args::{hook_id, name, sink_name, source_name};
 use crate::config::parse_duration_ms;
 use crate::delivery::dispatch::dead_code::StatusFilter;
@@ -88,6 +89,10 @@ pub struct EventFilter {
     /// Filter by a field in the source's index, such as customer=cus_1. The name * means any field
     #[arg(long, value_name = "NAME=VALUE", value_parser = field)]
     field: Option<String>,
+    /// Only hooks whose body has this text, in any letter case, also inside JSON escapes and form values. It reads
+    /// stored and archived requests, and is refused for the read-only token
+    #[arg(long, allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
+    text: Option<String>,
     /// Only hooks for which this expression is true, such as "body.customer == 'cus_1'". It reads
     /// stored and archived requests, and is refused for the read-only token
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = condition)]
@@ -117,7 +122,7 @@ pub struct PurgeArgs {
     pub(super) dry_run: bool,
     /// Do not ask for confirmation; required without a terminal
     #[arg(long, short)]
-    yes: bool,
+    pub(super) yes: bool,
 }
 
 impl NameArgs {
@@ -161,12 +166,33 @@ impl EventFilter {
             state: self.state,
             outcome: self.outcome,
             condition: self.condition,
+            text: self.text,
             field: self.field,
             delivered_since: self.delivered_since,
             delivered_until: self.delivered_until,
             ..filter
         }
     }
+}
+
+/// Limits a filter to the hooks that have arrived by the node's clock, so that a command acts on those that it has
+/// counted, however long the operator takes to confirm.
+pub(super) fn pin_arrivals(context: &Context<'_>, filter: &mut Filter) -> Result<u64, Failure> {
+    let now_ms = context.get::<Status>("/v1/status")?.now;
+    // A period must not end before it starts.
+    let last_ms = now_ms.max(filter.since.unwrap_or(0));
+    filter.until = Some(filter.until.map_or(last_ms, |until| until.min(last_ms)));
+    Ok(now_ms)
+}
+
+/// Like [`pin_arrivals`], and also excludes the deliveries that become dead letters later.
+pub(super) fn pin_dead_letters(context: &Context<'_>, filter: &mut Filter) -> Result<(), Failure> {
+    let now_ms = pin_arrivals(context, filter)?;
+    // The node stores the time of a failure in whole seconds, so the count must wait for the end of this one.
+    let rest_ms = 1000 - now_ms % 1000;
+    filter.died_until = Some(now_ms + rest_ms - 1);
+    std::thread::sleep(Duration::from_millis(rest_ms));
+    Ok(())
 }
 
 /// Asks a question on the terminal. Returns `None` if there is no terminal.

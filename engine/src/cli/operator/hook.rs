@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::filters::{EventFilter, NameArgs, Page};
@@ -14,7 +13,7 @@ use super::requests::{Filter, Query, ReplayRequest};
 use super::search::{collect, warn_of_gaps};
 use super::{Context, Failure, Format, List, events, hook_view};
 use crate::admin::api::{HookHistory, Names, Search, WaitingDelivery};
-use crate::cli::admin_client::{CallError, Response, key_value_lines};
+use crate::cli::admin_client::{CallError, Response};
 use crate::cli::args::{hook_id, sink_name};
 use crate::cli::output::{block, date, last_result, path, table_with_optional, text};
 use crate::cli::progress::Progress;
@@ -342,29 +341,12 @@ pub(super) fn history(
 }
 
 fn show(context: &mut Context<'_>, id: String, body: bool, format: Format) -> Result<(), Failure> {
-    if format.is_key_value() {
-        match context.get::<IgnoredAny>(&format!("/v1/hooks/{id}?body={body}")) {
-            Err(CallError::Refused { status: 404, .. }) => {}
-            stored => return print_key_value(context, stored?.json),
-        }
-    }
     let hook = history(context, id, body)?;
     let checked = if body { check_archive(&hook) } else { Ok(()) };
     if body && hook.body_base64.is_none() && checked.is_ok() {
         eprintln!("warning: the headers and the body are no longer available");
     }
     checked.and(context.print(format, &hook.json, hook_view::render(&hook, &hook.json)))
-}
-
-/// Prints exactly the lines that version 0.1.0 printed for a stored hook.
-fn print_key_value(context: &mut Context<'_>, mut hook: Value) -> Result<(), Failure> {
-    let deliveries = hook["deliveries"].as_array_mut().into_iter().flatten();
-    for delivery in deliveries.filter_map(Value::as_object_mut) {
-        delivery.retain(|name, _| !matches!(name.as_str(), "last_status" | "last_failure"));
-    }
-    write!(context.out, "{}", key_value_lines(&hook))?;
-    eprintln!("note: add --table or --json to see the outcome and the sinks' responses");
-    Ok(())
 }
 
 fn raw_body(context: &mut Context<'_>, id: String) -> Result<(), Failure> {
@@ -388,19 +370,11 @@ fn waiting(
     format: Format,
 ) -> Result<(), Failure> {
     let query = Query {
-        details: (!format.is_key_value()).then_some(true),
+        details: Some(true),
         limit: Some(limit.into()),
         ..Filter::from(names.clone()).into()
     };
     let page = context.call::<List<WaitingDelivery>>("GET", "/v1/hooks", &query)?;
-    if format.is_key_value() {
-        if page.items.is_empty() {
-            context.warn_if_unknown(&names);
-        } else {
-            context.note_tenants(&names);
-        }
-        return Ok(write!(context.out, "{}", key_value_lines(&page.json))?);
-    }
     context.print_list(
         format,
         &page,

@@ -46,6 +46,10 @@ pub(super) fn render(hook: &HookHistory, json: &serde_json::Value) -> String {
         ("Batch", text(&hook.batch_id)),
         ("Key", text(&hook.dedupe_key)),
         ("Received", date(hook.received_at)),
+        (
+            "Released",
+            date(hook.release.as_ref().and_then(|release| release.at)),
+        ),
         ("Client", text(&hook.client)),
         ("Path", text(&hook.target)),
         (

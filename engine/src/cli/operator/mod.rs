@@ -40,24 +40,19 @@ use super::admin_client::{CallError, Response, call_json, without_nulls};
 use super::output::{safe_json, suggestion};
 use crate::admin::api::{Names, Status, to_value};
 use crate::config::Config;
-use crate::platform::exit::{Exit, SpecialExit};
+use crate::platform::exit::Exit;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Format {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Print the terminal layout even if the output is piped
+    /// Shorten long keys as for a terminal, even if the output is piped
     #[arg(long, conflicts_with = "json")]
     table: bool,
 }
 
 impl Format {
-    /// Whether a command of version 0.1.0 must print the `key: value` lines that scripts expect.
-    fn is_key_value(self) -> bool {
-        !self.json && !self.table && !io::stdout().is_terminal()
-    }
-
     /// A dedupe key in a list. For a terminal, a long one is cut after the provider's id.
     fn key(self, key: Option<&str>) -> String {
         const CHARS_MAX: usize = 40;
@@ -65,7 +60,7 @@ impl Format {
         match key
             .char_indices()
             .nth(CHARS_MAX)
-            .filter(|_| !self.is_key_value())
+            .filter(|_| self.table || io::stdout().is_terminal())
         {
             Some((end, _)) => format!("{}…", &key[..end]),
             None => key,
@@ -155,12 +150,12 @@ pub(super) fn run<A>(
             Ok(match failure {
                 Failure::Usage(_) | Failure::SeveralTenants(_) => Exit::Usage,
                 Failure::NoHook(_) | Failure::NoKey(_) if super::scope::is_partial() => {
-                    SpecialExit::Partial.into()
+                    Exit::Partial
                 }
                 Failure::Check {
                     is_pending: true, ..
                 }
-                | Failure::StillRunning => SpecialExit::Partial.into(),
+                | Failure::StillRunning => Exit::Partial,
                 _ => Exit::Failure,
             })
         }
@@ -180,7 +175,7 @@ impl Context<'_> {
     }
 
     fn call_json(&self, method: &str, path: &str, parameters: &Value) -> Result<Value, CallError> {
-        let mut given = without_nulls(parameters);
+        let given = without_nulls(parameters);
         let pairs = given
             .as_object()
             .into_iter()
@@ -196,20 +191,13 @@ impl Context<'_> {
         let query = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(pairs)
             .finish();
-        let result = match method {
+        match method {
             "GET" | "DELETE" => {
                 let target = format!("{path}?{query}");
                 call_json(self.config, method, target.trim_end_matches('?'), None)
             }
             _ => call_json(self.config, method, path, Some(&given)),
-        };
-        if let Some(key) = result.as_ref().err().and_then(CallError::unknown_key)
-            && crate::admin::may_omit(key, &query)
-            && given.get_mut(key).map(Value::take).is_some()
-        {
-            return self.call_json(method, path, &given);
         }
-        result
     }
 
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Response<T>, CallError> {

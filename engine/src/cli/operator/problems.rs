@@ -120,12 +120,7 @@ pub(super) fn list(config: &Config, status: &Status, json: &Value) -> String {
             let node = node.map(|node| format!(" on {node}")).unwrap_or_default();
             let (label, advice) = match problem.acknowledged_until {
                 Some(until) => (format!("acknowledged until {}", date(until)), Advice::new()),
-                None => (
-                    Level::of(problem).noun().into(),
-                    problem
-                        .advice
-                        .or_text(&config.in_commands(&problem.next_step)),
-                ),
+                None => (Level::of(problem).noun().into(), problem.advice.clone()),
             };
             let mut message = format!("{label}{node}: {}", problem.message);
             if !problem.id.is_empty() {

@@ -4,17 +4,15 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::filters::{DeadFilter, ask, counted};
-use super::replay_checks::{
-    check_match, needs_match, note_decisions, warn_if_skipped, warn_if_upgrade,
-};
+use super::filters::{DeadFilter, ask, counted, pin_arrivals, pin_dead_letters};
+use super::replay_checks::{check_match, needs_match, note_decisions, warn_if_skipped};
 use super::requests::{Filter, ReplayChange, ReplayRequest};
 use super::tenant::scope;
 use super::{Context, Failure, Format};
 use crate::admin::api::{DryRun, Replay, Replays};
-use crate::cli::admin_client::{CallError, Response, key_value_lines};
+use crate::cli::admin_client::{CallError, Response};
 use crate::cli::args::{hook_id, name};
 use crate::cli::output::{date, fields, table_with_optional, text};
 use crate::cli::progress::Progress;
@@ -25,31 +23,11 @@ pub(super) const INCOMPLETE: Failure =
     Failure::Failed("the search was incomplete, so other matching hooks may not have been resent");
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The members of a job in piped output, in order.
-const PIPED_MEMBERS: [&str; 13] = [
-    "id",
-    "kind",
-    "state",
-    "reason",
-    "tenant",
-    "source",
-    "sink",
-    "per_second",
-    "started_at",
-    "updated_at",
-    "moved",
-    "skipped",
-    "shards",
-];
-
 #[derive(Debug, Subcommand)]
 pub enum ReplayCommand {
     /// Start resending all dead letters, or those that match the filters
     ///
     /// Without a filter, the command asks for confirmation if it runs on a terminal.
-    ///
-    /// With --id, --since, --until, --status, --archive, --skip-decisions, --to-source or --to-sink, the replay
-    /// permanently upgrades the store to format 2. See "Downgrading" in docs/operate/upgrading.md.
     Start {
         #[command(flatten)]
         filter: Box<DeadFilter>,
@@ -200,9 +178,11 @@ pub(super) fn start(
     context.resolve_tenant(&mut request.filter.names)?;
     request.skip_decisions = args.skip_decisions.then_some(true);
     (request.ids, request.per_second) = (args.ids.clone(), args.rate.clone());
-    if kind == "events" && asks && request.filter.until.is_none() {
-        // Hooks that arrive during the confirmation were not counted.
-        request.filter.until = Some(jiff::Timestamp::now().as_millisecond().unsigned_abs());
+    let needs_match = needs_match(&request);
+    if asks && kind == "dlq" {
+        pin_dead_letters(context, &mut request.filter)?;
+    } else if asks {
+        pin_arrivals(context, &mut request.filter)?;
     }
     if kind == "events" && request.ids.is_none() {
         super::search::note_older_deliveries(context, &request.filter);
@@ -211,7 +191,6 @@ pub(super) fn start(
     if args.dry_run {
         let count = count(context, &request)?;
         warn_if_skipped(context, names, kind, count.skipped);
-        warn_if_upgrade(&count);
         return context.print(
             args.format,
             &count.json,
@@ -228,7 +207,7 @@ pub(super) fn start(
     let mut total = None;
     let mut is_complete = true;
     let mut waits = args.wait;
-    if args.wait || asks || needs_match(&request) {
+    if args.wait || asks || needs_match {
         let count = count(context, &request)?;
         if kind == "events" && named.is_none() {
             is_complete = super::search::is_resend_complete(context, &request.filter)?;
@@ -238,17 +217,16 @@ pub(super) fn start(
             eprintln!("The count has not found every hook, so the command waits for the job.");
             waits = true;
         }
-        if needs_match(&request) && is_complete {
+        if needs_match && is_complete {
             check_match(context, &request, &count)?;
         }
         if !waits {
             warn_if_skipped(context, names, kind, count.skipped);
         }
-        warn_if_upgrade(&count);
-        let question = format!("Resend {}{}?", matched(&count, kind), scope(names));
-        if asks && (count.matched > 0 || !count.complete) && ask(&question)? != Some(true) {
-            return Err(Failure::Failed("cancelled; nothing was sent"));
-        }
+        let count = match asks && (count.matched > 0 || !count.complete) {
+            true => confirm(context, &request, count)?,
+            false => count,
+        };
         if kind == "events" && !asks && !waits && !args.format.json {
             eprintln!("Resending {}.", matched(&count, kind));
         }
@@ -270,6 +248,35 @@ pub(super) fn start(
         false => print(context, &view, args.format)?,
     }
     is_complete.then_some(()).ok_or(INCOMPLETE)
+}
+
+/// Asks whether to send the counted hooks, and returns the confirmed count. A hook can begin to match meanwhile, for
+/// example because its delivery ends, so a higher count is confirmed again.
+fn confirm(
+    context: &Context<'_>,
+    request: &ReplayRequest,
+    first: Response<DryRun>,
+) -> Result<Response<DryRun>, Failure> {
+    let require_yes = |count: &DryRun| {
+        let hooks = matched(count, request.kind);
+        match ask(&format!("Resend {hooks}{}?", scope(&request.filter.names)))? {
+            Some(true) => Ok(()),
+            _ => Err(Failure::Failed("cancelled; nothing was sent")),
+        }
+    };
+    require_yes(&first)?;
+    if !first.complete {
+        return Ok(first);
+    }
+    let second = count(context, request)?;
+    if second.matched <= first.matched {
+        return Ok(first);
+    }
+    eprintln!(
+        "More hooks match now. The job also sends those that begin to match before it reaches them."
+    );
+    require_yes(&second)?;
+    Ok(second)
 }
 
 /// What a dry run would send, such as `at least 5 hooks`.
@@ -312,7 +319,7 @@ fn follow(
     while job.state == "running" && job.error.is_none() {
         progress.rename(&format!("replay {id}: {} queued", job.moved));
         if let Some(total) = total {
-            progress.show(job.moved + job.skipped, total);
+            progress.show(job.scanned, total);
         }
         std::thread::sleep(POLL_INTERVAL);
         match context.get(&format!("{ROUTE}/{id}")) {
@@ -324,7 +331,7 @@ fn follow(
     print(context, &job, format)?;
     match job.state.as_str() {
         "done" if job.incomplete && named.is_none_or(|named| job.moved < named) => Err(INCOMPLETE),
-        "done" if job.moved == 0 => Err(Failure::Failed(
+        "done" if job.moved + job.duplicates == 0 => Err(Failure::Failed(
             "the replay finished without queuing a hook",
         )),
         "done" => Ok(()),
@@ -346,14 +353,13 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
             "warning: the job could not examine every hook; `ankusa hook list` with the same filters, or with --state unknown, says why"
         );
     }
-    warn_if_skipped(context, &job.names, &job.kind, job.skipped);
-    if format.is_key_value() {
-        return Ok(write!(
-            context.out,
-            "{}",
-            key_value_lines(&piped(&job.json))
-        )?);
+    if job.duplicates > 0 {
+        eprintln!(
+            "note: {} not queued, because the same event was already accepted",
+            counted(job.duplicates, "duplicate")
+        );
     }
+    warn_if_skipped(context, &job.names, &job.kind, job.skipped);
     let summary = fields([
         ("Replay", text(&job.id)),
         ("Kind", text(&job.kind)),
@@ -370,6 +376,10 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
         ("Started", date(job.started_at)),
         ("Finished", date(job.finished_at)),
         ("Queued", text(job.moved)),
+        (
+            "Duplicates",
+            text((job.duplicates > 0).then_some(job.duplicates)),
+        ),
         ("Skipped", text(job.skipped)),
     ]);
     context.print(format, &job.json, summary)
@@ -378,14 +388,6 @@ fn print(context: &mut Context<'_>, job: &Response<Replay>, format: Format) -> R
 fn list(context: &mut Context<'_>, format: Format) -> Result<(), Failure> {
     let page = context.get::<Replays>(ROUTE)?;
     let jobs = &page.items;
-    if format.is_key_value() {
-        for job in jobs.iter().filter(|job| job.error.is_some()) {
-            eprintln!("warning: replay {}: {}", text(&job.id), text(&job.error));
-        }
-        let items = page.json["items"].as_array().into_iter().flatten();
-        let page = json!({ "items": items.map(piped).collect::<Value>(), "next": page.next });
-        return Ok(write!(context.out, "{}", key_value_lines(&page))?);
-    }
     let rows = jobs.iter().map(|job| {
         [
             text(&job.id),
@@ -424,13 +426,6 @@ fn list(context: &mut Context<'_>, format: Format) -> Result<(), Failure> {
             table.as_str()
         },
     )
-}
-
-fn piped(job: &Value) -> Value {
-    PIPED_MEMBERS
-        .into_iter()
-        .map(|name| (name, job[name].clone()))
-        .collect()
 }
 
 fn selection(job: &Replay) -> String {

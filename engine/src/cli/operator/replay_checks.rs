@@ -3,8 +3,7 @@
 use super::filters::counted;
 use super::requests::{Filter, ReplayRequest};
 use super::{Context, Failure};
-use crate::admin::api::Status;
-use crate::admin::api::{Backlogs, DryRun, Names};
+use crate::admin::api::{Backlogs, DryRun, Names, Status};
 use crate::cli::output::escape;
 use crate::records::quarantine::by_source;
 
@@ -132,15 +131,6 @@ fn release_causes(context: &Context<'_>, names: &Names) -> Vec<String> {
             .map(|line| escape(&context.config.in_commands(line))),
     );
     causes
-}
-
-pub(super) fn warn_if_upgrade(count: &DryRun) {
-    if count.upgrades_store {
-        eprintln!(
-            "warning: running this job permanently upgrades the store to format 2, which release \
-             0.1.0 cannot open. A replay by --tenant, --source and --sink alone does not"
-        );
-    }
 }
 
 pub(super) fn note_decisions(request: &ReplayRequest, count: &DryRun) {

@@ -100,9 +100,9 @@ pub(in crate::cli) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result
         report = wait_for_running(context, filter.clone(), args.hourly, report)?;
     }
     let verdict = match args.strict {
-        true => report.strict_verdict.ok_or(Failure::Failed(
-            "--strict needs a node that is newer than release 0.6.0",
-        ))?,
+        true => report
+            .strict_verdict
+            .ok_or(Failure::Failed("the report has no strict verdict"))?,
         false => report.verdict,
     };
     if report.summary.is_empty() {
@@ -145,8 +145,7 @@ fn wait_for_running(
     hourly: bool,
     first: Response<Report>,
 ) -> Result<Response<Report>, CallError> {
-    // A node up to release 0.7.0 cannot leave out later hooks.
-    if first.strict_verdict != Some(Verdict::Pending) || first.expected_verdict.is_none() {
+    if first.strict_verdict != Some(Verdict::Pending) {
         return Ok(first);
     }
     let deadline = Instant::now() + Duration::from_millis(RUNNING_MS);
@@ -361,9 +360,7 @@ fn render(context: &Context<'_>, report: &Report, has_all_filters: bool) -> Stri
     );
     parts.push(Vec::from_iter(notes.iter().map(|note| prose(note))).join("\n"));
     for missed in &report.missed {
-        let advice = missed
-            .advice
-            .or_text(&context.config.in_commands(&missed.next_step));
+        let advice = missed.advice.clone();
         parts.push(advise(
             &open_gap(missed),
             advice.then(settle_step(report, missed)),
@@ -375,9 +372,7 @@ fn render(context: &Context<'_>, report: &Report, has_all_filters: bool) -> Stri
         )));
     }
     for found in &report.findings {
-        let advice = found
-            .advice
-            .or_text(&context.config.in_commands(&found.next_step));
+        let advice = found.advice.clone();
         parts.push(advise(&finding(found), advice));
     }
     parts.push(prose(&escape(&report.summary)));

@@ -12,6 +12,7 @@ pub(super) struct Filter {
     pub names: Names,
     pub since: Option<u64>,
     pub until: Option<u64>,
+    pub died_until: Option<u64>,
     pub delivered_since: Option<u64>,
     pub delivered_until: Option<u64>,
     /// An HTTP status as a number, or a class or cause as a string.
@@ -24,6 +25,7 @@ pub(super) struct Filter {
     pub outcome: Option<String>,
     #[serde(rename = "where")]
     pub condition: Option<String>,
+    pub text: Option<String>,
     pub field: Option<String>,
 }
 

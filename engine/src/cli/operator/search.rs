@@ -39,16 +39,8 @@ pub(super) fn is_resend_complete(
 ) -> Result<bool, CallError> {
     let mut query = Query::from(filter.clone());
     query.purpose = Some("resend");
-    let found = match follow(context, query, usize::MAX, None, Vec::clear) {
-        Err(error) if error.unknown_key() == Some("purpose") => {
-            eprintln!(
-                "warning: a node before release 0.6 cannot confirm that this search is complete"
-            );
-            return Ok(false);
-        }
-        page => Response::<Events>::parse(page?)?,
-    };
-    note_other_writers(&found.other_writers);
+    let found = Response::<Events>::parse(follow(context, query, usize::MAX, None, Vec::clear)?)?;
+    note_unsearched(&found);
     warn_of_gaps(&found);
     Ok(found.complete)
 }
@@ -76,7 +68,15 @@ pub(super) fn note_older_deliveries(context: &Context<'_>, filter: &Filter) {
     }
 }
 
-pub(super) fn note_other_writers(nodes: &[String]) {
+/// Names the sources and the nodes that a search has left out.
+pub(super) fn note_unsearched(found: &Events) {
+    if !found.unindexed_sources.is_empty() {
+        eprintln!(
+            "note: --field does not search sources whose index lacks the field ({}). --text searches their bodies",
+            text(found.unindexed_sources.join(", "))
+        );
+    }
+    let nodes = &found.other_writers;
     if !nodes.is_empty() {
         eprintln!(
             "note: the archive also has hooks of other nodes ({}). `ankusa hook list --archived` searches them",

@@ -148,7 +148,7 @@ fn change_file(
         name: &found.name,
         settings: old,
         file: Some(file.path),
-        sender: resolved.as_ref().map(|source| &*source.options().sender),
+        sender: resolved.as_ref().map(|source| &*source.as_written().sender),
     };
     let plan = change.plan(&current, secret)?;
     plan.warn(change.target().dry_run)?;

@@ -11,6 +11,7 @@ use crate::cli::output::{
     date, duration, fields, path, prose, table, table_with_optional, terminal_width, text,
 };
 use crate::cli::scope::node_of;
+use crate::health::problems::Code;
 use crate::host_loss::backup::text::size;
 
 const SINKS_SHOWN: usize = 12;
@@ -47,11 +48,13 @@ fn acknowledge(context: &mut Context<'_>, id: &str, args: &StatusArgs) -> Result
     let for_ms = args.for_ms.unwrap_or(86_400_000);
     let status = context.get::<Status>("/v1/status")?.body;
     let is_cut = status.problems_total > status.problems.len();
-    let mut ids = status
-        .problems
+    // The acknowledgement of such a code covers all its problems.
+    let covers_code = Code::ALL
         .iter()
-        .flat_map(|problem| problem.former_id.iter().chain([&problem.id]));
-    if for_ms > 0 && !is_cut && ids.all(|current| current != id) {
+        .any(|code| code.word() == id && code.was_an_id());
+    let is_current = (status.problems.iter())
+        .any(|problem| problem.id == *id || covers_code && problem.code == *id);
+    if for_ms > 0 && !is_cut && !is_current {
         return Err(Failure::Failed(
             "no current problem has this id; `ankusa status` prints each id in brackets",
         ));

@@ -1,8 +1,8 @@
 //! The dual commit. A hook's commit has two *halves*, the write to the WAL and the publish to the intake log. This
 //! module publishes the hooks, and retries a half that has failed.
 //!
-//! A record with a failed half is *carried*: the shard's [`pending`] set keeps its bytes, its claim stays held, and
-//! the [`reconciler`] retries the missing half for as long as it takes. The half that has succeeded is not undone.
+//! A record with a failed half is *carried*: the shard's `pending` set keeps its bytes, its claim stays held, and
+//! the `reconciler` retries the missing half for as long as it takes. The half that has succeeded is not undone.
 //! Records that are still in flight belong to [`crate::commit::group`] and count against the same limits,
 //! `intake.pending`.
 //!
@@ -18,38 +18,25 @@
 //!   watermark.
 //!
 //! There is one [`NodeLog`] per node, with atomics that the cores share, one [`CoreLog`] per core, with the
-//! publisher, and one [`ShardLog`] per shard. The decisions in [`breaker`], [`quota`], [`pending`], [`reconciler`]
-//! and [`marks`] are functions of state and time. No code here depends on a specific executor, socket or clock. A
+//! publisher, and one [`ShardLog`] per shard. The decisions in `breaker`, `quota`, `pending`, `reconciler`
+//! and `marks` are functions of state and time. No code here depends on a specific executor, socket or clock. A
 //! `CoreLog` and its `ShardLog`s are used only on their own core.
 
-pub mod breaker;
+pub(crate) mod breaker;
 pub mod core_log;
-pub mod feeder;
-pub mod marks;
-pub mod node_log;
+pub(crate) mod feeder;
+pub(crate) mod marks;
+pub(crate) mod node_log;
 
 mod overlap;
-pub mod pending;
-pub mod quota;
-pub mod reconciler;
-pub mod shard_log;
+pub(crate) mod pending;
+pub(crate) mod quota;
+pub(crate) mod reconciler;
+pub(crate) mod shard_log;
 pub(crate) mod work;
 
 #[cfg(test)]
 mod tests;
-
-/// The deliberate bugs that a build with the `mutations` feature can enable in the dual commit,
-/// each of which breaks one guarantee. See [`ankusa_wal::mutations`].
-pub const MUTATIONS: [&str; 8] = [
-    "ack_before_confirm",
-    "watermark_from_unconfirmed",
-    "offset_from_unconfirmed",
-    "promote_on_one_half",
-    "release_on_half_failure",
-    "drop_permanent",
-    "assume_failed_absent",
-    "forget_published_early",
-];
 
 pub use breaker::BreakerState;
 pub use core_log::CoreLog;

@@ -8,7 +8,7 @@
 //! permanently. It may be *parked*, which means that it is removed, and the caller must keep its seq as an
 //! exception of the watermark.
 //!
-//! Entries are indexed by seq, id and dedupe hash. Each has its own copy of the *envelope*, the hook's encoded
+//! Entries are indexed by seq and by id. Each has its own copy of the *envelope*, the hook's encoded
 //! request, so that a small entry does not keep a whole group's buffer alive.
 //!
 //! | state | done | next |
@@ -90,7 +90,6 @@ pub enum Refused {
 pub struct PendingSet {
     entries: BTreeMap<Seq, Entry>,
     by_id: HashMap<HookId, Seq, foldhash::fast::RandomState>,
-    by_key: HashMap<[u8; 16], Seq, foldhash::fast::RandomState>,
     /// The republish queues of locally durable records: in a batch, alone, or alone at a given
     /// time.
     due_together: BTreeSet<Seq>,
@@ -136,9 +135,6 @@ impl PendingSet {
             return false;
         }
         self.by_id.insert(kept.id, seq);
-        if let Some(hash) = kept.dedupe_hash {
-            self.by_key.insert(hash, seq);
-        }
         self.hopeful.insert((kept.first_us, seq));
         self.ages.insert((kept.first_us, seq));
         self.quota_bytes += kept.quota_bytes;
@@ -242,11 +238,6 @@ impl PendingSet {
         let entry = self.entries.remove(&seq)?;
         if self.by_id.get(&entry.kept.id) == Some(&seq) {
             self.by_id.remove(&entry.kept.id);
-        }
-        if let Some(hash) = entry.kept.dedupe_hash
-            && self.by_key.get(&hash) == Some(&seq)
-        {
-            self.by_key.remove(&hash);
         }
         self.doubtful.remove(&seq);
         self.hopeful.remove(&(entry.kept.first_us, seq));
@@ -438,12 +429,6 @@ impl PendingSet {
         self.remove(seq)
     }
 
-    /// An alias of [`PendingSet::park`], so that programs that use this name still compile.
-    #[doc(hidden)]
-    pub fn set_aside(&mut self, seq: Seq) -> Option<Entry> {
-        self.park(seq)
-    }
-
     /// Requeues a record whose local write did not become durable.
     pub fn put_back(&mut self, seq: Seq) {
         if let Some(entry) = self.entries.get_mut(&seq) {
@@ -478,12 +463,6 @@ impl PendingSet {
     /// The entry of a hook.
     pub fn by_id(&self, id: HookId) -> Option<(Seq, &Entry)> {
         let seq = *self.by_id.get(&id)?;
-        Some((seq, self.entries.get(&seq)?))
-    }
-
-    /// The newest entry with this dedupe hash.
-    pub fn by_key(&self, hash: &[u8; 16]) -> Option<(Seq, &Entry)> {
-        let seq = *self.by_key.get(hash)?;
         Some((seq, self.entries.get(&seq)?))
     }
 
@@ -563,15 +542,4 @@ impl PendingSet {
         let unpublished = self.local_missing.len();
         (self.entries.len() - refused).saturating_sub(unpublished)
     }
-
-    /// Whether anything is due for a publish or a write now.
-    pub fn is_due(&self, now_us: u64) -> bool {
-        let refused = self.due_refused.first();
-        !(self.due_together.is_empty() && self.due_alone.is_empty() && self.due_local.is_empty())
-            || refused.is_some_and(|(at, _)| *at <= now_us)
-    }
 }
-
-/// An alias of [`FailureCause`], so that programs that use this name still compile.
-#[doc(hidden)]
-pub use FailureCause as Whose;

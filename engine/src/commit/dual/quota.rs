@@ -6,8 +6,6 @@
 
 use std::cell::{Cell, OnceCell};
 
-#[doc(hidden)]
-pub use crate::platform::budget::Counter as Ceiling;
 use crate::platform::budget::{Amount, Budget};
 
 /// The limits on pending records and their bytes.
@@ -70,10 +68,6 @@ impl Lease {
         of.0.give(self.slot(of), amount);
     }
 
-    /// Does nothing.
-    #[deprecated(note = "a core that needs spare units reclaims them itself")]
-    pub fn rest(&self, _of: &PendingLimits) {}
-
     /// Records and bytes taken.
     pub fn used(&self) -> (u64, u64) {
         (self.used.get().count, self.used.get().bytes)
@@ -83,10 +77,6 @@ impl Lease {
         *self.slot.get_or_init(|| of.0.new_slot())
     }
 }
-
-/// An alias of [`PendingLimits`], so that programs that use this name still compile.
-#[doc(hidden)]
-pub use PendingLimits as Ceilings;
 
 #[cfg(test)]
 mod tests {

@@ -263,10 +263,4 @@ impl Reconciler {
         }
         is_due
     }
-
-    /// An alias of [`Reconciler::is_warning_due`], so that programs that use this name still compile.
-    #[doc(hidden)]
-    pub fn is_time_to_say(&mut self, why: Stuck, now_us: u64) -> bool {
-        self.is_warning_due(why, now_us)
-    }
 }

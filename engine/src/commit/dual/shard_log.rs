@@ -23,9 +23,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use ankusa_intake::Outgoing;
-use ankusa_intake::internal::SinksOf;
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
+use ankusa_intake::{Outgoing, SinksOf};
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{HookId, LogOffset, Seq, ShardId, State, WriterId, mutations};
@@ -388,7 +387,7 @@ impl ShardLog {
             }
         };
         let deadline_us = now_us + settings.publish_timeout_us;
-        (self.core.publisher()).publish_with_sinks(records, &if_they_fit, now_us, deadline_us);
+        (self.core.publisher()).publish(records, &if_they_fit, now_us, deadline_us);
         mutations::point("dual.published");
     }
 

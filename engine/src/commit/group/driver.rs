@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::format::record::record_len;
-use ankusa_wal::internal::wait_until;
 use ankusa_wal::{Disk, GroupBuilder, Host, Outcome, Record, Refusal, Seq, Store, TaskClass};
 use futures_lite::FutureExt;
 
@@ -33,8 +32,7 @@ pub trait Listener {
     /// The hook is durable and may now be delivered.
     fn durable(&self, seq: Seq);
 
-    /// Like [`Listener::durable`], for the hook of a request. Not part of the public API.
-    #[doc(hidden)]
+    /// Like [`Listener::durable`], for the hook of a request.
     fn accepted(&self, seq: Seq) {
         self.durable(seq);
     }
@@ -207,7 +205,7 @@ impl<D: Disk> Commit<D> {
             }
             task.store.durable_lsn() >= task.store.applied_lsn()
         };
-        wait_until(&task.store, within, are_settled).await
+        task.store.wait_until(within, are_settled).await
     }
 
     /// Makes a small group wait until none is in flight. On a disk with a volatile cache, an overlapping sync ends
@@ -323,7 +321,7 @@ impl<D: Disk> Commit<D> {
         task.stop_lingering();
         let was_fenced = || task.store.stats().fences != fences;
         let has_ended = || task.store.durable_lsn() > applied || was_fenced();
-        wait_until(&task.store, within, has_ended).await && !was_fenced()
+        task.store.wait_until(within, has_ended).await && !was_fenced()
     }
 
     /// Waits until the records that define all sink numbers assigned so far are durable. Returns false after the

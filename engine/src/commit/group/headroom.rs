@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use ankusa_wal::Disk;
-use ankusa_wal::internal::{ShardSpace, free_finished_segments};
+use ankusa_wal::store::ShardSpace;
 
 use super::driver::Commit;
 use crate::platform::budget::headroom::Shortage;
@@ -60,7 +60,7 @@ impl<D: Disk> Commit<D> {
     /// How many hooks a replay or a rescue may add now. If they may add none, the error names what is short.
     pub(crate) async fn room_for_copies(&self) -> Result<u64, Shortage> {
         if self.check_disk(0).is_err() {
-            free_finished_segments(self.store()).await;
+            self.store().free_finished_segments().await;
             self.report_space();
         }
         self.budgets().map_or(Ok(u64::MAX), |budgets| {
@@ -72,7 +72,7 @@ impl<D: Disk> Commit<D> {
     /// letters. Such work frees the segments of the originals. It may therefore use the reserve, unless a backup
     /// or an error keeps those segments from being freed.
     pub(crate) async fn room_for_moves(&self) -> Result<(), Shortage> {
-        if self.check_disk(0).is_ok() || free_finished_segments(self.store()).await {
+        if self.check_disk(0).is_ok() || self.store().free_finished_segments().await {
             return Ok(());
         }
         Err(Shortage::Disk)

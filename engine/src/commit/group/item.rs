@@ -55,23 +55,19 @@ pub trait Item {
         true
     }
 
-    /// Whether to store and carry the hook while the breaker is open, as `on_intake_down: keep` does. Not part of
-    /// the public API.
-    #[doc(hidden)]
+    /// Whether to store and carry the hook while the breaker is open, as `on_intake_down: keep` does.
     fn is_kept_in_outage(&self) -> bool {
         false
     }
 
     /// Whether a background job, such as a release from quarantine, has submitted the hook, and not a request. A
-    /// job limits its own hooks, so that the queue's limits are left to requests. Not part of the public API.
-    #[doc(hidden)]
+    /// job limits its own hooks, so that the queue's limits are left to requests.
     fn is_background(&self) -> bool {
         false
     }
 
     /// Loads what [`Item::settle`] will look up into the CPU cache. Called for a whole group in a tight loop, so
-    /// that the cache misses overlap. Not part of the public API.
-    #[doc(hidden)]
+    /// that the cache misses overlap.
     fn prefetch(&self) {}
 
     /// Reports the result, exactly once. Must wake the request and must not block.

@@ -6,8 +6,7 @@
 
 use std::task::{Context, Poll};
 
-use ankusa_intake::internal::{SinksOf, write_sinks};
-use ankusa_intake::{Class, Failure, PermanentAbout};
+use ankusa_intake::{Class, Failure, PermanentAbout, SinksOf, write_sinks};
 use ankusa_wal::{HookId, LogOffset, Record, Seq, SinkNo, State};
 
 use super::{Carried, InFlight, LogOutcome, Open};
@@ -21,11 +20,8 @@ pub trait LogHalf {
     fn admit(&self, bytes: usize, exact: &dyn Fn() -> usize) -> Result<Admitted, IntakeRefusal>;
 
     /// Admits a hook that the breaker has refused, to be carried without a first publish. This is for
-    /// `on_intake_down: keep`. Not part of the public API.
-    #[doc(hidden)]
-    fn admit_to_carry(&self, _bytes: usize) -> Result<Admitted, IntakeRefusal> {
-        Err(IntakeRefusal::Breaker)
-    }
+    /// `on_intake_down: keep`.
+    fn admit_to_carry(&self, bytes: usize) -> Result<Admitted, IntakeRefusal>;
 
     /// Reverses the admission of a hook that could not be queued.
     fn unadmit(&self, bytes: usize, admitted: Admitted);
@@ -40,27 +36,16 @@ pub trait LogHalf {
     /// The records total at most `bytes`. They are copied into `copied`, which may already hold a prefix of them.
     /// `incarnation` is a number that each restore of the store increases. Returns the known end of the log. None
     /// of these records can be stored below it.
+    ///
+    /// Each record names the sinks of its hook, so that a replacement host with an outdated configuration does not skip one.
     fn publish(
         &self,
         incarnation: u32,
         bytes: usize,
         copied: Vec<u8>,
         records: &mut dyn Iterator<Item = (Seq, &[u8])>,
+        sinks: SinksOf<'_>,
     ) -> LogOffset;
-
-    /// Like [`LogHalf::publish`], and names the sinks of each hook in its record, so that a replacement host with
-    /// an outdated configuration does not skip one. Not part of the public API.
-    #[doc(hidden)]
-    fn publish_with_sinks(
-        &self,
-        incarnation: u32,
-        bytes: usize,
-        copied: Vec<u8>,
-        records: &mut dyn Iterator<Item = (Seq, &[u8])>,
-        _sinks: SinksOf<'_>,
-    ) -> LogOffset {
-        self.publish(incarnation, bytes, copied, records)
-    }
 
     /// Polls for the next publish result.
     fn poll_answer(&self, cx: &mut Context<'_>) -> Poll<LogAnswer>;

@@ -42,9 +42,6 @@ use std::rc::Rc;
 use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, mutations};
 
 use crate::platform::budget::{Amount, Lease};
-/// An alias of [`StoredState`], so that programs that use this name still compile.
-#[doc(hidden)]
-pub use item::StoredState as Remains;
 pub use item::{Carried, Carry, InFlight, Item, LogOutcome, Open, StoredState, Verdict};
 use join::{BUILDING, Entry, Group, Half, abandon_if_late, free, join};
 

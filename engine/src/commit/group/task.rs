@@ -228,16 +228,17 @@ impl<D: Disk> CommitTask<D> {
         }
         let may_begin = self.continue_phase(cx);
         self.return_capacity();
-        if !may_begin || self.is_gathering() {
+        if !may_begin {
             return Poll::Pending;
         }
         self.hold_hooks();
-        let rules = self.timing.borrow().rules(self.group);
-        match timing::next_action(self.queued_work(), rules) {
+        let work = self.queued_work();
+        let action = (self.timing.borrow_mut()).decide(work, self.group, || self.host.mono_us());
+        match action {
             GroupAction::BeginInternal => self.begin(true, cx),
             GroupAction::BeginAfterInterval if self.is_within_interval(cx) => {}
             GroupAction::Begin | GroupAction::BeginAfterInterval => self.begin(false, cx),
-            GroupAction::AwaitPrevious => {}
+            GroupAction::Gather | GroupAction::AwaitPrevious => {}
             GroupAction::Linger => self.linger(),
         }
         Poll::Pending
@@ -254,13 +255,6 @@ impl<D: Disk> CommitTask<D> {
             are_marks_due: self.marks_due.get(),
             is_closing: self.closing.get(),
         }
-    }
-
-    /// Whether the queued hooks wait briefly for requests that the core is holding back, so that all share a sync.
-    fn is_gathering(&self) -> bool {
-        let hooks = self.committer.borrow().waiting();
-        let mut timing = self.timing.borrow_mut();
-        timing.is_gathering(hooks, || self.host.mono_us())
     }
 
     /// Whether a small group must wait for the minimum interval after the previous one. That interval applies with
@@ -683,7 +677,7 @@ impl<D: Disk> CommitTask<D> {
             }
         };
         let incarnation = incarnation.unwrap_or(0);
-        let floor = log.publish_with_sinks(incarnation, new.most, new.copied, &mut records, &sinks);
+        let floor = log.publish(incarnation, new.most, new.copied, &mut records, &sinks);
         drop(records);
         committer.published(floor, now_us);
         true

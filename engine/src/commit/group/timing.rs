@@ -14,7 +14,7 @@
 //!
 //! A core holds back requests that it has received while its deliveries are behind.
 //!
-//! [`next_action`] is pure. [`GroupTiming`] keeps the state of the rules, and the commit task runs their timers.
+//! [`next_action`] makes the whole decision, and is pure. [`GroupTiming`] keeps the state of the rules, and the commit task runs their timers.
 //! Runs on the shard's core.
 
 use std::task::Context;
@@ -70,16 +70,20 @@ pub(super) enum Internal {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StartRules {
+struct StartRules {
     limits: GroupLimits,
     is_serial: bool,
     is_spaced: bool,
     /// The queued records have waited for [`LINGER`].
     has_lingered: bool,
+    /// For how long the queued hooks have waited for requests that the core is holding back. `None` if it holds none.
+    gathered_us: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GroupAction {
+    /// The core wakes the task when it no longer holds back requests, or when it queues a hook.
+    Gather,
     BeginInternal,
     Begin,
     /// Begin once [`GroupTiming::is_within_interval`] is false.
@@ -90,7 +94,13 @@ pub(super) enum GroupAction {
     Linger,
 }
 
-pub(super) fn next_action(work: QueuedWork, rules: StartRules) -> GroupAction {
+impl QueuedWork {
+    fn has_few_hooks(&self) -> bool {
+        (1..GATHER_HOOKS).contains(&self.hooks)
+    }
+}
+
+fn next_action(work: QueuedWork, rules: StartRules) -> GroupAction {
     let has_many_records = work.records >= QUEUED_RECORDS;
     let is_due = work.hooks > 0
         || work.are_marks_due
@@ -106,7 +116,10 @@ pub(super) fn next_action(work: QueuedWork, rules: StartRules) -> GroupAction {
         (1..GATHER_HOOKS.min(rules.limits.records_max)).contains(&work.hooks)
             && work.hook_bytes < rules.limits.bytes_max / 4
     };
+    let is_gathering =
+        work.has_few_hooks() && rules.gathered_us.is_some_and(|us| us < GATHER_US_MAX);
     match work.internal {
+        _ if is_gathering => GroupAction::Gather,
         Internal::HasTurn => GroupAction::BeginInternal,
         Internal::AfterOthers if !is_due => GroupAction::BeginInternal,
         _ if !is_due => GroupAction::Linger,
@@ -160,29 +173,31 @@ impl GroupTiming {
         self.spacing = Some(Spacing::default());
     }
 
-    pub(super) fn rules(&self, limits: GroupLimits) -> StartRules {
-        StartRules {
+    /// Applies [`next_action`] with the current state of the rules. Reads the clock only if hooks may gather.
+    pub(super) fn decide(
+        &mut self,
+        work: QueuedWork,
+        limits: GroupLimits,
+        now_us: impl FnOnce() -> u64,
+    ) -> GroupAction {
+        let now_us = (self.expects_more && work.has_few_hooks()).then(now_us);
+        self.gathering_since_us = now_us.map(|now_us| self.gathering_since_us.unwrap_or(now_us));
+        let rules = StartRules {
             limits,
             is_serial: self.is_serial,
             is_spaced: self.spacing.is_some(),
             has_lingered: self.linger == Linger::Over,
-        }
+            gathered_us: now_us
+                .zip(self.gathering_since_us)
+                .map(|(now, since)| now - since),
+        };
+        next_action(work, rules)
     }
 
     /// Returns true if a group is gathering, so that the task must look again.
     pub(super) fn expect_more(&mut self, has_more: bool) -> bool {
         self.expects_more = has_more;
         self.gathering_since_us.is_some()
-    }
-
-    /// Whether the queued `hooks` wait for requests that follow. Reads the clock only if they may.
-    pub(super) fn is_gathering(&mut self, hooks: usize, now_us: impl FnOnce() -> u64) -> bool {
-        if !self.expects_more || !(1..GATHER_HOOKS).contains(&hooks) {
-            self.gathering_since_us = None;
-            return false;
-        }
-        let now_us = now_us();
-        now_us < *self.gathering_since_us.get_or_insert(now_us) + GATHER_US_MAX
     }
 
     /// Whether the spacing rule delays the next small group. If so, the task is woken at the end of the interval.
@@ -265,6 +280,7 @@ mod tests {
         is_serial: false,
         is_spaced: false,
         has_lingered: false,
+        gathered_us: None,
     };
     const SERIAL: StartRules = StartRules {
         is_serial: true,
@@ -327,11 +343,20 @@ mod tests {
     #[test]
     fn gathering_ends_at_its_time_or_size() {
         let mut timing = GroupTiming::default();
-        assert!(!timing.is_gathering(1, || 0));
-        timing.expect_more(true);
-        assert!(timing.is_gathering(1, || 100) && timing.is_gathering(95, || 5_099));
-        assert!(!timing.is_gathering(95, || 5_100));
-        assert!(!timing.is_gathering(96, || 5_200));
+        let mut decide = |expects_more, hooks, now_us| {
+            timing.expect_more(expects_more);
+            let work = QueuedWork {
+                hooks,
+                ..QueuedWork::default()
+            };
+            timing.decide(work, PLAIN.limits, || now_us)
+        };
+        assert_eq!(decide(false, 1, 0), Begin);
+        assert_eq!(decide(true, 1, 100), GroupAction::Gather);
+        assert_eq!(decide(true, 95, 5_099), GroupAction::Gather);
+        assert_eq!(decide(true, 95, 5_100), Begin);
+        assert_eq!(decide(true, 96, 5_200), Begin);
+        assert_eq!(decide(true, 1, 5_300), GroupAction::Gather);
     }
 
     #[test]

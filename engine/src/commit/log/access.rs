@@ -30,6 +30,7 @@ pub(crate) fn try_read(log: &dyn IntakeLog, node: &str) -> Result<(), AskError> 
         below: Some(position + 1),
         chunk_records: 1,
         chunk_bytes: 1,
+        is_urgent: false,
     });
     let mut chunk = pin!(replay.next());
     if position < bounds.head {

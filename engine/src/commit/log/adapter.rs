@@ -7,15 +7,15 @@
 
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ankusa_intake::jetstream::{JetstreamLog, JetstreamSettings};
 use ankusa_intake::memory::{MemoryLog, MemoryOptions};
+use ankusa_intake::queue::QueuePublisher;
 use ankusa_intake::{AskError, IntakeLog, Publisher};
 
 use super::bucket::BucketLog;
-use crate::config::connection;
-use crate::config::resolved::Log;
-use crate::config::{Config, IntakeConfig};
+use crate::config::{Config, IntakeConfig, IntakeType, connection};
 use crate::platform::system::System;
 
 #[cfg(feature = "kafka")]
@@ -35,8 +35,10 @@ pub enum Adapter {
     /// Kafka.
     #[cfg(feature = "kafka")]
     Kafka(KafkaLog),
-    /// A log without a broker: files on this host, or objects in `backup.store`.
+    /// Files on this host.
     Memory(MemoryLog),
+    /// Objects in `backup.store`.
+    Bucket(BucketLog),
     /// NATS JetStream.
     Jetstream(JetstreamLog),
     /// The log of the fleet simulation.
@@ -45,14 +47,10 @@ pub enum Adapter {
 }
 
 impl Adapter {
-    pub(crate) fn of_bucket(log: BucketLog) -> Adapter {
-        Adapter::Memory(ankusa_intake::internal::wrap(std::sync::Arc::new(log)))
-    }
-
     /// The log, with `intake.type: bucket`.
     pub(crate) fn bucket(&self) -> Option<&BucketLog> {
         match self {
-            Adapter::Memory(handle) => ankusa_intake::internal::wrapped(handle),
+            Adapter::Bucket(log) => Some(log),
             _ => None,
         }
     }
@@ -60,7 +58,7 @@ impl Adapter {
     /// The log that has the records of another node.
     pub(crate) fn of_node(&self, node: &str) -> Adapter {
         self.bucket()
-            .map_or_else(|| self.clone(), |log| Adapter::of_bucket(log.of_node(node)))
+            .map_or_else(|| self.clone(), |log| Adapter::Bucket(log.of_node(node)))
     }
 
     /// How long the log keeps a record, as of the last check of its settings. `None` if that is unknown
@@ -68,9 +66,9 @@ impl Adapter {
     pub(crate) fn retention_ms(&self) -> Option<u64> {
         match self {
             #[cfg(feature = "kafka")]
-            Adapter::Kafka(log) => ankusa_intake::internal::kafka_retention_ms(log),
-            Adapter::Jetstream(log) => ankusa_intake::internal::jetstream_retention_ms(log),
-            Adapter::Memory(_) => None,
+            Adapter::Kafka(log) => log.retention_ms(),
+            Adapter::Jetstream(log) => log.retention_ms(),
+            Adapter::Memory(_) | Adapter::Bucket(_) => None,
             #[cfg(test)]
             Adapter::Simulated(_) => None,
         }
@@ -81,24 +79,25 @@ impl Adapter {
     /// # Errors
     /// A message for the operator that names the unusable file or setting.
     pub fn open(config: &Config, intake: &IntakeConfig) -> Result<Adapter, String> {
-        match Log::of(config, intake) {
+        match intake.kind {
             #[cfg(feature = "kafka")]
-            Log::Kafka => {
+            IntakeType::Kafka => {
                 if let Some(missing) = crate::config::files::missing_for_kafka(&intake.kafka) {
                     return Err(missing);
                 }
-                let compression = config.fixed().kafka_compression;
-                let mut settings =
-                    connection::kafka_client(kafka_settings(intake), &intake.kafka, compression);
-                settings.memory_bytes = config.memory_limit().map(|limit| limit.bytes);
-                ankusa_intake::internal::open_kafka_log(settings)
+                let settings = KafkaSettings {
+                    compression: intake.kafka_compression,
+                    memory_bytes: config.memory_limit().map(|limit| limit.bytes),
+                    ..kafka_settings(intake)
+                };
+                KafkaLog::open(settings)
                     .map(Adapter::Kafka)
                     .map_err(|e| format!("intake.kafka: {e}"))
             }
-            Log::Bucket => BucketLog::open(&System::REAL, config, intake)
-                .map(Adapter::of_bucket)
+            IntakeType::Bucket => BucketLog::open(&System::REAL, config, intake)
+                .map(Adapter::Bucket)
                 .map_err(|e| format!("backup.store: {e}")),
-            Log::Memory => {
+            IntakeType::Memory => {
                 let dir = memory_dir(config, intake);
                 let log = MemoryLog::open(MemoryOptions {
                     dir: dir.clone(),
@@ -111,23 +110,21 @@ impl Adapter {
                     .map_err(|e| format!("intake.memory: {e}"))?;
                 Ok(Adapter::Memory(log))
             }
-            Log::Jetstream => JetstreamLog::open(jetstream_settings(intake))
+            IntakeType::Jetstream => JetstreamLog::open(jetstream_settings(intake))
                 .map(Adapter::Jetstream)
                 .map_err(|e| e.to_string()),
             #[cfg(not(feature = "kafka"))]
-            Log::Kafka => Err("intake.type: this binary was built without Kafka".into()),
+            IntakeType::Kafka => Err("intake.type: this binary was built without Kafka".into()),
         }
     }
 
     /// The node-wide interface of the log: metadata, checks and reading.
     pub fn log(&self) -> &dyn IntakeLog {
-        if let Some(log) = self.bucket() {
-            return log;
-        }
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log,
             Adapter::Memory(log) => log,
+            Adapter::Bucket(log) => log,
             #[cfg(test)]
             Adapter::Simulated(log) => log,
             Adapter::Jetstream(log) => log,
@@ -139,7 +136,7 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(_) => ankusa_intake::kafka::codes::unknown_codes(),
-            Adapter::Memory(_) | Adapter::Jetstream(_) => 0,
+            Adapter::Memory(_) | Adapter::Bucket(_) | Adapter::Jetstream(_) => 0,
             #[cfg(test)]
             Adapter::Simulated(_) => 0,
         }
@@ -150,7 +147,7 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.take_throttle_ms(),
-            Adapter::Memory(_) | Adapter::Jetstream(_) => 0,
+            Adapter::Memory(_) | Adapter::Bucket(_) | Adapter::Jetstream(_) => 0,
             #[cfg(test)]
             Adapter::Simulated(_) => 0,
         }
@@ -161,8 +158,8 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.in_sync_replicas().await.ok(),
-            Adapter::Jetstream(log) => ankusa_intake::internal::live_replicas(log).await.ok(),
-            Adapter::Memory(_) => None,
+            Adapter::Jetstream(log) => log.live_replicas().await.ok(),
+            Adapter::Memory(_) | Adapter::Bucket(_) => None,
             #[cfg(test)]
             Adapter::Simulated(_) => None,
         }
@@ -189,6 +186,11 @@ impl Adapter {
                 Ok(Rc::new(publisher) as Rc<dyn Publisher>)
             }
             Adapter::Memory(log) => Ok(Rc::new(log.publisher(partition, node))),
+            Adapter::Bucket(log) => Ok(Rc::new(QueuePublisher::new(
+                Arc::new(log.clone()),
+                partition,
+                node,
+            ))),
             Adapter::Jetstream(log) => Ok(Rc::new(log.publisher())),
             #[cfg(test)]
             Adapter::Simulated(log) => Ok(log.publisher(node)),
@@ -200,7 +202,7 @@ impl Adapter {
         match self {
             #[cfg(feature = "kafka")]
             Adapter::Kafka(log) => log.certificate_ends_s(),
-            Adapter::Memory(_) => None,
+            Adapter::Memory(_) | Adapter::Bucket(_) => None,
             #[cfg(test)]
             Adapter::Simulated(_) => None,
             Adapter::Jetstream(log) => log.certificate_ends_s(),
@@ -209,7 +211,7 @@ impl Adapter {
 
     /// Whether losing this host loses the log as well.
     pub fn is_on_this_host(&self) -> bool {
-        matches!(self, Adapter::Memory(_)) && self.bucket().is_none()
+        matches!(self, Adapter::Memory(_))
     }
 }
 

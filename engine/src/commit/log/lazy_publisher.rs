@@ -8,8 +8,7 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use ankusa_intake::internal::SinksOf;
-use ankusa_intake::{Answer, Class, Failure, Outgoing, Publisher};
+use ankusa_intake::{Answer, Class, Failure, Outgoing, Publisher, SinksOf};
 
 const CLOSED: Failure = Failure {
     class: Class::Unavailable,
@@ -56,21 +55,12 @@ impl Publisher for LazyPublisher {
     fn publish(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
-        now_us: u64,
-        deadline_us: u64,
-    ) {
-        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
-    }
-
-    fn publish_with_sinks(
-        &self,
-        records: &mut dyn Iterator<Item = Outgoing<'_>>,
         sinks: SinksOf<'_>,
         now_us: u64,
         deadline_us: u64,
     ) {
         match self.publisher.get() {
-            Some(publisher) => publisher.publish_with_sinks(records, sinks, now_us, deadline_us),
+            Some(publisher) => publisher.publish(records, sinks, now_us, deadline_us),
             None => {
                 let tokens = records.map(|record| record.token);
                 self.refused.borrow_mut().extend(tokens);
@@ -136,7 +126,7 @@ mod tests {
             source: b"s",
             value: Bytes::from_static(b"v"),
         });
-        lazy.publish(&mut records, 0, 60_000_000);
+        lazy.publish(&mut records, &|_, _| {}, 0, 60_000_000);
     }
 
     #[test]

@@ -100,7 +100,3 @@ impl Intake {
         }
     }
 }
-
-/// The released name of [`LazyPublisher`].
-#[doc(hidden)]
-pub use LazyPublisher as Way;

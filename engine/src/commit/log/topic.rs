@@ -6,8 +6,7 @@ use ankusa_intake::{AskError, Expected};
 use ankusa_recovery::Refusal;
 
 use super::adapter::jetstream_settings;
-use crate::config::resolved::Log;
-use crate::config::{Config, IntakeConfig};
+use crate::config::{Config, IntakeConfig, IntakeType};
 
 /// A new topic gives the operator at least this long to replace a lost host.
 const RETENTION_MS_MIN: u64 = 48 * 3_600_000;
@@ -47,11 +46,11 @@ impl Topic {
             backup_max_age_ms: config.backup.max_age_ms.unwrap_or_default(),
             max_record_bytes: intake.max_record_bytes,
         };
-        let nats = (Log::of(config, intake) == Log::Jetstream).then(|| jetstream_settings(intake));
+        let nats = (intake.kind == IntakeType::Jetstream).then(|| jetstream_settings(intake));
         Topic {
-            service: match Log::of(config, intake) {
-                Log::Kafka => Some("Kafka"),
-                Log::Jetstream => Some("JetStream"),
+            service: match intake.kind {
+                IntakeType::Kafka => Some("Kafka"),
+                IntakeType::Jetstream => Some("JetStream"),
                 _ => None,
             },
             stream_command: nats.as_ref().map(|nats| {

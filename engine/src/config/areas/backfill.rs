@@ -27,7 +27,7 @@ static REPOSITORY: Rule = rule("OWNER/REPOSITORY", "", |text| match text.split_o
 
 #[rustfmt::skip]
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::map("sources.*.backfill", "Asks GitHub to [send failed deliveries again](../guides/backfill.md). Set one of `repository`, `organization` and `app_id`. Not available for managed sources.").live(),
+    Key::map("sources.*.backfill", "Asks GitHub to [send failed deliveries again](../guides/providers.md#redelivery-from-github). Set one of `repository`, `organization` and `app_id`. Not available for managed sources.").live(),
     Key::text("sources.*.backfill.repository", &REPOSITORY, "The repository that has the webhook.").live(),
     Key::text("sources.*.backfill.organization", &NAME, "The organization that has the webhook.").live(),
     Key::int("sources.*.backfill.hook_id", 1, i64::MAX as u64, Unit::Of(""), "With `repository` or `organization`: the ID of the webhook.").live(),

@@ -77,10 +77,12 @@ pub(super) fn check_stores(backup: &Reader<'_>) {
 
 impl BackupConfig {
     /// These settings with the S3 keys of `new`, which are the only ones that a reload applies.
-    pub(crate) fn with_keys_of(&self, new: &BackupConfig) -> BackupConfig {
+    pub(crate) fn reloaded(&self, new: &BackupConfig) -> BackupConfig {
         let mut merged = self.clone();
         take_keys(&mut merged.store, new.store.as_ref());
         take_keys(&mut merged.secondary, new.secondary.as_ref());
+        merged.bytes_per_s = new.bytes_per_s;
+        merged.waits_for_owner = new.waits_for_owner;
         merged
     }
 }
@@ -113,7 +115,7 @@ pub(super) fn take_keys(store: &mut Option<ObjectStoreConfig>, new: Option<&Obje
 impl Config {
     /// `backup.signing_key`. The first key signs.
     pub(crate) fn backup_signing_keys(&self) -> impl Iterator<Item = &Secret> {
-        let old = &self.fixed().old_signing_keys;
+        let old = &self.backup.old_signing_keys;
         self.backup.signing_key.iter().chain(old)
     }
 
@@ -121,7 +123,7 @@ impl Config {
     pub(crate) fn backup_node_id(&self) -> Option<&str> {
         match &self.intake {
             Some(intake) => Some(&intake.node_id),
-            None => self.fixed().node_id.as_deref(),
+            None => self.node.intake_id.as_deref(),
         }
     }
 }

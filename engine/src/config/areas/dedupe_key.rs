@@ -1,27 +1,13 @@
 //! Reads where a source's dedupe key is found. Runs at boot, at a reload and offline.
-//!
-//! `DedupeKeyFrom` and `KeyPlan` are released enums and cannot get new variants. Further kinds of
-//! keys are represented as headers with reserved names. These start with a colon, which no
-//! configured header name can.
-
-use std::sync::Arc;
 
 use super::{DedupeKeyFrom, SourceConfig, VerifyConfig};
 use crate::config::providers::about;
-use crate::config::resolved::url_repeats::UrlRepeats;
 use crate::config::text::{Rule, rule};
 use crate::config::values::Reader;
 use crate::syntax::split_path;
 
-/// `{ body: sha256 }`. A NUL and a path follow for each entry of `except`.
-pub(crate) const BODY_SHA256_KEY: &str = ":body-sha256";
-/// `dedupe: adyen`.
-pub(crate) const ADYEN_KEY: &str = ":adyen";
-/// `dedupe: github`, in a `KeyPlan`.
-pub(crate) const GITHUB_KEY: &str = ":github";
-
 /// How a source treats equal keys at different URLs.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum UrlRule {
     /// They are duplicates.
     #[default]
@@ -31,13 +17,7 @@ pub(crate) enum UrlRule {
     /// Another sub-path makes another hook, and another query a mismatch.
     SubPath,
     /// They are different hooks.
-    Separate(Arc<UrlRepeats>),
-}
-
-impl PartialEq for UrlRule {
-    fn eq(&self, other: &UrlRule) -> bool {
-        std::mem::discriminant(self) == std::mem::discriminant(other)
-    }
+    Separate,
 }
 
 impl UrlRule {
@@ -45,7 +25,7 @@ impl UrlRule {
         let dedupe = source.at("dedupe");
         let provider = source.text_opt("provider").unwrap_or_default();
         match dedupe.has("per_url") {
-            true if dedupe.boolean("per_url") => UrlRule::Separate(Arc::default()),
+            true if dedupe.boolean("per_url") => UrlRule::Separate,
             true => UrlRule::Merge,
             false if about(&provider, "single_use_key").is_some() => UrlRule::Compare,
             false => UrlRule::SubPath,
@@ -59,7 +39,7 @@ pub(super) fn read(r: &Reader<'_>, has_split: bool) -> Option<DedupeKeyFrom> {
     let key = read_one_of(
         r,
         &["preset", "header", "json", "form", "body", "parts"],
-        &hash_name(r),
+        &except,
     )?;
     let is_unused = !except.is_empty() && !has_body_hash(&key) && !has_split;
     super::scheme::forbid(
@@ -72,14 +52,6 @@ pub(super) fn read(r: &Reader<'_>, has_split: bool) -> Option<DedupeKeyFrom> {
     Some(key)
 }
 
-/// The reserved name of `body: sha256` with the paths of `except`.
-pub(super) fn hash_name(r: &Reader<'_>) -> String {
-    let except = r.texts("except").unwrap_or_default();
-    [vec![BODY_SHA256_KEY.to_owned()], except]
-        .concat()
-        .join("\0")
-}
-
 /// A path of `except`: names, indexes and `*`, separated by dots.
 pub(in crate::config) static EXCEPTED: Rule = rule("a path such as events.*.retry", "", |path| {
     let is_name = |name: &str| !name.is_empty() && !name.contains(['\0', '[', '/', '$', '"', '\\']);
@@ -89,24 +61,26 @@ pub(in crate::config) static EXCEPTED: Rule = rule("a path such as events.*.retr
 fn has_body_hash(key: &DedupeKeyFrom) -> bool {
     match key {
         DedupeKeyFrom::Parts(parts) => parts.iter().any(has_body_hash),
-        key => matches!(key, DedupeKeyFrom::Header(name) if name.starts_with(BODY_SHA256_KEY)),
+        key => matches!(key, DedupeKeyFrom::BodySha256 { .. }),
     }
 }
 
-fn read_one_of(r: &Reader<'_>, kinds: &[&str], hash: &str) -> Option<DedupeKeyFrom> {
+fn read_one_of(r: &Reader<'_>, kinds: &[&str], except: &[String]) -> Option<DedupeKeyFrom> {
     let kind = super::routing::one_of(r, kinds)?;
     Some(match kind {
         "header" => DedupeKeyFrom::Header(r.text(kind).to_ascii_lowercase()),
         "json" => DedupeKeyFrom::Json(split_path(&r.text(kind)).ok()?),
         "form" => DedupeKeyFrom::Form(r.text(kind)),
-        "body" => DedupeKeyFrom::Header(hash.into()),
+        "body" => DedupeKeyFrom::BodySha256 {
+            except: except.into(),
+        },
         "parts" => {
             let list = r.at(kind);
-            let part = |i| read_one_of(&list.item(i), &["header", "json", "form", "body"], hash);
+            let part = |i| read_one_of(&list.item(i), &["header", "json", "form", "body"], except);
             DedupeKeyFrom::Parts((0..list.len()).filter_map(part).collect())
         }
         _ => match r.text(kind).as_str() {
-            "adyen" => DedupeKeyFrom::Header(ADYEN_KEY.into()),
+            "adyen" => DedupeKeyFrom::Adyen,
             "github" => DedupeKeyFrom::GitHub,
             "shopify" => DedupeKeyFrom::Shopify,
             "stripe" => DedupeKeyFrom::Stripe,

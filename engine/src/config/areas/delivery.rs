@@ -7,22 +7,19 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use ankusa_net::client::TlsClient;
 
 pub(crate) use super::pacing::SinkPacing;
 use super::{EgressRule, SinkUrl};
 use crate::config::Secret;
-use crate::config::extensions::Extensions;
 use crate::config::problem::Fault;
-use crate::config::resolved::Source;
 use crate::config::text::{self, Rule, Show};
 use crate::config::values::Reader;
 use crate::expression::{Expression, Variable};
 use crate::syntax::field_scan::FieldSet;
 
-/// The default of `dispatch.retry.outage_ms`, which covers a long weekend.
-const OUTAGE_MS: u64 = 4 * 86_400_000;
 /// Largest certificate or key file.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
@@ -40,20 +37,14 @@ pub(super) static PROXY_URL: Rule = Rule {
     show: Show::Origin,
 };
 
-/// The egress proxy, and the brokers that managed sinks may use.
+/// The keys of `egress` besides its rules: the proxy, and what managed sinks may reach.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct DeliveryOptions {
+pub struct OutboundConfig {
     pub(crate) proxy: Option<ProxyConfig>,
     /// `egress.brokers`.
     brokers: Vec<String>,
-    pub(in crate::config) extensions: Extensions,
-    /// `dispatch.concurrency` is `auto`.
-    pub(crate) has_auto_concurrency: bool,
-    /// `dispatch.retry.outage_ms`. [`DeliveryOptions::outage_ms_of`] returns that of a source.
-    pub(crate) outage_ms: u64,
-    is_outage_chosen: bool,
-    /// The operator has set when an open breaker probes.
-    pub(crate) has_breaker_periods: bool,
+    /// `egress.managed_allow`.
+    pub(in crate::config) managed_allow: Option<Vec<super::EgressRule>>,
 }
 
 /// `egress.proxy`, `egress.no_proxy` and `egress.proxy_dns`.
@@ -115,32 +106,15 @@ impl SuccessRule {
 /// TLS settings already loaded, by their three paths, so that sinks share them.
 pub(in crate::config) type TlsCache = HashMap<[Option<String>; 3], SinkTls>;
 
-impl DeliveryOptions {
-    pub(in crate::config) fn read(root: &Reader<'_>) -> DeliveryOptions {
-        let proxy = ProxyConfig::read(&root.at("egress"));
-        let brokers = root.texts("egress.brokers").unwrap_or_default();
-        let retry = root.at("dispatch.retry");
-        DeliveryOptions {
-            proxy,
-            brokers,
-            extensions: Extensions::read(root),
-            has_auto_concurrency: root.is_auto("dispatch.concurrency"),
-            outage_ms: retry.int_or("outage_ms", || match retry.has("max_attempts") {
-                true => 0,
-                false => OUTAGE_MS,
-            }),
-            is_outage_chosen: retry.has("outage_ms"),
-            has_breaker_periods: root.has("dispatch.breaker_open_ms")
-                || root.has("dispatch.breaker_max_open_ms"),
-        }
-    }
-
-    /// For how long an outage suspends the `max_attempts` of a source. The default does not suspend a limit that
-    /// the operator has set.
-    pub(crate) fn outage_ms_of(&self, source: &Source) -> u64 {
-        match source.endpoint.limits_attempts && !self.is_outage_chosen {
-            true => 0,
-            false => self.outage_ms,
+impl OutboundConfig {
+    pub(in crate::config) fn read(
+        r: &Reader<'_>,
+        access: &super::access::AccessConfig,
+    ) -> OutboundConfig {
+        OutboundConfig {
+            proxy: ProxyConfig::read(r),
+            brokers: r.texts("brokers").unwrap_or_default(),
+            managed_allow: crate::config::egress::managed::read(r, access),
         }
     }
 
@@ -313,4 +287,13 @@ fn parse_proxy(text: &str) -> Result<(SinkUrl, Option<Secret>), &'static str> {
         Secret::new(decoded.chain(empty_password).collect())
     });
     Ok((url, credentials))
+}
+
+/// How a sink that speaks HTTP connects, and what a response means.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ExchangeRules {
+    pub(crate) tls: Option<SinkTls>,
+    pub(crate) statuses: StatusRules,
+    pub(crate) success: Option<Arc<SuccessRule>>,
+    pub(crate) retry_after_ms_max: Option<u64>,
 }

@@ -9,7 +9,7 @@ use crate::config::text;
 use crate::config::values::Reader;
 
 /// Retry settings. The delay is `min(max, base · 2^(n−1))`, with jitter times a factor in [0.5, 1.0].
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RetryConfig {
     /// The delay after the first failure.
     pub base_ms: u64,
@@ -42,6 +42,14 @@ pub struct DispatchConfig {
     pub retry: RetryConfig,
     /// The operator has set a delay or the attempts in `retry`.
     pub(in crate::config) has_retry_schedule: bool,
+    /// `concurrency` is `auto`.
+    pub(crate) has_auto_concurrency: bool,
+    /// `retry.outage_ms`. [`DispatchConfig::outage_ms_of`] returns that of a source.
+    pub(crate) outage_ms: u64,
+    /// The operator has set `retry.outage_ms`.
+    pub(crate) is_outage_chosen: bool,
+    /// The operator has set when an open breaker probes.
+    pub(crate) has_breaker_periods: bool,
 }
 
 /// A block of addresses: those whose first `prefix_len` bits are those of `network`.
@@ -94,25 +102,7 @@ pub struct EgressConfig {
     pub allow: Vec<EgressRule>,
 }
 
-impl Cidr {
-    /// Whether no bit after the prefix is set.
-    pub fn host_bits_are_zero(&self) -> bool {
-        match self.network {
-            IpAddr::V4(ip) => {
-                ip.to_bits()
-                    .checked_shl(u32::from(self.prefix_len))
-                    .unwrap_or(0)
-                    == 0
-            }
-            IpAddr::V6(ip) => {
-                ip.to_bits()
-                    .checked_shl(u32::from(self.prefix_len))
-                    .unwrap_or(0)
-                    == 0
-            }
-        }
-    }
-}
+impl Cidr {}
 
 pub(in crate::config) const KEYS: &[Key] = &[
     Key::int(
@@ -166,7 +156,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
         100,
         3_600_000,
         Unit::Millis,
-        "Time until an open breaker first probes the sink. Doubles after each failed probe. If neither this key nor `breaker_max_open_ms` is set, the breaker also [tries sooner](../guides/failed-deliveries.md#circuit-breaker).",
+        "Time until an open breaker first probes the sink. Doubles after each failed probe. If neither this key nor `breaker_max_open_ms` is set, the breaker also [tries sooner](../guides/retries.md#circuit-breaker).",
     )
     .or("30000")
     .live(),
@@ -212,7 +202,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     )
     .or("true")
     .live(),
-    Key::int("dispatch.retry.outage_ms", 0, 365 * 86_400_000, Unit::Millis, "For how long an [outage](../guides/failed-deliveries.md#retry-schedule) of a sink suspends `max_attempts`.").or_computed("4d; 0 where max_attempts is set").live(),
+    Key::int("dispatch.retry.outage_ms", 0, 365 * 86_400_000, Unit::Millis, "For how long an [outage](../guides/retries.md#retry-schedule) of a sink suspends `max_attempts`.").or_computed("4d; 0 where max_attempts is set").live(),
     Key::int("history.max_bytes", 0, 1 << 30, Unit::Bytes, "Memory for the most recent delivery attempts, divided among the shards. 0 disables the whole [history](../guides/events.md#the-history), also on disk.").or("32 MiB"),
     Key::int("history.max_disk_bytes", 0, 1 << 40, Unit::Bytes, "Disk space for the history, in the data directory. The oldest events are deleted first. With 0, the history is kept only in memory.").or("1 GiB"),
     Key::int("history.retention_days", 1, 3650, Unit::Of("days"), "The age at which events are deleted from the history on disk.").or("7"),
@@ -270,8 +260,8 @@ pub(in crate::config) const EGRESS_KEYS: &[Key] = &[
 impl crate::config::Config {
     /// `history.max_disk_bytes`, or 0 if another setting disables the history.
     pub(crate) fn history_max_disk_bytes(&self) -> u64 {
-        match self.has_wal() && self.fixed().history_max_bytes > 0 {
-            true => self.fixed().history_max_disk_bytes,
+        match self.has_wal() && self.history.max_bytes > 0 {
+            true => self.history.max_disk_bytes,
             false => 0,
         }
     }
@@ -295,6 +285,22 @@ impl DispatchConfig {
                 jitter: retry.boolean("jitter"),
             },
             has_retry_schedule: RetryConfig::has_schedule(&retry),
+            has_auto_concurrency: r.is_auto("concurrency"),
+            outage_ms: retry.int_or("outage_ms", || match retry.has("max_attempts") {
+                true => 0,
+                false => OUTAGE_MS,
+            }),
+            is_outage_chosen: retry.has("outage_ms"),
+            has_breaker_periods: r.has("breaker_open_ms") || r.has("breaker_max_open_ms"),
+        }
+    }
+
+    /// For how long an outage suspends the `max_attempts` of a source. The default does not suspend a limit that
+    /// the operator has set.
+    pub(crate) fn outage_ms_of(&self, source: &crate::config::resolved::Source) -> u64 {
+        match source.limits_attempts && !self.is_outage_chosen {
+            true => 0,
+            false => self.outage_ms,
         }
     }
 }
@@ -330,6 +336,28 @@ impl EgressConfig {
                 .iter()
                 .filter_map(|t| text::parse_egress(t).ok())
                 .collect(),
+        }
+    }
+}
+
+/// The default of `dispatch.retry.outage_ms`, which covers a long weekend.
+const OUTAGE_MS: u64 = 4 * 86_400_000;
+
+/// `history.*`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct HistoryConfig {
+    pub(crate) max_bytes: u64,
+    /// As it is set. `Config::history_max_disk_bytes` returns the limit in effect.
+    max_disk_bytes: u64,
+    pub(crate) retention_days: u64,
+}
+
+impl HistoryConfig {
+    pub(in crate::config) fn read(r: &Reader<'_>) -> HistoryConfig {
+        HistoryConfig {
+            max_bytes: r.int("max_bytes"),
+            max_disk_bytes: r.int("max_disk_bytes"),
+            retention_days: r.int("retention_days"),
         }
     }
 }

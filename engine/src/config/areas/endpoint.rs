@@ -2,37 +2,22 @@
 //!
 //! Runs at boot, on reload and offline.
 
-use super::delivery::TlsCache;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+
+use super::VerifyConfig;
 use super::scheme::{REQUEST_FIELD, field, forbid};
-use super::{SourceConfig, VerifyConfig};
 use crate::config::key::{Key, Unit};
-use crate::config::resolved::{Source, SourceOptions};
+use crate::config::resolved::Source;
 use crate::config::text::{self, Rule, rule};
 use crate::config::values::Reader;
-use crate::config::{Config, Secret, providers};
+use crate::config::{Config, Secret};
 use crate::syntax::may_be_set;
 use crate::syntax::template::{self, Field, Part};
 
 /// The largest payload that GitHub sends.
 const GITHUB_BODY_BYTES: u64 = 25_000_000;
-
-/// The HTTP behavior of one source. The default changes nothing.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct EndpointConfig {
-    /// As it is set. [`Config::body_bytes`] returns the limit in effect.
-    pub(crate) max_body_bytes: Option<u64>,
-    /// The largest body that the provider sends, unless `max_body_bytes` is set or the usual limit suffices.
-    pub(in crate::config) preset_body_bytes: Option<u64>,
-    pub(crate) sub_paths: bool,
-    /// `sub_paths` is the default of a preset, so it hides no managed source whose tenant has this source's name.
-    pub(crate) yields_sub_paths: bool,
-    /// The source sets `retry.max_attempts`.
-    pub(in crate::config) limits_attempts: bool,
-    pub(crate) public_url: Option<String>,
-    pub(crate) response: Option<SuccessResponse>,
-    pub(crate) handshakes: Vec<Handshake>,
-    pub(crate) options: SourceOptions,
-}
 
 /// The response to a committed hook or a duplicate.
 #[derive(Clone, Debug, PartialEq)]
@@ -143,38 +128,6 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::text("sources.*.handshakes.#.body", &BODY, "The response body: text, request fields such as `{query:challenge}`, and `{hmac:FIELD}`.").or("").live(),
 ];
 
-impl EndpointConfig {
-    pub(in crate::config) fn read(
-        r: &Reader<'_>,
-        source: &SourceConfig,
-        tls: &mut TlsCache,
-    ) -> EndpointConfig {
-        let verify = &source.verify;
-        let verify_is_faulty = r.values.faulty(&r.at("verify").path);
-        let (response, list) = (r.at("response"), r.at("handshakes"));
-        EndpointConfig {
-            max_body_bytes: r.int_opt("max_body_bytes"),
-            preset_body_bytes: (providers::body_mib(&r.text("provider")))
-                .filter(|_| !r.has("max_body_bytes"))
-                .map(|mib| mib << 20),
-            sub_paths: r.boolean_or("sub_paths", false),
-            yields_sub_paths: r.is_implied("sub_paths"),
-            limits_attempts: r.is_chosen("retry.max_attempts"),
-            public_url: r.text_opt("public_url"),
-            response: response.present().then(|| SuccessResponse {
-                status: read_status(&response),
-                content_type: response.text_opt("content_type"),
-                body: response.text_opt("body"),
-                empty_401: response.boolean("empty_401"),
-            }),
-            handshakes: (0..list.len())
-                .map(|i| Handshake::read(&list.item(i), verify, verify_is_faulty))
-                .collect(),
-            options: SourceOptions::read(r, source, tls),
-        }
-    }
-}
-
 pub(in crate::config) fn read_methods(source: &Reader<'_>) -> Option<Vec<&'static str>> {
     let (listed, handshakes) = (source.texts("methods")?, source.at("handshakes"));
     forbid(
@@ -213,7 +166,7 @@ fn read_status(r: &Reader<'_>) -> u16 {
 
 impl Handshake {
     /// Rules that depend on `verify` are skipped if that section has an error of its own.
-    fn read(r: &Reader<'_>, verify: &VerifyConfig, verify_is_faulty: bool) -> Handshake {
+    pub(super) fn read(r: &Reader<'_>, verify: &VerifyConfig, verify_is_faulty: bool) -> Handshake {
         let method = r.text("method");
         let verified = r.boolean_or("verified", method == "POST");
         let when = r.texts("when").unwrap_or_default();
@@ -295,9 +248,9 @@ impl Condition {
 impl Config {
     /// The highest body limit that a key sets, and that key. The limit of a preset can be higher, but always fits.
     pub(crate) fn largest_body(&self) -> (u64, String) {
-        let limits = self.endpoints.iter();
+        let limits = self.sources.iter();
         match limits
-            .filter_map(|(name, endpoint)| Some((endpoint.max_body_bytes?, name)))
+            .filter_map(|source| Some((source.max_body_bytes?, &source.name)))
             .max()
         {
             Some((bytes, name)) if bytes > self.http.max_body_bytes => {
@@ -314,7 +267,7 @@ pub(in crate::config) fn provider_warnings(
     source: &Source,
     warn: &mut impl FnMut(String, String),
 ) {
-    let limit = config.body_bytes(&source.endpoint);
+    let limit = config.body_bytes(source.as_written());
     let is_api_key = |secret: &Secret| {
         [b"sk_", b"rk_", b"pk_"]
             .iter()
@@ -336,4 +289,25 @@ pub(in crate::config) fn provider_warnings(
         _ => return,
     };
     warn(format!("sources.{}.{key}", source.name), text);
+}
+
+impl SuccessResponse {
+    pub(super) fn read(r: &Reader<'_>) -> Option<SuccessResponse> {
+        r.present().then(|| SuccessResponse {
+            status: read_status(r),
+            content_type: r.text_opt("content_type"),
+            body: r.text_opt("body"),
+            empty_401: r.boolean("empty_401"),
+        })
+    }
+}
+
+pub(super) fn read_allow_from(source: &Reader<'_>) -> Option<Arc<[IpNet]>> {
+    let texts = source.texts("allow_from")?;
+    let is_wrong = !(1..=1024).contains(&texts.len());
+    crate::config::scheme::forbid(source, "allow_from", is_wrong, "needs 1 to 1024 entries");
+    let networks = texts
+        .iter()
+        .filter_map(|t| crate::config::http::network(t).ok());
+    Some(networks.collect())
 }

@@ -1,8 +1,5 @@
 //! A source's `group_by`, and the `debounce` and `ordered` of its sinks.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
-
 use super::routing::{EXPRESSION, RoutingConfig};
 use super::scheme::forbid;
 use crate::config::Config;
@@ -31,8 +28,6 @@ pub(crate) struct GroupBy {
     pub(crate) expression: Expression,
     /// Set if the expression is only this path into the body.
     pub(crate) path: Option<Vec<String>>,
-    /// Hooks without a group.
-    pub(crate) failures: Failures,
 }
 
 /// What a sink does with the hooks of one group. The default delivers all, in any order.
@@ -48,49 +43,6 @@ pub(crate) struct SequenceRules {
 pub(crate) struct Debounce {
     pub(crate) quiet_ms: u64,
     pub(crate) max_ms: u64,
-}
-
-/// The failures since the settings were loaded, for `status`. They are not part of the settings.
-#[derive(Debug, Default)]
-pub(crate) struct Failures<T = String> {
-    count: AtomicU64,
-    latest: Mutex<Option<(u64, T)>>,
-}
-
-impl<T> PartialEq for Failures<T> {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Failures {
-    pub(crate) fn add(&self, now_ms: u64, error: &dyn std::error::Error) {
-        self.add_example(now_ms, error.to_string());
-    }
-}
-
-impl<T: Clone> Failures<T> {
-    pub(crate) fn add_example(&self, now_ms: u64, example: T) {
-        self.count.fetch_add(1, Relaxed);
-        // An example may be left out, so no core waits for the lock.
-        if let Ok(mut latest) = self.latest.try_lock() {
-            *latest = Some((now_ms, example));
-        }
-    }
-
-    /// Continues with the failures under earlier settings.
-    pub(in crate::config) fn inherit(&self, old: &Self) {
-        let latest = crate::platform::system::lock(&old.latest).clone();
-        *crate::platform::system::lock(&self.latest) = latest;
-        self.count.store(old.count.load(Relaxed), Relaxed);
-    }
-
-    /// The count and the latest error, if that occurred after `since_ms`.
-    pub(crate) fn since(&self, since_ms: u64) -> Option<(u64, T)> {
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        let (_, error) = latest.as_ref().filter(|(at_ms, _)| *at_ms > since_ms)?;
-        Some((self.count.load(Relaxed), error.clone()))
-    }
 }
 
 impl GroupBy {
@@ -112,11 +64,7 @@ impl GroupBy {
         let is_all =
             |path: &&[String]| expression.text().trim() == format!("body.{}", path.join("."));
         let path = expression.body_paths().find(is_all).map(Vec::from);
-        Some(GroupBy {
-            path,
-            expression,
-            failures: Failures::default(),
-        })
+        Some(GroupBy { path, expression })
     }
 }
 

@@ -9,9 +9,8 @@ use ipnet::IpNet;
 
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
-use crate::config::text;
 use crate::config::values::Reader;
-use crate::config::{Config, Secret};
+use crate::config::{Config, Secret, text};
 
 /// How a request path selects a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +38,16 @@ pub struct HttpConfig {
     pub tls: Option<TlsConfig>,
     /// Limits on requests and connections.
     pub limits: HttpLimits,
+    /// The peers that may name a request's client.
+    pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
+    /// The header that names the client, in place of `X-Forwarded-For`.
+    pub(crate) client_ip_header: Option<String>,
+    /// Whether trusted proxies send a PROXY header.
+    pub(crate) proxy_protocol: bool,
+    /// Set if the node obtains its own certificate.
+    pub(crate) acme: Option<super::acme::Acme>,
+    /// As it is set. [`Config::public_url`](crate::config::Config::public_url) returns the URL in effect.
+    pub(crate) public_url: Option<String>,
 }
 
 /// `http.tls.*`.
@@ -80,6 +89,10 @@ pub struct AdminConfig {
     pub ip: IpAddr,
     /// The bearer token; required when `ip` is not a loopback address.
     pub token: Option<Secret>,
+    /// The token that may only read.
+    pub(crate) read_token: Option<Secret>,
+    /// Named credentials and OIDC.
+    pub(crate) access: std::sync::Arc<super::access::AccessConfig>,
 }
 
 pub(in crate::config) const KEYS: &[Key] = &[
@@ -133,7 +146,7 @@ impl Config {
     pub(in crate::config) fn admin_tokens(&self) -> impl Iterator<Item = (&'static str, &Secret)> {
         [
             ("admin.token", &self.admin.token),
-            ("admin.read_token", &self.admin_read_token),
+            ("admin.read_token", &self.admin.read_token),
         ]
         .into_iter()
         .filter_map(|(key, token)| Some((key, token.as_ref()?)))
@@ -168,6 +181,13 @@ impl HttpConfig {
                 false => super::acme::tls_files(&r.root()),
             },
             limits: HttpLimits::read(&r.at("limits")),
+            trusted_proxies: (r.texts("trusted_proxies").into_iter().flatten())
+                .flat_map(|text| network(&text))
+                .collect(),
+            client_ip_header: r.text_opt("client_ip_header"),
+            proxy_protocol: r.boolean("proxy_protocol"),
+            acme: super::acme::Acme::read(&r.root()),
+            public_url: r.text_opt("public_url"),
         }
     }
 }
@@ -193,6 +213,8 @@ impl AdminConfig {
             port: r.small("port"),
             ip: ip(r, "ip"),
             token: r.secret("token"),
+            read_token: r.secret("read_token"),
+            access: super::access::AccessConfig::read(r).into(),
         }
     }
 }
@@ -201,4 +223,18 @@ fn ip(r: &Reader<'_>, name: &str) -> IpAddr {
     r.text(name)
         .parse()
         .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+}
+
+impl crate::config::Config {
+    /// The node's URL for display, without a trailing slash. Signatures are not checked against it.
+    pub(crate) fn public_url(&self) -> Option<String> {
+        match &self.http.public_url {
+            Some(url) => Some(url.trim_end_matches('/').into()),
+            None => Some(format!("https://{}", self.acme_domain()?)),
+        }
+    }
+
+    pub(crate) fn acme_domain(&self) -> Option<&String> {
+        self.http.acme.as_ref()?.domains.first()
+    }
 }

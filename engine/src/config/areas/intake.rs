@@ -2,13 +2,12 @@
 
 use std::path::PathBuf;
 
-use ankusa_intake::internal::Compression;
+use ankusa_intake::Compression;
 
-use crate::config::Secret;
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
-use crate::config::text;
 use crate::config::values::Reader;
+use crate::config::{Secret, text};
 
 /// The type of intake log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +16,8 @@ pub enum IntakeType {
     Kafka,
     /// JetStream.
     Jetstream,
+    /// Objects in `backup.store`.
+    Bucket,
     /// No broker: `memory`, which is files on this host for tests and trials, or `bucket`.
     Memory,
 }
@@ -131,6 +132,10 @@ pub struct IntakeConfig {
     pub recover_on_boot: bool,
     /// Whether the topic's settings are checked.
     pub verify_topic: bool,
+    /// The operator states that the node ID has no past.
+    pub(crate) is_new_node: bool,
+    /// The codec of the Kafka producers.
+    pub(crate) kafka_compression: ankusa_intake::Compression,
 }
 
 /// An object store.
@@ -140,6 +145,8 @@ pub enum ObjectStoreConfig {
     Local {
         /// The path of the directory.
         root: PathBuf,
+        /// The ID that the directory must have.
+        id: Option<String>,
     },
     /// A bucket.
     S3 {
@@ -154,6 +161,20 @@ pub enum ObjectStoreConfig {
         access_key_id: Option<Secret>,
         /// The secret access key, if it is set in the configuration.
         secret_access_key: Option<Secret>,
+        /// The beginning of all keys, without slashes at its ends.
+        prefix: String,
+        /// How objects are uploaded.
+        writes: ankusa_recovery::objects::S3WriteOptions,
+    },
+    /// Google Cloud Storage.
+    Gcs {
+        /// `gs://BUCKET/PREFIX`.
+        url: String,
+    },
+    /// Azure Blob Storage.
+    Azure {
+        /// `az://CONTAINER@ACCOUNT/PREFIX`.
+        url: String,
     },
 }
 
@@ -176,6 +197,14 @@ pub struct BackupConfig {
     pub secondary: Option<ObjectStoreConfig>,
     /// The key that signs backup manifests.
     pub signing_key: Option<Secret>,
+    /// The entries of `signing_key` after the first.
+    pub(crate) old_signing_keys: Vec<Secret>,
+    /// How long a restore waits for a store before it does without it.
+    pub(crate) fallback_after: std::time::Duration,
+    /// The limit on the upload rate, or 0.
+    pub(crate) bytes_per_s: u64,
+    /// `wait_for_owner`.
+    pub(crate) waits_for_owner: bool,
 }
 
 pub(super) const OBJECTS: &[&str] = &["local", "s3", "gcs", "azure"];
@@ -287,6 +316,7 @@ impl IntakeConfig {
             kind: match r.text("type").as_str() {
                 "kafka" => IntakeType::Kafka,
                 "jetstream" => IntakeType::Jetstream,
+                "bucket" => IntakeType::Bucket,
                 _ => IntakeType::Memory,
             },
             node_id: r.text("node_id"),
@@ -315,6 +345,9 @@ impl IntakeConfig {
             max_record_bytes: r.int("max_record_bytes"),
             recover_on_boot: r.boolean("recover_on_boot"),
             verify_topic: r.boolean("verify_topic"),
+            is_new_node: r.boolean("new_node"),
+            kafka_compression: ankusa_intake::Compression::parse(&r.text("kafka.compression"))
+                .unwrap_or_default(),
         }
     }
 }
@@ -371,6 +404,10 @@ impl BackupConfig {
             store: ObjectStoreConfig::read(&r.at("store")),
             secondary: ObjectStoreConfig::read(&r.at("secondary")),
             signing_key: r.secret("signing_key"),
+            old_signing_keys: r.secrets("signing_key").into_iter().skip(1).collect(),
+            fallback_after: std::time::Duration::from_millis(r.int("fallback_after_ms")),
+            bytes_per_s: r.int("bytes_per_s"),
+            waits_for_owner: r.boolean("wait_for_owner"),
         }
     }
 }
@@ -386,6 +423,11 @@ impl ObjectStoreConfig {
                 endpoint: s3.text_opt("endpoint"),
                 access_key_id: s3.secret("access_key_id"),
                 secret_access_key: s3.secret("secret_access_key"),
+                prefix: s3.text("prefix").trim_matches('/').into(),
+                writes: ankusa_recovery::objects::S3WriteOptions {
+                    checksum: s3.has("checksum").then(|| s3.boolean("checksum")),
+                    kms_key_id: s3.text_opt("kms_key_id"),
+                },
             }),
             (true, kind @ ("gcs" | "azure")) => {
                 let url = r.text("url");
@@ -396,16 +438,14 @@ impl ObjectStoreConfig {
                         Fault::Rule(format!("must start with {scheme} for type {kind}")),
                     );
                 }
-                Some(ObjectStoreConfig::S3 {
-                    bucket: url,
-                    region: String::new(),
-                    endpoint: None,
-                    access_key_id: None,
-                    secret_access_key: None,
+                Some(match kind {
+                    "gcs" => ObjectStoreConfig::Gcs { url },
+                    _ => ObjectStoreConfig::Azure { url },
                 })
             }
             (true, _) => Some(ObjectStoreConfig::Local {
                 root: r.text("root").into(),
+                id: r.text_opt("id"),
             }),
         }
     }

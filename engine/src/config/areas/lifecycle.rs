@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::routing::RoutingConfig;
-use super::{DispatchConfig, EndpointConfig, SourceConfig};
+use super::{DispatchConfig, SourceConfig};
 use crate::config::Config;
 use crate::config::key::{Data, Key, Unit};
 use crate::config::problem::{Fault, Place};
-use crate::config::resolved::{Source, SourceOptions};
+use crate::config::resolved::Source;
 use crate::config::values::{Found, Reader, Values};
 use crate::syntax::wildcard;
 
@@ -41,25 +41,24 @@ pub struct LifecycleConfig {
     /// A source that holds the sinks and receives no requests.
     pub(crate) source: SourceConfig,
     pub(crate) problem_delay_ms: u64,
-    options: SourceOptions,
 }
 
 impl LifecycleConfig {
     pub(in crate::config) fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> LifecycleConfig {
-        let mut source = SourceConfig::read(r, SOURCE, dispatch);
-        source.tenant = TENANT.into();
-        let mut options = SourceOptions::of_sinks(r, &source, &mut Default::default());
-        options.routing = read_routing(r);
+        let source = SourceConfig {
+            tenant: TENANT.into(),
+            routing: read_routing(r),
+            ..SourceConfig::read_deliveries(r, SOURCE, dispatch, &mut Default::default())
+        };
         LifecycleConfig {
             source,
             problem_delay_ms: r.int("problem_delay_ms"),
-            options,
         }
     }
 
     /// `None` if no sink has a filter or a transform.
     pub(crate) fn routing(&self) -> Option<&RoutingConfig> {
-        self.options.routing.as_deref()
+        self.source.routing.as_deref()
     }
 
     /// Warns of each pattern in `events` that can never match.
@@ -85,11 +84,12 @@ impl LifecycleConfig {
     }
 
     pub(crate) fn resolve(&self, node: &Config) -> Source {
-        let endpoint = EndpointConfig {
-            options: self.options.clone(),
-            ..EndpointConfig::default()
-        };
-        Source::new(self.source.clone(), endpoint, node.egress.clone().into())
+        let counts = crate::config::counts::SourceCounts::new(&self.source);
+        Source::new(
+            self.source.clone(),
+            counts.into(),
+            node.egress.clone().into(),
+        )
     }
 }
 

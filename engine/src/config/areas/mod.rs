@@ -7,23 +7,23 @@ pub(crate) mod acme;
 pub(super) mod archive;
 pub(crate) mod backfill;
 mod backup;
-pub mod broker_sinks;
-pub mod dedupe;
+pub(crate) mod broker_sinks;
+pub(crate) mod dedupe;
 pub(crate) mod dedupe_key;
-pub mod delivery;
-pub mod dispatch;
+pub(crate) mod delivery;
+pub(crate) mod dispatch;
 pub(crate) mod endpoint;
-pub mod fleet;
+pub(crate) mod fleet;
 pub(crate) mod grouping;
 pub(crate) mod handler;
-pub mod http;
-pub mod intake;
+pub(crate) mod http;
+pub(crate) mod intake;
 pub(crate) mod jwt;
 pub(crate) mod lifecycle;
-pub mod node;
+pub(crate) mod node;
 pub(crate) mod pacing;
 pub(super) mod quarantine;
-pub mod rate_limits;
+pub(crate) mod rate_limits;
 pub(crate) mod reply;
 pub(crate) mod routing;
 pub(crate) mod scheme;
@@ -31,17 +31,17 @@ pub(crate) mod secrets;
 pub(crate) mod sharing;
 pub(crate) mod sink_auth;
 pub(crate) mod sink_request;
-pub mod sinks;
-pub mod sources;
+pub(crate) mod sinks;
+pub(crate) mod sources;
 pub(crate) mod split;
 pub(crate) mod traces;
-pub mod verify;
-pub mod wal;
+pub(crate) mod verify;
+pub(crate) mod wal;
 
 pub use archive::ArchiveConfig;
 pub use dedupe::{DedupeConfig, DedupeScope};
+pub(crate) use dispatch::HistoryConfig;
 pub use dispatch::{Cidr, DispatchConfig, EgressConfig, EgressRule, RetryConfig};
-pub use endpoint::EndpointConfig;
 pub use http::{AdminConfig, HttpConfig, HttpLimits, Routing, TlsConfig};
 pub use intake::{
     BackupConfig, IntakeConfig, IntakeType, JetstreamConfig, KafkaConfig, ObjectStoreConfig,
@@ -56,4 +56,4 @@ pub use sources::{DedupeKeyFrom, OnFleetDown, OnVerifyFailure, SourceConfig, Sou
 pub use verify::{
     HmacHash, SignatureEncoding, SignatureParse, SignatureScheme, SignedPart, VerifyConfig,
 };
-pub use wal::{QueueConfig, WalConfig, WalSync, WalType};
+pub use wal::{QueueConfig, WalConfig, WalType};

@@ -1,9 +1,8 @@
 //! `node.*` and `log.*`: the node's name, data directory, cores and logging.
 
-use crate::config::Config;
 use crate::config::key::{Key, Unit};
-use crate::config::text;
 use crate::config::values::Reader;
+use crate::config::{Config, text};
 use crate::platform::runtime::{BackendError, Choice};
 use std::path::PathBuf;
 
@@ -31,6 +30,12 @@ pub struct NodeConfig {
     pub shards: Option<u16>,
     /// Time limit for finishing work in flight at shutdown, in milliseconds.
     pub shutdown_ms: u64,
+    /// `auto`, `io_uring` or `epoll`.
+    pub(crate) io_backend: String,
+    /// How long the node keeps serving after a signal to stop.
+    pub(crate) drain_ms: u64,
+    /// `intake.node_id`, which also names the backups in `disk` mode.
+    pub(crate) intake_id: Option<String>,
 }
 
 /// The least severe level that is logged.
@@ -85,7 +90,7 @@ impl Config {
     /// The I/O back end that `node.io_backend` selects on this host. Blocks.
     pub(crate) fn probe_backend(&self) -> Result<Choice, BackendError> {
         Choice::probe(
-            &self.fixed().io_backend,
+            &self.node.io_backend,
             self.has_wal().then_some(self.node.data_dir.as_path()),
         )
     }
@@ -99,6 +104,9 @@ impl NodeConfig {
             cores: r.cores("cores"),
             shards: r.int_opt("shards").map(|_| r.small("shards")),
             shutdown_ms: r.int("shutdown_ms"),
+            io_backend: r.text("io_backend"),
+            drain_ms: r.int("drain_ms"),
+            intake_id: r.root().text_opt("intake.node_id"),
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::config::problem::Fault;
 use crate::config::values::Reader;
 
 pub(in crate::config) const KEYS: &[Key] = &[
-    Key::boolean("sources.*.sinks.#.pacing", "Whether the node [slows down](../guides/pacing.md) while an HTTP consumer or a broker is overloaded. `rate` and `concurrency` also apply with `off`.").or("true").live(),
+    Key::boolean("sources.*.sinks.#.pacing", "Whether the node [slows down](../guides/retries.md#adaptive-pacing) while an HTTP consumer or a broker is overloaded. `rate` and `concurrency` also apply with `off`.").or("true").live(),
     Key::text("sources.*.sinks.#.rate", &PER_SECOND, "Maximum attempts per second, over all cores, including retries and replays.").live(),
     Key::int("sources.*.sinks.#.burst", 1, 1_000_000, Unit::Of("attempts"), "Attempts that may start at once after an idle period. Requires `rate`.").or_computed("1").live(),
     Key::int("sources.*.sinks.#.concurrency", 1, 100_000, Unit::Of("attempts"), "Maximum concurrent attempts, unconfirmed messages or leases, over all cores. The default is also 1024 for PostgreSQL, RabbitMQ and Redis, 120,000 for pull, and 64 for SQS and Pub/Sub.").or_computed("dispatch.concurrency; 1024 for Kafka and JetStream").with_auto().live(),

@@ -2,8 +2,7 @@
 //!
 //! Expressions are compiled here, so `check-config` and the admin API report an invalid one.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use super::grouping::{GroupBy, SequenceRules};
 use super::split::Split;
@@ -102,32 +101,6 @@ pub(crate) struct SinkRouting {
     /// The fields of the body that `transform` and `key_from` read.
     pub(crate) delivery_fields: FieldSet,
     pub(crate) sequence: SequenceRules,
-    pub(crate) counts: FilterCounts,
-}
-
-/// The results of a sink's filter since its settings were loaded. They are not part of the settings.
-#[derive(Debug, Default)]
-pub(crate) struct FilterCounts {
-    pub(crate) matched: AtomicU64,
-    pub(crate) skipped: AtomicU64,
-    /// Hooks that matched because the filter could not be evaluated.
-    pub(crate) errors: AtomicU64,
-    pub(crate) latest: Mutex<Latest>,
-}
-
-/// Examples for the operator.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Latest {
-    /// The time and text of the last error.
-    pub(crate) error: Option<(u64, String)>,
-    /// The type of the last skipped hook, recorded until a hook matches.
-    pub(crate) skipped_type: Option<String>,
-}
-
-impl PartialEq for FilterCounts {
-    fn eq(&self, _: &FilterCounts) -> bool {
-        true
-    }
 }
 
 impl RoutingConfig {
@@ -249,7 +222,6 @@ impl SinkRouting {
             transform,
             key_from,
             sequence: SequenceRules::read(r, has_groups),
-            counts: FilterCounts::default(),
         }
     }
 

@@ -93,13 +93,9 @@ fn advertise_url(root: &Reader<'_>, is_shared: bool) -> String {
 }
 
 impl Config {
-    pub(crate) fn sharing(&self) -> &Sharing {
-        &self.extensions().sharing
-    }
-
     /// The URL at which other nodes reach the admin port.
     pub(crate) fn advertise_url(&self) -> String {
-        let (sharing, admin) = (self.sharing(), &self.admin);
+        let (sharing, admin) = (&self.sharing, &self.admin);
         let address = SocketAddr::new(admin.ip, admin.port);
         match (sharing.advertise_url.as_str(), &sharing.admin_tls) {
             ("", Some(_)) => format!("https://{address}"),
@@ -116,7 +112,7 @@ pub(crate) const NODE_DEDUPE_STEP: &str =
 impl Config {
     /// Whether the operator of a fleet may expect deduplication across nodes, and does not have it.
     pub(crate) fn lacks_fleet_dedupe(&self) -> bool {
-        let sharing = self.sharing();
+        let sharing = &self.sharing;
         sharing.is_shared && !sharing.has_dedupe_scope && self.longest_ttl_seconds() > 0
     }
 }

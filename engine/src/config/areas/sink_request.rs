@@ -1,6 +1,5 @@
 //! The keys of an HTTP or pull sink that make its request depend on the hook or on the source's scheme.
 
-use super::grouping::Failures;
 use super::routing::EXPRESSION;
 use super::scheme::{Proof, SchemeKeys, decode_secrets, forbid};
 use super::{SinkUrl, VerifyConfig};
@@ -41,8 +40,6 @@ pub(crate) struct RequestRules {
     pub(crate) forwards_query: bool,
     pub(crate) forwards_credentials: bool,
     pub(crate) forwards_headers: bool,
-    /// Attempts with `sign_as: provider` whose URL lacked a parameter of the provider's request.
-    pub(crate) dropped_queries: Failures,
     /// In the order of [`EXPRESSION_KEYS`].
     pub(crate) expressions: [Option<Expression>; 3],
     /// The fields of the body that they read.
@@ -145,7 +142,6 @@ impl RequestRules {
             forwards_query,
             forwards_credentials,
             forwards_headers,
-            dropped_queries: Failures::default(),
             fields: FieldSet::new(
                 expressions
                     .iter()

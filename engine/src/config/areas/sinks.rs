@@ -5,10 +5,16 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::broker_sinks::BrokerSinkConfig;
-use super::delivery::STATUS;
+use super::delivery::{
+    ExchangeRules, STATUS, SinkPacing, SinkTls, StatusRules, SuccessRule, TlsCache,
+};
 use super::dispatch::DispatchConfig;
+use super::handler::HandlerRules;
+use super::sink_auth::SinkAuth;
+use super::sink_request::RequestRules;
 use super::verify::decode_whsec;
 use crate::config::Secret;
 use crate::config::compat::{self, Compat};
@@ -27,6 +33,11 @@ pub struct SinkConfig {
     pub paused: bool,
     /// The sink's type and settings.
     pub kind: SinkKind,
+    pub(crate) auth: Option<SinkAuth>,
+    pub(crate) request: Option<Arc<RequestRules>>,
+    pub(crate) exchange: ExchangeRules,
+    pub(crate) pacing: SinkPacing,
+    pub(crate) handler: HandlerRules,
 }
 
 /// The type of a sink, with its settings.
@@ -192,15 +203,53 @@ pub(in crate::config) const KEYS: &[Key] = &[
 ];
 
 impl SinkConfig {
-    pub(in crate::config) fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkConfig {
+    /// A sink with the defaults of all other keys.
+    pub(crate) fn new(name: String, kind: SinkKind) -> SinkConfig {
+        SinkConfig {
+            name,
+            paused: false,
+            kind,
+            auth: None,
+            request: None,
+            exchange: ExchangeRules::default(),
+            pacing: SinkPacing::default(),
+            handler: HandlerRules::default(),
+        }
+    }
+
+    pub(super) fn read(
+        r: &Reader<'_>,
+        source: &Reader<'_>,
+        verify: &super::VerifyConfig,
+        dispatch: &DispatchConfig,
+        tls: &mut TlsCache,
+    ) -> SinkConfig {
         let kind = r.text("type");
         let known = sink_types::ALL
             .iter()
             .find(|known| known.names.contains(&&*kind));
+        let sink = SinkConfig::new(
+            r.text_or("name", || kind.clone()),
+            known.map_or(SinkKind::Log, |known| (known.read)(r, dispatch)),
+        );
         SinkConfig {
-            name: r.text_or("name", || kind.clone()),
             paused: r.boolean("paused"),
-            kind: known.map_or(SinkKind::Log, |known| (known.read)(r, dispatch)),
+            request: RequestRules::read(r, source, verify).map(Arc::new),
+            handler: HandlerRules::read(r, source),
+            auth: match sink.kind {
+                SinkKind::Http(_) => SinkAuth::read(r),
+                _ => sink.http_api().and_then(|api| api.auth().cloned()),
+            },
+            exchange: ExchangeRules {
+                tls: sink
+                    .request_url()
+                    .and_then(|(_, url)| SinkTls::read(r, url, tls)),
+                statuses: StatusRules::read(r),
+                success: SuccessRule::read(r).map(Arc::new),
+                retry_after_ms_max: r.int_opt("max_retry_after_ms"),
+            },
+            pacing: SinkPacing::read(r),
+            ..sink
         }
     }
 }

@@ -1,20 +1,32 @@
 //! `sources.<name>`: one endpoint for a provider, with its verification, deduplication and sinks.
 
-use ankusa_wal::state::ATTEMPTS_MAX;
+use std::sync::Arc;
 
+use ankusa_wal::state::ATTEMPTS_MAX;
+use ipnet::IpNet;
+
+use super::backfill::BackfillConfig;
+use super::dedupe_key::UrlRule;
+use super::delivery::TlsCache;
+use super::endpoint::{Handshake, SuccessResponse};
+use super::reply::ReplyRule;
+use super::routing::RoutingConfig;
+use super::sink_request::RequestRules;
 use crate::config::key::{Key, Unit};
+use crate::config::previous_keys::{self, PreviousKey};
 use crate::config::problem::Fault;
-use crate::config::text;
 use crate::config::values::Reader;
+use crate::config::{providers, text};
 
 use super::dispatch::{DispatchConfig, RetryConfig};
 use super::sinks::SinkConfig;
 use super::verify::VerifyConfig;
 
 /// The action for a request that fails verification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnVerifyFailure {
     /// 401; nothing is stored.
+    #[default]
     Reject,
     /// 202; the hook is kept in quarantine.
     Quarantine,
@@ -42,6 +54,13 @@ pub enum DedupeKeyFrom {
     Form(String),
     /// Several values joined into one key. A part cannot itself have parts.
     Parts(Vec<DedupeKeyFrom>),
+    /// The SHA-256 of the body.
+    BodySha256 {
+        /// The paths of the values that are left out.
+        except: Vec<String>,
+    },
+    /// The fields that identify an event of Adyen.
+    Adyen,
 }
 
 /// The action while the fleet's Redis is unreachable.
@@ -65,7 +84,7 @@ pub struct SourceDedupeConfig {
 }
 
 /// `sources.<name>`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct SourceConfig {
     /// The source's name, which appears in its URL path.
     pub name: String,
@@ -84,6 +103,38 @@ pub struct SourceConfig {
     pub retry: RetryConfig,
     /// The destinations of the source's hooks, with unique names. May be empty if the archive is enabled.
     pub sinks: Vec<SinkConfig>,
+    /// As it is set. [`Config::body_bytes`] returns the limit in effect.
+    pub(crate) max_body_bytes: Option<u64>,
+    /// The largest body that the provider sends, unless `max_body_bytes` is set or the usual limit suffices.
+    pub(crate) preset_body_bytes: Option<u64>,
+    pub(crate) sub_paths: bool,
+    /// `sub_paths` is the default of a preset, so it hides no managed source whose tenant has this source's name.
+    pub(crate) yields_sub_paths: bool,
+    /// The source sets `retry.max_attempts`.
+    pub(crate) limits_attempts: bool,
+    pub(crate) public_url: Option<String>,
+    pub(crate) response: Option<SuccessResponse>,
+    pub(crate) handshakes: Vec<Handshake>,
+    /// The name of the preset, or else the value of `verify.type`.
+    pub(crate) sender: String,
+    /// Why the source can verify no request, if its settings would let anyone pass.
+    pub(crate) closed: Option<String>,
+    /// `dedupe.on_mismatch: ignore`.
+    pub(crate) ignores_mismatch: bool,
+    pub(crate) previous_key: Option<PreviousKey>,
+    pub(crate) expect_every_ms: Option<u64>,
+    pub(crate) reply: Option<Arc<ReplyRule>>,
+    pub(crate) urls: UrlRule,
+    /// `retry.on_duplicate`.
+    pub(crate) retries_on_duplicate: bool,
+    /// `on_intake_down: keep`.
+    pub(crate) keeps_in_outage: bool,
+    /// `event_type`, and the filters and transforms of the sinks.
+    pub(crate) routing: Option<Arc<RoutingConfig>>,
+    pub(crate) allow_from: Option<Arc<[IpNet]>>,
+    /// `None`: only POST.
+    pub(crate) methods: Option<Vec<&'static str>>,
+    pub(crate) backfill: Option<Arc<BackfillConfig>>,
 }
 
 pub(in crate::config) const KEYS: &[Key] = &[
@@ -110,7 +161,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::texts("sources.*.forward_headers", &text::HEADER, "The request headers that are forwarded to sinks. If absent: all except authorization, cookies, framing, hop-by-hop, `cdn-loop`, `cf-connecting-ip` and `x-ankusa-*`.").live(),
     Key::int("sources.*.retry.base_ms", 1, 3_600_000, Unit::Millis, "The delay after the first failed delivery. It doubles with each failure.").or_computed("dispatch.retry.base_ms").live(),
     Key::int("sources.*.retry.max_ms", 1, 86_400_000, Unit::Millis, "The maximum delay between attempts.").or_computed("dispatch.retry.max_ms").live(),
-    Key::int("sources.*.retry.max_attempts", 1, ATTEMPTS_MAX as u64, Unit::Of("attempts"), "Attempts before the hook becomes a dead letter. An adopted handler has a [longer default schedule](../guides/failed-deliveries.md#retry-schedule).").or_computed("dispatch.retry.max_attempts").live(),
+    Key::int("sources.*.retry.max_attempts", 1, ATTEMPTS_MAX as u64, Unit::Of("attempts"), "Attempts before the hook becomes a dead letter. An adopted handler has a [longer default schedule](../guides/retries.md#retry-schedule).").or_computed("dispatch.retry.max_attempts").live(),
     Key::boolean("sources.*.retry.jitter", "Randomizes each delay to between 50% and 100% of its value.").or_computed("dispatch.retry.jitter").live(),
     Key::boolean("sources.*.retry.on_duplicate", "Retries the dead letters of a hook when the provider sends it again.").or_computed("false; true with an adopted handler").live(),
     Key::list("sources.*.sinks", 0, 64, "The destinations of the source's hooks. May be empty if the archive is enabled.").required().live(),
@@ -130,6 +181,55 @@ impl SourceConfig {
         r: &Reader<'_>,
         name: &str,
         dispatch: &DispatchConfig,
+        tls: &mut TlsCache,
+    ) -> SourceConfig {
+        let source = SourceConfig::read_deliveries(r, name, dispatch, tls);
+        let verify = &source.verify;
+        let verify_is_faulty = r.values.faulty(&r.at("verify").path);
+        let list = r.at("handshakes");
+        SourceConfig {
+            max_body_bytes: r.int_opt("max_body_bytes"),
+            preset_body_bytes: (providers::body_mib(&r.text("provider")))
+                .filter(|_| !r.has("max_body_bytes"))
+                .map(|mib| mib << 20),
+            sub_paths: r.boolean_or("sub_paths", false),
+            yields_sub_paths: r.is_implied("sub_paths"),
+            limits_attempts: r.is_chosen("retry.max_attempts"),
+            public_url: r.text_opt("public_url"),
+            response: SuccessResponse::read(&r.at("response")),
+            handshakes: (0..list.len())
+                .map(|i| Handshake::read(&list.item(i), verify, verify_is_faulty))
+                .collect(),
+            sender: (r.text_opt("provider")).unwrap_or_else(|| r.at("verify").text("type")),
+            ignores_mismatch: super::dedupe_key::ignores_mismatch(&r.at("dedupe")),
+            previous_key: (r.text_opt("provider").zip(source.dedupe.as_ref()))
+                .and_then(|(provider, dedupe)| previous_keys::of(&provider, &dedupe.key)),
+            closed: crate::config::unsafe_settings::why_closed(&r.at("verify")),
+            expect_every_ms: r.int_opt("expect_every_ms"),
+            reply: ReplyRule::read(r).map(Arc::new),
+            urls: UrlRule::read(r),
+            retries_on_duplicate: r.at("retry").boolean("on_duplicate"),
+            keeps_in_outage: r.text_or("on_intake_down", || "refuse".into()) == "keep",
+            routing: RoutingConfig::read(r),
+            allow_from: super::endpoint::read_allow_from(r),
+            methods: super::endpoint::read_methods(r),
+            backfill: BackfillConfig::read(r).map(Arc::new),
+            ..source
+        }
+    }
+
+    /// The sinks that have [`RequestRules`], with their indexes.
+    pub(crate) fn request_rules(&self) -> impl Iterator<Item = (usize, &RequestRules)> {
+        let sinks = self.sinks.iter().enumerate();
+        sinks.filter_map(|(index, sink)| Some((index, sink.request.as_deref()?)))
+    }
+
+    /// Reads only the keys that the source of the lifecycle events also has. That source receives no requests.
+    pub(super) fn read_deliveries(
+        r: &Reader<'_>,
+        name: &str,
+        dispatch: &DispatchConfig,
+        tls: &mut TlsCache,
     ) -> SourceConfig {
         let verify = VerifyConfig::read(&r.at("verify"));
         let dedupe = r.at("dedupe");
@@ -139,7 +239,7 @@ impl SourceConfig {
             .flatten();
         let list = r.at("sinks");
         let sinks: Vec<SinkConfig> = (0..list.len())
-            .map(|i| SinkConfig::read(&list.item(i), dispatch))
+            .map(|i| SinkConfig::read(&list.item(i), r, &verify, dispatch, tls))
             .collect();
         let named = |i: usize| {
             let item = list.item(i);
@@ -186,6 +286,7 @@ impl SourceConfig {
                 .map(|names| names.iter().map(|n| n.to_ascii_lowercase()).collect()),
             retry: RetryConfig::read_over(&r.at("retry"), &dispatch.retry),
             sinks,
+            ..SourceConfig::default()
         }
     }
 }

@@ -1,7 +1,5 @@
 //! A source's `split`.
 
-use super::dedupe_key::hash_name;
-use super::grouping::Failures;
 use super::scheme::forbid;
 use crate::config::key::Key;
 use crate::config::problem::Fault;
@@ -33,10 +31,6 @@ pub(crate) struct Split {
     pub(crate) paths: Vec<ArrayPath>,
     pub(crate) keeps_envelope: bool,
     pub(crate) key: ElementKey,
-    /// Batches that were stored whole.
-    pub(crate) failures: Failures<Unsplit>,
-    /// Hooks that consist of the invalid lines of a batch.
-    pub(crate) rests: Failures<Unsplit>,
 }
 
 /// A stored hook that is not an element.
@@ -74,8 +68,8 @@ pub(crate) struct ArrayPath {
 /// What the source's `dedupe` says about elements.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ElementKey {
-    /// The reserved name of the hash of an element, without the fields of `except`.
-    pub(crate) hash: String,
+    /// The fields that the hash of an element leaves out.
+    pub(crate) except: std::sync::Arc<[String]>,
     /// That hash is the key, or a part of it.
     pub(crate) has_hash: bool,
     /// Equal bytes are the same event, so the hash is the key of an element without an ID.
@@ -157,7 +151,6 @@ impl Split {
             key: ElementKey::read(source, keeps_envelope.then_some(&paths[..])),
             paths,
             keeps_envelope,
-            ..Split::default()
         })
     }
 }
@@ -200,7 +193,7 @@ impl ElementKey {
         let provider = source.text_opt("provider");
         let is_hashed_by_preset = provider.as_deref().is_some_and(providers::hashes_body);
         ElementKey {
-            hash: hash_name(&dedupe),
+            except: dedupe.texts("except").unwrap_or_default().into(),
             has_hash: has("body"),
             falls_back: (has("body") || is_hashed_by_preset) && !has("header"),
             is_fingerprint_hashed: dedupe.has("except") && !has("body"),

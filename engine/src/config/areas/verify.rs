@@ -4,17 +4,17 @@
 //! unusable secret.
 
 use super::scheme::{self, CERTIFICATE_URL, CustomVerify, PUBLIC_KEY, REQUEST_FIELD, SIGNED};
-use crate::config::Secret;
 use crate::config::key::{Key, Unit};
 use crate::config::problem::Fault;
-use crate::config::text;
 use crate::config::values::Reader;
+use crate::config::{Secret, text};
 use crate::syntax::template::Field;
 
 /// `sources.<name>.verify`. A scheme has one to eight secrets, and each is tried.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub enum VerifyConfig {
     /// Nothing is verified.
+    #[default]
     None,
     /// `Stripe-Signature`.
     Stripe {

@@ -1,5 +1,7 @@
 //! `wal.*` and `queue.*`: the store of each shard, and the queue of hooks waiting for a commit.
 
+use ankusa_wal::SyncMode;
+
 use crate::config::key::{Key, Unit};
 use crate::config::values::Reader;
 
@@ -14,15 +16,6 @@ pub enum WalType {
     None,
 }
 
-/// How a group is made durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WalSync {
-    /// A direct write, then fdatasync.
-    Fdatasync,
-    /// A direct write on a descriptor opened with O_DSYNC.
-    Dsync,
-}
-
 /// `wal.*`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WalConfig {
@@ -31,7 +24,7 @@ pub struct WalConfig {
     /// The size of a segment, in bytes; a multiple of 4096.
     pub segment_bytes: u64,
     /// How a group is made durable.
-    pub sync: WalSync,
+    pub sync: SyncMode,
     /// Limit on concurrent group writes, per shard.
     pub groups_inflight: u8,
     /// The size limit of a group. A larger record gets its own group.
@@ -48,6 +41,8 @@ pub struct WalConfig {
     pub relocate_below_percent: u8,
     /// Whether to accept a file system that may lose synced data.
     pub allow_unsafe_filesystem: bool,
+    /// With `type: none`: how long a request waits for its sinks.
+    pub(crate) publish_timeout_ms: u64,
 }
 
 /// `queue.*`: hooks that wait to be committed, per node.
@@ -86,7 +81,7 @@ pub(in crate::config) const KEYS: &[Key] = &[
     Key::word(
         "wal.sync",
         &["fdatasync", "dsync"],
-        "How a group is made durable. `dsync` bypasses the write cache of a disk that supports FUA writes. `ankusa wal bench` measures which is faster.",
+        "How a group is made durable. On a disk with a [volatile cache and FUA writes](../operate/install.md#write-caches), the default is `dsync`, which bypasses the cache.",
     )
     .or("fdatasync"),
     Key::int(
@@ -181,8 +176,8 @@ impl WalConfig {
             },
             segment_bytes: r.int("segment_bytes"),
             sync: match r.text("sync").as_str() {
-                "dsync" => WalSync::Dsync,
-                _ => WalSync::Fdatasync,
+                "dsync" => SyncMode::Dsync,
+                _ => SyncMode::Fdatasync,
             },
             groups_inflight: r.small("groups_inflight"),
             group_max_bytes: r.int("group_max_bytes"),
@@ -192,6 +187,7 @@ impl WalConfig {
             stall_ms: r.int("stall_ms"),
             relocate_below_percent: r.small("relocate_below"),
             allow_unsafe_filesystem: r.boolean("allow_unsafe_filesystem"),
+            publish_timeout_ms: r.int("publish_timeout_ms"),
         }
     }
 }

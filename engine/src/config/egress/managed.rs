@@ -29,7 +29,7 @@ pub(in crate::config) fn read(
 
 impl Config {
     pub(crate) fn managed_egress(&self) -> EgressConfig {
-        match &self.extensions().managed_allow {
+        match &self.outbound.managed_allow {
             Some(allow) => EgressConfig {
                 allow_http: self.egress.allow_http,
                 allow_private: false,
@@ -42,7 +42,7 @@ impl Config {
     /// Why a managed source may not use `url`, if the URL alone shows it.
     pub(in crate::config) fn closed_to_managed(&self, url: &SinkUrl) -> Option<String> {
         let reason = warnings::closed(url, &self.managed_egress())?;
-        Some(match self.extensions().managed_allow {
+        Some(match self.outbound.managed_allow {
             Some(_) => reason
                 .replace("egress.allow_private, ", "")
                 .replace("egress.allow)", "egress.managed_allow)"),
@@ -57,12 +57,12 @@ impl Config {
         sink: &Sink<'_>,
         was_refused: bool,
     ) -> Option<String> {
-        if !sink.source.is_managed() || self.extensions().managed_allow.is_none() {
+        if !sink.source.is_managed() || self.outbound.managed_allow.is_none() {
             return None;
         }
         let is_closed = |url: &&SinkUrl| warnings::closed(url, &sink.source.egress).is_some();
         let (_, url) = sink.config.request_url()?;
-        let token_url = sink.options.auth.as_ref().and_then(|auth| auth.token_url());
+        let token_url = sink.config.auth.as_ref().and_then(|auth| auth.token_url());
         let forbidden = [url].into_iter().chain(token_url).find(is_closed);
         Some(match &forbidden.or(was_refused.then_some(url))?.host {
             UrlHost::Name(name) => name.clone(),

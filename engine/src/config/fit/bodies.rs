@@ -3,7 +3,7 @@
 //! Such a limit is a default, so it follows the other limits, and never makes a configuration invalid.
 
 use super::super::rules::ENVELOPE_BYTES;
-use crate::config::{Config, EndpointConfig, Place};
+use crate::config::{Config, Place, SourceConfig};
 
 impl Config {
     /// The largest body that a preset can allow on this node.
@@ -24,23 +24,23 @@ impl Config {
     }
 
     /// The body limit of a source, unless it is `http.max_body_bytes`.
-    pub(crate) fn own_body_bytes(&self, endpoint: &EndpointConfig) -> Option<u64> {
-        endpoint.max_body_bytes.or_else(|| {
-            let bytes = endpoint.preset_body_bytes?.min(self.preset_room_bytes());
+    pub(crate) fn own_body_bytes(&self, source: &SourceConfig) -> Option<u64> {
+        source.max_body_bytes.or_else(|| {
+            let bytes = source.preset_body_bytes?.min(self.preset_room_bytes());
             (bytes > self.http.max_body_bytes).then_some(bytes)
         })
     }
 
     /// The body limit of a source.
-    pub(crate) fn body_bytes(&self, endpoint: &EndpointConfig) -> u64 {
-        self.own_body_bytes(endpoint)
+    pub(crate) fn body_bytes(&self, source: &SourceConfig) -> u64 {
+        self.own_body_bytes(source)
             .unwrap_or(self.http.max_body_bytes)
     }
 
     /// The size of the largest hook that the preset of a source in the file asks for, or 0.
     pub(super) fn wanted_hook_bytes(&self) -> u64 {
-        let endpoints = self.endpoints.values();
-        let wanted = endpoints.filter_map(|endpoint| endpoint.preset_body_bytes);
+        let sources = self.sources.iter();
+        let wanted = sources.filter_map(|source| source.preset_body_bytes);
         (wanted.max())
             .filter(|_| self.is_unset("http.max_body_bytes"))
             .map_or(0, |bytes| {
@@ -50,10 +50,10 @@ impl Config {
 
     /// Updates the limits that `print-config` shows. Call it after a change of any limit that they follow.
     pub(in crate::config) fn show_preset_bodies(&mut self) {
-        let presets = (self.endpoints.iter()).filter(|(_, own)| own.preset_body_bytes.is_some());
-        let limits = std::collections::HashMap::<_, _>::from_iter(presets.map(|(name, own)| {
-            let place = Place::of_provider(&own.options.sender);
-            let path = format!("sources.{name}.max_body_bytes");
+        let presets = (self.sources.iter()).filter(|own| own.preset_body_bytes.is_some());
+        let limits = std::collections::HashMap::<_, _>::from_iter(presets.map(|own| {
+            let place = Place::of_provider(&own.sender);
+            let path = format!("sources.{}.max_body_bytes", own.name);
             (path, self.own_body_bytes(own).map(|bytes| (bytes, place)))
         }));
         // A reload compares the loaded data and not these values, so it sees no change.
@@ -68,15 +68,15 @@ impl Config {
 
     /// Describes each source of the file that refuses bodies which its provider can send, by its name.
     pub(crate) fn short_preset_bodies(&self) -> impl Iterator<Item = (String, String)> {
-        self.endpoints
+        self.sources
             .iter()
-            .filter_map(|(name, endpoint)| Some((name.clone(), self.body_shortfall(endpoint)?)))
+            .filter_map(|source| Some((source.name.clone(), self.body_shortfall(source)?)))
     }
 
     /// What to do if the node has no room for the bodies of a preset.
-    pub(in crate::config) fn body_shortfall(&self, endpoint: &EndpointConfig) -> Option<String> {
-        let (wanted, limit) = (endpoint.preset_body_bytes?, self.body_bytes(endpoint));
-        let (provider, mib) = (&endpoint.options.sender, wanted >> 20);
+    pub(in crate::config) fn body_shortfall(&self, source: &SourceConfig) -> Option<String> {
+        let (wanted, limit) = (source.preset_body_bytes?, self.body_bytes(source));
+        let (provider, mib) = (&source.sender, wanted >> 20);
         (limit < wanted).then(|| format!(
             "{provider} can send bodies of {mib} MiB, but the node allows {limit} bytes: set `max_body_bytes: {mib}MiB`, and raise any limit that check-config then names"
         ))

@@ -22,7 +22,7 @@ impl Config {
     pub(crate) fn concurrency_note(&self) -> Option<String> {
         let cores = self.core_count();
         let has_limited_sink = self.sinks().any(|sink| {
-            let pacing = sink.options.pacing;
+            let pacing = sink.config.pacing;
             matches!(sink.config.kind, SinkKind::Http(_))
                 && pacing.concurrency.is_none()
                 && !pacing.is_auto

@@ -55,7 +55,7 @@ impl Config {
         else {
             return;
         };
-        self.extensions_mut().fit.memory = Some(limit);
+        self.runtime.fit.memory = Some(limit);
         for share in self.memory_shares(limit) {
             let value = self.share_bytes(limit, share.percent) / share.unit_bytes;
             self.lower_default(share.setting, value.max(share.min));
@@ -65,7 +65,7 @@ impl Config {
         if self
             .catalog()
             .iter()
-            .any(|source| source.options().keeps_in_outage)
+            .any(|source| source.as_written().keeps_in_outage)
         {
             let bytes = self
                 .share_bytes(limit, PENDING_PERCENT)
@@ -80,7 +80,7 @@ impl Config {
 
     /// `None` before [`Config::fit_memory`].
     pub(crate) fn memory_limit(&self) -> Option<MemoryLimit> {
-        self.extensions().fit.memory
+        self.runtime.fit.memory
     }
 
     /// The memory for the index of stored hooks. `None` if the operator has set their number.

@@ -9,6 +9,8 @@ pub(crate) mod memory;
 mod tests;
 pub(crate) mod volume;
 
+use ankusa_wal::disk::WriteCache;
+
 use super::rules::ENVELOPE_BYTES;
 use super::{Config, Cores, Place, cpus};
 use crate::config::memory::MemoryLimit;
@@ -21,6 +23,7 @@ pub(super) struct Fit {
     memory: Option<MemoryLimit>,
     lowered: Vec<(Setting, u64)>,
     raised: Vec<(Setting, u64)>,
+    write_cache: Option<WriteCache>,
 }
 
 /// A key whose default depends on the host.
@@ -63,24 +66,27 @@ fn describe(values: &[(Setting, u64)]) -> Option<String> {
 impl Config {
     /// The lowered defaults as `key = value`, if there are any.
     pub(crate) fn lowered_defaults(&self) -> Option<String> {
-        describe(&self.extensions().fit.lowered)
+        describe(&self.runtime.fit.lowered)
     }
 
     /// The same for the raised ones.
     pub(crate) fn raised_defaults(&self) -> Option<String> {
-        describe(&self.extensions().fit.raised)
+        describe(&self.runtime.fit.raised)
     }
 
     /// Gives a reloaded configuration the defaults of the running one.
     pub(crate) fn inherit_fit(&mut self, old: &Config) {
-        let fit = &old.extensions().fit;
+        let fit = &old.runtime.fit;
         for (setting, value) in &fit.lowered {
             self.lower_default(*setting, *value);
         }
         for (setting, value) in &fit.raised {
             self.raise_default(*setting, *value);
         }
-        self.extensions_mut().fit = fit.clone();
+        if let Some(cache) = fit.write_cache {
+            self.fit_sync(cache);
+        }
+        self.runtime.fit = fit.clone();
         self.show_preset_bodies();
     }
 
@@ -121,8 +127,8 @@ impl Config {
         if let Some(field) = self.field(setting) {
             *field = value.min(*field);
         }
-        self.set_effective(setting, value);
-        self.extensions_mut().fit.lowered.push((setting, value));
+        self.set_effective(setting.path(), value);
+        self.runtime.fit.lowered.push((setting, value));
     }
 
     fn raise_default(&mut self, setting: Setting, value: u64) {
@@ -130,11 +136,10 @@ impl Config {
         if !self.has_default(setting) || value <= default {
             return;
         }
-        // A program may have changed the field.
-        if let Some(field) = self.field(setting).filter(|field| **field == default) {
+        if let Some(field) = self.field(setting) {
             *field = value;
-            self.set_effective(setting, value);
-            self.extensions_mut().fit.raised.push((setting, value));
+            self.set_effective(setting.path(), value);
+            self.runtime.fit.raised.push((setting, value));
         }
     }
 
@@ -153,17 +158,13 @@ impl Config {
                 .intake
                 .as_mut()
                 .map(|intake| &mut intake.pending_max_records),
-            Setting::History => Some(&mut self.extensions_mut().fixed.history_max_bytes),
+            Setting::History => Some(&mut self.history.max_bytes),
         }
     }
 
-    fn set_effective(&mut self, setting: Setting, value: u64) {
+    fn set_effective(&mut self, path: &str, value: impl Into<serde_json::Value>) {
         // A reload compares the loaded data and not this value, so it sees no change.
-        for entry in self
-            .effective
-            .iter_mut()
-            .filter(|entry| entry.path == setting.path())
-        {
+        if let Some(entry) = self.effective.iter_mut().find(|entry| entry.path == path) {
             entry.value = value.into();
         }
     }

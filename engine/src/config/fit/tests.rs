@@ -104,3 +104,30 @@ fn only_a_node_with_enough_memory_makes_requests_in_parallel() {
         );
     }
 }
+
+#[test]
+fn a_disk_with_a_volatile_cache_and_fua_gets_dsync_unless_the_mode_is_set() {
+    use ankusa_wal::SyncMode::{Dsync, Fdatasync};
+    let [no_fua, fua] = [false, true].map(|has_fua| WriteCache::WriteBack { has_fua });
+    for (settings, cache, expected, shown) in [
+        ("", fua, Dsync, "dsync"),
+        ("", no_fua, Fdatasync, "fdatasync"),
+        ("", WriteCache::WriteThrough, Fdatasync, "fdatasync"),
+        ("", WriteCache::Unknown, Fdatasync, "fdatasync"),
+        ("wal: { sync: fdatasync }", fua, Fdatasync, "fdatasync"),
+        ("wal: { sync: dsync }", no_fua, Dsync, "dsync"),
+    ] {
+        let mut started = two_cores(settings);
+        started.fit_sync(cache);
+        let mut reloaded = two_cores(settings);
+        reloaded.inherit_fit(&started);
+        for config in [started, reloaded] {
+            assert_eq!(config.wal.sync, expected, "{settings} {cache:?}");
+            let entry = config.effective.iter().find(|own| own.path == "wal.sync");
+            assert!(
+                entry.is_some_and(|entry| entry.value == shown),
+                "{settings}"
+            );
+        }
+    }
+}

@@ -1,10 +1,11 @@
-//! Chooses a segment size that fits the data volume. The size is not stored: the segment files show it.
+//! Chooses the segment size and the sync mode for the data volume. The size is not stored: the segment files show it.
 
 use std::fs;
 use std::path::Path;
 
-use ankusa_wal::ShardId;
 use ankusa_wal::data_dir::shard_dir;
+use ankusa_wal::disk::WriteCache;
+use ankusa_wal::{ShardId, SyncMode};
 
 use super::{MIB, Setting};
 use crate::config::Config;
@@ -30,6 +31,12 @@ pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
         .find_map(|path| rustix::fs::statvfs(path).ok())?;
     // Some FUSE file systems report no size.
     (space.f_blocks > 0).then(|| space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+/// The write cache under a directory that may not exist yet. Blocking.
+fn write_cache(dir: &Path) -> Option<WriteCache> {
+    let dir = std::path::absolute(dir).ok()?;
+    dir.ancestors().find_map(|path| WriteCache::of(path).ok())
 }
 
 impl Volume {
@@ -61,12 +68,24 @@ impl Volume {
 }
 
 impl Config {
-    /// Lowers the default of `wal.segment_bytes` if the data volume is small. Blocking.
+    /// Lowers the default of `wal.segment_bytes` if the data volume is small, and chooses that of `wal.sync`. Blocking.
     pub(crate) fn fit_data_volume(&mut self) {
-        if self.has_wal()
-            && let Some(volume) = Volume::inspect(&self.node.data_dir)
-        {
+        if !self.has_wal() {
+            return;
+        }
+        if let Some(volume) = Volume::inspect(&self.node.data_dir) {
             self.fit_segments(volume);
+        }
+        if let Some(cache) = write_cache(&self.node.data_dir) {
+            self.fit_sync(cache);
+        }
+    }
+
+    pub(super) fn fit_sync(&mut self, cache: WriteCache) {
+        self.runtime.fit.write_cache = Some(cache);
+        if self.is_unset("wal.sync") && cache.default_sync() == SyncMode::Dsync {
+            self.wal.sync = SyncMode::Dsync;
+            self.set_effective("wal.sync", "dsync");
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use serde_json::{Value, json};
 
 use super::written::{self, Difference};
+use crate::config::counts::SourceCounts;
 use crate::config::key::Kind;
 use crate::config::resolved::Source;
 use crate::config::routing::{NEEDS_ARCHIVE, RoutingConfig};
@@ -16,8 +17,8 @@ use crate::config::tree::{Node, NodeData};
 use crate::config::values::{Reader, Values};
 use crate::config::written::WrittenKeys;
 use crate::config::{
-    At, Config, DispatchConfig, EndpointConfig, Env, Problem, RetryConfig, Secret, SinkConfig,
-    SinkKind, SourceConfig, effective, notes, providers, table, text, walk, warnings,
+    At, Config, DispatchConfig, Env, Problem, RetryConfig, Secret, SinkConfig, SinkKind,
+    SourceConfig, effective, notes, providers, table, text, walk, warnings,
 };
 
 /// The size limit of a source's settings, as compact JSON.
@@ -61,11 +62,11 @@ pub(crate) struct ManagedSource {
     /// Whether `verify` and `handshakes` come from a preset unchanged, so that the tenant has not
     /// chosen any URL that verification requests.
     pub(crate) has_preset_verification: bool,
-    source: SourceConfig,
+    pub(in crate::config) source: SourceConfig,
     inherits_jitter: bool,
     /// The retry schedule is the default of an adopted handler, so one that the file sets replaces it.
     has_implied_schedule: bool,
-    pub(in crate::config) endpoint: Arc<EndpointConfig>,
+    pub(in crate::config) counts: Arc<SourceCounts>,
     /// JSON text, which takes far less memory than a `Value`.
     redacted: String,
     /// The settings as the client wrote them, as JSON text.
@@ -186,9 +187,8 @@ impl ManagedSource {
         };
         let values = &findings.values;
         let r = Reader::new(values).at("sources").named(name);
-        let mut source = SourceConfig::read(&r, name, &PLACEHOLDERS);
+        let mut source = SourceConfig::read(&r, name, &PLACEHOLDERS, &mut Default::default());
         source.tenant = tenant.into();
-        let endpoint = EndpointConfig::read(&r, &source, &mut Default::default());
         problems.extend(values.problems.take());
         if let Some(problem) = problems.first() {
             return Err(findings.explain(problem));
@@ -198,7 +198,7 @@ impl ManagedSource {
             return Err(InvalidSource::new("sinks", "must have at least one sink"));
         }
         // IMPORTANT: a tenant must not act with the node's cloud permissions, or receive its tokens.
-        for (i, (_, sink)) in endpoint.options.sinks.iter().enumerate() {
+        for (i, sink) in source.sinks.iter().enumerate() {
             if sink
                 .auth
                 .as_ref()
@@ -213,10 +213,10 @@ impl ManagedSource {
         let source = ManagedSource {
             revision,
             has_preset_verification: has_preset_verification(settings),
+            counts: SourceCounts::new(&source).into(),
             source,
             inherits_jitter: !r.has("retry.jitter"),
             has_implied_schedule: r.is_implied("retry.max_attempts"),
-            endpoint: endpoint.into(),
             redacted: effective::explicit(&entries, &prefix).to_string(),
             written: Secret::new(settings.to_string().into_bytes()),
         };
@@ -227,7 +227,7 @@ impl ManagedSource {
     pub(crate) fn check(self: &Arc<Self>, config: &Config) -> Result<(), InvalidSource> {
         let (body_max, body_key) = config.largest_body();
         if self
-            .endpoint
+            .source
             .max_body_bytes
             .is_some_and(|bytes| bytes > body_max)
         {
@@ -254,7 +254,7 @@ impl ManagedSource {
             if let Some((key, reason)) = sink_fault(sink.config, config) {
                 return Err(InvalidSource::new(format!("sinks[{i}].{key}"), reason));
             }
-            let url = sink.options.auth.as_ref().and_then(|auth| auth.token_url());
+            let url = sink.config.auth.as_ref().and_then(|auth| auth.token_url());
             if let Some(reason) = url.and_then(|url| config.closed_to_managed(url)) {
                 return Err(InvalidSource::new(
                     format!("sinks[{i}].auth.token_url"),
@@ -286,7 +286,7 @@ impl ManagedSource {
     }
 
     fn routing(&self) -> Option<&Arc<RoutingConfig>> {
-        self.endpoint.options.routing.as_ref()
+        self.source.routing.as_ref()
     }
 
     pub(super) fn ttl_seconds(&self) -> u32 {
@@ -360,7 +360,7 @@ impl Config {
         source: &Source,
         sink: &'a SinkConfig,
     ) -> Option<&'a str> {
-        self.delivery
+        self.outbound
             .unlisted_broker(sink)
             .filter(|_| source.is_managed())
     }
@@ -395,7 +395,7 @@ fn sink_fault(sink: &SinkConfig, config: &Config) -> Option<(&'static str, Strin
             broker.kind.address_key(),
             format!(
                 "{} is not in egress.brokers",
-                config.delivery.unlisted_broker(sink)?
+                config.outbound.unlisted_broker(sink)?
             ),
         )),
         SinkKind::Http(_) | SinkKind::Broker(_) => {

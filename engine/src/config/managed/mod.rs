@@ -164,10 +164,7 @@ impl ManagedSources {
                     .longest_ttl_s
                     .fetch_max(source.ttl_seconds(), Ordering::Relaxed);
                 if let Some(old) = entries.get(&key) {
-                    source
-                        .endpoint
-                        .options
-                        .inherit_counts(&old.endpoint.options);
+                    source.counts.inherit(&old.counts);
                 }
                 entries.insert(key, source)
             }
@@ -189,12 +186,15 @@ impl ManagedSources {
 impl Config {
     /// Whether a source of the file receives the requests for `tenant/name`.
     pub(crate) fn file_has_path(&self, tenant: &str, name: &str) -> bool {
-        let takes_path = |endpoint: &super::EndpointConfig| {
+        let takes_path = |endpoint: &super::SourceConfig| {
             endpoint.sub_paths
                 && !(endpoint.yields_sub_paths && self.managed.get(tenant, name).is_some())
         };
         let is_sub_path = self.http.routing == super::Routing::Path
-            && self.endpoints.get(tenant).is_some_and(takes_path);
+            && self
+                .sources
+                .iter()
+                .any(|own| own.name == tenant && takes_path(own));
         is_sub_path || self.source(tenant, name).is_some_and(|s| !s.is_managed())
     }
 

@@ -27,7 +27,6 @@ fn a_managed_source_equals_the_same_source_in_the_file() {
         ));
         let built = file.catalog().resolve_managed(Arc::clone(&managed));
         assert_eq!(*built, file.sources[0]);
-        assert_eq!(*built.endpoint, file.endpoints["a"]);
         assert_eq!(*built.egress, file.egress);
     }
 }

@@ -117,7 +117,7 @@ fn one_sink_with_sign_as_decides() {
         (", reply_timeout_ms: 1s, decisions: none", (false, true)),
     ] {
         let config = load("", "provider: stripe", &format!("HANDLER{keys}"));
-        let rule = config.endpoints["a"].options.reply.clone().unwrap();
+        let rule = config.sources[0].reply.clone().unwrap();
         let found = (rule.decisions.is_some(), rule.replies_to_events);
         assert_eq!(found, expected, "{keys}");
     }
@@ -174,7 +174,7 @@ fn an_outage_suspends_only_a_default_limit_unless_its_length_is_set() {
             let node = format!("dispatch: {{ retry: {{ {of_node} }} }}");
             let source = format!("provider: github, retry: {{ {of_source} }}");
             let config = load(&node, &source, sink);
-            let found = config.delivery.outage_ms_of(&config.catalog().in_file[0]);
+            let found = config.dispatch.outage_ms_of(&config.catalog().in_file[0]);
             assert_eq!(found, expected, "{node} {source} {sink}");
         }
     }
@@ -210,7 +210,7 @@ fn the_body_limit_of_a_preset_shrinks_to_fit() {
         reloaded.inherit_fit(&started);
         assert!(Config::diff(&started, &reloaded).is_empty());
         for config in [started, reloaded] {
-            let limit = config.body_bytes(&config.endpoints["a"]);
+            let limit = config.body_bytes(&config.sources[0]);
             assert_eq!(limit, expected, "{node} with {memory_mib} MiB");
             let shown =
                 (limit > config.http.max_body_bytes).then(|| format!("max_body_bytes={limit}"));
@@ -218,7 +218,7 @@ fn the_body_limit_of_a_preset_shrinks_to_fit() {
         }
     }
     let chosen = load("", "provider: github, max_body_bytes: 1000", "PLAIN");
-    assert_eq!(chosen.body_bytes(&chosen.endpoints["a"]), 1000);
+    assert_eq!(chosen.body_bytes(&chosen.sources[0]), 1000);
 }
 
 #[test]
@@ -236,11 +236,11 @@ fn a_managed_source_gets_the_defaults_within_the_limits_of_the_node() {
         let source = managed(&config, &settings);
         let found = (
             source.retry.max_attempts,
-            config.delivery.outage_ms_of(&source),
-            config.body_bytes(&source.endpoint),
+            config.dispatch.outage_ms_of(&source),
+            config.body_bytes(source.as_written()),
         );
         assert_eq!(found, expected, "{file}");
-        assert!(source.options().keeps_in_outage);
+        assert!(source.as_written().keeps_in_outage);
     }
 }
 

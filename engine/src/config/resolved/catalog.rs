@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use super::source::{Origin, Sink, Source};
+use crate::config::counts::SourceCounts;
 use crate::config::managed::ManagedSource;
 use crate::config::{Config, DispatchConfig, EgressConfig, ManagedSources};
 use crate::platform::names::SourceId;
@@ -23,8 +24,9 @@ impl Sources {
     pub(crate) fn resolve(config: &Config) -> Sources {
         let egress = Arc::new(config.egress.clone());
         let in_file = Vec::from_iter(config.sources.iter().map(|source| {
-            let endpoint = config.endpoints.get(&source.name).cloned();
-            Source::new(source.clone(), endpoint.unwrap_or_default(), egress.clone())
+            let counts = config.runtime.counts.get(&source.name).cloned();
+            let counts = counts.unwrap_or_else(|| SourceCounts::new(source).into());
+            Source::new(source.clone(), counts, egress.clone())
         }));
         let mut sorted = in_file.clone();
         sorted.sort_by(|a, b| a.id().cmp(&b.id()));
@@ -72,7 +74,7 @@ impl Sources {
         for source in self.in_file.iter().chain(&old.in_file) {
             let revisions = [self, old].map(|all| all.get(&source.tenant, &source.name));
             if let [Some(new), Some(old)] = revisions {
-                new.options().inherit_counts(old.options());
+                new.counts.inherit(&old.counts);
             }
         }
     }
@@ -80,7 +82,7 @@ impl Sources {
     /// Applies the node's defaults and egress rules to a revision, which may be a draft.
     pub(crate) fn resolve_managed(&self, stored: Arc<ManagedSource>) -> Source {
         Source {
-            endpoint: Arc::clone(&stored.endpoint),
+            counts: Arc::clone(&stored.counts),
             egress: Arc::clone(&self.managed_egress),
             origin: Origin::Managed {
                 stored,
@@ -101,12 +103,6 @@ impl Clone for LazySources {
     }
 }
 
-impl PartialEq for LazySources {
-    fn eq(&self, _: &LazySources) -> bool {
-        true
-    }
-}
-
 impl std::fmt::Debug for LazySources {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("..")
@@ -116,13 +112,13 @@ impl std::fmt::Debug for LazySources {
 impl Config {
     /// The first call resolves the sources. Later edits of this value do not reach them.
     pub(crate) fn catalog(&self) -> &Sources {
-        let LazySources(sources) = &self.extensions().sources;
+        let LazySources(sources) = &self.runtime.sources;
         sources.get_or_init(|| Sources::resolve(self))
     }
 
-    /// Call this where a configuration passes to or from a program, which may edit it.
+    /// Call this after a change of the sources or their defaults.
     pub(crate) fn reset_catalog(&mut self) {
-        self.extensions_mut().sources = LazySources::default();
+        self.runtime.sources = LazySources::default();
     }
 
     pub(crate) fn source(

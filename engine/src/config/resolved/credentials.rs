@@ -81,22 +81,22 @@ impl Config {
     pub(crate) fn read_credentials(&mut self, env: &Env) {
         let edited = env.for_secrets();
         let stores = STORE_KEYS.map(|key| Some((key, Credentials::read(self.store(key)?, edited))));
-        self.extensions_mut().credentials = stores.into_iter().flatten().collect();
-        self.extensions_mut().expiries = self.find_expiries();
+        self.runtime.credentials = stores.into_iter().flatten().collect();
+        self.runtime.expiries = self.find_expiries();
         // Without keys, a sink searches the process's environment, so removing them needs a restart.
-        self.extensions_mut().aws_keys = [edited, env].into_iter().find_map(|env| {
+        self.runtime.aws_keys = [edited, env].into_iter().find_map(|env| {
             let [id, key, token] = AWS.map(|name| secret(env, name));
             Some([id?, key?, token.unwrap_or_else(|| "".into())])
         });
     }
 
     pub(crate) fn credentials(&self, key: &str) -> Credentials {
-        let found = self.extensions().credentials.get(key);
+        let found = self.runtime.credentials.get(key);
         found.cloned().unwrap_or_default()
     }
 
     pub(crate) fn set_credentials(&mut self, key: &'static str, credentials: Credentials) {
-        let released = match key {
+        let store = match key {
             "backup.store" => &mut self.backup.store,
             "backup.secondary" => &mut self.backup.secondary,
             _ => &mut self.archive.store,
@@ -105,12 +105,12 @@ impl Config {
             access_key_id,
             secret_access_key,
             ..
-        }) = released
+        }) = store
         {
             [*access_key_id, *secret_access_key] = credentials.keys.clone();
         }
-        self.extensions_mut().credentials.insert(key, credentials);
-        self.extensions_mut().expiries = self.find_expiries();
+        self.runtime.credentials.insert(key, credentials);
+        self.runtime.expiries = self.find_expiries();
     }
 
     /// Whether the clients of `other`'s backup stores can stay in use.

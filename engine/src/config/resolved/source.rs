@@ -2,16 +2,16 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::{SinkOptions, SourceOptions};
+use crate::config::counts::SourceCounts;
 use crate::config::managed::ManagedSource;
 use crate::config::routing::RoutingConfig;
-use crate::config::{DispatchConfig, EgressConfig, EndpointConfig, SinkConfig, SourceConfig};
+use crate::config::{DispatchConfig, EgressConfig, HttpConfig, Routing, SinkConfig, SourceConfig};
 use crate::platform::names::SourceId;
 
-/// Dereferences to the released settings, with the node's defaults filled in. Clones share the settings.
+/// Dereferences to the settings, with the node's defaults filled in. Clones share the settings.
 #[derive(Clone)]
 pub(crate) struct Source {
-    pub(crate) endpoint: Arc<EndpointConfig>,
+    pub(crate) counts: Arc<SourceCounts>,
     /// What the sinks may connect to.
     pub(crate) egress: Arc<EgressConfig>,
     pub(super) origin: Origin,
@@ -23,7 +23,7 @@ pub(super) enum Origin {
     Managed {
         stored: Arc<ManagedSource>,
         defaults: Arc<DispatchConfig>,
-        /// Built on first use. A pass over 20,000 sources often needs only their names or options.
+        /// Built on first use. A pass over 20,000 sources often needs only what [`Source::as_written`] has.
         config: OnceLock<Arc<SourceConfig>>,
     },
 }
@@ -32,7 +32,8 @@ pub(super) enum Origin {
 pub(crate) struct Sink<'a> {
     pub(crate) source: &'a Source,
     pub(crate) config: &'a SinkConfig,
-    pub(crate) options: SinkOptions,
+    /// Among the sinks of the source.
+    pub(crate) index: usize,
     /// The routing of the source, and this sink's index in it.
     pub(crate) routing: Option<(&'a Arc<RoutingConfig>, usize)>,
 }
@@ -52,14 +53,22 @@ impl std::ops::Deref for Source {
     }
 }
 
+impl HttpConfig {
+    /// The path of a source without its tenant, if that reaches it.
+    pub(crate) fn short_path(&self, tenant: &str, name: &str, is_managed: bool) -> Option<String> {
+        let has_one = self.routing == Routing::Path && tenant == "default" && !is_managed;
+        has_one.then(|| format!("{}/{name}", self.prefix.trim_end_matches('/')))
+    }
+}
+
 impl Source {
     pub(crate) fn new(
         config: SourceConfig,
-        endpoint: EndpointConfig,
+        counts: Arc<SourceCounts>,
         egress: Arc<EgressConfig>,
     ) -> Source {
         Source {
-            endpoint: endpoint.into(),
+            counts,
             egress,
             origin: Origin::File(config.into()),
         }
@@ -77,6 +86,13 @@ impl Source {
         self.managed().is_some()
     }
 
+    /// The shortest path of the source. Only a source of the file has one without its tenant.
+    pub(crate) fn path(&self, http: &HttpConfig) -> String {
+        let (prefix, SourceId { tenant, source }) = (http.prefix.trim_end_matches('/'), self.id());
+        let short = http.short_path(tenant, source, self.is_managed());
+        short.unwrap_or_else(|| format!("{prefix}/{tenant}/{source}"))
+    }
+
     pub(crate) fn id(&self) -> SourceId<&str> {
         match self.managed() {
             Some(stored) => SourceId::new(stored.tenant(), stored.name()),
@@ -84,12 +100,16 @@ impl Source {
         }
     }
 
-    pub(crate) fn options(&self) -> &SourceOptions {
-        &self.endpoint.options
+    /// The settings without the node's defaults for retries and timeouts. Builds nothing.
+    pub(crate) fn as_written(&self) -> &SourceConfig {
+        match &self.origin {
+            Origin::File(config) => config,
+            Origin::Managed { stored, .. } => &stored.source,
+        }
     }
 
     pub(crate) fn routing(&self) -> Option<&Arc<RoutingConfig>> {
-        self.options().routing.as_ref()
+        self.as_written().routing.as_ref()
     }
 
     pub(crate) fn is_ordered(&self) -> bool {
@@ -101,18 +121,17 @@ impl Source {
         self.sinks.iter().find(|sink| sink.name == name)
     }
 
-    /// In the order of the source. A sink that a program has added gets the default options.
+    /// In the order of the source.
     pub(crate) fn sinks(&self) -> impl Iterator<Item = Sink<'_>> {
-        self.sinks.iter().map(|config| {
-            let mut all = self.options().sinks.iter();
-            let options = all.find(|(name, _)| *name == config.name);
+        self.sinks.iter().enumerate().map(|(index, config)| {
             let routing = self.routing();
-            let index = routing.and_then(|r| r.sinks.iter().position(|s| s.name == config.name));
+            let in_routing =
+                routing.and_then(|r| r.sinks.iter().position(|s| s.name == config.name));
             Sink {
                 source: self,
                 config,
-                options: options.map(|(_, own)| own.clone()).unwrap_or_default(),
-                routing: routing.zip(index),
+                index,
+                routing: routing.zip(in_routing),
             }
         })
     }

@@ -2,7 +2,7 @@
 //! [`ALL`] lists them. Their network clients are in `delivery::sinks::clients`.
 //!
 //! `delivery::sinks::broker` drives every [`SinkType`]. The HTTP, file and log sinks have variants of
-//! their own in the released `SinkKind`, so only their registration is here.
+//! their own in `SinkKind`, so only their registration is here.
 
 mod google_pubsub;
 mod jetstream;
@@ -19,8 +19,7 @@ use std::io;
 use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Destination, headers_of};
-use ankusa_intake::producer::{Driver, Message, SendError};
+use ankusa_intake::producer::{Destination, Driver, Message, SendError};
 use ankusa_wal::Envelope;
 use ankusa_wal::host::LocalFuture;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -214,7 +213,9 @@ pub(crate) struct Outgoing<'a> {
 
 impl<'a> Outgoing<'a> {
     fn add_key_header(&self, message: &mut Message<'a>) {
-        let header = self.key.map(|key| ("ankusa_key", key.as_bytes().into()));
+        let header = self
+            .key
+            .map(|key| ("ankusa_key".into(), key.as_bytes().into()));
         message.headers.extend(header);
     }
 
@@ -245,7 +246,7 @@ pub(crate) fn header<'a>(message: &'a Message<'_>, name: &str) -> Option<&'a [u8
 
 /// The headers as attributes for a cloud service. A value that the service would refuse is left out.
 fn attributes<'a>(message: &'a Message<'_>) -> impl Iterator<Item = (&'a str, &'a str)> {
-    headers_of(message).filter_map(|(name, value)| {
+    message.headers().filter_map(|(name, value)| {
         let value = str::from_utf8(value).ok()?;
         let is_refused = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
         let is_valid = (1..=1024).contains(&value.len()) && !value.contains(is_refused);

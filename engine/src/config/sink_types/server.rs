@@ -1,7 +1,6 @@
 //! The URL and TLS settings of a database or broker.
 
-use ankusa_net::client::{PemError, TlsClient};
-use ankusa_net::internal::Checks;
+use ankusa_net::client::{Checks, PemError, TlsClient};
 
 use crate::config::delivery::read_pem_key;
 use crate::config::problem::Fault;

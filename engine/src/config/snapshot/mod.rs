@@ -193,7 +193,7 @@ fn is_local(sink: &Value) -> bool {
 impl Config {
     /// Empty without backups.
     pub(crate) fn snapshot(&self) -> &Snapshot {
-        &self.extensions().snapshot
+        &self.runtime.snapshot
     }
 
     /// `backup.configuration`.
@@ -203,6 +203,6 @@ impl Config {
 
     /// `backup.wait_for_owner`.
     pub(crate) fn waits_for_owner(&self) -> bool {
-        self.backup.enabled && self.extensions().waits_for_owner
+        self.backup.enabled && self.backup.waits_for_owner
     }
 }

@@ -39,7 +39,7 @@ fn keys_are_read_with_their_defaults() {
             is_auto: keys.ends_with("Auto"),
         };
         assert_eq!(
-            config.sinks().next().unwrap().options.pacing,
+            config.sinks().next().unwrap().config.pacing,
             expected,
             "{keys}"
         );
@@ -93,7 +93,7 @@ fn managed_source_has_the_keys() {
     };
     let (stored, _) = read(json!(2.5)).ok().unwrap();
     let source = Config::tryout().catalog().resolve_managed(stored.into());
-    let pacing = source.sinks().next().unwrap().options.pacing;
+    let pacing = source.sinks().next().unwrap().config.pacing;
     assert_eq!((pacing.rate, pacing.concurrency), (Some((2.5, 1)), Some(2)));
     assert!(read(json!(0)).is_err());
 }
@@ -101,7 +101,7 @@ fn managed_source_has_the_keys() {
 #[test]
 fn auto_concurrency_starts_at_the_default_and_needs_a_consumer() {
     let config = Config::tryout();
-    assert!(config.delivery.has_auto_concurrency);
+    assert!(config.dispatch.has_auto_concurrency);
     assert_eq!(config.dispatch.concurrency, 32);
     let problems = problems(&with_sink("type: log, concurrency: auto"), &[]);
     assert!(

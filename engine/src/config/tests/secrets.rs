@@ -11,8 +11,10 @@ const CANARY: &str = "CANARYCANARYCANARYCANARY";
 
 /// A configuration with the canary in every secret key. `extra` can add an invalid key.
 fn everything(extra: &str) -> String {
-    use aws_lc_rs::{encoding::AsDer, rsa};
-    use base64::{Engine as _, engine::general_purpose::STANDARD};
+    use aws_lc_rs::encoding::AsDer;
+    use aws_lc_rs::rsa;
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
     let secret = json!(CANARY);
     let app_key = rsa::KeyPair::generate(rsa::KeySize::Rsa2048).unwrap();
     let app_key = STANDARD.encode(app_key.as_der().unwrap().as_ref());
@@ -325,8 +327,8 @@ fn a_reload_applies_every_secret_of_an_edited_environment_file_or_names_it() {
     let path = dir.path().join("ankusa.yml");
     std::fs::write(&path, yaml).unwrap();
     let mut running = load(Some(&path), &process).unwrap().config;
-    running.extensions_mut().env_file = Some(file);
-    let next = crate::operations::reload::read_with(&running, u64::MAX, &process);
+    running.runtime.env_file = Some(file);
+    let next = crate::operations::reload::read(&running, u64::MAX, &process);
     let reloaded = next.unwrap().config;
     let fresh = load(Some(&path), &restarted).unwrap().config;
     assert_eq!(reloaded.sources, fresh.sources);
@@ -334,7 +336,7 @@ fn a_reload_applies_every_secret_of_an_edited_environment_file_or_names_it() {
     assert_eq!(reloaded.backup.store, fresh.backup.store);
     let left = Config::diff(&reloaded, &fresh);
     assert!(left.live.is_empty(), "{left:?}");
-    let named = &reloaded.extensions().pending_restart.keys;
+    let named = &reloaded.runtime.pending_restart.keys;
     assert_eq!(named[..left.restart.len()], left.restart);
     assert_eq!(
         named[left.restart.len()..],

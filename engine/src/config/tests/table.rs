@@ -213,7 +213,7 @@ fn every_row_is_in_the_schema() {
 
 #[test]
 fn the_reference_page_is_the_generated_one() {
-    let page = ankusa_harness::internal::page("docs/reference/configuration.md");
+    let page = ankusa_harness::manual::page("docs/reference/configuration.md");
     assert!(
         page == reference(),
         "docs/reference/configuration.md is old: run `ankusa config-reference > docs/reference/configuration.md`"

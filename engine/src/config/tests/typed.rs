@@ -91,7 +91,7 @@ fn typing_mistakes_are_named() {
 
 #[test]
 fn brokers_are_read_as_kafka_tools_print_them() {
-    let text = ankusa_harness::internal::page("docs/examples/dual.yml");
+    let text = ankusa_harness::manual::page("docs/examples/dual.yml");
     let env = [("ANKUSA_INTAKE_KAFKA_BROKERS", "PLAINTEXT://a:1, b:2")];
     let config = load_text(text, &env).unwrap().config;
     assert_eq!(config.intake.unwrap().kafka.brokers, ["a:1", "b:2"]);

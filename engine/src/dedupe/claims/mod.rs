@@ -23,22 +23,10 @@ use std::collections::{HashMap, VecDeque};
 use ankusa_wal::HookId;
 
 pub use carried::{Attached, CarriedClaim};
-/// Aliases, so that programs that use these names still compile.
-#[doc(hidden)]
-pub use carried::{Attached as Hold, CarriedClaim as Held};
 pub(crate) use loader::StoredKey;
 pub use router::{Claim, ClaimMessage, ClaimRouter, Claimed};
 pub use store::ClaimStore;
 pub use table::{KeyTable, ROW_BYTES};
-
-#[doc(hidden)]
-pub use desk::Desk;
-
-/// Aliases of [`ClaimRouter`] and its types, so that programs that use these paths still compile.
-#[doc(hidden)]
-pub mod desk {
-    pub use super::{Claim, ClaimMessage, ClaimRouter as Desk, Claimed};
-}
 
 /// 128-bit keyed hash of (tenant, source, key).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

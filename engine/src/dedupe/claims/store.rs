@@ -2,14 +2,11 @@
 //! freeing it. A node implements it with the core's [`ClaimRouter`]. With fleet dedupe, each claim is also made in
 //! Redis, which is the *fleet claim*.
 //!
-//! Each core uses only its own instance. Claiming may wait; settling never does. The variants that take the names of a
-//! tenant or a source let a full table evict the keys of its largest source first. The `try_` variants avoid the
-//! allocation of a future.
+//! Each core uses only its own instance. Claiming may wait; settling never does. The names of the tenant and the
+//! source let a full table evict the keys of its largest source first.
 
 use std::future::Future;
 use std::pin::Pin;
-
-use ankusa_wal::HookId;
 
 use super::{Claim, ClaimRouter, Claimed, KeyHash, Queueing, SourceTag};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
@@ -25,45 +22,19 @@ pub type FleetAsked<'a> = Pin<Box<dyn Future<Output = FleetAnswer> + 'a>>;
 
 /// Grants and settles claims. Every granted claim is settled once: promoted, freed or given up.
 pub trait ClaimStore {
-    /// Claims `key` for the hook `id`.
+    /// Claims a key for a hook. `names` are those of its tenant and its source.
     ///
     /// # Cancel safety
     /// Dropping the future leaves no claim behind.
-    fn claim(&self, key: KeyHash, id: HookId, now_s: u32, now_us: u64) -> Asked<'_>;
+    fn claim(&self, names: [&[u8]; 2], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_>;
 
-    /// Like [`ClaimStore::claim`] if the answer is known at once. Otherwise returns `None` and changes nothing. Not
-    /// part of the public API.
-    #[doc(hidden)]
-    fn try_claim(&self, _key: KeyHash, _id: HookId, _now_s: u32) -> Option<Claimed> {
+    /// Like [`ClaimStore::claim`] if the answer is known at once, without the allocation of a future. Otherwise returns
+    /// `None` and changes nothing.
+    fn try_claim(&self, _names: [&[u8]; 2], _claim: Claim, _now_s: u32) -> Option<Claimed> {
         None
     }
 
-    /// [`ClaimStore::claim`] for a key of this tenant. Not part of the public API.
-    #[doc(hidden)]
-    fn claim_for(&self, _tenant: &[u8], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
-        self.claim(claim.key, claim.id, now_s, now_us)
-    }
-
-    /// `try_claim` for a key of this tenant. Not part of the public API.
-    #[doc(hidden)]
-    fn try_claim_for(&self, _tenant: &[u8], claim: Claim, now_s: u32) -> Option<Claimed> {
-        self.try_claim(claim.key, claim.id, now_s)
-    }
-
-    /// `claim_for` with the names of a tenant and its source. Not part of the public API.
-    #[doc(hidden)]
-    fn claim_in(&self, names: [&[u8]; 2], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
-        self.claim_for(names[0], claim, now_s, now_us)
-    }
-
-    /// `try_claim_for` with the names of a tenant and its source. Not part of the public API.
-    #[doc(hidden)]
-    fn try_claim_in(&self, names: [&[u8]; 2], claim: Claim, now_s: u32) -> Option<Claimed> {
-        self.try_claim_for(names[0], claim, now_s)
-    }
-
-    /// Loads the index entries of `key` into the CPU cache. Not part of the public API.
-    #[doc(hidden)]
+    /// Loads the index entries of `key` into the CPU cache.
     fn prefetch(&self, _key: KeyHash) {}
 
     /// Makes the fleet claim for a claim that this node has granted. Returns `None` without fleet dedupe.
@@ -74,7 +45,7 @@ pub trait ClaimStore {
         None
     }
 
-    /// Like `claim_in`, but gives `None` instead of waiting while another request is committing the key.
+    /// Like `claim`, but gives `None` instead of waiting while another request is committing the key.
     fn claim_if_free(
         &self,
         _names: [&[u8]; 2],
@@ -115,19 +86,7 @@ pub trait ClaimStore {
 }
 
 impl ClaimStore for ClaimRouter {
-    fn claim(&self, key: KeyHash, id: HookId, now_s: u32, now_us: u64) -> Asked<'_> {
-        Box::pin(ClaimRouter::claim(self, key, id, now_s, now_us))
-    }
-
-    fn try_claim(&self, key: KeyHash, id: HookId, now_s: u32) -> Option<Claimed> {
-        self.claim_own(SourceTag::UNKNOWN, key, id, now_s)
-    }
-
-    fn claim_for(&self, tenant: &[u8], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
-        self.claim_in([tenant, b""], claim, now_s, now_us)
-    }
-
-    fn claim_in(&self, names: [&[u8]; 2], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
+    fn claim(&self, names: [&[u8]; 2], claim: Claim, now_s: u32, now_us: u64) -> Asked<'_> {
         Box::pin(self.claim_as(
             SourceTag::of(names),
             claim,
@@ -137,11 +96,7 @@ impl ClaimStore for ClaimRouter {
         ))
     }
 
-    fn try_claim_for(&self, tenant: &[u8], claim: Claim, now_s: u32) -> Option<Claimed> {
-        self.try_claim_in([tenant, b""], claim, now_s)
-    }
-
-    fn try_claim_in(&self, names: [&[u8]; 2], claim: Claim, now_s: u32) -> Option<Claimed> {
+    fn try_claim(&self, names: [&[u8]; 2], claim: Claim, now_s: u32) -> Option<Claimed> {
         self.claim_own(SourceTag::of(names), claim.key, claim.id, now_s)
     }
 

@@ -18,7 +18,7 @@ pub(super) mod reorder;
 use std::collections::{BTreeMap, VecDeque};
 
 use ankusa_wal::HookId;
-use ankusa_wal::internal::{Compact, Index};
+use ankusa_wal::hash_index::{Compact, Index};
 
 use super::{KeyHash, SourceTag, StoredKey};
 

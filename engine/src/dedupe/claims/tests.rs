@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use ankusa_wal::internal::{Compact, Index, Tuning};
+use ankusa_wal::hash_index::{Compact, Index, Tuning};
 use proptest::prelude::*;
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};

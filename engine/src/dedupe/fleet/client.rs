@@ -19,7 +19,7 @@ use super::worker::Batch;
 use super::{Fleet, FleetAnswer, FleetKey};
 use crate::config::OnFleetDown;
 use crate::platform::metrics::CoreMetrics;
-use crate::platform::metrics::families::FleetClaimResult as Counted;
+use crate::platform::metrics::words::FleetClaimResult as Counted;
 
 /// Unanswered claims per core. Further claims are treated as if Redis were down.
 const WAITING_MAX: usize = 16_384;

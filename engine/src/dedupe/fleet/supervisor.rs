@@ -16,7 +16,6 @@ use super::reset::{Observation, Reset, ResetDetector};
 use super::server_info::ServerInfo;
 use super::timer::{sleep, within};
 use super::{FleetAnswer, FleetError, Registration};
-use crate::platform::metrics::added::AddedMetric;
 use crate::platform::metrics::{Metric, Registry};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
@@ -209,7 +208,7 @@ impl<'a> Supervisor<'a> {
     fn report_reset(&self, reset: Reset) {
         self.registry.node_add(Metric::DedupeFleetResets, 0, 1);
         self.registry.node_set_series(
-            AddedMetric::DedupeFleetLastReset,
+            Metric::DedupeFleetLastReset,
             0,
             self.protocol.system.wall_ms() / 1000,
         );

@@ -53,7 +53,7 @@ pub(super) async fn connect(
     .await?;
     tcp.set_nodelay(true)?;
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
-    let stream = TlsConnector::from(ankusa_net::internal::client_tls(&client))
+    let stream = TlsConnector::from(client.config())
         .connect(name, tcp)
         .await?;
     let (commands, io) = MultiplexedConnection::new_with_config(login, stream, config).await?;

@@ -7,9 +7,9 @@
 //! |---|---|
 //! | `store` | Finds the rows that are due, reads their hooks and queues their results |
 //! | `queue` | Holds a row until its group, its due time and its turn allow an attempt |
-//! | [`scheduler`] | Decides which row starts next, without I/O or a clock |
-//! | [`driver`] | Makes the attempt |
-//! | [`outcome`] | Says what the result of an attempt means |
+//! | `scheduler` | Decides which row starts next, without I/O or a clock |
+//! | `driver` | Makes the attempt |
+//! | `outcome` | Says what the result of an attempt means |
 //! | `retry` | Decides whether and when a failed row is tried again |
 //! | `health` | Decides whether the sink is failing |
 //! | `pace` | Decides how fast the sink gets hooks |
@@ -19,58 +19,39 @@
 //! health (its breaker and its recent failures), its pace (the limits on its rate) and its limits
 //! on concurrent attempts are shared with the other cores.
 
-pub mod driver;
+pub(crate) mod driver;
 mod health;
-pub mod outcome;
+pub(crate) mod outcome;
 mod pace;
 mod queue;
 mod retry;
-pub mod scheduler;
+pub(crate) mod scheduler;
 mod store;
 
 #[cfg(test)]
 mod tests;
 
 pub use ankusa_wal::state::RowId;
-pub use backlog::{Backlog, StoreBacklog};
-pub use backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
-pub use breaker::{Breaker, BreakerPolicy, BreakerState};
 pub(crate) use driver::Cancelled;
 pub use driver::Dispatch;
-pub use gauges::Gauges;
-pub use health::breaker;
+pub use driver::plan::{Attempt, Plan, SinkTable, Target, limits};
+pub(crate) use driver::plan::{Parsed, Report};
+pub use health::breaker::{Breaker, BreakerPolicy, BreakerState};
 pub(crate) use health::results::Symptoms;
 pub use health::shared::SinkHealth;
-pub use lanes::{LaneConfig, LaneState, Load, TenantNo};
-pub(crate) use outcome::{AttemptCause, AttemptOutcome};
-pub use outcome::{Cause, Outcome};
+pub use outcome::{AttemptCause, AttemptOutcome};
 pub(crate) use pace::sink_pace::SinkPace;
 pub(crate) use pace::{AutoShare, OriginLimit};
-pub use plan::{Attempt, Plan, SinkTable, Target, limits};
-pub(crate) use plan::{Parsed, Report};
 pub(crate) use queue::demand::Demand;
 pub(crate) use queue::lease;
+pub use retry::backoff::{RETRY_AFTER_MS_MAX, RetryPolicy};
 pub(crate) use retry::dead_code;
-pub use retry::{backoff, verdict};
+pub(crate) use retry::verdict::RetryOptions;
+pub use retry::verdict::{DeadReason, Verdict};
+pub use scheduler::gauges::Gauges;
+pub use scheduler::lanes::{LaneConfig, LaneState, Load, TenantNo};
 pub use scheduler::{Counts, Decision, Limits, RowFacts, Rows, Scheduler, Start};
-pub use store::backlog;
-pub(crate) use verdict::RetryOptions;
-pub use verdict::{DeadReason, Verdict};
-
-pub mod gauges {
-    //! Dispatch gauges, summed over the shards of a core.
-    pub use super::scheduler::gauges::*;
-}
-
-pub mod lanes {
-    //! Fair scheduling between tenants and sinks.
-    pub use super::scheduler::lanes::*;
-}
-
-pub mod plan {
-    //! The dispatcher's view of a sink.
-    pub use super::driver::plan::*;
-}
+pub use store::backlog::{Backlog, StoreBacklog};
 
 /// The log and `status` report a sink's `Retry-After` pause only if it is at least this long.
 pub(crate) const LONG_PAUSE_MS: u64 = 30_000;
@@ -78,4 +59,4 @@ pub(crate) const LONG_PAUSE_MS: u64 = 30_000;
 /// failed attempts. It counts in the hour of the attempt, and not in that in which the hook arrived.
 /// Counters are numbered separately for sinks and for sources, so a source's counter may have the same
 /// number.
-pub(crate) const FAILED_ATTEMPTS: u8 = ankusa_wal::internal::tally::CALLER + 1;
+pub(crate) const FAILED_ATTEMPTS: u8 = ankusa_wal::state::tally::CALLER + 1;

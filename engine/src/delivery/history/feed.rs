@@ -9,7 +9,8 @@ use std::sync::Mutex;
 use ankusa_wal::{HookId, Seq};
 
 use super::{Event, EventKind, TEXT_BYTES_MAX};
-use crate::ingest::arrivals::{Arrival, Fate};
+use crate::ingest::arrivals::{Arrival, Fate, ReleasedAs};
+use crate::platform::names::SourceId;
 
 /// The limit on items in a batch. Further ones are dropped.
 const ITEMS_MAX: usize = 1 << 18;
@@ -28,6 +29,8 @@ pub(crate) enum Fact {
     Event { event: Event, is_known: bool },
     /// The first three texts are [`Arrival::tags`].
     Tags,
+    /// The hook has left the quarantine. The texts are the tenant and the source.
+    Released { at_ms: u64, form: ReleasedAs },
     /// An operator erased the hook. There are no texts.
     Erased { at_ms: u64 },
 }
@@ -149,6 +152,11 @@ impl Feed {
             Fact::Event { event, is_known },
             [&[], &[], key, text],
         );
+    }
+
+    pub(crate) fn released(&mut self, id: HookId, names: &SourceId, at_ms: u64, form: ReleasedAs) {
+        let texts = [names.tenant.as_bytes(), names.source.as_bytes(), &[], &[]];
+        self.batch.push(id, Fact::Released { at_ms, form }, texts);
     }
 
     pub(super) fn erased(&mut self, id: HookId, at_ms: u64) {

@@ -16,16 +16,15 @@
 use std::time::{Duration, SystemTime};
 
 use crate::config::delivery::StatusRules;
-use crate::delivery::dispatch::RETRY_AFTER_MS_MAX;
-use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Outcome};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, RETRY_AFTER_MS_MAX};
 
-/// The outcome of a response. `now_ms` is the wall-clock time, needed if `Retry-After` is a date.
-pub fn judge(status: u16, retry_after: Option<&[u8]>, now_ms: u64) -> Outcome {
-    judge_by_table(status, retry_after, now_ms).into()
-}
-
+/// The outcome of a response under the default rules. `now_ms` is the wall-clock time, needed if `Retry-After` is a date.
 #[inline]
-fn judge_by_table(status: u16, retry_after: Option<&[u8]>, now_ms: u64) -> AttemptOutcome {
+pub(in crate::delivery) fn judge_by_table(
+    status: u16,
+    retry_after: Option<&[u8]>,
+    now_ms: u64,
+) -> AttemptOutcome {
     match status {
         200..=299 => AttemptOutcome::Delivered,
         300..=399 => AttemptOutcome::retry(AttemptCause::Redirect(status)),

@@ -7,24 +7,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Destination, is_throttled};
-use ankusa_intake::producer::{Message, SendError};
-use ankusa_net::internal::Response;
+use ankusa_intake::producer::{Destination, Message, SendError};
+use ankusa_net::client::Response;
 use ankusa_wal::Host;
 
 use super::auth::Auth;
 use super::broker_clients::SharedClient;
 use super::origin::verification_status;
 use super::pull::{Offer, Queue};
-use super::request_headers::{self, Header};
 use super::shaping::Additions;
-use super::{Delivery, ForwardRule, HttpSink, MESSAGE_VERSION, SinkContext, SinkError, message};
+use super::{
+    Delivery, ForwardRule, HttpSink, MESSAGE_VERSION, SinkContext, SinkError, message,
+    request_headers,
+};
 use crate::config::broker_sinks::BrokerSinkConfig;
 use crate::config::sink_types::{Failure, HttpApi, Outgoing, Stored, Transport};
 use crate::config::{Config, SinkUrl, SourceConfig, resolved};
 use crate::dedupe::idempotency_key;
 use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Demand, Report};
 use crate::platform::names::SinkId;
+use ankusa_intake::producer::Header;
 
 /// A broker, a queue or a database.
 pub struct BrokerSink {
@@ -49,7 +51,7 @@ impl BrokerSink {
         forward: ForwardRule,
         context: &SinkContext,
     ) -> Result<BrokerSink, SinkError> {
-        let registry = &context.files.registry;
+        let registry = &context.registry;
         Ok(BrokerSink {
             config: config.clone(),
             destination: config.destination.as_str().into(),
@@ -150,9 +152,7 @@ impl BrokerSink {
                 cause: AttemptCause::Broker,
             },
             SendError::Connect(_) => AttemptOutcome::retry(AttemptCause::Connect),
-            SendError::Broker(_) if is_throttled(&error) => {
-                AttemptOutcome::retry(AttemptCause::Throttled)
-            }
+            SendError::Throttled(_) => AttemptOutcome::retry(AttemptCause::Throttled),
             SendError::Broker(_) => AttemptOutcome::retry(AttemptCause::Broker),
             SendError::Timeout(_) => AttemptOutcome::retry(AttemptCause::Timeout),
         }
@@ -169,11 +169,11 @@ impl BrokerSink {
         headers.extend(
             added
                 .event_type
-                .map(|event| ("ankusa_event_type", event.as_bytes().into())),
+                .map(|event| ("ankusa_event_type".into(), event.as_bytes().into())),
         );
         let value = if kind.has_raw_body() {
             headers.push((
-                "metadata",
+                "metadata".into(),
                 message::metadata(host, delivery, added, &self.forward)
                     .await
                     .into(),
@@ -273,7 +273,7 @@ pub(crate) async fn check_destination(
     let api = match broker.kind.transport() {
         Transport::Http(api) => api,
         Transport::Client(connector) => {
-            let shared = context.files.registry.brokers.get(broker);
+            let shared = context.registry.brokers.get(broker);
             return Ok(shared.get(connector)?.check(&broker.destination).await?);
         }
         Transport::Pull(_) => {
@@ -294,11 +294,11 @@ pub(crate) async fn check_destination(
         ..api.url().clone()
     };
     let mut http = HttpSink::for_api(&url, broker.timeout_ms, context)?.with_method(method)?;
-    http.configure(sink.options.clone(), config.delivery.proxy.clone());
+    http.configure(sink.config.exchange.clone(), config.outbound.proxy.clone());
     let mut call = async |added: Additions<'_>| http.call(&request, added, &mut response).await;
     match api.auth() {
         Some(auth) => {
-            Auth::new(auth, &sink.options, config, context, Arc::default())?
+            Auth::new(auth, &sink.config.exchange, config, context, Arc::default())?
                 .once(call)
                 .await??
         }
@@ -325,22 +325,30 @@ fn headers<'a>(delivery: &Delivery<'a>, sends_body: bool) -> Vec<Header<'a>> {
         true => hook.content_type,
         false => b"application/json",
     };
-    let mut headers = Vec::with_capacity(11);
-    headers.extend([
+    let always = [
         ("ankusa_id", hook.id.to_string().into_bytes().into()),
         ("ankusa_source_id", hook.source.into()),
         ("ankusa_tenant_id", hook.tenant.into()),
         status_or_version,
         ("ankusa_idempotency_key", key.into()),
-    ]);
-    if !content_type.is_empty() {
-        headers.push(("content_type", content_type.into()));
-    }
-    headers.extend(hook.dedupe_key.map(|key| ("ankusa_dedupe_key", key.into())));
+    ];
+    let optional = [
+        (
+            "content_type",
+            Some(content_type).filter(|text| !text.is_empty()),
+        ),
+        ("ankusa_dedupe_key", hook.dedupe_key),
+        ("ankusa_replay_id", delivery.replay_id.map(str::as_bytes)),
+    ];
+    let present = optional
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?.into())));
+    let mut headers = Vec::with_capacity(11);
     headers.extend(
-        delivery
-            .replay_id
-            .map(|id| ("ankusa_replay_id", id.as_bytes().into())),
+        always
+            .into_iter()
+            .chain(present)
+            .map(|(name, value)| (name.into(), value)),
     );
     headers
 }

@@ -31,12 +31,10 @@ use ankusa_wal::host::Host;
 use atomic_waker::AtomicWaker;
 use crossbeam_queue::ArrayQueue;
 
-use super::Delivery;
 use super::forward::ForwardRule;
-use super::message;
-use super::registry::Registry;
 use super::shaping::Additions;
-use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Outcome};
+use super::{Delivery, message};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome};
 
 /// Limit on the lines queued for one file.
 pub const FILE_QUEUE_MAX: usize = 1024;
@@ -50,28 +48,14 @@ const BATCH_MAX: usize = 512;
 /// How soon a delivery that found the queue full is tried again.
 const BUSY_AGAIN_MS: u64 = 250;
 
-/// The file writers of a node, and the other state that the sinks of all its cores share.
+/// The file writers of a node.
 #[derive(Clone, Default)]
 pub struct FileWriters {
     /// Locked only when sinks are built, never during a delivery.
     by_path: Arc<Mutex<HashMap<PathBuf, Weak<FileWriter>>>>,
-    /// It is here because the released `SinkContext` gains no field.
-    pub(super) registry: Arc<Registry>,
 }
 
 impl FileWriters {
-    /// The threads of broker clients run on `cpus`.
-    pub(crate) fn with_client_cpus(cpus: &[usize]) -> FileWriters {
-        FileWriters {
-            by_path: Arc::default(),
-            registry: Arc::new(Registry::on(cpus)),
-        }
-    }
-
-    pub(crate) fn pull_queues(&self) -> Arc<super::pull::Queues> {
-        Arc::clone(&self.registry.queues)
-    }
-
     /// Returns the writer of `path`, starting its thread if needed. The thread exits when the last sink that
     /// uses it is dropped.
     pub fn writer(&self, path: &Path) -> io::Result<Arc<FileWriter>> {
@@ -223,10 +207,6 @@ impl FileSink {
     ///
     /// # Cancel safety
     /// A line that is already queued is still written.
-    pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        self.attempt(delivery, Additions::default()).await.into()
-    }
-
     pub(super) async fn attempt(
         &self,
         delivery: &Delivery<'_>,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::delivery::ReplayId;
-use crate::delivery::dispatch::{Attempt, Cause, Outcome, SinkHealth, Target};
+use crate::delivery::dispatch::{Attempt, AttemptCause, AttemptOutcome, SinkHealth, Target};
 
 const RETRY_INTERVAL_MS: u64 = 30_000;
 
@@ -20,8 +20,8 @@ impl Target for Forbidden {
         tracing::debug!(
             "delivery postponed: the broker is not in egress.brokers, or the source is locked"
         );
-        Box::pin(std::future::ready(Outcome::NotMade {
-            cause: Cause::Egress,
+        Box::pin(std::future::ready(AttemptOutcome::NotMade {
+            cause: AttemptCause::Egress,
             again_ms: RETRY_INTERVAL_MS,
         }))
     }

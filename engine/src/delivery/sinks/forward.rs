@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_page_names_every_header_that_never_goes_on() {
-        let page = ankusa_harness::internal::page("docs/reference/deliveries.md");
+        let page = ankusa_harness::manual::page("docs/reference/deliveries.md");
         let row = page
             .lines()
             .find(|l| l.starts_with("The node never forwards"))

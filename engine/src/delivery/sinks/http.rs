@@ -15,8 +15,9 @@ use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ankusa_net::client::{CallError, Destination, Route, Scheme};
-use ankusa_net::internal::{Headers, Request, RequestLine, Response, SendError, send};
+use ankusa_net::client::{
+    CallError, Destination, Headers, Request, RequestLine, Response, Route, Scheme, SendError, send,
+};
 use hyper::header::HeaderValue;
 use hyper::{Method, Uri};
 
@@ -28,12 +29,11 @@ use super::shaping::Additions;
 use super::sigv4::Signed;
 use super::stamp::{Digests, Signer};
 use super::{Delivery, SinkContext, SinkError};
-use crate::config::delivery::{ProxyConfig, SuccessRule};
+use crate::config::delivery::{ExchangeRules, ProxyConfig, SuccessRule};
 use crate::config::egress::{RouteError, Router};
-use crate::config::resolved::SinkOptions;
 use crate::config::sink_types::ApiRequest;
 use crate::config::{HttpSinkConfig, SinkMethod, SinkUrl, UrlHost};
-use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Outcome, Report};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Report};
 use crate::routing;
 use crate::syntax::target;
 
@@ -66,7 +66,7 @@ pub struct HttpSink {
     timeout_ms: u64,
     response_bytes_max: usize,
     context: SinkContext,
-    options: SinkOptions,
+    options: ExchangeRules,
     router: Router,
     addresses: Addresses,
     /// The route of connections without a proxy.
@@ -107,7 +107,7 @@ impl HttpSink {
             timeout_ms: config.timeout_ms,
             response_bytes_max: usize::try_from(config.max_response_bytes).unwrap_or(usize::MAX),
             context: context.clone(),
-            options: SinkOptions::default(),
+            options: ExchangeRules::default(),
             router: router(context, None),
             addresses: Addresses::default(),
             direct: Route::default(),
@@ -151,20 +151,10 @@ impl HttpSink {
     }
 
     /// Applies the sink's TLS and status settings and the egress proxy.
-    pub(super) fn configure(&mut self, options: SinkOptions, proxy: Option<ProxyConfig>) {
+    pub(super) fn configure(&mut self, options: ExchangeRules, proxy: Option<ProxyConfig>) {
         self.direct.tls = options.tls.as_ref().map(|tls| tls.client.clone());
         self.options = options;
         self.router = router(&self.context, proxy);
-    }
-
-    /// Makes one attempt.
-    ///
-    /// # Cancel safety
-    /// Dropping it closes the connection; the endpoint may have received the hook.
-    pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        self.attempt(delivery, Additions::default(), &mut Report::default())
-            .await
-            .into()
     }
 
     /// As [`HttpSink::deliver`], and puts the response or the error text in `report`.
@@ -245,7 +235,7 @@ impl HttpSink {
         let timestamp_s = host.wall_ms() / 1000;
         let digests = Digests::of(host, &self.signer, &id, timestamp_s, body, &added).await;
         #[cfg(test)]
-        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
+        if let Some(endpoints) = self.context.registry.endpoints.get() {
             let unaided = Additions::default();
             let alone = Digests::of(host, &self.signer, &id, timestamp_s, body, &unaided);
             assert_eq!(digests, alone.await, "a consumer would reject the hook");

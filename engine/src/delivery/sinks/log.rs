@@ -8,7 +8,7 @@
 use super::Delivery;
 use super::origin::Origin;
 use super::shaping::Additions;
-use crate::delivery::dispatch::{AttemptOutcome, Outcome};
+use crate::delivery::dispatch::AttemptOutcome;
 
 /// Bytes of a body that are printed.
 const SHOWN_BYTES: usize = 512;
@@ -21,12 +21,7 @@ pub struct LogSink {
 }
 
 impl LogSink {
-    /// A log sink of this name.
-    pub fn new(name: &str) -> LogSink {
-        LogSink::with_prefix(name, String::new())
-    }
-
-    pub(super) fn with_prefix(name: &str, prefix: String) -> LogSink {
+    pub(super) fn new(name: &str, prefix: String) -> LogSink {
         LogSink {
             name: name.into(),
             prefix,
@@ -34,10 +29,6 @@ impl LogSink {
     }
 
     /// Prints one hook.
-    pub fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        self.attempt(delivery, Additions::default()).into()
-    }
-
     pub(super) fn attempt(&self, delivery: &Delivery<'_>, added: Additions<'_>) -> AttemptOutcome {
         let hook = &delivery.hook;
         let shown = &hook.body[..hook.body.len().min(SHOWN_BYTES)];

@@ -37,7 +37,7 @@ pub(super) async fn encode(
     tail_bytes: usize,
 ) -> Vec<u8> {
     let sha256 = body_sha256(host, delivery, added).await;
-    let mut message = MessageWriter::begin_with(delivery, added, forward, &sha256, tail_bytes);
+    let mut message = MessageWriter::begin(delivery, added, forward, &sha256, tail_bytes);
     while message.step() {
         if host.must_yield() {
             host.yield_now().await;
@@ -75,16 +75,7 @@ pub struct MessageWriter<'a> {
 impl<'a> MessageWriter<'a> {
     /// Writes everything except the body. `sha256` is the hash of the body, and `tail_bytes` is extra
     /// capacity for the caller to append to.
-    pub fn begin(
-        delivery: &Delivery<'a>,
-        forward: &ForwardRule,
-        sha256: &[u8; 32],
-        tail_bytes: usize,
-    ) -> MessageWriter<'a> {
-        MessageWriter::begin_with(delivery, Additions::default(), forward, sha256, tail_bytes)
-    }
-
-    fn begin_with(
+    pub(super) fn begin(
         delivery: &Delivery<'a>,
         added: Additions<'_>,
         forward: &ForwardRule,

@@ -1,7 +1,7 @@
 //! Sinks: each makes one attempt to deliver one hook.
 //!
 //! This module defines the wire formats (the HTTP request and the JSON message) and classifies responses. An
-//! attempt ends with an [`Outcome`]. It is `Delivered` only after a confirmation: a 2xx, a broker's
+//! attempt ends with an [`AttemptOutcome`]. It is `Delivered` only after a confirmation: a 2xx, a broker's
 //! acknowledgement, a synced file or a logged line.
 //!
 //! The dispatcher handles timing, retries and order, reads hooks from the store and records outcomes. A sink
@@ -10,7 +10,7 @@
 //! Runs on a shard core. The file sink writes on its own thread.
 
 mod addresses;
-mod answer;
+pub(super) mod answer;
 mod auth;
 mod broker;
 mod broker_clients;
@@ -46,22 +46,23 @@ use ankusa_wal::format::Envelope;
 use ankusa_wal::host::Host;
 use thiserror::Error;
 
-pub use answer::{judge, parse_retry_after};
+pub use answer::parse_retry_after;
 pub(crate) use auth::sigv4;
 pub use broker::BrokerSink;
 pub(crate) use broker::check_destination;
-pub use file::{FILE_QUEUE_BYTES_MAX, FILE_QUEUE_MAX, FileSink, FileWriters};
+pub use file::{FileSink, FileWriters};
 pub use forward::ForwardRule;
 pub use http::HttpSink;
 pub use log::LogSink;
-pub use message::{MESSAGE_VERSION, MessageWriter};
+pub use message::MESSAGE_VERSION;
 pub(crate) use named::NamedSink;
-pub use request::{OwnHeaders, request_headers};
-pub use stamp::{Signer, Stamp, stamp};
-pub use table::{CoreSinks, TableError};
+pub(crate) use registry::Registry;
+#[cfg(test)]
+pub(crate) use request::OwnHeaders;
+pub use table::CoreSinks;
 
 use crate::config::{EgressConfig, SinkConfig, SinkKind, SourceConfig};
-use crate::delivery::dispatch::{AttemptOutcome, Outcome, Report};
+use crate::delivery::dispatch::{AttemptOutcome, Report};
 
 /// The time between two connections that test whether a sink is back, and the timeout of each.
 pub(crate) const PROBE_INTERVAL_MS: u64 = 2_000;
@@ -89,6 +90,8 @@ pub struct SinkContext {
     pub egress: Rc<EgressConfig>,
     /// The file writers, shared by all cores.
     pub files: FileWriters,
+    /// The other state that the sinks of all cores share.
+    pub(crate) registry: std::sync::Arc<Registry>,
 }
 
 /// An error in building a sink.
@@ -118,16 +121,6 @@ pub enum Sink {
 }
 
 impl Sink {
-    /// Makes a sink with default TLS and status settings and no proxy. [`CoreSinks::build`] applies
-    /// the configured ones.
-    pub fn build(
-        source: &SourceConfig,
-        sink: &SinkConfig,
-        context: &SinkContext,
-    ) -> Result<Sink, SinkError> {
-        Sink::with_rule(ForwardRule::new(source), source, sink, context)
-    }
-
     fn with_rule(
         forward: ForwardRule,
         source: &SourceConfig,
@@ -146,19 +139,8 @@ impl Sink {
                 let sink = BrokerSink::new(config, (source, &sink.name), forward, context)?;
                 Sink::Broker(Box::new(sink))
             }
-            SinkKind::Log => Sink::Log(LogSink::with_prefix(&sink.name, forward.prefix)),
+            SinkKind::Log => Sink::Log(LogSink::new(&sink.name, forward.prefix)),
         })
-    }
-
-    /// Makes one attempt.
-    ///
-    /// # Cancel safety
-    /// Dropping the future abandons the attempt. The sink may have received the hook, or may still receive
-    /// it.
-    pub async fn deliver(&self, delivery: &Delivery<'_>) -> Outcome {
-        self.attempt(delivery, Default::default(), &mut Report::default())
-            .await
-            .into()
     }
 
     async fn attempt(

@@ -2,7 +2,6 @@
 //!
 //! Runs on a shard core, in the delivery's task.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +44,6 @@ pub struct NamedSink {
     /// Set for an HTTP sink with `concurrency: auto`.
     pub(crate) auto_share: Option<Arc<AutoShare>>,
     pub(crate) retry_options: RetryOptions,
-    /// The report of the last [`Target::deliver`], which only other programs call.
-    pub(super) last: RefCell<Report>,
 }
 
 impl NamedSink {
@@ -217,12 +214,8 @@ impl NamedSink {
 impl Target for NamedSink {
     fn deliver<'a>(&'a self, envelope: &'a [u8], replay: Option<ReplayId>) -> Attempt<'a> {
         Box::pin(async move {
-            let mut report = Report::default();
-            let outcome = self
-                .attempt(&Parsed::new(envelope), replay, &mut report)
-                .await;
-            self.last.replace(report);
-            outcome.into()
+            self.attempt(&Parsed::new(envelope), replay, &mut Report::default())
+                .await
         })
     }
 
@@ -244,15 +237,6 @@ impl Target for NamedSink {
 
     fn rate_limit(&self) -> Option<(f64, u32)> {
         self.pacing.rate
-    }
-
-    fn take_response(&self) -> Option<(u16, bytes::Bytes)> {
-        let response = std::mem::take(&mut self.last.borrow_mut().response);
-        (response.status != 0).then(|| (response.status, response.body.into()))
-    }
-
-    fn take_error(&self) -> Option<String> {
-        self.last.borrow_mut().error.take()
     }
 
     fn as_named_sink(&self) -> Option<&NamedSink> {

@@ -1,6 +1,6 @@
 //! Computes what each sink of a source would receive, with the code that delivers it. Does no I/O.
 
-use ankusa_net::internal::FixedHeaders;
+use ankusa_net::client::FixedHeaders;
 use ankusa_wal::Envelope;
 use aws_lc_rs::digest;
 use futures_lite::future::block_on;

@@ -32,7 +32,7 @@ pub(crate) struct Registry {
     pub(super) brokers: Clients,
     #[cfg(test)]
     pub(super) endpoints: std::sync::OnceLock<Box<dyn super::simulated::Endpoints>>,
-    pub(super) queues: Arc<super::pull::Queues>,
+    pub(crate) queues: Arc<super::pull::Queues>,
 }
 
 impl Registry {
@@ -92,11 +92,11 @@ pub(super) fn shared<T>(entry: &mut Weak<T>, new: impl FnOnce() -> T) -> Arc<T> 
 /// Hashes the settings that an operator would change to repair a failing sink.
 pub(super) fn fingerprint(sink: &Sink<'_>, transform: Option<&str>, config: &Config) -> u64 {
     let kind = &sink.config.kind;
-    let options = &sink.options;
+    let options = &sink.config.exchange;
     let mut hasher = DefaultHasher::new();
     (format!("{kind:?}"), transform).hash(&mut hasher);
     if let SinkKind::Http(http) = kind {
-        let proxy = config.delivery.proxy.as_ref();
+        let proxy = config.outbound.proxy.as_ref();
         format!("{:?} {proxy:?}", sink.source.egress).hash(&mut hasher);
         // `Debug` hides the URL path and all secrets.
         let secrets: Vec<&[u8]> = (http.secrets.iter())
@@ -107,16 +107,16 @@ pub(super) fn fingerprint(sink: &Sink<'_>, transform: Option<&str>, config: &Con
         let success = options.success.as_ref().map(|rule| rule.expression.text());
         (success, options.retry_after_ms_max).hash(&mut hasher);
         let tls = options.tls.as_ref().map(|tls| tls.contents_hash);
-        (&http.url, secrets, tls, format!("{:?}", options.auth)).hash(&mut hasher);
+        (&http.url, secrets, tls, format!("{:?}", sink.config.auth)).hash(&mut hasher);
     }
-    if let Some(rules) = &options.request {
+    if let Some(rules) = &sink.config.request {
         let keys = Vec::from_iter(rules.provider_keys.iter().flatten().map(Secret::expose));
         (format!("{rules:?}"), &rules.signed_url, keys).hash(&mut hasher);
     }
-    if let Some(auth) = &options.auth {
+    if let Some(auth) = &sink.config.auth {
         let secrets = Vec::from_iter(auth.secrets().into_iter().map(Secret::expose));
         (auth.token_url(), secrets).hash(&mut hasher);
-        if let Some(keys) = &config.extensions().aws_keys
+        if let Some(keys) = &config.runtime.aws_keys
             && auth.uses_node_identity()
         {
             keys.each_ref().map(Secret::expose).hash(&mut hasher);
@@ -125,7 +125,7 @@ pub(super) fn fingerprint(sink: &Sink<'_>, transform: Option<&str>, config: &Con
     if let SinkKind::Broker(broker) = kind {
         broker.client_key.hash(&mut hasher);
         if let Transport::Http(_) = broker.kind.transport() {
-            format!("{:?} {:?}", sink.source.egress, config.delivery.proxy).hash(&mut hasher);
+            format!("{:?} {:?}", sink.source.egress, config.outbound.proxy).hash(&mut hasher);
         }
     }
     hasher.finish()

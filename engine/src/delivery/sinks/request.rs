@@ -12,21 +12,18 @@
 
 use std::io::Write as _;
 
-use ankusa_net::internal::{FixedHeaders, Headers};
+use ankusa_net::client::{FixedHeaders, Headers};
 use ankusa_wal::hook::Verification;
-use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::Delivery;
 use super::forward::ForwardRule;
 use super::origin::Origin;
 use super::shaping::Additions;
-use super::stamp::Stamp;
 use crate::config::traces::span_id;
 use crate::config::{Compat, Secret};
 use crate::dedupe::write_idempotency_key;
 use crate::syntax::encodings::{self, ACCEPT_ENCODING};
-use crate::syntax::hops;
-use crate::syntax::{may_be_set, same_name};
+use crate::syntax::{hops, may_be_set, same_name};
 
 /// The `User-Agent` to send if the provider sent none.
 pub(super) const AGENT: &str = concat!("ankusa/", env!("CARGO_PKG_VERSION"));
@@ -81,39 +78,6 @@ impl OwnHeaders {
 fn is_for_aws(name: &[u8]) -> bool {
     name.get(..6)
         .is_some_and(|start| same_name(start, b"x-amz-"))
-}
-
-/// Builds the headers of a delivery. The client adds `Host` and `Content-Length`.
-pub fn request_headers(
-    delivery: &Delivery<'_>,
-    forward: &ForwardRule,
-    own: &OwnHeaders,
-    stamp: &Stamp,
-    timestamp_s: u64,
-) -> HeaderMap {
-    let mut id = [0; 36];
-    delivery.hook.id.write_text(&mut id);
-    let head = RequestHead {
-        delivery,
-        added: Additions::default(),
-        forward,
-        own,
-        id: &id,
-        sha256: &stamp.sha256,
-        signature: stamp.signature.as_bytes(),
-        timestamp_s,
-    };
-    let mut map = HeaderMap::new();
-    for (name, value) in FixedHeaders::new(|out| head.write(out)).iter() {
-        if let (Ok(name), Ok(mut value)) =
-            (HeaderName::from_bytes(name), HeaderValue::from_bytes(value))
-        {
-            value.set_sensitive(own.has(name.as_str()));
-            // This fails only if the map is full, and no server would accept a request that large.
-            let _ = map.try_append(name, value);
-        }
-    }
-    map
 }
 
 /// The inputs of a delivery's headers.
@@ -228,7 +192,7 @@ impl RequestHead<'_> {
         out.add_number("x-ankusa-received-at", hook.received_at_ms);
         out.add(
             "x-ankusa-body-sha256",
-            ankusa_wal::internal::hex_pairs(self.sha256).as_flattened(),
+            ankusa_wal::ids::hex_pairs(self.sha256).as_flattened(),
         );
         let verification = match hook.verification {
             _ if self.forward.compat == Compat::Reference => origin.verification,

@@ -1,9 +1,8 @@
 //! The headers that describe the provider's request in a message whose value is only the body. Pure.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use ankusa_intake::internal::named_header;
+use ankusa_intake::producer::Header;
 use ankusa_wal::format::Envelope;
 
 use super::ForwardRule;
@@ -12,8 +11,6 @@ use crate::config::broker_sinks::BrokerSinkConfig;
 
 /// A longer name is not forwarded. Every broker accepts at least 255 bytes.
 const NAME_BYTES_MAX: usize = 255;
-
-pub(super) type Header<'a> = (&'static str, Cow<'a, [u8]>);
 
 /// Appends the headers for `hook`. A destination with little room keeps the first ones.
 pub(super) fn add<'a>(
@@ -30,23 +27,23 @@ pub(super) fn add<'a>(
     let encodings = selected.iter().filter(|(name, _)| is_encoding(name));
     let encoding = Vec::from_iter(encodings.map(|(_, value)| *value)).join(&b", "[..]);
     if !encoding.is_empty() {
-        out.push(("content_encoding", encoding.into()));
+        out.push(("content_encoding".into(), encoding.into()));
     }
     let received_at = hook.received_at_ms.to_string();
-    out.push(("ankusa_received_at", received_at.into_bytes().into()));
+    out.push(("ankusa_received_at".into(), received_at.into_bytes().into()));
     let origin = Origin::of(hook, &rule.prefix);
     if let Some(sub_path) = origin.sub_path.filter(|_| sink.forwarded.sub_path) {
-        out.push(("ankusa_sub_path", sub_path.into()));
+        out.push(("ankusa_sub_path".into(), sub_path.into()));
     }
     if let Some(query) = origin.query.filter(|_| sink.forwarded.query) {
-        out.push(("ankusa_query", query.into()));
+        out.push(("ankusa_query".into(), query.into()));
     }
     if sink.forwarded.headers {
         let headers = by_name(&selected, sink);
         out.extend(
             headers
-                .iter()
-                .map(|(name, value)| named_header(name, value)),
+                .into_iter()
+                .map(|(name, value)| (name.into(), value.into())),
         );
     }
 }

@@ -75,6 +75,9 @@ pub(super) struct Rewriter {
     /// Empty unless the sink is adopted or signs a URL.
     proxy_headers: Vec<(&'static str, Option<String>)>,
     is_redacted: bool,
+    counts: Arc<crate::config::counts::SourceCounts>,
+    /// Of the sink in its source.
+    index: usize,
     signed_url: String,
     method: &'static str,
     /// From `headers`.
@@ -117,7 +120,7 @@ impl Rewritten<'_> {
 
 impl Rewriter {
     pub(super) fn new(sink: &resolved::Sink<'_>, forward: &ForwardRule) -> Option<Box<Rewriter>> {
-        let (rules, verify) = (sink.options.request.clone()?, sink.source.verify.clone());
+        let (rules, verify) = (sink.config.request.clone()?, sink.source.verify.clone());
         let http = match &sink.config.kind {
             SinkKind::Http(http) => Some(http),
             _ => None,
@@ -127,7 +130,7 @@ impl Rewriter {
         let signed_url = rules.signed_url.as_ref().or(url);
         let mut headers = http.into_iter().flat_map(|http| &http.headers);
         // A header that `forward_headers` lists is passed on unchanged.
-        let describes_url = (sink.options.handler.is_adopted
+        let describes_url = (sink.config.handler.is_adopted
             || (rules.provider_keys.is_some() && verify.signs_url()))
             && sink.source.forward_headers.is_none();
         Some(Box::new(Rewriter {
@@ -141,6 +144,8 @@ impl Rewriter {
                 .filter(|_| describes_url)
                 .map_or_else(Vec::new, super::proxy_headers::for_url),
             is_redacted: false,
+            counts: Arc::clone(&sink.source.counts),
+            index: sink.index,
             routing: sink.routing.map(|(routing, _)| Arc::clone(routing)),
             forward: forward.clone(),
             keys: rules.provider_keys.clone(),
@@ -261,7 +266,9 @@ impl Rewriter {
             signer.sign(&self.verify, &mut draft).await?;
             draft.headers.retain(|name, _| may_be_set(name.as_bytes()));
             if let Some(host) = host.filter(|_| self.drops_query(&received, &draft)) {
-                rules.dropped_queries.add(host.wall_ms(), &DroppedQuery);
+                self.counts.sinks[self.index]
+                    .dropped_queries
+                    .add(host.wall_ms(), &DroppedQuery);
             }
         }
         Ok(Rewritten {

@@ -13,7 +13,7 @@ use crate::platform::hasher::Hasher;
 use crate::routing::{self, EventType, Request, RoutingError, Shaped};
 use crate::syntax::BATCH_CONTEXT;
 
-/// What a delivery carries in addition to the fields of the released `Delivery`.
+/// What a delivery carries in addition to the fields of `Delivery`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Additions<'a> {
     pub(super) event_type: Option<&'a str>,
@@ -53,13 +53,13 @@ pub(super) fn prepare(config: &Config, sink: &resolved::Sink<'_>) -> (ForwardRul
     forward.compat = config.compat;
     // Lifecycle events have no spans.
     if source.name != crate::config::lifecycle::SOURCE {
-        let traces = config.fixed().traces.as_ref();
+        let traces = config.traces.as_ref();
         forward.trace = traces.map(|traces| (traces.sampler, sink.config.name.clone()));
     }
     let Some((routing, index)) = sink.routing else {
         return (forward, None);
     };
-    let rules = sink.options.request.as_deref();
+    let rules = sink.config.request.as_deref();
     let is_unsigned = matches!(&sink.config.kind, SinkKind::Http(http) if http.allow_unsigned && http.secrets.is_empty())
         && rules.is_none_or(|rules| rules.provider_keys.is_none());
     let sink = &routing.sinks[index];

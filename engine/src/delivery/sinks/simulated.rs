@@ -1,11 +1,10 @@
 //! Replaces the connections of a node's HTTP sinks in the fleet simulation.
 
-use ankusa_net::client::CallError;
-use ankusa_net::internal::Response;
+use ankusa_net::client::{CallError, Response};
 use ankusa_wal::Envelope;
 use ankusa_wal::host::LocalFuture;
 
-use super::FileWriters;
+use super::Registry;
 
 pub(crate) trait Endpoints: Send + Sync {
     /// Sends a hook, after its transform, to the URL with this path.
@@ -19,10 +18,10 @@ pub(crate) trait Endpoints: Send + Sync {
     fn can_connect(&self) -> bool;
 }
 
-impl FileWriters {
-    pub(crate) fn with_endpoints(endpoints: Box<dyn Endpoints>) -> FileWriters {
-        let files = FileWriters::default();
-        files.registry.endpoints.get_or_init(|| endpoints);
-        files
+impl Registry {
+    pub(crate) fn with_endpoints(endpoints: Box<dyn Endpoints>) -> Registry {
+        let registry = Registry::default();
+        registry.endpoints.get_or_init(|| endpoints);
+        registry
     }
 }

@@ -9,7 +9,6 @@ use ankusa_wal::host::Host;
 use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::shaping::Additions;
@@ -39,48 +38,6 @@ impl Signer {
             keys: secrets.iter().map(key).collect(),
             secrets: secrets.to_vec(),
         }
-    }
-
-    /// True when deliveries go unsigned.
-    pub fn is_empty(&self) -> bool {
-        self.keys.is_empty()
-    }
-}
-
-/// The hash and signatures of a body.
-pub struct Stamp {
-    /// The SHA-256 of the body.
-    pub sha256: [u8; 32],
-    /// The value of `webhook-signature`; empty without secrets.
-    pub signature: String,
-    /// A copy of the body in chunks for sending. Empty unless a copy was requested.
-    pub chunks: Vec<Bytes>,
-}
-
-/// Hashes and signs `body`. If `copy` is set, also copies it into chunks.
-///
-/// # Cancel safety
-/// Dropping the future has no side effects.
-pub async fn stamp(
-    host: &dyn Host,
-    signer: &Signer,
-    id: &str,
-    timestamp_s: u64,
-    body: &[u8],
-    copy: bool,
-) -> Stamp {
-    let mut chunks = Vec::new();
-    let each = |slice: &[u8]| {
-        if copy && !slice.is_empty() {
-            chunks.push(Bytes::copy_from_slice(slice));
-        }
-    };
-    let digests =
-        Digests::visiting(host, signer, id.as_bytes(), timestamp_s, body, None, each).await;
-    Stamp {
-        sha256: digests.sha256,
-        signature: String::from_utf8_lossy(&digests.signature).into_owned(),
-        chunks,
     }
 }
 
@@ -114,7 +71,7 @@ fn join(
     hasher::join(added.hasher, signatures.chain(checksum))
 }
 
-/// Like [`Stamp`], without an allocation for up to two secrets.
+/// The hash and the signatures of a body. Up to two secrets need no allocation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Digests {
     pub(super) sha256: [u8; 32],
@@ -137,19 +94,7 @@ impl Digests {
             let (tags, computed) = digests.split_at(signer.keys.len());
             return Digests::new(added.sha256.unwrap_or_else(|| &computed[0]), tags.iter());
         }
-        Digests::visiting(host, signer, id, timestamp_s, body, added.sha256, |_| {}).await
-    }
-
-    /// Like [`Digests::of`] without a batch, and passes each slice of the body to `each`.
-    async fn visiting(
-        host: &dyn Host,
-        signer: &Signer,
-        id: &[u8],
-        timestamp_s: u64,
-        body: &[u8],
-        known: Option<&[u8; 32]>,
-        mut each: impl FnMut(&[u8]),
-    ) -> Digests {
+        let known = added.sha256;
         let slice_bytes = SLICE_BYTES / (1 + signer.keys.len());
         let begin = |key| {
             let mut mac = hmac::Context::with_key(key);
@@ -157,7 +102,6 @@ impl Digests {
             mac
         };
         if body.len() <= slice_bytes {
-            each(body);
             let tags = signer.keys.iter().map(|key| {
                 let mut mac = begin(key);
                 mac.update(body);
@@ -171,7 +115,6 @@ impl Digests {
         let mut sha256 = digest::Context::new(&digest::SHA256);
         let mut macs: Vec<_> = signer.keys.iter().map(begin).collect();
         for slice in body.chunks(slice_bytes) {
-            each(slice);
             if known.is_none() {
                 sha256.update(slice);
             }

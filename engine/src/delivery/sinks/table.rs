@@ -5,7 +5,6 @@
 //!
 //! Runs on a shard core.
 
-use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,9 +20,9 @@ use super::shaping::{self, Shaper};
 use super::{Sink, SinkContext, SinkError};
 use crate::config::resolved::Source;
 use crate::config::{Compat, Config, RetryConfig, SinkKind};
-use crate::delivery::dispatch::plan::Grouping;
 use crate::delivery::dispatch::{Plan, RetryOptions, RetryPolicy, SinkTable};
 use crate::platform::metrics::SinkLabel;
+use crate::routing::order::Grouping;
 
 /// Added to an HTTP sink's timeout to get the attempt's deadline, so that the sink's timeout fires first.
 const GRACE_MS: u64 = 1_000;
@@ -49,19 +48,6 @@ pub struct CoreSinks {
 }
 
 impl CoreSinks {
-    /// Builds every sink of `config`, each limited to `concurrency` deliveries across the node. `label` maps
-    /// a sink name to its metric label.
-    pub fn build(
-        config: &Config,
-        context: &SinkContext,
-        concurrency: u32,
-        label: impl Fn(&str) -> SinkLabel,
-    ) -> Result<CoreSinks, TableError> {
-        let config = Arc::new(config.clone());
-        let sources = &config.catalog().in_file;
-        CoreSinks::of(&config, sources, context, concurrency, label)
-    }
-
     /// Builds the sinks of `sources` now, and those of managed sources on demand.
     pub(crate) fn of(
         config: &Arc<Config>,
@@ -70,7 +56,7 @@ impl CoreSinks {
         concurrency: u32,
         label: impl Fn(&str) -> SinkLabel,
     ) -> Result<CoreSinks, TableError> {
-        context.files.registry.prune();
+        context.registry.prune();
         Ok(CoreSinks {
             plans: CoreSinks::plans(config, sources, context, concurrency, label, None)?,
             config: Arc::clone(config),
@@ -106,7 +92,7 @@ impl CoreSinks {
                 plan.timeout_ms = plan.timeout_ms.min(config.dispatch.attempt_timeout_ms);
             }
             // The address may have been removed from `egress.brokers` since then, too.
-            if config.delivery.unlisted_broker(sink).is_some() {
+            if config.outbound.unlisted_broker(sink).is_some() {
                 plan.paused = true;
                 plan.target = Rc::new(Forbidden {
                     health: plan.target.health(),
@@ -142,26 +128,26 @@ impl CoreSinks {
             let rewriter = super::rewrite::Rewriter::new(&sink, &forward);
             let transform = shaper.as_ref().and_then(Shaper::transform);
             let fingerprint = registry::fingerprint(&sink, transform, config);
-            let (source, options, sink) = (sink.source, sink.options, sink.config);
+            let (source, sink) = (sink.source, sink.config);
             let fault = |error| TableError {
                 source_name: source.name.clone(),
                 sink_name: sink.name.clone(),
                 error,
             };
             let mut built = Sink::with_rule(forward, source, sink, context).map_err(fault)?;
-            let mut pacing = options.pacing;
-            pacing.is_auto |= config.delivery.has_auto_concurrency
+            let mut pacing = sink.pacing;
+            pacing.is_auto |= config.dispatch.has_auto_concurrency
                 && pacing.concurrency.is_none()
                 && matches!(sink.kind, SinkKind::Http(_));
-            let auth = options.auth.as_ref().map(|auth| {
+            let auth = sink.auth.as_ref().map(|auth| {
                 let key = key(&source.tenant, &source.name, &sink.name);
-                let tokens = context.files.registry.tokens(key, fingerprint);
-                Auth::new(auth, &options, config, context, tokens).map_err(fault)
+                let tokens = context.registry.tokens(key, fingerprint);
+                Auth::new(auth, &sink.exchange, config, context, tokens).map_err(fault)
             });
             let auth = auth.transpose()?;
-            let handler = options.handler;
+            let handler = sink.handler;
             if let Some(http) = built.http_mut() {
-                http.configure(options, config.delivery.proxy.clone());
+                http.configure(sink.exchange.clone(), config.outbound.proxy.clone());
             }
             let key = key(&source.tenant, &source.name, &sink.name);
             let node_ms = config.dispatch.attempt_timeout_ms;
@@ -180,18 +166,18 @@ impl CoreSinks {
             };
             let auto_share = http
                 .filter(|_| pacing.is_auto)
-                .map(|http| context.files.registry.auto_share(&key, http.url.origin()));
+                .map(|http| context.registry.auto_share(&key, http.url.origin()));
             let is_broker = matches!(built, Sink::Broker(_)) && sink.pull().is_none();
             let retry_options = RetryOptions {
-                outage_ms: config.delivery.outage_ms_of(source),
+                outage_ms: config.dispatch.outage_ms_of(source),
                 // A handler that was written for its provider does not expect overlapping attempts.
                 timeout_delay_ms: http
                     .filter(|_| handler.expects_provider())
                     .map_or(0, |http| http.timeout_ms),
                 handler,
-                is_probed: (http.is_some() || is_broker) && !config.delivery.has_breaker_periods,
+                is_probed: (http.is_some() || is_broker) && !config.dispatch.has_breaker_periods,
                 is_broker,
-                adds_tries: !config.delivery.has_breaker_periods,
+                adds_tries: !config.dispatch.has_breaker_periods,
                 waits_if_forbidden: source.is_managed(),
             };
             let concurrency = match &built {
@@ -205,12 +191,12 @@ impl CoreSinks {
                     source: source.name.clone(),
                     source_alias: source_alias.clone(),
                     name: sink.name.clone(),
-                    health: context.files.registry.health(&key),
+                    health: context.registry.health(&key),
                     fingerprint,
                     pacing,
                     auto_share,
                     retry_options,
-                    last: RefCell::default(),
+
                     sink: built,
                     shaper,
                     rewriter,

@@ -12,6 +12,9 @@ use ankusa_wal::hook::{HookDraft, HookExtra, Verification};
 use ankusa_wal::host::{Host, LocalFuture, TaskClass};
 use ankusa_wal::ids::{HookId, Seq};
 
+use super::file::FILE_QUEUE_BYTES_MAX;
+use super::message::MessageWriter;
+use super::stamp::{Digests, Signer};
 use super::*;
 use crate::config::{OnVerifyFailure, RetryConfig, Secret, VerifyConfig};
 
@@ -141,6 +144,7 @@ fn source() -> SourceConfig {
             jitter: true,
         },
         sinks: Vec::new(),
+        ..SourceConfig::default()
     }
 }
 

@@ -215,7 +215,7 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
     service.retention.set(Hold::Days(snapshot.held_days()));
     lock(&service.outdated).take();
     // With this file, a replacement would not find the hooks.
-    if !config.extensions().pending_restart.unsafe_keys.is_empty() {
+    if !config.runtime.pending_restart.unsafe_keys.is_empty() {
         return Ok(());
     }
     let number = record::next_number(snapshot, known, own, shared.as_ref());

@@ -57,8 +57,6 @@ pub(crate) enum PeerError {
         "the response ({0}) is not signed by it; check backup.signing_key and fleet.advertise_url"
     )]
     Unsigned(StatusCode),
-    #[error("it runs release 0.3, which cannot limit a request to tenants")]
-    NoTenants,
 }
 
 pub(crate) struct Peers {
@@ -77,8 +75,6 @@ pub(crate) struct Peer {
     url: String,
     /// It has stopped cleanly and empty, so nothing but its history is missing while it does not answer.
     pub(crate) holds_nothing: bool,
-    /// Whether its release accepts [`Claim::principal`].
-    pub(crate) knows_principals: bool,
 }
 
 /// The access of a request: [`Claim::is_admin`] and [`Claim::principal`].
@@ -86,7 +82,7 @@ pub(crate) type Access<'a> = (bool, Option<&'a str>);
 
 impl Peers {
     pub(super) fn new(config: &Config, started: Instant) -> Result<Peers, TrustError> {
-        let pem = config.sharing().admin_ca.as_ref().map(std::fs::read);
+        let pem = config.sharing.admin_ca.as_ref().map(std::fs::read);
         let tls = pem.transpose()?.map(|pem| TlsClient::only(&pem));
         Ok(Peers {
             tls: tls.transpose()?,
@@ -133,8 +129,6 @@ impl Fleet {
             id: id.clone(),
             url: (node.heartbeat.as_ref()).map_or_else(String::new, |beat| beat.url.clone()),
             holds_nothing: (node.heartbeat.as_ref()).is_some_and(Heartbeat::holds_nothing),
-            knows_principals: (node.heartbeat.as_ref())
-                .is_some_and(|beat| !beat.version.starts_with("0.3.")),
         };
         peers.map(peer).collect()
     }
@@ -173,7 +167,7 @@ impl Peer {
                 (name.clone(), ip.ok_or(PeerError::Dns)?)
             }
         };
-        let server_name = core.config.borrow().sharing().admin_server_name.clone();
+        let server_name = core.config.borrow().sharing.admin_server_name.clone();
         let destination = Destination {
             scheme: if url.https {
                 Scheme::Https
@@ -315,7 +309,6 @@ pub(super) async fn answers(core: &Core, id: &str, url: &str) -> bool {
         id,
         url,
         holds_nothing: false,
-        knows_principals: false,
     }
     .call(core, fleet, (false, None), message, SYNC_TIMEOUT)
     .await;

@@ -14,7 +14,6 @@ use crate::fleet::{Fleet, lock, peers};
 use crate::host_loss::recent_losses;
 use crate::jobs::backlog;
 use crate::platform::metrics::Metric;
-use crate::platform::metrics::added::AddedMetric;
 use crate::platform::names::SourceId;
 use crate::records::quarantine::unprotected;
 
@@ -180,7 +179,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
                 core.observer.metrics.registry(),
             );
             let quarantined = registry.total(Metric::QuarantineHooks, 0);
-            let not_backed_up = match registry.total(AddedMetric::QuarantineNotBackedUp, 0) {
+            let not_backed_up = match registry.total(Metric::QuarantineNotBackedUp, 0) {
                 0 => 0,
                 gauge => unprotected::recount(&core).await.unwrap_or(gauge),
             };
@@ -207,7 +206,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         pull_url: config.pull_port().map(|port| port.advertise_url),
         pull_unreached,
         version: env!("CARGO_PKG_VERSION").into(),
-        interval_ms: config.sharing().heartbeat.as_millis() as u64,
+        interval_ms: config.sharing.heartbeat.as_millis() as u64,
         sources: (place.keys.id().into(), sources),
         configuration: Some(fleet.configuration.shared_number.load(Ordering::SeqCst))
             .filter(|number| *number > 0),

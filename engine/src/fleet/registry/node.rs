@@ -265,14 +265,9 @@ pub(super) fn must_announce(view: &View, id: &str, number: u64, digest: &str) ->
     else {
         return true;
     };
-    let is_old = |node: &Node| {
-        node.state() == PeerState::Live
-            && (node.heartbeat.as_ref()).is_some_and(Heartbeat::is_of_release_0_3)
-    };
     hour_of(*last) != hour_of(number)
         || last_digest != digest
         || (own.rescue.as_ref()).is_some_and(|record| record.heartbeat >= *last)
-        || view.values().any(is_old)
 }
 
 /// Whether any store has a backup after those in `known`.
@@ -322,11 +317,6 @@ mod tests {
         assert!(must_announce(&alone, "a", 11, "stopped"));
         assert!(must_announce(&alone, "a", 3_600_000, "same"));
         assert!(must_announce(&alone, "new", 11, "same"));
-
-        let mut mixed = View::from([("a".into(), own.clone()), ("old".into(), node(None))]);
-        assert!(must_announce(&mixed, "a", 11, "same"));
-        (mixed.values_mut()).for_each(|node| node.observe(10, SECOND * 60));
-        assert!(!must_announce(&mixed, "a", 11, "same"));
 
         let rescue = Some(Record {
             heartbeat: 10,

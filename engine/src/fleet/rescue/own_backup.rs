@@ -1,11 +1,11 @@
 //! Reads hooks from this node's own newest backup, for `ankusa recover`. Blocking; runs offline.
 
-use ankusa_intake::Replayed;
-use ankusa_intake::internal::{join_sinks, write_sinks};
+use ankusa_intake::{Replayed, WantedSinks, write_sinks};
 use ankusa_recovery::backup::Manifest;
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::format::envelope;
 use ankusa_wal::{Seq, ShardId};
+use bytes::Bytes;
 
 use super::RescueError;
 use super::pass::from_backup;
@@ -103,7 +103,8 @@ impl BackupHooks {
                 seq: seq.0,
                 id: envelope::peek(&copy.envelope).0.0,
                 incarnation: self.manifest.store.incarnation,
-                value: join_sinks(&copy.envelope, &sinks),
+                value: Bytes::copy_from_slice(&copy.envelope),
+                sinks: WantedSinks::of(&sinks),
             };
             return Ok(Some(BackupHook {
                 record,

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ankusa_intake::internal::split_sinks;
 use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed};
 use ankusa_recovery::CurrentSources;
-use ankusa_recovery::internal::{is_in_state, why_unreadable};
+use ankusa_recovery::apply::{is_present, why_unreadable};
 use ankusa_wal::format::mismatch;
 use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{Envelope, Seq, TableId, mutations};
@@ -259,7 +258,7 @@ fn copy_all(
             .map_err(RescueError::Scratch)?
         {
             let (partition, record) = read.map_err(RescueError::Scratch)?;
-            if (stored.as_ref()).is_some_and(|s| is_in_state(&s.state, &record, &damaged)) {
+            if (stored.as_ref()).is_some_and(|s| is_present(&s.state, &record, &damaged)) {
                 continue;
             }
             writer.note_later_hook();
@@ -314,13 +313,14 @@ pub(super) fn read_range(
     if range.from >= range.below {
         return Ok(());
     }
-    let mut replay = log.replay_with_sinks(ReplayRequest {
+    let mut replay = log.replay(ReplayRequest {
         node: node.into(),
         partition: range.partition,
         from: From::Position(range.from),
         below: Some(range.below),
         chunk_records: CHUNK_RECORDS,
         chunk_bytes: CHUNK_BYTES,
+        is_urgent: true,
     });
     let mut read_below = range.from;
     while let Some(chunk) = system.wait_for(replay.next()).transpose()? {
@@ -436,7 +436,7 @@ impl Router {
     }
 
     fn copy(&self, record: &Replayed) -> Option<Copy> {
-        let (envelope, wanted) = split_sinks(&record.value);
+        let (envelope, wanted) = (&record.value[..], record.sinks.names());
         let hook = Envelope::parse(envelope).ok()?;
         let source = self.sources.source(hook.tenant, hook.source);
         let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");

@@ -17,9 +17,9 @@ use ankusa_recovery::backup::{CatalogError, Folder, Manifest, catalog};
 use ankusa_wal::disk::blocking::BlockingDisk;
 use ankusa_wal::disk::flush;
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::internal::{envelope_of_record, segment_files};
 use ankusa_wal::open::read_only;
-use ankusa_wal::{Host, OpenError, SegmentId, Seq, ShardId, State, TaskClass};
+use ankusa_wal::store::envelope_of_record;
+use ankusa_wal::{Host, OpenError, SegmentId, Seq, ShardId, State, TaskClass, segment_files};
 
 use super::RescueError;
 use crate::config::Config;
@@ -132,16 +132,24 @@ impl Scratch {
     }
 
     pub(super) fn add(&mut self, partition: u32, record: &Replayed) -> Result<(), RescueError> {
-        let len = record.value.len() as u64;
-        let numbers = [partition.into(), record.position, record.seq, len].map(u64::to_le_bytes);
-        self.take(len + 48)?;
+        let (value, sinks) = (&record.value[..], record.sinks.as_bytes());
+        let [value_bytes, sinks_bytes] = [value, sinks].map(|part| part.len() as u64);
+        let numbers = [
+            partition.into(),
+            record.position,
+            record.seq,
+            value_bytes,
+            sinks_bytes,
+        ]
+        .map(u64::to_le_bytes);
+        let parts = [numbers.as_flattened(), &record.id, value, sinks];
+        self.take(parts.iter().map(|part| part.len() as u64).sum())?;
         let path = self.spool_path(record.shard);
         let mut write = || {
             let spool = match self.spools.entry(record.shard) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(BufWriter::new(SyncedFile::create(&path)?)),
             };
-            let parts = [numbers.as_flattened(), &record.id, &record.value];
             parts.into_iter().try_for_each(|part| spool.write_all(part))
         };
         write().map_err(RescueError::Scratch)
@@ -244,12 +252,13 @@ fn read_record(reader: &mut BufReader<File>, shard: u16) -> io::Result<Option<(u
     if io::BufRead::fill_buf(reader)?.is_empty() {
         return Ok(None);
     }
-    let (mut numbers, mut id) = ([[0; 8]; 4], [0; 16]);
+    let (mut numbers, mut id) = ([[0; 8]; 5], [0; 16]);
     reader.read_exact(numbers.as_flattened_mut())?;
     reader.read_exact(&mut id)?;
-    let [partition, position, seq, len] = numbers.map(u64::from_le_bytes);
-    let mut value = vec![0; len as usize];
+    let [partition, position, seq, value_bytes, sinks_bytes] = numbers.map(u64::from_le_bytes);
+    let [mut value, mut sinks] = [value_bytes, sinks_bytes].map(|bytes| vec![0; bytes as usize]);
     reader.read_exact(&mut value)?;
+    reader.read_exact(&mut sinks)?;
     let record = Replayed {
         position,
         shard,
@@ -257,6 +266,7 @@ fn read_record(reader: &mut BufReader<File>, shard: u16) -> io::Result<Option<(u
         id,
         incarnation: 0,
         value: value.into(),
+        sinks: ankusa_intake::WantedSinks::of(&sinks),
     };
     Ok(Some((partition as u32, record)))
 }

@@ -126,7 +126,7 @@ impl<'a, 'f> Writer<'a, 'f> {
     }
 
     fn is_full(&self, group: &[Copy], next_bytes: usize) -> bool {
-        let per_second = self.lease.fleet.config().sharing().rescue_per_second;
+        let per_second = self.lease.fleet.config().sharing.rescue_per_second;
         let bytes: usize = group.iter().map(|copy| copy.envelope.len()).sum();
         let is_large = !group.is_empty() && bytes + next_bytes > GROUP_BYTES;
         is_large || group.len() >= GROUP_HOOKS.min(per_second.div_ceil(10) as usize)

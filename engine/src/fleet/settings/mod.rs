@@ -224,7 +224,7 @@ pub(super) fn freshness(state: &State, facts: &StoreFacts, is_shared: bool) -> F
 /// Adds the log's managed sources to the catalog of a stopped node, whose shard 0 has `state`. If a
 /// restored node cannot read the log, its managed sources count as unknown. Writes nothing. Blocking.
 pub(crate) fn load_offline(config: &Config, facts: &StoreFacts, state: &State) {
-    let is_shared = config.sharing().is_shared;
+    let is_shared = config.sharing.is_shared;
     if let Err(error) = worker::read_sources(config, local::read(config, state))
         && freshness(state, facts, is_shared) != Freshness::Own
     {

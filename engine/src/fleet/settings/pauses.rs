@@ -167,6 +167,17 @@ pub(crate) fn ended_by_source(
     ended.flatten().collect()
 }
 
+/// Whether a sink stays paused after a change that leaves its `paused` setting false.
+pub(crate) fn outlasts_setting(config: &Config, old: &ManagedSource, sink: &str) -> bool {
+    let key = format!("{}/{}/{sink}", old.tenant(), old.name());
+    let setting = old
+        .sinks()
+        .iter()
+        .find(|own| own.name == sink)
+        .map(|own| own.paused);
+    config.managed.pauses().stored(&key) == Some(true) && !ends(true, setting, Some(false))
+}
+
 /// Deletes the stored values that the configuration file has ended. `old` is the configuration before
 /// a reload.
 pub(crate) fn follow_file(core: &Rc<Core>, old: Option<&Config>) {
@@ -181,7 +192,7 @@ pub(crate) fn follow_file(core: &Rc<Core>, old: Option<&Config>) {
         };
         let is_managed = config.is_managed(tenant, source);
         // Another node's file may have the sink.
-        let is_foreign = paused(&config).is_none() && config.sharing().is_shared;
+        let is_foreign = paused(&config).is_none() && config.sharing.is_shared;
         !is_managed && !is_foreign && ends(*stored, old.and_then(paused), paused(&config))
     });
     if ended.is_empty() {

@@ -12,9 +12,8 @@ use super::replica::{Proposal, Replica, Row};
 use super::{Fault, PAUSE, PENDING_PAUSE, SOURCE, SettingsError, local};
 use crate::commit::rows::Batch;
 use crate::config::Config;
-use crate::fleet::managed;
 use crate::fleet::place::{Place, SHARED};
-use crate::fleet::{Fleet, Timeout, lock, startup};
+use crate::fleet::{Fleet, Timeout, lock, managed, startup};
 use crate::host_loss::backup::stores::SetupError;
 use crate::platform::system::System;
 
@@ -111,7 +110,7 @@ pub(super) fn read_sources(
 ) -> Result<(), ReadError> {
     let (place, is_shared) = (
         Place::open(&System::REAL, config)?,
-        config.sharing().is_shared,
+        config.sharing.is_shared,
     );
     let replica = Replica::from_rows(rows, is_shared);
     for (key, value) in with_remote(&place, is_shared, |remote| replica.preview(remote))? {

@@ -10,7 +10,6 @@ use serde_json::json;
 
 use crate::commit::rows::{Batch, RowError, table};
 use crate::cores::Core;
-use crate::health::problems::drops::may_write_unasked;
 use crate::platform::gaps::Record;
 use crate::routing::yield_if_due;
 use crate::shard::Shard;
@@ -34,7 +33,7 @@ pub(crate) fn read(state: &State) -> Option<Record> {
 /// Writes the rows that have changed, if this shard holds the copy.
 pub(crate) async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
     // Before the node serves, its record lacks the stored copy.
-    if shard.id.0 != 0 || !core.is_serving() || !core.backups.is_on() || !may_write_unasked(core) {
+    if shard.id.0 != 0 || !core.is_serving() || !core.backups.is_on() {
         return;
     }
     super::flush(core);

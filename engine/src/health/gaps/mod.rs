@@ -76,7 +76,7 @@ pub(crate) fn note_sources(record: &mut Record, config: &Config, now_ms: u64) {
     record.sources_seen_ms = Some(now_ms);
     for source in &config.catalog().in_file {
         // In a fleet, the provider may have been sending to a source of another node.
-        if record.note_existence(source.name.clone(), seen_ms) && !config.sharing().is_shared {
+        if record.note_existence(source.name.clone(), seen_ms) && !config.sharing.is_shared {
             record.forget_test_events(source.id());
         }
     }

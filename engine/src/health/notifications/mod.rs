@@ -221,7 +221,7 @@ impl Notifier {
     fn subscriber(&self, core: &Core, sink: &str) -> Rc<Subscriber> {
         let new = || {
             Rc::new(Subscriber {
-                ledger: Ledger::new(stored(core, sink), core.config.borrow().sharing().is_shared)
+                ledger: Ledger::new(stored(core, sink), core.config.borrow().sharing.is_shared)
                     .into(),
                 last_error: RefCell::default(),
             })

@@ -59,6 +59,8 @@ macro_rules! codes {
         }
 
         impl Code {
+            pub(crate) const ALL: &[Code] = &[$(Code::$name,)+];
+
             #[cfg(test)]
             pub(super) const ALERTS: &[(Code, Alert)] = &[$((Code::$name, Alert::$alert),)+];
 
@@ -228,7 +230,7 @@ impl Code {
     }
 
     /// Whether release 0.4.0 used the code alone as the ID, although the problem has a subject.
-    pub(super) fn was_an_id(self) -> bool {
+    pub(crate) fn was_an_id(self) -> bool {
         matches!(
             self,
             Code::CertificateExpired
@@ -249,7 +251,7 @@ pub(super) mod tests {
 
     /// The lines of the manual's table. `manual.txt` must describe every code, with the alerts that fire for it.
     pub(crate) fn manual_table() -> Vec<String> {
-        let rules = ankusa_harness::internal::page("docs/ops/alerts.yml");
+        let rules = ankusa_harness::manual::page("docs/ops/alerts.yml");
         let lines = Vec::from_iter(include_str!("manual.txt").lines());
         assert_eq!(lines.len(), Code::ALERTS.len());
         let mut rows = Vec::new();
@@ -305,7 +307,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_general_alert_excludes_exactly_the_codes_that_the_table_names() {
-        let rules = ankusa_harness::internal::page("docs/ops/alerts.yml");
+        let rules = ankusa_harness::manual::page("docs/ops/alerts.yml");
         let (_, rule) = rules
             .split_once("alert: AnkusaProblem\n")
             .unwrap_or_default();

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_wal::data_dir::STORE_FORMAT;
 use ankusa_wal::{Disk, Host, State};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -155,11 +154,6 @@ fn deletions(state: &State, now_ms: u64) -> Batch {
         batch.delete(table::DROPS, key(&cause));
     }
     batch
-}
-
-/// The first row upgrades a store. Only an operator may cause that if release 0.1.0 can still open it.
-pub(crate) fn may_write_unasked(core: &Core) -> bool {
-    core.node.is_recent_store || core.keeper.facts().format >= STORE_FORMAT
 }
 
 #[cfg(test)]

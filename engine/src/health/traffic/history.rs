@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use crate::ingest::traffic::{Counts, Delta};
-use crate::platform::metrics::added::{RefusalCause as Cause, SourceRefusal as Refusal};
+use crate::platform::metrics::words::{RefusalCause as Cause, SourceRefusal as Refusal};
 
 /// How long requests are counted.
 pub(crate) const WINDOW_MS: u64 = 3_600_000;
@@ -28,7 +28,7 @@ const PATHS_MAX: usize = 128;
 pub(super) struct History {
     /// The start and the counts of each slot of the window that had a request, oldest first.
     slots: VecDeque<(u64, Counts)>,
-    /// The refusals since the last accepted hook.
+    /// The refusals since the last accepted or released hook.
     streak: Counts,
     /// The time of the first of them.
     streak_ms: u64,
@@ -129,7 +129,8 @@ impl History {
                 }
             }
         }
-        if self.streak == Counts::default() || delta.all.accepted > 0 {
+        let ends_streak = delta.all.accepted > 0 || delta.has_release;
+        if self.streak == Counts::default() || ends_streak {
             self.streak_ms = now_ms;
         }
         let start_ms = now_ms - now_ms % SLOT_MS;
@@ -137,7 +138,7 @@ impl History {
             Some((last_ms, counts)) if *last_ms == start_ms => counts.add(&delta.all),
             _ => self.slots.push_back((start_ms, delta.all)),
         }
-        if delta.all.accepted > 0 {
+        if ends_streak {
             self.streak = Counts::default();
         }
         self.streak.add(&delta.trailing);

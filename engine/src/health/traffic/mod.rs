@@ -24,10 +24,10 @@ use crate::cores::{Core, ask};
 use crate::ingest::Route;
 use crate::ingest::traffic::{Counts, Delta, UnservedCounts};
 use crate::platform::gaps::{Cause, Gap};
-use crate::platform::metrics::added::{
-    AddedMetric, RefusalCause, SourceRefusal, TENANT_SERIES_MAX,
-};
+use crate::platform::metrics::Metric;
+use crate::platform::metrics::families::TENANT_SERIES_MAX;
 use crate::platform::metrics::minutes::{Minute, Minutes};
+use crate::platform::metrics::words::{RefusalCause, SourceRefusal};
 use crate::platform::names::SourceId;
 use crate::platform::system::lock;
 use crate::routing::yield_if_due;
@@ -96,7 +96,7 @@ pub(crate) struct TrafficMonitor {
     /// The accepted and the refused requests since the start, by tenant.
     tenants: RefCell<BTreeMap<String, [u64; 2]>>,
     /// The gauge series that are not zero.
-    raised: RefCell<Vec<(AddedMetric, usize)>>,
+    raised: RefCell<Vec<(Metric, usize)>>,
 }
 
 impl TrafficMonitor {
@@ -207,7 +207,7 @@ impl TrafficMonitor {
                     .quarantining(&window)
                     .map(|count| (name.clone(), count)),
             );
-            if config.sharing().is_shared
+            if config.sharing.is_shared
                 && history.is_active(now_ms)
                 && config
                     .source(&name.tenant, &name.source)
@@ -390,7 +390,7 @@ impl TrafficMonitor {
         let metrics = &self.core.observer.metrics;
         for (refusal, count) in counts.refusals() {
             let series = self.label(config, name) * SourceRefusal::ALL.len() + refusal as usize;
-            metrics.add_at(AddedMetric::SourceRefusals, series, count);
+            metrics.add_at(Metric::SourceRefusals, series, count);
         }
     }
 
@@ -399,13 +399,13 @@ impl TrafficMonitor {
         for source in &report.sources {
             for finding in &source.findings {
                 let first = self.label(config, &source.name) * RefusalCause::ALL.len();
-                gauges.push((AddedMetric::SourceRefusing, first + finding.cause as usize));
+                gauges.push((Metric::SourceRefusing, first + finding.cause as usize));
             }
         }
         let silent = report.silent.iter();
-        gauges.extend(silent.map(|s| (AddedMetric::SourceSilent, self.label(config, &s.name))));
+        gauges.extend(silent.map(|s| (Metric::SourceSilent, self.label(config, &s.name))));
         if report.unknown_paths.iter().any(|path| path.is_problem) {
-            gauges.push((AddedMetric::UnknownPaths, 0));
+            gauges.push((Metric::UnknownPaths, 0));
         }
         gauges.sort_by_key(|(metric, series)| (*metric as usize, *series));
         gauges.dedup();
@@ -476,7 +476,7 @@ impl TrafficMonitor {
 async fn expected(host: &dyn Host, config: &Config) -> BTreeMap<SourceId, u64> {
     let mut expected = BTreeMap::new();
     for source in config.catalog().iter() {
-        if let Some(every_ms) = source.options().expect_every_ms {
+        if let Some(every_ms) = source.as_written().expect_every_ms {
             let id = source.id();
             expected.insert(SourceId::owned(id.tenant, id.source), every_ms);
         }

@@ -11,8 +11,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use ankusa_recovery::backup::folder::ReadFile;
-use ankusa_recovery::backup::{Folder, Run, SendError, ShardDir, ShardFiles};
-use ankusa_recovery::internal::{CopiedShard, ShardCopy, ShardFile, add_shard, plan_shard};
+use ankusa_recovery::backup::{
+    CopiedShard, Folder, Run, SendError, ShardCopy, ShardDir, ShardFile, ShardFiles,
+};
 use ankusa_wal::data_dir::shard_dir;
 use ankusa_wal::{BackupSource, Lsn, Seq, ShardId, mutations};
 
@@ -182,7 +183,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
             lsn: source.durable_lsn,
             next_seq: source.marks.next_seq,
         };
-        let copy = plan_shard(self.run, &source).inspect_err(|_| release())?;
+        let copy = self.run.plan_shard(&source).inspect_err(|_| release())?;
         let running_max = match copy.expected_bytes(&source) {
             ..=PARALLEL_BYTES_MAX => parts.mesh.cores(),
             _ => 1,
@@ -272,7 +273,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
                     copied: Err(SendError::Stopped),
                     is_overdue: true,
                 }) => Err(RunError::TooSlow(id.0)),
-                Ok(outcome) => add_shard(self.run, outcome.copied).map_err(RunError::from),
+                Ok(outcome) => self.run.add_shard(outcome.copied).map_err(RunError::from),
                 Err(error) => Err(RunError::Thread(id.0, io::Error::other(error))),
             };
             result = result.and(added);

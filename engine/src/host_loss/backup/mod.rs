@@ -16,21 +16,18 @@ pub(crate) mod text;
 mod throttle;
 mod worker;
 
-pub mod pins;
+pub(crate) mod pins;
 
 #[cfg(test)]
 mod tests;
 
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ankusa_recovery::backup::{LocalFolder, SigningKey};
-
 use self::stores::Role;
-use crate::config::{Config, resolved};
+use crate::config::Config;
 use crate::cores::backups::{BackupRequest, Backups, LastRun, Shared};
 use crate::cores::message::Message;
 use crate::platform::mesh::Mesh;
@@ -41,58 +38,12 @@ use crate::shard::home::HomeKeeper;
 /// Limit on queued backup requests. Further requests are refused.
 const REQUESTS_MAX: usize = 16;
 
-/// A primary store of type `local`, and the signing key.
-#[derive(Debug)]
-pub struct Place {
-    /// The directory that contains the prefixes of all nodes.
-    pub root: PathBuf,
-    /// This node's prefix under `root`.
-    pub node: String,
-    /// The key that signs backups.
-    pub key: SigningKey,
-}
-
-impl Place {
-    /// Reads the location and key from the configuration, whether or not backups are enabled.
-    ///
-    /// # Errors
-    /// A required setting is missing, or the store is not a directory.
-    pub fn of(config: &Config) -> Result<Place, &'static str> {
-        let root = match config.store("backup.store") {
-            Some(resolved::Store::Directory(identity)) => identity.root,
-            Some(_) => return Err("backup.store is a bucket, not a directory"),
-            None => return Err("backup.store is not set"),
-        };
-        let key = stores::signing_key(config);
-        let key = key.ok_or("backup.signing_key is not set: backups are signed with it")?;
-        Ok(Place {
-            root,
-            node: stores::prefix_of(config),
-            key,
-        })
-    }
-
-    /// This node's prefix.
-    pub fn folder(&self) -> LocalFolder {
-        LocalFolder::new(&self.root, &self.node)
-    }
-}
-
 impl Backups {
     /// Starts one worker per store if backups are enabled. The first backup follows [`Backups::begin`].
     ///
     /// # Errors
     /// A store is misconfigured, or a thread cannot be started.
-    pub fn start(
-        config: &Config,
-        home: &HomeKeeper,
-        mesh: &Mesh<Message>,
-        registry: &Arc<Registry>,
-    ) -> Result<Backups, String> {
-        Backups::start_on(&System::REAL, config, home, mesh, registry)
-    }
-
-    pub(crate) fn start_on(
+    pub(crate) fn start(
         system: &System,
         config: &Config,
         home: &HomeKeeper,
@@ -113,7 +64,7 @@ impl Backups {
                 max_age_ms: config.backup.max_age_ms,
                 require_fresh: config.backup.require_fresh,
                 place: store.objects.folder(&stores::prefix_of(&config)).describe(),
-                bytes_per_s: config.extensions().backup_bytes_per_s.into(),
+                bytes_per_s: config.backup.bytes_per_s.into(),
                 secondary,
                 ..Shared::default()
             });

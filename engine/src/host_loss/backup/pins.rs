@@ -36,7 +36,7 @@ pub fn ask(core: &Rc<Core>, shard: ShardId, last: Option<Lsn>, answer: SyncSende
         let store = &shard.store;
         // The last checkpoint has counts that no record has.
         let is_same = !core.is_stopping()
-            && last >= Some(ankusa_wal::internal::last_record_lsn(store))
+            && last >= Some(store.last_record_lsn())
             && store.applied_lsn() == store.durable_lsn()
             && store.queued() == 0;
         let reply = if is_same {

@@ -11,12 +11,12 @@ use ankusa_recovery::restore::{self, Plan, RestoreError};
 use ankusa_wal::data_dir::Restoring;
 use ankusa_wal::{OpenError, mutations};
 
-use super::download::Download;
 use super::last_run::{RunInfo, was_dual};
 use super::stamp::stamp_shards;
 use super::stores::{Role, SetupError, Stores, Unavailable};
 use super::text;
 use crate::config::{Config, OnVerifyFailure};
+use ankusa_recovery::restore::Download;
 
 /// How many rejected backups a message or an audit record lists.
 const REJECTED_SHOWN_MAX: usize = 4;
@@ -230,7 +230,7 @@ impl Choice {
 pub(crate) fn is_damage(error: &RestoreError) -> bool {
     match error {
         RestoreError::Backup(error) => error.is_damage(),
-        RestoreError::Open { source, .. } => matches!(source, OpenError::Damaged(_)),
+        RestoreError::Open { source, .. } => matches!(**source, OpenError::Damaged(_)),
         _ => false,
     }
 }
@@ -255,17 +255,24 @@ impl Job<'_> {
         let mut plan = restore::prepare(&*folder, &self.stores.key, &candidate.prefix, number)?;
         plan.facts.incarnation = plan.facts.incarnation.max(self.incarnation_min);
         let backup = format!("backup {number} from the {} store", store.role.name());
+        let system = &self.stores.system;
+        let threads = super::download::threads(system, self.config, &*store.objects);
         let download = Download {
-            system: &self.stores.system,
-            config: self.config,
-            store: &*store.objects,
             manifest: &plan.manifest,
+            for_each_file: &|count, work| {
+                let indexes = Vec::from_iter(0..count);
+                system
+                    .try_map(&indexes, threads, |index| {
+                        work(*index, &*store.objects.folder(&plan.manifest.node))
+                    })
+                    .map(drop)
+            },
         };
         if self.request.choice != Choice::NewestValid {
             let step = format!("verifying {backup}");
             download.check(|n, of| progress(&step, n, of))?;
         }
-        let into = Restoring::begin_vacant(&self.config.node.data_dir, plan.facts.shards)?;
+        let into = Restoring::begin(&self.config.node.data_dir, plan.facts.shards)?;
         mutations::point("restore.begun");
         let step = format!("restoring {backup}");
         download.unpack(&into, |n, of| progress(&step, n, of))?;

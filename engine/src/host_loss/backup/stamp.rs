@@ -5,8 +5,7 @@
 
 use std::rc::Rc;
 
-use ankusa_recovery::internal::stamp_and_amend;
-use ankusa_recovery::restore::{Plan, RestoreError, Trail};
+use ankusa_recovery::restore::{Plan, RestoreError, Trail, stamp};
 use ankusa_wal::data_dir::Restoring;
 use ankusa_wal::open::read_only;
 use ankusa_wal::{Host, ShardId};
@@ -80,14 +79,17 @@ pub(super) fn stamp_shards(
                 && (is_lossy || config.may_quarantine() || config.managed.is_writable)
             {
                 let read = read_only(&disk, &host, &store).await;
-                let (state, _) = read.map_err(|source| RestoreError::Open { shard: id, source })?;
+                let (state, _) = read.map_err(|source| RestoreError::Open {
+                    shard: id,
+                    source: source.into(),
+                })?;
                 loss.add_quarantine(&state);
                 if let Some(own) = &mut quarantine {
                     own.newest_ms = own.newest_ms.max(newest_quarantined_ms(&state));
                 }
             }
             let trail = std::mem::take(&mut trail);
-            stamp_and_amend(disk, host, store, facts.incarnation, trail, pause_all).await?;
+            stamp(disk, host, store, facts.incarnation, trail, pause_all).await?;
         }
         let dir = &config.node.data_dir;
         let mut file = LostPeriods::read(dir);

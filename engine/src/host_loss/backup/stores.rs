@@ -6,8 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use ankusa_recovery::backup::SigningKey;
-use ankusa_recovery::internal::Traffic;
-use ankusa_recovery::objects::BackupStore;
+use ankusa_recovery::objects::{BackupStore, Traffic};
 use ankusa_recovery::restore::search::{self, Found, NodeNames};
 
 use crate::config::{Config, Secret};
@@ -137,7 +136,7 @@ impl Stores {
 
 /// `backup.signing_key`: the first key signs and all verify.
 pub(super) fn signing_key(config: &Config) -> Option<SigningKey> {
-    ankusa_recovery::internal::signing_keys(config.backup_signing_keys().map(Secret::expose))
+    ankusa_recovery::backup::SigningKey::of_all(config.backup_signing_keys().map(Secret::expose))
 }
 
 /// The names under which the node may have backups.

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use ankusa_recovery::backup::{
     MANIFEST_FORMAT, Manifest, Owner, Prefix, SendError, Sent, SigningKey, hex,
 };
-use ankusa_recovery::internal::{copy_ahead, defer_pruning_when, report_own_incarnation};
 use ankusa_recovery::restore::search::newest_in_other_prefix;
 use ankusa_wal::{Seq, mutations};
 
@@ -21,7 +20,7 @@ use super::stores::{Role, SetupError, Store, names_of, prefix_of};
 use super::throttle::PIN_TIMEOUT;
 use super::{BackupRequest, LastRun, Shared};
 use crate::config::Config;
-use crate::cores::backups::{Completed, Coverage};
+use crate::cores::backups::{Completed, Conflict, Coverage};
 use crate::cores::message::Message;
 use crate::host_loss::takeover::liveness;
 use crate::platform::mesh::Mesh;
@@ -69,6 +68,16 @@ pub(super) enum RunError {
 }
 
 impl RunError {
+    fn conflict(&self) -> Option<Conflict> {
+        match self {
+            RunError::Send(SendError::Ahead { .. } | SendError::Foreign { .. }) => {
+                Some(Conflict::OtherHooks)
+            }
+            RunError::Send(SendError::Shared { .. }) => Some(Conflict::Shared),
+            _ => None,
+        }
+    }
+
     fn word(&self) -> &'static str {
         match self {
             RunError::Send(error) => error.word(),
@@ -168,11 +177,8 @@ impl Worker {
         let file = format!("backup-ahead-{}.json", parts.store.role.name());
         prefix.set_rollback_file(parts.config.node.data_dir.join(file));
         prefix.set_node_name(&parts.config.node.name);
-        defer_pruning_when(&mut prefix, Arc::clone(&parts.shared.expects_restart));
-        report_own_incarnation(
-            &mut prefix,
-            Arc::clone(&parts.shared.follows_own_incarnation),
-        );
+        prefix.defer_pruning_when(Arc::clone(&parts.shared.expects_restart));
+        prefix.report_own_incarnation(Arc::clone(&parts.shared.follows_own_incarnation));
         Worker {
             last_ends: Vec::new(),
             kept_runs: VecDeque::new(),
@@ -251,7 +257,7 @@ impl Worker {
         self.kept_runs.push_back(run);
         if self.kept_runs.len() as u64 >= self.parts.config.backup.keep
             && let Some(oldest) = self.kept_runs.pop_front()
-            && ankusa_recovery::internal::is_pruned(&self.prefix)
+            && self.prefix.is_pruned()
         {
             self.parts.shared.oldest_run.store(oldest, Ordering::SeqCst);
         }
@@ -311,7 +317,7 @@ impl Worker {
         self.apply_reload();
         self.prefix.set_facts(&self.parts.home.facts());
         self.prefix.set_newer_backup(None);
-        let copied = copy_ahead(&mut self.prefix, self.parts.system.wall_ms(), |run| {
+        let copied = self.prefix.copy_ahead(self.parts.system.wall_ms(), |run| {
             Copies::new(&self.parts, run).add_changed(&self.last_ends)
         });
         if let Err(error) = copied {
@@ -372,6 +378,7 @@ impl Worker {
                 let text = self.parts.config.in_commands(&text);
                 tracing::error!(store = role.name(), place, "{text}");
                 last.error = Some((error.word(), text));
+                last.conflict = error.conflict();
                 self.parts
                     .registry
                     .node_add(Metric::BackupStoreFailures, role as usize, 1);

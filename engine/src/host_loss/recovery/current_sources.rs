@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ankusa_recovery::internal::SinkFilter;
+use ankusa_recovery::apply::SinkFilter;
 use ankusa_recovery::{CurrentSource, CurrentSources};
 use ankusa_wal::{DedupeRow, HookId, Host};
 

@@ -252,10 +252,6 @@ pub(crate) fn ranges(ranges: &[(Seq, Seq)]) -> String {
     text.join(", ")
 }
 
-/// The released name of [`find_damage`].
-#[doc(hidden)]
-pub use find_damage as look;
-
 #[cfg(test)]
 mod tests {
     use super::*;

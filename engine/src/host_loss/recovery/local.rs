@@ -39,7 +39,6 @@ pub struct LocalParts<D: Disk> {
 pub type LocalPort<D> = RecoveryPort<LocalTarget<D>>;
 
 /// The shards behind a [`LocalPort`].
-#[doc(hidden)]
 pub struct LocalTarget<D: Disk> {
     parts: LocalParts<D>,
     shards: RefCell<Vec<Rc<ShardRecovery<D>>>>,

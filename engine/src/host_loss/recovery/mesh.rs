@@ -33,19 +33,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs startup recovery. Call it on core 0, after every core has opened its shards and its log producer. On
 /// `Ok`, the node may start serving.
+/// `history` is what is known about the past of the node id.
 ///
 /// # Cancel safety
 /// Dropping the future is like a crash: applied records stay, and the next startup continues.
-pub async fn at_boot(
-    core: &Rc<Core>,
-    intake: &Arc<Intake>,
-    home: &HomeKeeper,
-) -> Result<Summary, Refusal> {
-    at_boot_with(core, intake, home, History::default()).await
-}
-
-/// Like [`at_boot`], with what is known about the past of the node id.
-pub(crate) async fn at_boot_with(
+pub(crate) async fn at_boot(
     core: &Rc<Core>,
     intake: &Arc<Intake>,
     home: &HomeKeeper,

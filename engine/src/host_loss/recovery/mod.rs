@@ -1,37 +1,27 @@
 //! The engine's side of recovery: the node operations that [`ankusa_recovery::run`] needs.
 //!
-//! [`ConfiguredSources`] supplies the current sinks of each source, [`shard`] recovers one shard, and `HomeKeeper` holds
-//! the node-wide facts. Recovery runs either at startup across the cores ([`mesh`]), or on a stopped store as
-//! `ankusa recover` , which first repairs damaged acknowledged frames ([`heal`]). Both use the
+//! [`ConfiguredSources`] supplies the current sinks of each source, `shard` recovers one shard, and `HomeKeeper` holds
+//! the node-wide facts. Recovery runs either at startup across the cores (`mesh`), or on a stopped store as
+//! `ankusa recover` , which first repairs damaged acknowledged frames (`heal`). Both use the
 //! same driver, adapter and per-shard code, and so does the simulation.
 //!
 //! The recovery crate defines the steps and their decision table, and [`crate::commit::dual`] does the
 //! publishing.
 
-pub(crate) mod adapter;
-pub(crate) mod current_sources;
-pub mod dry;
-pub mod heal;
+pub mod adapter;
+pub mod current_sources;
+pub(crate) mod dry;
+pub(crate) mod heal;
 pub mod local;
 pub(crate) mod log_reset;
-pub mod mesh;
-pub mod shard;
+pub(crate) mod mesh;
+pub(crate) mod shard;
 
 #[cfg(test)]
 mod tests;
 
 pub use current_sources::{ConfiguredSources, Remember};
-pub use mesh::at_boot;
 pub use shard::{Part, ShardRecovery};
-
-#[doc(hidden)]
-pub use today::ConfigToday;
-
-/// The released paths of [`ConfiguredSources`] and [`Remember`].
-#[doc(hidden)]
-pub mod today {
-    pub use super::{ConfiguredSources as ConfigToday, Remember};
-}
 
 use std::time::Duration;
 

@@ -95,6 +95,8 @@ sources:
             max_record_bytes: 10_000_000,
             recover_on_boot: true,
             verify_topic: true,
+            is_new_node: false,
+            kafka_compression: Default::default(),
         }
     }
 

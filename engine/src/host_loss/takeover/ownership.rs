@@ -115,7 +115,7 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
 fn has_lost_secondary(core: &Core) -> bool {
     core.backups
         .secondary()
-        .is_some_and(|store| store.runs().2.conflict() == Some(Conflict::Shared))
+        .is_some_and(|store| store.runs().2.conflict == Some(Conflict::Shared))
 }
 
 impl Ownership {
@@ -129,7 +129,7 @@ impl Ownership {
         };
         // IMPORTANT: both are sampled before the owner is read, or a stale owner could look new.
         let (head, (.., last)) = (log.head(), core.backups.runs());
-        self.was_owner |= last.number.is_some() || last.conflict() == Some(Conflict::Shared);
+        self.was_owner |= last.number.is_some() || last.conflict == Some(Conflict::Shared);
         let (config, own) = (Arc::clone(&core.config.borrow()), writer.clone());
         let dir = config.node.data_dir.clone();
         let is_first = self.notes_due_us == 0;

@@ -221,7 +221,11 @@ impl Survey {
         let newest = self.newest.as_ref().map(|newest| &newest.manifest);
         let newest = newest.filter(|backup| backup.store.uuid == store.uuid);
         let mut history = History::default();
-        history.is_new_node = config.fixed().is_new_node && (self.is_unused() || is_ours);
+        history.is_new_node = config
+            .intake
+            .as_ref()
+            .is_some_and(|intake| intake.is_new_node)
+            && (self.is_unused() || is_ours);
         history.backup_offset =
             newest.and_then(|backup| backup.store.intake_log.clone().zip(backup.offset()));
         history

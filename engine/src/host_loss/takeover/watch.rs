@@ -177,13 +177,14 @@ impl Watch {
                 || intake.log.overlap.is_superseded()
         };
         let writers = adopt::own_writers(core).await?;
-        let mut replay = intake.adapter.log().replay_with_sinks(ReplayRequest {
+        let mut replay = intake.adapter.log().replay(ReplayRequest {
             node: intake.node.clone(),
             partition: self.partition(),
             from: From::Position(from),
             below: None,
             chunk_records: CHUNK_RECORDS,
             chunk_bytes: CHUNK_BYTES,
+            is_urgent: true,
         });
         while let Some(chunk) = replay.next().await.filter(|_| !is_obsolete()) {
             let chunk = chunk?;

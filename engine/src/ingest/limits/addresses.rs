@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ankusa_net::internal::client_network;
+use ankusa_net::server::client_network;
 
 use super::bucket::{Bucket, Rates};
 

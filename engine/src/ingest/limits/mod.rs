@@ -19,7 +19,7 @@ use super::Source;
 use super::refusals::LOG_INTERVAL;
 use crate::commit::group::Item;
 use crate::platform::budget::{Amount, Lease};
-pub(super) use crate::platform::metrics::families::LimitScope as Scope;
+pub(super) use crate::platform::metrics::words::LimitScope as Scope;
 use crate::platform::metrics::{CoreMetrics, Metric};
 pub(crate) use rules::{RateLimits, SourceLimits};
 

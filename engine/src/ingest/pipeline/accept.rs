@@ -1,7 +1,7 @@
 //! Deduplicates and commits one hook: a verified request, or a hook from quarantine.
 //!
-//! [`Ingest::submit`] extracts the dedupe key, claims it and queues the hook. [`Ingest::await_commit`] then waits for the
-//! result. A batch takes the same steps for many elements at a time.
+//! [`Ingest::prepare`] finds the dedupe key. [`Ingest::submit`] claims it and queues the hook, and
+//! [`Ingest::await_commit`] waits for the result. A batch takes the same steps for many elements at a time.
 //!
 //! Invariant: every claim that is granted here ends exactly once, by being promoted or freed. Until the hook is queued,
 //! this file must free the claim on each failure. After that, the [`IngestItem`] is responsible for it, even if the
@@ -16,31 +16,25 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use ankusa_net::internal::take_request;
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Seq};
 use futures_util::FutureExt as _;
 
+use super::prepare::Prepared;
 use super::{Ingest, Outcome};
 use crate::commit::group::Verdict;
 use crate::dedupe::claims::store::FreeOnDrop;
-use crate::dedupe::claims::{Claim, Claimed, KeyHash};
+use crate::dedupe::claims::{Claim, Claimed};
 use crate::dedupe::fleet::{FleetAnswer, FleetKey};
-use crate::dedupe::{DedupeKey, dedupe_hash};
-use crate::ingest::element::{Element, key_of_whole};
+use crate::ingest::answers;
+use crate::ingest::element::Element;
 use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
-use crate::ingest::urls::Url;
-use crate::ingest::{answers, urls};
 use crate::platform::budget::Lease;
-use crate::platform::element_id;
 use crate::routing::Decision;
-use crate::syntax::{Lookup, TEST_AGENT};
-
-const QUARANTINE_KEY_TTL_S: u32 = 72 * 3600;
 
 /// A request that is to be stored as a hook, or one element of a request that `split` has divided.
 pub(in crate::ingest) struct NewHook {
@@ -72,7 +66,7 @@ impl NewHook {
         started_us: u64,
     ) -> NewHook {
         NewHook {
-            request: take_request(request),
+            request: request.take(),
             source: Rc::clone(source),
             id,
             is_from_quarantine: false,
@@ -92,7 +86,7 @@ impl NewHook {
     /// - a test hook or one from quarantine, because the operator can repeat it;
     /// - a decision, because its sender has stopped waiting by the time it could be delivered.
     pub(super) fn is_kept_in_outage(&self) -> bool {
-        self.source.endpoint.config.options.keeps_in_outage
+        self.source.endpoint.config.keeps_in_outage
             && self.verification != Verification::Flagged
             && !self.is_from_quarantine
             && self.source.test.is_none()
@@ -163,7 +157,8 @@ impl<D: Disk> Ingest<D> {
         &self,
         hook: &mut NewHook,
     ) -> (Option<Outcome>, Response) {
-        let committed = match self.submit(hook).await {
+        let prepared = self.prepare(hook).await;
+        let committed = match self.submit(hook, prepared).await {
             Ok(submitted) => self.await_commit(submitted).await,
             Err(not_stored) => Err(not_stored),
         };
@@ -189,15 +184,17 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// Claims the hook's dedupe key and queues the hook for its commit. Moves the request and the tags out of `hook`.
-    pub(super) async fn submit(&self, hook: &mut NewHook) -> Result<Submitted, NotStored> {
-        // `kept` is the set of headers that are stored with the hook.
-        let kept = HeaderSet::kept(&hook.request, &hook.source);
-        let decision = self.group_and_filter(hook, kept).await;
-        self.note_signature(hook);
-        let mut dedupe = match hook.is_keyless() {
-            true => None,
-            false => self.dedupe_key(hook).await,
-        };
+    pub(super) async fn submit(
+        &self,
+        hook: &mut NewHook,
+        prepared: Prepared,
+    ) -> Result<Submitted, NotStored> {
+        let Prepared {
+            kept,
+            decision,
+            mut dedupe,
+            may_have_legacy_key,
+        } = prepared;
         let mut claim = None;
         if let Some(dedupe) = &mut dedupe {
             let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
@@ -214,7 +211,7 @@ impl<D: Disk> Ingest<D> {
             });
             self.remember_url(hook, dedupe);
         }
-        if hook.may_have_legacy_key() {
+        if may_have_legacy_key && !hook.is_mismatch() {
             let guard = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
             // Boxed, so that its state does not enlarge the future of every other request.
             Box::pin(self.check_legacy_keys(hook, claim.map(|claim| claim.key))).await?;
@@ -262,7 +259,7 @@ impl<D: Disk> Ingest<D> {
         Rc::new(IngestItem {
             id: hook.id,
             kept,
-            request: take_request(&mut hook.request),
+            request: hook.request.take(),
             received_at_ms: hook.received_at_ms,
             source: Rc::clone(&hook.source),
             is_kept_in_outage: hook.is_kept_in_outage(),
@@ -279,20 +276,6 @@ impl<D: Disk> Ingest<D> {
             seq: Cell::new(Seq(0)),
             waker: RefCell::new(None),
         })
-    }
-
-    /// A sink that signs in the provider's format computes the same signature that was just verified. This notes that
-    /// the stored signature is right for this body and key, so that the delivery need not hash the body again.
-    fn note_signature(&self, hook: &NewHook) {
-        if let Some(key) = &hook.source.signature_key
-            && let Some(keys) = self.services.hashed_keys.as_ref()
-            && hook.verification == Verification::Verified
-            && !hook.is_from_quarantine
-            && hook.source.test.is_none()
-            && hook.source.split().is_none()
-        {
-            keys.insert(hook.id, key.expose());
-        }
     }
 
     /// Waits for the commit. If it succeeds, records the hook in the metrics, the report's counts and the history.
@@ -340,9 +323,9 @@ impl<D: Disk> Ingest<D> {
             id,
         };
         let names = [&source.tenant[..], &source.name[..]];
-        let claimed = match self.claims.try_claim_in(names, wanted, now_s) {
+        let claimed = match self.claims.try_claim(names, wanted, now_s) {
             Some(claimed) => claimed,
-            None => self.claims.claim_in(names, wanted, now_s, started_us).await,
+            None => self.claims.claim(names, wanted, now_s, started_us).await,
         };
         let claim = self.granted(claimed)?;
         match self.claim_in_fleet(source, dedupe, claim) {
@@ -398,111 +381,11 @@ impl<D: Disk> Ingest<D> {
     fn duplicate(&self, hook: &NewHook, original: HookId) -> NotStored {
         let NewHook { ref source, id, .. } = *hook;
         self.count_duplicate(source, id);
-        if source.endpoint.config.options.retries_on_duplicate
+        if source.endpoint.config.retries_on_duplicate
             && let Some(retry) = &self.services.on_duplicate
         {
             retry(original);
         }
         NotStored::Duplicate(original)
-    }
-
-    /// Extracts the key that the source's `dedupe` names. `None` if the source has none, or the request lacks it.
-    pub(super) async fn dedupe_key(&self, hook: &NewHook) -> Option<Dedupe> {
-        let (request, source) = (&hook.request, &hook.source);
-        let (plan, ttl_s) = source.dedupe.as_ref()?;
-        // A request that could not be split, or the invalid lines of one, must not get the key of an element. That key
-        // could make another batch, or the intact line, a duplicate.
-        let is_whole = source.split().is_some() && hook.element().is_none();
-        let of_whole = is_whole.then(|| key_of_whole(plan));
-        let plan = of_whole.as_ref().unwrap_or(plan);
-        let head = request.head();
-        let headers = |name: &str| Lookup::of(name, head.headers());
-        let query = source.endpoint.query_as_body(request);
-        let body = query.as_deref().unwrap_or(&request.body);
-        // The core's hasher saves time by hashing the bodies of several ready tasks together. The elements of a batch
-        // come one after another, so each would wait for the hasher without sharing its work.
-        let hasher = (self.services.hasher.as_ref()).filter(|_| hook.element().is_none());
-        let mut key = plan
-            .extract_with(headers, body, hasher, || {
-                crate::routing::yield_if_due(&*self.host)
-            })
-            .await;
-        if head.method() != b"POST" {
-            // The same body at another URL is another event, as in `PUT /users/1` and `PUT /users/2`.
-            if query.is_none() && hook.element().is_none() && plan.hashes_body() {
-                let target = source.endpoint.stored_target(head.target());
-                let extend = |key: DedupeKey| {
-                    DedupeKey::of_bytes(
-                        &[key.as_bytes(), b":", head.method(), &target[..]].concat(),
-                    )
-                };
-                key = key.and_then(|key| extend(key).ok_or(crate::dedupe::MissingKey::Empty));
-            }
-        } else if let (Some(keys), Ok(key)) = (self.services.hashed_keys.as_ref(), &key) {
-            keys.note(hook.id, plan, key);
-        }
-        if let Some((element, rule)) = hook.element().zip(source.split()) {
-            key = element.key(key, rule, &*self.host).await;
-        }
-        let counts = &source.endpoint.config.options.key_counts;
-        // Count found and missing keys for the source. Test hooks do not count: `ankusa send` always includes the key,
-        // which says nothing about the real sender.
-        if (key.is_err() || !counts.is_healthy()) && !is_whole && source.test.is_none() {
-            match &key {
-                Ok(_) if head.header("user-agent") == Some(TEST_AGENT.as_bytes()) => {}
-                Ok(_) => counts.note_found(),
-                Err(reason) => counts.note_missing(
-                    element_id::fingerprint(hook.id),
-                    self.host.wall_ms(),
-                    reason,
-                ),
-            }
-        }
-        let key = key.inspect_err(|reason| self.observer.key_missing(source.index, *reason));
-        let key = key.ok()?;
-        urls::watch_for_retries(hook, &key);
-        let url = Url::of(source, head.target());
-        Some(Dedupe {
-            url: url.checksum(source),
-            ..self.hashed(source, url.scope(key, source), *ttl_s)
-        })
-    }
-
-    /// The key of an element from quarantine that has no key of its own. If the release from quarantine is interrupted,
-    /// it starts again at the first element of the batch. A key that names the element's position keeps it from being
-    /// stored twice.
-    pub(super) fn quarantine_key(&self, hook: &NewHook) -> Option<Dedupe> {
-        let tags = hook.tags.as_ref().filter(|_| hook.is_from_quarantine)?;
-        // `rest` is the hook that holds the invalid lines of a split request.
-        let element = tags.element.as_ref().or(tags.rest.as_deref())?;
-        Some(self.hashed(
-            &hook.source,
-            element.key_of_position()?,
-            QUARANTINE_KEY_TTL_S,
-        ))
-    }
-
-    /// Hashes a key for its claim. A test hook from the admin API gets a separate key, so that it cannot make the
-    /// provider's event a duplicate.
-    pub(super) fn hashed(&self, source: &Source, key: DedupeKey, ttl_s: u32) -> Dedupe {
-        let key = match source.test {
-            Some(_) => crate::ingest::test_hook::separate_key(key),
-            None => key,
-        };
-        Dedupe {
-            hash: self.hash_of(source, &key),
-            key,
-            ttl_s,
-            url: None,
-        }
-    }
-
-    pub(super) fn hash_of(&self, source: &Source, key: &DedupeKey) -> KeyHash {
-        KeyHash(dedupe_hash(
-            &self.hash_key,
-            &source.tenant,
-            &source.name,
-            key.as_bytes(),
-        ))
     }
 }

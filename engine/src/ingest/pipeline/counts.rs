@@ -5,7 +5,8 @@
 //! request's core.
 
 use ankusa_wal::Disk;
-use ankusa_wal::internal::tally::{self, Owner};
+use ankusa_wal::state::tally;
+use ankusa_wal::state::tally::Owner;
 
 use super::Ingest;
 use crate::ingest::item::IngestItem;

@@ -11,9 +11,8 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ankusa_net::internal::Unserved;
 use ankusa_net::server::{
-    ConnectFailure, Handler, Head, HeadDecision, Refusal as HttpError, Request, Response,
+    ConnectFailure, Handler, Head, HeadDecision, Refusal as HttpError, Request, Response, Unserved,
 };
 use ankusa_wal::Disk;
 
@@ -151,7 +150,7 @@ impl<D: Disk> Handler for Ingest<D> {
         matches!(self.sources().route(path), Route::Source(_))
     }
 
-    fn head_too_large(&self, limit: ankusa_net::internal::HeadLimit) -> Response {
+    fn head_too_large(&self, limit: ankusa_net::server::HeadLimit) -> Response {
         self.refuse_unrouted(Unrouted::HeadTooLarge(limit))
     }
 

@@ -12,7 +12,6 @@ use ankusa_wal::{Disk, HookId, mutations};
 
 use super::accept::{NewHook, NotStored};
 use super::{Ingest, Outcome};
-use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::dedupe::claims::Claim;
 use crate::dedupe::{DedupeKey, KeyPlan};
 use crate::ingest::element::bodies_differ;
@@ -47,7 +46,7 @@ impl NewHook {
 
     /// Whether a request with this body and a known key is kept.
     pub(super) fn compares_bodies(&self) -> bool {
-        !self.source.endpoint.config.options.ignores_mismatch
+        !self.source.endpoint.config.ignores_mismatch
             && !self.is_generated_test()
             && !mutations::is("mismatch_is_discarded")
     }
@@ -132,7 +131,7 @@ impl<D: Disk> Ingest<D> {
         self.observer.mismatched(hook.source.index);
         let has_room = self.has_room_for_mismatch(hook);
         log(hook, &dedupe.key, mismatch, has_room);
-        let counts = &hook.source.endpoint.config.options.key_counts;
+        let counts = &hook.source.counts.keys;
         if !has_room {
             (counts.refused_mismatches).add_example(self.host.wall_ms(), mismatch.original);
             return Err(NotStored::Unavailable(Outcome::StoreFull));
@@ -169,7 +168,7 @@ impl<D: Disk> Ingest<D> {
         }
         let query = source.endpoint.query_as_body(request);
         let body = query.as_deref().unwrap_or(&request.body);
-        let plan = KeyPlan::Headers([BODY_SHA256_KEY.into()].into());
+        let plan = KeyPlan::BodySha256;
         // An empty body has no hash.
         let hash = plan
             .extract(|_| Lookup::Absent, body, || yield_if_due(host))

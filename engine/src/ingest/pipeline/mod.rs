@@ -20,6 +20,7 @@ pub(crate) mod batch;
 pub(crate) mod counts;
 mod handler;
 mod mismatch;
+mod prepare;
 mod previous_key;
 mod refusal;
 pub(crate) mod reply;
@@ -43,7 +44,6 @@ use super::routes::RouteLog;
 use super::sources::{Source, SourceTable};
 use super::throttle::Throttle;
 use super::traffic::Traffic;
-use crate::commit::group::driver::Commit;
 use crate::dedupe::MissingKey;
 use crate::dedupe::claims::ClaimStore;
 use crate::ingest::verify::Reason;
@@ -66,8 +66,7 @@ pub trait Observer {
     fn committed(&self, micros: u64);
     /// A verification failed.
     fn verify_failed(&self, source_index: usize, reason: Reason);
-    /// A request came from outside `allow_from`. Not part of the public API.
-    #[doc(hidden)]
+    /// A request came from outside `allow_from`.
     fn address_refused(&self, source_index: usize, _client: IpAddr) {
         self.verify_failed(source_index, Reason::NoMatch);
     }
@@ -119,9 +118,8 @@ pub struct Ingest<D: Disk> {
     pub(super) request_turns: crate::routing::RequestTurns,
 }
 
-/// The further parts of a node's pipeline. They are separate because [`PipelineParts`] is public, and a new field would
-/// break its users.
-pub(crate) struct Services<D: Disk> {
+/// The parts of a pipeline that it can do without. The default has none of them.
+pub struct Services<D: Disk> {
     /// Rate limits and tenant quotas.
     pub(crate) limiter: Option<Limiter>,
     /// Makes requests wait while the deliveries of this core's shard are behind.
@@ -158,11 +156,8 @@ pub(crate) struct Services<D: Disk> {
     pub(crate) order: Option<std::sync::Arc<crate::routing::order::NodeOrder>>,
 }
 
-/// The parts of an [`Ingest`] that commits to a WAL.
-pub type IngestParts<D> = PipelineParts<Commit<D>>;
-
 /// The parts of an [`Ingest`].
-pub struct PipelineParts<C> {
+pub struct IngestParts<D: Disk> {
     /// The core's clock and task executor.
     pub host: Rc<dyn Host>,
     /// The sources.
@@ -170,7 +165,7 @@ pub struct PipelineParts<C> {
     /// Where dedupe keys are claimed.
     pub claims: Rc<dyn ClaimStore>,
     /// What confirms a hook before it is acknowledged.
-    pub commit: C,
+    pub commit: Acceptor<D>,
     /// The core's number.
     pub core: u8,
     /// The store's key for hashing dedupe keys.
@@ -185,6 +180,8 @@ pub struct PipelineParts<C> {
     pub ready: ReadyProbe,
     /// Returns whether messages to other cores are backed up. New claims are then refused.
     pub congested: Box<dyn Fn() -> bool>,
+    /// The optional parts.
+    pub services: Services<D>,
 }
 
 /// The route of a request whose head was accepted.
@@ -197,10 +194,9 @@ pub enum Admitted {
     Ready,
 }
 
-impl<D: Disk> Ingest<D> {
-    /// Creates the pipeline from its parts.
-    pub fn new(parts: IngestParts<D>) -> Ingest<D> {
-        let services = Services {
+impl<D: Disk> Default for Services<D> {
+    fn default() -> Self {
+        Services {
             limiter: None,
             throttle: None,
             quarantine: None,
@@ -218,16 +214,14 @@ impl<D: Disk> Ingest<D> {
             batch_room: None,
             batch_memory: crate::routing::BatchMemory::unlimited(),
             request_deadline: std::time::Duration::from_secs(60),
-        };
-        Ingest::with_acceptor(parts, services)
+        }
     }
+}
 
-    /// As [`Ingest::new`], with or without a WAL.
-    pub(crate) fn with_acceptor(
-        parts: PipelineParts<impl Into<Acceptor<D>>>,
-        services: Services<D>,
-    ) -> Ingest<D> {
-        let commit: Acceptor<D> = parts.commit.into();
+impl<D: Disk> Ingest<D> {
+    /// Creates the pipeline from its parts.
+    pub fn new(parts: IngestParts<D>) -> Ingest<D> {
+        let (commit, services) = (parts.commit, parts.services);
         if let Some((wal, throttle)) = commit.wal().cloned().zip(services.throttle.clone()) {
             let task = throttle.run(Rc::clone(&parts.host), move |more| wal.expect_more(more));
             parts.host.spawn(TaskClass::Ingest, Box::pin(task));

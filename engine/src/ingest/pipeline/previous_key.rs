@@ -10,7 +10,6 @@ use ankusa_wal::Disk;
 
 use super::Ingest;
 use super::accept::{NewHook, NotStored};
-use crate::config::dedupe_key::BODY_SHA256_KEY;
 use crate::config::previous_keys::PreviousKey;
 use crate::dedupe::KeyPlan;
 use crate::dedupe::claims::KeyHash;
@@ -27,7 +26,6 @@ impl NewHook {
         (source.previous_key.is_some() || self.was_stored_whole())
             && !self.is_keyless()
             && self.tags.as_ref().is_none_or(|tags| tags.rest.is_none())
-            && !self.is_mismatch()
             && Url::of(source, self.request.head().target())
                 .part_of_key(source)
                 .is_empty()
@@ -52,7 +50,7 @@ impl<D: Disk> Ingest<D> {
         }
         if hook.was_stored_whole() {
             let previous = PreviousKey {
-                key: KeyPlan::Headers([BODY_SHA256_KEY.into()].into()),
+                key: KeyPlan::BodySha256,
                 needs_same_body: false,
             };
             self.check_previous_key(hook, &previous, current).await?;

@@ -27,7 +27,7 @@ use super::{Ingest, Outcome};
 use crate::config::reply::{DecisionRule, ReplyRule};
 use crate::ingest::item::Kept;
 use crate::ingest::{Source, answers};
-use crate::platform::metrics::added::ReplyResult;
+use crate::platform::metrics::words::ReplyResult;
 use crate::routing;
 use crate::syntax::DECISION_MARK;
 
@@ -119,7 +119,7 @@ impl ReplyTerms {
     /// Converts the sink's response into the one for the provider, or says why it cannot be returned.
     pub(crate) fn reply(
         &self,
-        response: &ankusa_net::internal::Response,
+        response: &ankusa_net::client::Response,
         is_delivered: bool,
     ) -> Reply {
         let is_relayed = match response.status {
@@ -145,7 +145,7 @@ impl ReplyTerms {
     }
 }
 
-fn from_sink(response: &ankusa_net::internal::Response) -> Reply {
+fn from_sink(response: &ankusa_net::client::Response) -> Reply {
     if response.is_cut {
         return Err(ReplyResult::Incomplete);
     }
@@ -183,7 +183,7 @@ pub(crate) fn deciding_sink<'a>(hook: &Envelope<'a>) -> Option<&'a [u8]> {
 impl Source {
     /// `None` for a test hook of the admin API, whose caller may not be allowed to read responses.
     pub(in crate::ingest) fn reply_rule(&self) -> Option<&Arc<ReplyRule>> {
-        let rule = self.endpoint.config.options.reply.as_ref();
+        let rule = self.endpoint.config.reply.as_ref();
         rule.filter(|_| self.test.is_none())
     }
 }
@@ -237,7 +237,8 @@ impl<D: Disk> Ingest<D> {
                 .reply_rule()
                 .is_some_and(|rule| rule.replies_to_events);
         let waits = gets_reply || self.is_awaited(&hook.source, &hook.request).await;
-        let submitted = match self.submit(hook).await {
+        let prepared = self.prepare(hook).await;
+        let submitted = match self.submit(hook, prepared).await {
             Ok(submitted) => submitted,
             Err(not_stored) => return self.answer(hook, not_stored),
         };

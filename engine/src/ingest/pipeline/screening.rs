@@ -13,7 +13,6 @@
 
 use std::rc::Rc;
 
-use ankusa_net::internal::set_verified;
 use ankusa_net::server::{Request, Response};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId};
@@ -111,7 +110,7 @@ impl<D: Disk> Ingest<D> {
             response = of_sink;
         }
         // At a limit on memory or connections, the HTTP server closes the connections of verified clients last.
-        set_verified(&mut response, origin == Origin::Verified);
+        response.set_verified(origin == Origin::Verified);
         response
     }
 

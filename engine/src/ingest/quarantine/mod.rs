@@ -22,7 +22,7 @@ use futures_lite::FutureExt;
 
 pub(crate) use entry::Entry;
 pub(crate) use limits::{QuarantineLimits, Usage, UsageBySource};
-pub(crate) use release::NotReleased;
+pub(crate) use release::{NotReleased, Released};
 
 use super::Source;
 use crate::commit::group::driver::Commit;

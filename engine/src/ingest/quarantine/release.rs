@@ -6,6 +6,7 @@
 use ankusa_wal::{Disk, Envelope, HookId};
 
 use super::entry;
+use crate::ingest::arrivals::ReleasedAs;
 use crate::ingest::pipeline::accept::NewHook;
 use crate::ingest::{Ingest, Screening};
 use crate::platform::metrics::IngestOutcome as Outcome;
@@ -26,11 +27,18 @@ pub(crate) enum NotReleased {
     Refused(Outcome),
 }
 
+/// A hook that has passed verification.
+pub(crate) struct Released {
+    pub(crate) names: SourceId,
+    pub(crate) form: ReleasedAs,
+    /// Its id or, if it was split, those of its elements that were neither erased nor already stored.
+    pub(crate) hooks: Vec<HookId>,
+}
+
 impl<D: Disk> Ingest<D> {
     /// Verifies a quarantined hook with the current settings of its source, as of its time of
     /// receipt. Unless `dry_run` is set, a valid hook is then committed. A duplicate of an accepted
-    /// hook also counts as released. Returns the ids of the elements if it is split, without those that
-    /// are erased or already stored.
+    /// hook also counts as released.
     ///
     /// # Cancel safety
     /// Must run to completion.
@@ -39,7 +47,7 @@ impl<D: Disk> Ingest<D> {
         envelope: &Envelope<'_>,
         dry_run: bool,
         is_erased: impl Fn(HookId) -> bool,
-    ) -> Result<Vec<HookId>, NotReleased> {
+    ) -> Result<Released, NotReleased> {
         let source = self.sources().find(envelope.tenant, envelope.source);
         let (Some(quarantine), Some(source), Some(request)) = (
             self.services.quarantine.as_ref(),
@@ -53,8 +61,13 @@ impl<D: Disk> Ingest<D> {
         let Screening::Store(verification) = screening.await else {
             return Err(NotReleased::Unverified);
         };
+        let released = |form, hooks| Released {
+            names: SourceId::lossy(envelope.tenant, envelope.source),
+            form,
+            hooks,
+        };
         if dry_run {
-            return Ok(Vec::new());
+            return Ok(released(ReleasedAs::Hook, vec![id]));
         }
         let is_quarantined = || {
             let mut stores = quarantine.stores.iter();
@@ -66,7 +79,7 @@ impl<D: Disk> Ingest<D> {
             copy.map(|copy| copy.is_durable)
         };
         if is_copy_durable(id) == Some(true) {
-            return Ok(Vec::new());
+            return Ok(released(ReleasedAs::Hook, vec![id]));
         }
         if quarantine.commit.admit().is_err() {
             return Err(NotReleased::Refused(Outcome::StoreUnavailable));
@@ -111,10 +124,16 @@ impl<D: Disk> Ingest<D> {
                 location.len.into(),
             );
         }
+        let (form, hooks) = match elements.is_empty() {
+            true => (ReleasedAs::Hook, vec![id]),
+            false => (ReleasedAs::Elements, elements),
+        };
+        self.traffic.verified_again(&source);
         match outcome {
-            Some(Outcome::Committed | Outcome::Duplicate) => Ok(elements),
+            Some(Outcome::Committed) => Ok(released(form, hooks)),
+            Some(Outcome::Duplicate) => Ok(released(ReleasedAs::Duplicate, hooks)),
             // The local half is durable, and the reconciler completes the other one.
-            _ if !is_quarantined() => Ok(elements),
+            _ if !is_quarantined() => Ok(released(form, hooks)),
             // A release is exempt from every limit in `rate_limits` except the backlog quota.
             Some(Outcome::RateLimited) => Err(NotReleased::Quota(
                 String::from_utf8_lossy(envelope.tenant).into(),

@@ -111,15 +111,6 @@ impl Keys {
 }
 
 impl Verifier {
-    /// Creates a verifier that refuses every request as `bad_secret`. It replaces one whose secret is
-    /// unusable, so that a managed source with a missing key file fails closed.
-    pub fn refusing(scheme: &'static str) -> Verifier {
-        Verifier {
-            scheme,
-            kind: Kind::Refusing,
-        }
-    }
-
     /// The name of the scheme, as in `verify.type`.
     pub fn scheme(&self) -> &'static str {
         self.scheme

@@ -55,11 +55,13 @@ pub enum Reason {
     TimestampTooOld,
     /// The signed timestamp is further in the future than the tolerance.
     TimestampInFuture,
+    /// The client's address is not in the source's `allow_from`.
+    AddressNotAllowed,
 }
 
 impl Reason {
     /// Every reason, for metrics with a fixed set of labels.
-    pub const ALL: [Reason; 7] = [
+    pub const ALL: [Reason; 8] = [
         Reason::MissingSignature,
         Reason::MalformedSignature,
         Reason::NoMatch,
@@ -67,6 +69,7 @@ impl Reason {
         Reason::BadSecret,
         Reason::TimestampTooOld,
         Reason::TimestampInFuture,
+        Reason::AddressNotAllowed,
     ];
 
     /// The label used in responses, metrics and the quarantine.
@@ -79,16 +82,14 @@ impl Reason {
             Reason::BadSecret => "bad_secret",
             Reason::TimestampTooOld => "timestamp_too_old",
             Reason::TimestampInFuture => "timestamp_in_future",
+            Reason::AddressNotAllowed => "address_not_allowed",
         }
     }
 }
 
-/// The label of a request that `allow_from` refuses. [`Reason`] is released and cannot grow.
-pub(crate) const ADDRESS_NOT_ALLOWED: &str = "address_not_allowed";
-
 /// The labels of all failed verifications.
 pub(crate) fn reason_labels() -> Vec<&'static str> {
-    [&Reason::ALL.map(Reason::as_str)[..], &[ADDRESS_NOT_ALLOWED]].concat()
+    Reason::ALL.map(Reason::as_str).into()
 }
 
 /// The result of a successful verification.

@@ -25,6 +25,8 @@ const WITH_FIELD: &str = "with_field";
 const WITH_DELIVERY: &str = "with_delivery";
 /// The same for `skip_decisions`, and release 0.7.0.
 const WITHOUT_DECISIONS: &str = "without_decisions";
+/// The same for `text`, and release 0.12.0.
+const WITH_TEXT: &str = "with_text";
 
 /// The input of one step of a job.
 pub(crate) struct Page {
@@ -59,6 +61,8 @@ pub(crate) struct Step {
     pub batch: Batch,
     pub cursor: Vec<u8>,
     pub moved: u64,
+    /// Those of `moved` that a release has dropped, because their event was already accepted.
+    pub duplicates: u64,
     pub skipped: u64,
     /// The decisions that match the other filters. With `skip_decisions`, they are in no other count.
     pub decisions: Tally,
@@ -104,12 +108,23 @@ pub(crate) fn has_gap(state: &State, id: ReplayId) -> bool {
         .is_some()
 }
 
+/// The key of the row in the table of cursors that has the sum of [`Step::duplicates`].
+pub(super) fn duplicates_key(id: ReplayId) -> Vec<u8> {
+    [&key(id)[..], b"duplicates"].concat()
+}
+
+pub(crate) fn duplicates_of(state: &State, id: ReplayId) -> u64 {
+    let row = state.table(table::REPLAY_CURSORS).get(&duplicates_key(id));
+    row.and_then(|row| row.try_into().ok())
+        .map_or(0, u64::from_be_bytes)
+}
+
 /// What a job selects, or `None` if it selects nothing in this shard.
 pub(crate) fn selection_of(state: &State, part: &Part) -> Option<Selection> {
     match state.table(table::REPLAYS).get(&key(part.id)) {
         Some(row) => {
             let row: Value = serde_json::from_slice(row).ok()?;
-            let inner = [WITH_FIELD, WITH_DELIVERY, WITHOUT_DECISIONS]
+            let inner = [WITH_FIELD, WITH_DELIVERY, WITHOUT_DECISIONS, WITH_TEXT]
                 .iter()
                 .find_map(|name| row.get(name));
             Selection::parse(inner.unwrap_or(&row).as_object()?).ok()
@@ -163,6 +178,7 @@ pub(crate) fn create(
         batch.delete(table::REPLAY_CURSORS, key(old.id));
         batch.delete(table::REPLAY_CURSORS, error_key(old.id));
         batch.delete(table::REPLAY_CURSORS, gap_key(old.id));
+        batch.delete(table::REPLAY_CURSORS, duplicates_key(old.id));
     }
     if selection.is_by_name() {
         part.filter = Filter::of(&selection.wanted(), state.names());
@@ -170,7 +186,9 @@ pub(crate) fn create(
         part.filter = Filter::Nothing;
         let mut row = Value::Object(selection.filters());
         row["kind"] = selection.kind.word().into();
-        if selection.skips_decisions {
+        if selection.text.is_some() {
+            row = serde_json::json!({ WITH_TEXT: row });
+        } else if selection.skips_decisions {
             row = serde_json::json!({ WITHOUT_DECISIONS: row });
         } else if selection.delivered_period().is_some() {
             row = serde_json::json!({ WITH_DELIVERY: row });

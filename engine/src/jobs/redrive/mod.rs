@@ -23,7 +23,6 @@ mod walk;
 
 pub(crate) use filters::apply_filters;
 pub(crate) use pace::RATE_AUTO;
-pub use runner::{Runner, start};
 
 use ankusa_wal::state::SinkNames;
 use ankusa_wal::{Counter, Record, SinkName, SinkNo, State};

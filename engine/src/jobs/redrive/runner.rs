@@ -14,9 +14,9 @@ use crate::commit::group::driver::Commit;
 use crate::cores::Core;
 use crate::cores::backups::Trigger;
 use crate::delivery::dispatch::{Dispatch, StoreBacklog};
-use crate::jobs::revive::{Reviver, Sources};
+use crate::jobs::revive::Reviver;
 use crate::platform::disk::NodeDisk;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::Metric;
 use crate::shard::Shard;
 
 /// Returns the implementation of a job that keeps a cursor, or `None` if its kind is not configured.
@@ -57,19 +57,6 @@ pub struct Runner {
     unfinished: HashSet<ReplayId>,
 }
 
-/// Starts a shard's runner, which runs until the process exits. `sources` returns a source's current sinks.
-pub fn start<D: Disk>(host: &Rc<dyn Host>, shard: Rc<Shard<D>>, shards: u64, sources: Sources) {
-    let own = Rc::clone(host);
-    let mut runner = Runner::new(shards, Some(Reviver::new(Rc::clone(host), sources)));
-    let task = async move {
-        loop {
-            own.sleep(TICK).await;
-            runner.tick(&shard, own.wall_ms());
-        }
-    };
-    host.spawn(TaskClass::Dispatch, Box::pin(task));
-}
-
 /// Runs the jobs of a shard until the core stops, and reports those that a restore has paused.
 pub(crate) async fn supervise(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, replayers: Replayers) {
     for id in restored::jobs(&shard.store.state()) {
@@ -96,7 +83,7 @@ fn publish_restored(core: &Core) {
     let has_jobs = |shard: &Rc<Shard<_>>| !restored::jobs(&shard.store.state()).is_empty();
     let has_jobs = core.shards.borrow().iter().any(has_jobs);
     let metrics = &core.observer.metrics;
-    metrics.set_at(AddedMetric::ReplayRestored, 0, has_jobs.into());
+    metrics.set_at(Metric::ReplayRestored, 0, has_jobs.into());
 }
 
 impl Runner {

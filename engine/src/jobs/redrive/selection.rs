@@ -13,10 +13,10 @@ use crate::jobs::NO_SOURCE;
 use crate::platform::element_id;
 
 const IDS_MAX: usize = 1000;
-/// The size limit of `event_type` and `where`.
+/// The size limit of `event_type`, `where` and `text`.
 const TEXT_BYTES_MAX: usize = 4096;
 /// The values of the `state` filter.
-pub(crate) const STATES: [&str; 12] = [
+pub(crate) const STATES: [&str; 14] = [
     "waiting",
     "delivered",
     "dead",
@@ -27,6 +27,8 @@ pub(crate) const STATES: [&str; 12] = [
     "discarded",
     "expired",
     "handed_over",
+    "duplicate",
+    "split",
     "refused",
     "unknown",
 ];
@@ -129,6 +131,8 @@ pub(crate) struct Selection {
     pub outcome: Option<String>,
     /// The text of `where`.
     pub condition: Option<String>,
+    /// Text that the body contains.
+    pub text: Option<String>,
     /// The name of an indexed field, or `*` for any, and its value.
     pub field: Option<(String, String)>,
     /// The id of a request in `ids` also selects its elements. Not stored.
@@ -273,6 +277,7 @@ impl Selection {
                 text(v).filter(|word| OUTCOMES.contains(&word.as_str()))
             })?,
             condition: member(members, "where", text)?,
+            text: member(members, "text", text)?,
             field: member(members, "field", |v| parse_field(&text(v)?))?,
             ..Selection::default()
         };
@@ -311,6 +316,7 @@ impl Selection {
             ("state", json!(self.state)),
             ("outcome", json!(self.outcome)),
             ("where", json!(self.condition)),
+            ("text", json!(self.text)),
             (
                 "field",
                 json!(
@@ -346,6 +352,11 @@ impl Selection {
     /// Only a job that resends dead letters to their own sinks stores none.
     pub(crate) fn stores_cursor(&self) -> bool {
         self.kind != Kind::Dlq || self.has_target()
+    }
+
+    /// Whether a search must read the request of every hook that the other filters match.
+    pub(crate) fn reads_requests(&self) -> bool {
+        self.condition.is_some() || self.text.is_some()
     }
 
     /// Whether `state` selects only hooks that are in the store.

@@ -104,8 +104,11 @@ impl<'a> Splitter<'a> {
             if batch.bytes() + element.len() > GROUP_BYTES {
                 self.write(std::mem::take(&mut batch), step).await?;
             }
-            if let Some((flaw, rule)) = flaw.zip(source.split()) {
-                rule.rests.add_example(host.wall_ms(), flaw.of_hook(id));
+            if let Some(flaw) = flaw {
+                source
+                    .counts
+                    .rests
+                    .add_example(host.wall_ms(), flaw.of_hook(id));
             }
             batch.hook(element, sinks);
             stored += 1;

@@ -227,6 +227,14 @@ impl<D: Disk> Task<D> {
         if step.has_gap {
             batch.put(table::REPLAY_CURSORS, job::gap_key(id), "1");
         }
+        if step.duplicates > 0 {
+            let sum = job::duplicates_of(&self.shard.store.state(), id) + step.duplicates;
+            batch.put(
+                table::REPLAY_CURSORS,
+                job::duplicates_key(id),
+                sum.to_be_bytes(),
+            );
+        }
         part.moved += step.moved;
         part.skipped += step.skipped;
         batch.record(part.count_record(slot, now_ms));

@@ -20,20 +20,23 @@ pub(crate) struct DeadFilter {
     /// Bounds of the time of receipt, inclusive, in milliseconds.
     pub since: Option<u64>,
     pub until: Option<u64>,
+    /// The last time at which a delivery became a dead letter.
+    pub died_until: Option<u64>,
     pub status: Option<StatusFilter>,
 }
 
 impl DeadFilter {
     /// Whether it selects by names only.
     pub(crate) fn is_by_name(&self) -> bool {
-        self.since.is_none() && self.until.is_none() && self.status.is_none()
+        [self.since, self.until, self.died_until] == [None; 3] && self.status.is_none()
     }
 
     pub(crate) fn matches(&self, state: &State, hook: &Hook, row: &Row) -> bool {
-        let RowState::Dead { reason, .. } = row.state else {
+        let RowState::Dead { reason, at_s } = row.state else {
             return false;
         };
         self.has_hook_and_sink(state, hook, row)
+            && died_ms(at_s, &hook.id.0) <= self.died_until.unwrap_or(u64::MAX)
             && self.status.is_none_or(|status| status.matches(reason))
     }
 

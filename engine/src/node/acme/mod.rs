@@ -197,7 +197,7 @@ impl Renewal {
         for (domain, digest) in proofs {
             order::present(&next, domain.clone(), digest)?;
         }
-        identity.replace(ankusa_net::internal::current_identity(&next));
+        identity.replace(next.get());
         Ok(())
     }
 
@@ -234,7 +234,7 @@ impl Renewal {
             .build()
             .map_err(AcmeError::Runtime)?;
         let dir = self.paths.cert.with_file_name("");
-        let usual = ankusa_net::internal::current_identity(identity);
+        let usual = identity.get();
         let ordered = runtime.block_on(order::run(&self.settings, &dir, identity, peers));
         identity.replace(usual);
         let pem = zeroize::Zeroizing::new(ordered?);

@@ -140,7 +140,7 @@ pub(super) fn present(
     let chain = vec![params.self_signed(&key)?.der().clone()];
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let signer = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)?;
-    ankusa_net::internal::edit_server_tls(identity, |config| {
+    identity.edit(|config| {
         config.alpn_protocols.push(ALPN.into());
         config.cert_resolver = Arc::new(Challenge {
             domain,

@@ -20,7 +20,8 @@ use crate::config::{Config, managed};
 use crate::cores::Core;
 use crate::fleet::{self, is_leader};
 use crate::health::readiness;
-use crate::platform::metrics::added::{AddedMetric, BackfillFault};
+use crate::platform::metrics::Metric;
+use crate::platform::metrics::words::BackfillFault;
 use crate::platform::names::SourceId;
 pub(crate) use plan::GIVEN_UP_MAX;
 pub(crate) use worker::{Run, Worker};
@@ -102,14 +103,14 @@ impl Backfills {
     fn set_gauges(&self, raised: &mut Vec<usize>) {
         let (metrics, now_ms) = (&self.core.observer.metrics, self.core.host.wall_ms());
         for series in raised.drain(..) {
-            metrics.set_at(AddedMetric::SourceBackfillFault, series, 0);
+            metrics.set_at(Metric::SourceBackfillFault, series, 0);
         }
         for (SourceId { source, .. }, worker) in self.workers.borrow().iter() {
             let first = metrics.registry().source(source).index() * BackfillFault::ALL.len();
             for fault in BackfillFault::ALL.iter().copied() {
                 if worker.has_fault(fault, now_ms) {
                     raised.push(first + fault as usize);
-                    metrics.set_at(AddedMetric::SourceBackfillFault, first + fault as usize, 1);
+                    metrics.set_at(Metric::SourceBackfillFault, first + fault as usize, 1);
                 }
             }
         }
@@ -120,7 +121,7 @@ impl Backfills {
         let Ok(home) = self.core.home() else { return };
         let mut old = self.workers.take();
         for source in &config.catalog().in_file {
-            let Some(settings) = &source.options().backfill else {
+            let Some(settings) = &source.as_written().backfill else {
                 continue;
             };
             let name = SourceId::owned(&source.tenant, &source.name);

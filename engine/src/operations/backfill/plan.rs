@@ -189,7 +189,7 @@ mod tests {
             "sources: { a: { provider: github, secret: s, sinks: [{ type: log }],
                backfill: { organization: o, hook_id: 1, token: t, interval_ms: 1s, max_attempts: 3 } } }",
         );
-        let config = config.endpoints["a"].options.backfill.clone().unwrap();
+        let config = config.sources[0].backfill.clone().unwrap();
         for (redeliveries, count, age_ms, step) in [
             (0, 0, 0, Step::Redeliver),
             (1, 0, 999, Step::Wait),

@@ -15,7 +15,7 @@ use super::plan::{Event, Events, Position, Requests, Step, next_step};
 use crate::commit::rows::{Batch, RowError, table};
 use crate::config::backfill::BackfillConfig;
 use crate::config::managed;
-use crate::platform::metrics::added::BackfillFault;
+use crate::platform::metrics::words::BackfillFault;
 use crate::platform::names::SourceId;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -183,7 +183,7 @@ impl Worker {
 
     fn client<'a>(&'a self, node: &'a Backfills) -> GitHub<'a> {
         let settings = node.core.config.borrow().clone();
-        let proxy = settings.delivery.proxy.clone();
+        let proxy = settings.outbound.proxy.clone();
         let outbound = node.core.outbound(settings.egress.clone(), proxy);
         GitHub::new(
             &self.config,

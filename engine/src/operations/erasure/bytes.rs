@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_wal::internal::{Scrub, ScrubError, ScrubSpace};
+use ankusa_wal::store::{Scrub, ScrubError, ScrubSpace};
 use ankusa_wal::{HookId, Host, TaskClass, mutations};
 
 use crate::commit::rows::table::ERASURES;

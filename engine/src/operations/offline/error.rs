@@ -33,6 +33,9 @@ pub(crate) enum RecoverError {
     /// The intake log failed or the replay was refused. The text includes what the operator can do.
     #[error("{0}")]
     Log(String),
+    /// The log no longer has all records that the store needs.
+    #[error("{0}")]
+    Gap(String),
     /// Like [`RecoverError::Log`], after damage was found.
     #[error("{0}\nankusa: the damaged hooks have not been recovered yet")]
     Unrepaired(String),
@@ -59,7 +62,7 @@ pub(crate) enum RecoverError {
     QueueClosed,
     #[error(transparent)]
     Backend(#[from] crate::platform::runtime::BackendError),
-    /// The error of a released function that reports it as text.
+    /// The error of a function that reports it as text.
     #[error("{0}")]
     Message(String),
 }

@@ -4,9 +4,7 @@
 //! This runs before the replay of the log, which clears the record of the damage. An interrupted run
 //! therefore reads the backup again.
 
-use ankusa_intake::internal::split_sinks;
-use ankusa_recovery::apply::Batch;
-use ankusa_recovery::internal::is_in_state;
+use ankusa_recovery::apply::{Batch, is_present};
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Disk, Seq, TableId};
 
@@ -29,7 +27,7 @@ pub(super) async fn apply<D: Disk>(
     let mut bytes = 0;
     while let Some(hook) = hooks.read_next()? {
         let record = hook.record;
-        if is_in_state(&store.state(), &record, damaged) {
+        if is_present(&store.state(), &record, damaged) {
             continue;
         }
         let seq = Seq(record.seq);
@@ -46,7 +44,7 @@ pub(super) async fn apply<D: Disk>(
                 .is_none()
             {
                 let mut rows = rows::Batch::default();
-                rows.quarantine(split_sinks(&record.value).0.to_vec(), &entry);
+                rows.quarantine(record.value.to_vec(), &entry);
                 target.shard.commit.write_rows(rows).await?;
             }
             continue;

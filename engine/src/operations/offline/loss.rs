@@ -7,8 +7,7 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use ankusa_intake::internal::gap_start;
-use ankusa_intake::{From, IntakeLog, ReplayRequest};
+use ankusa_intake::{From, IntakeLog, ReplayRequest, gap_start};
 use ankusa_recovery::backup::Manifest;
 use ankusa_recovery::{Options, Summary};
 use ankusa_wal::data_dir::StoreOrigin;
@@ -77,6 +76,7 @@ pub(super) async fn log_continues(
             below: None,
             chunk_records: options.chunk_records,
             chunk_bytes: options.chunk_bytes,
+            is_urgent: false,
         });
         while let Some(chunk) = replay.next().await {
             chunk

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::boot::run_with;
-use ankusa_recovery::internal::existing_partition;
 use ankusa_recovery::port::Progress;
 use ankusa_recovery::{CurrentSources, Options, Refusal, Stamp, Start, Summary};
 use ankusa_wal::data_dir::{Home, Restoring, StoreFacts, StoreOrigin, shard_dir};
@@ -38,9 +37,8 @@ use crate::commit::log::{Adapter, Topic};
 use crate::config::{Config, IntakeConfig};
 use crate::dedupe::claims::ClaimRouter;
 use crate::delivery::dispatch::{self, Plan, SinkTable};
-use crate::fleet::managed;
 use crate::fleet::rescue::BackupHooks;
-use crate::fleet::{settings, startup};
+use crate::fleet::{managed, settings, startup};
 use crate::host_loss::lost_periods;
 use crate::host_loss::recovery::current_sources::ConfiguredSources;
 use crate::host_loss::recovery::dry::DryPort;
@@ -57,8 +55,7 @@ use crate::platform::random;
 use crate::platform::runtime::{CoreHost, run_core};
 use crate::platform::system::System;
 use crate::records::counts;
-use crate::shard::home::HomeKeeper;
-use crate::shard::home::node_state;
+use crate::shard::home::{HomeKeeper, node_state};
 use crate::shard::observe::CoreObserver;
 use crate::shard::{self, Shard, ShardParts};
 
@@ -133,7 +130,7 @@ pub(crate) fn count(config: Config) -> Result<Summary, RecoverError> {
         )));
     }
     // The dry run reads nothing if no record follows the backup.
-    if !matches!(adapter, Adapter::Memory(_)) {
+    if !matches!(adapter, Adapter::Memory(_) | Adapter::Bucket(_)) {
         crate::commit::log::access::try_read(adapter.log(), &intake.node_id)
             .map_err(|error| RecoverError::Log(error.to_string()))?;
     }
@@ -298,8 +295,13 @@ async fn dry(
     let history = startup::with_cover_offline(config, survey.history(config, facts));
     let summary = run_with(adapter.log(), &port, &options, &history).await;
     Ok(Report {
-        summary: summary
-            .map_err(|refusal| RecoverError::Log(survey.explain(&refusal, &topic, facts)))?,
+        summary: summary.map_err(|refusal| {
+            let text = survey.explain(&refusal, &topic, facts);
+            match refusal {
+                Refusal::Truncated { .. } | Refusal::Recreated { .. } => RecoverError::Gap(text),
+                _ => RecoverError::Log(text),
+            }
+        })?,
         healed: Vec::new(),
         took: Duration::ZERO,
     })
@@ -592,7 +594,7 @@ impl OfflineCore {
         let (log, topic) = (adapter.log(), Topic::of(config, intake));
         let why = |error| RecoverError::Log(topic.what_to_do(&error));
         let verified = log.verify(topic.expected).await.map_err(why)?;
-        let partition = match existing_partition(facts.intake_partition, &verified) {
+        let partition = match verified.existing_partition(facts.intake_partition) {
             Some(partition) => partition,
             None => {
                 let assigned = log.assign_partition(&intake.node_id).await;

@@ -9,7 +9,7 @@ pub(crate) const NEXT_STEP: &str = "Stop the node, move the old directory to the
 
 /// The data directory in use, if the last reload found another one in the file.
 pub(crate) fn left_behind(config: &Config) -> Option<PathBuf> {
-    let keys = &config.extensions().pending_restart.keys;
+    let keys = &config.runtime.pending_restart.keys;
     let dir = &config.node.data_dir;
     (config.has_wal() && keys.iter().any(|key| key == "node.data_dir"))
         .then(|| std::path::absolute(dir).unwrap_or_else(|_| dir.clone()))

@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::extensions::PendingRestart;
+use crate::config::runtime::PendingRestart;
 use crate::config::{self, Config, ConfigError, Diff, Env, Loaded, Origin};
 use crate::cores::Core;
 use crate::cores::reload::Prepared;
@@ -48,13 +48,7 @@ pub struct Next {
 ///
 /// `body_bytes_held_max` is the body buffer limit with which each core's listener started. The listener
 /// cannot accept a larger body.
-pub fn read(current: &Config, body_bytes_held_max: u64) -> Result<Next, ConfigError> {
-    let mut next = read_with(current, body_bytes_held_max, &Env::process())?;
-    next.config.reset_catalog();
-    Ok(next)
-}
-
-pub(crate) fn read_with(
+pub(crate) fn read(
     current: &Config,
     body_bytes_held_max: u64,
     env: &Env,
@@ -63,7 +57,7 @@ pub(crate) fn read_with(
         Origin::Tryout => None,
         Origin::File(file) => Some(file.as_path()),
     };
-    let mut env_file = current.extensions().env_file.clone();
+    let mut env_file = current.runtime.env_file.clone();
     // An unreadable file must not block the other changes.
     let unread = env_file
         .as_mut()
@@ -97,13 +91,10 @@ pub(crate) fn read_with(
     }
     let mut next = next(current, loaded, body_bytes_held_max);
     next.config.read_credentials(env);
-    let extensions = next.config.extensions_mut();
-    extensions.env_file = env_file;
-    extensions
-        .pending_restart
-        .keys
-        .extend(env.needing_restart());
-    extensions
+    let runtime = &mut next.config.runtime;
+    runtime.env_file = env_file;
+    runtime.pending_restart.keys.extend(env.needing_restart());
+    runtime
         .pending_restart
         .keys
         .extend(unread.map(|(path, _)| path));
@@ -134,11 +125,13 @@ fn next(current: &Config, mut loaded: Loaded, body_bytes_held_max: u64) -> Next 
                 .as_ref()
                 .is_none_or(|intake| intake.max_record_bytes >= body_bytes + ENVELOPE_BYTES)
     };
-    for (name, endpoint) in &mut loaded.config.endpoints {
-        if !endpoint.max_body_bytes.is_none_or(fits) {
-            endpoint.max_body_bytes = current
-                .endpoints
-                .get(name)
+    for source in &mut loaded.config.sources {
+        let name = &source.name;
+        if !source.max_body_bytes.is_none_or(fits) {
+            source.max_body_bytes = current
+                .sources
+                .iter()
+                .find(|old| old.name == *name)
                 .and_then(|old| old.max_body_bytes);
             let key = format!("sources.{name}.max_body_bytes");
             diff.live.retain(|path| *path != key);
@@ -161,7 +154,7 @@ fn next(current: &Config, mut loaded: Loaded, body_bytes_held_max: u64) -> Next 
         unsafe_keys: replacement::unsafe_settings(current, &loaded.config),
     };
     let mut config = merge(current, loaded.config, &diff);
-    config.extensions_mut().pending_restart = pending_restart;
+    config.runtime.pending_restart = pending_restart;
     Next {
         config,
         diff,
@@ -192,12 +185,14 @@ pub(crate) fn replacement_warning(keys: &[String]) -> String {
 
 /// The new configuration, with the old value of every key that needs a restart.
 fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
-    let shutdown_ms = new.node.shutdown_ms;
+    let stop_ms = (new.node.shutdown_ms, new.node.drain_ms);
     new.node.clone_from(&old.node);
-    new.node.shutdown_ms = shutdown_ms;
+    (new.node.shutdown_ms, new.node.drain_ms) = stop_ms;
     new.log.format = old.log.format;
     let body_bytes = new.http.max_body_bytes;
+    let public_url = new.http.public_url.take();
     new.http.clone_from(&old.http);
+    new.http.public_url = public_url;
     if diff.live.iter().any(|path| path == "http.max_body_bytes") {
         new.http.max_body_bytes = body_bytes;
     }
@@ -212,9 +207,12 @@ fn merge(old: &Config, mut new: Config, diff: &Diff) -> Config {
     new.dedupe.clone_from(&old.dedupe);
     new.intake.clone_from(&old.intake);
     new.archive = old.archive.with_keys_of(&new.archive);
-    new.backup = old.backup.with_keys_of(&new.backup);
-    new.extensions_mut().fixed = old.fixed().clone();
-    new.extensions_mut().sharing.keep_from(old.sharing());
+    new.backup = old.backup.reloaded(&new.backup);
+    new.history.clone_from(&old.history);
+    new.pull.clone_from(&old.pull);
+    new.secrets.clone_from(&old.secrets);
+    new.traces.clone_from(&old.traces);
+    new.sharing.keep_from(&old.sharing);
     new.managed.inherit(&old.managed);
     let keeps = |path: &String| diff.restart.contains(path);
     new.effective.retain(|entry| !keeps(&entry.path));

@@ -1,8 +1,8 @@
 //! Decides whether a replacement host that starts with the edited file would find the hooks of the
 //! running node. Pure.
 
-use crate::config::resolved::{Log, Store};
-use crate::config::{Config, IntakeConfig};
+use crate::config::resolved::Store;
+use crate::config::{Config, IntakeConfig, IntakeType};
 
 /// The settings of `file` that would lead a replacement away from the backups or the intake log that
 /// `running` writes to.
@@ -28,7 +28,7 @@ pub(super) fn unsafe_settings(running: &Config, file: &Config) -> Vec<String> {
         (Some(_), Some(_)) if running.intake_log() != file.intake_log() => {
             found.push(("intake.type", true))
         }
-        (Some(old), Some(new)) => found.extend(log_changes(Log::of(running, old), old, new)),
+        (Some(old), Some(new)) => found.extend(log_changes(old.kind, old, new)),
         (Some(_), None) => found.push(("wal.type", true)),
         (None, _) => found.extend([
             ("wal.type", !file.has_wal()),
@@ -55,22 +55,29 @@ fn store_locations(config: &Config) -> Vec<[String; 3]> {
     stores.into_iter().filter_map(location).collect()
 }
 
-fn log_changes(log: Log, old: &IntakeConfig, new: &IntakeConfig) -> Vec<(&'static str, bool)> {
+fn log_changes(
+    log: IntakeType,
+    old: &IntakeConfig,
+    new: &IntakeConfig,
+) -> Vec<(&'static str, bool)> {
     let mut changes = vec![
         ("intake.node_id", old.node_id != new.node_id),
-        ("intake.topic", log != Log::Bucket && old.topic != new.topic),
+        (
+            "intake.topic",
+            log != IntakeType::Bucket && old.topic != new.topic,
+        ),
     ];
     // Lists of servers with no entry in common may belong to different clusters.
     match log {
-        Log::Bucket => {}
-        Log::Kafka => {
+        IntakeType::Bucket => {}
+        IntakeType::Kafka => {
             let is_kept = |broker| new.kafka.brokers.contains(broker);
             changes.push((
                 "intake.kafka.brokers",
                 !old.kafka.brokers.iter().any(is_kept),
             ));
         }
-        Log::Jetstream => {
+        IntakeType::Jetstream => {
             let (old, new) = (&old.jetstream, &new.jetstream);
             let is_kept = |url: &str| new.url.split(',').any(|new| new.trim() == url.trim());
             changes.extend([
@@ -78,7 +85,7 @@ fn log_changes(log: Log, old: &IntakeConfig, new: &IntakeConfig) -> Vec<(&'stati
                 ("intake.jetstream.stream", old.stream != new.stream),
             ]);
         }
-        Log::Memory => {
+        IntakeType::Memory => {
             changes.push(("intake.memory.dir", old.memory_dir != new.memory_dir));
         }
     }

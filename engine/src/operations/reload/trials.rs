@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use ankusa_recovery::backup::folder::read_small;
-use ankusa_recovery::internal::Traffic;
+use ankusa_recovery::objects::Traffic;
 
 use crate::commit::log::bucket::ROOT;
 use crate::config::Config;
@@ -61,7 +61,7 @@ pub(crate) fn start(system: &System, old: &Config, new: &mut Config) -> Trials {
         );
         new.set_credentials(key, old.credentials(key));
     }
-    new.extensions_mut().stores_on_trial = trials.keys().copied().collect();
+    new.runtime.stores_on_trial = trials.keys().copied().collect();
     trials
 }
 

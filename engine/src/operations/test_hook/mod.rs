@@ -9,11 +9,10 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use self::transport::local_address;
-use crate::config::dedupe_key::{ADYEN_KEY, BODY_SHA256_KEY};
 use crate::config::endpoint::METHODS;
 use crate::config::resolved::Source;
 use crate::config::routing::{RoutingConfig, TypePart, is_event_type};
-use crate::config::{Config, DedupeKeyFrom, Routing, SourceConfig, VerifyConfig, providers};
+use crate::config::{Config, DedupeKeyFrom, SourceConfig, VerifyConfig, providers};
 use crate::dedupe::{DedupeKey, KeyPlan};
 use crate::delivery::signing::{self, Draft, FORM_TYPE, SignError, Signer};
 use crate::syntax::template::Field;
@@ -113,14 +112,8 @@ pub(crate) fn prepare(
     args: &Options,
     is_signed: bool,
 ) -> Result<Prepared, SendError> {
-    let (to, prefix) = (
-        local_address(config.http.ip, config.http.port),
-        config.http.prefix.trim_end_matches('/'),
-    );
-    let path = match (config.http.routing, source.tenant.as_str()) {
-        (Routing::Path, "default") => format!("{prefix}/{}", source.name),
-        (_, tenant) => format!("{prefix}/{tenant}/{}", source.name),
-    };
+    let to = local_address(config.http.ip, config.http.port);
+    let path = source.path(&config.http);
     let now = jiff::Timestamp::now();
     let event_id = args
         .key
@@ -149,7 +142,7 @@ pub(crate) fn prepare(
             false => (&types[..], &[]),
         };
     // A preset describes a whole body, and not an element.
-    let sample = providers::about(&source.options().sender, "body").filter(|_| split.is_none());
+    let sample = providers::about(&source.as_written().sender, "body").filter(|_| split.is_none());
     let mut draft = compose(
         source,
         args,
@@ -177,9 +170,9 @@ pub(crate) fn prepare(
         .headers
         .entry("host".into())
         .or_insert_with(|| to.to_string());
-    let public_url = source.endpoint.public_url.clone();
+    let public_url = source.public_url.clone();
     let url = public_url.unwrap_or_else(|| format!("https://{host}{path}"));
-    let methods = source.options().methods.as_deref();
+    let methods = source.as_written().methods.as_deref();
     let method = METHODS
         .into_iter()
         .find(|method| methods.is_none_or(|all| all.contains(method)))
@@ -200,7 +193,7 @@ pub(crate) fn prepare(
         return Err(SignError::NoSecret.into());
     }
     let of_scheme = signing::header_names(&source.verify);
-    for (name, sample) in providers::sample_headers(&source.options().sender) {
+    for (name, sample) in providers::sample_headers(&source.as_written().sender) {
         if is_signed || !of_scheme.iter().any(|own| own == name) {
             let value = fill(sample, &event_id, now);
             draft.headers.entry(name.into()).or_insert(value);
@@ -361,8 +354,8 @@ fn key_fields(from: &DedupeKeyFrom) -> Vec<Field> {
         DedupeKeyFrom::StandardWebhooks => Field::parse("header:webhook-id"),
         DedupeKeyFrom::Shopify => Field::parse("header:x-shopify-event-id"),
         DedupeKeyFrom::Stripe => Field::parse("json:id"),
-        DedupeKeyFrom::Header(name) if name.starts_with(BODY_SHA256_KEY) => None,
-        DedupeKeyFrom::Header(name) if name == ADYEN_KEY => {
+        DedupeKeyFrom::BodySha256 { .. } => None,
+        DedupeKeyFrom::Adyen => {
             Field::parse("json:notificationItems.0.NotificationRequestItem.pspReference")
         }
         DedupeKeyFrom::Header(name) => Some(Field::Header(name.to_ascii_lowercase())),

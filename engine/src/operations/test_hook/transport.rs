@@ -35,9 +35,9 @@ pub(super) fn send(config: &Config, to: SocketAddr, request: &[u8]) -> io::Resul
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
     let from = stream.local_addr()?.ip();
-    if config.fixed().proxy_protocol
+    if config.http.proxy_protocol
         && config
-            .fixed()
+            .http
             .trusted_proxies
             .iter()
             .any(|network| network.contains(&from))

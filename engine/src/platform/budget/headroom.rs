@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use ankusa_wal::ShardId;
-use ankusa_wal::internal::ShardSpace;
+use ankusa_wal::store::ShardSpace;
 
 use super::Budget;
 use crate::platform::system::lock;

@@ -28,7 +28,7 @@ use tracing_subscriber::{Registry, fmt, reload};
 use super::escape;
 
 pub use limited::Site;
-pub use writer::{LineWriter, QUEUE_BYTES_MAX, QUEUE_LINES_MAX, WriterThread};
+pub use writer::{LineWriter, WriterThread};
 
 /// Why logging could not be set up.
 #[derive(Debug, Error)]

@@ -7,6 +7,8 @@
 use ankusa_net::server::MalformedPart;
 
 use super::histogram::BUCKETS_COUNT;
+use super::words::*;
+use crate::platform::runtime::Backend;
 
 /// The factor that converts a cell's value to the unit in the family's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,107 +101,6 @@ impl Family {
     }
 }
 
-macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal),* $(,)? }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(missing_docs)]
-        pub enum $name { $($variant),* }
-        #[allow(dead_code, reason = "a private enum may not need every function")]
-        impl $name {
-            /// The label values, in the order of the variants.
-            pub const WORDS: &'static [&'static str] = &[$($word),*];
-            /// Every variant.
-            pub const ALL: &'static [$name] = &[$($name::$variant),*];
-            /// The label value.
-            pub fn word(self) -> &'static str { Self::WORDS[self as usize] }
-            /// The variant with this label value.
-            pub fn from_word(word: &str) -> Option<$name> {
-                Self::ALL.iter().copied().find(|variant| variant.word() == word)
-            }
-        }
-    };
-}
-pub(super) use words;
-
-words! {
-    /// The outcome of a request that was routed to a source.
-    IngestOutcome {
-        Committed = "committed", Duplicate = "duplicate", Quarantined = "quarantined",
-        Rejected = "rejected", RateLimited = "rate_limited",
-        QuarantineRateLimited = "quarantine_rate_limited", QuarantineFull = "quarantine_full",
-        Overload = "overload", StoreUnavailable = "store_unavailable", StoreFull = "store_full",
-        IntakeUnavailable = "intake_unavailable", IntakePending = "intake_pending",
-        DedupePending = "dedupe_pending", DedupeUnavailable = "dedupe_unavailable",
-    }
-}
-words! {
-    /// Why a request was refused before a source processed it.
-    RefusedReason {
-        UnknownSource = "unknown_source", NotFound = "not_found",
-        MethodNotAllowed = "method_not_allowed", PayloadTooLarge = "payload_too_large",
-        HeadersTooLarge = "headers_too_large", InvalidHeader = "invalid_header",
-        MalformedRequest = "malformed_request", BodyReadFailed = "body_read_failed",
-        RequestTimeout = "request_timeout", TooManyConnections = "too_many_connections",
-        Overload = "overload",
-    }
-}
-words! {
-    /// The limit that rejected a request with 429.
-    LimitScope {
-        Ip = "ip", Source = "source", Tenant = "tenant", Node = "node", Backlog = "backlog",
-    }
-}
-words! {
-    /// The result of claiming a dedupe key in Redis.
-    FleetClaimResult {
-        Granted = "granted", Duplicate = "duplicate", Pending = "pending", Refused = "refused",
-        Fallback = "fallback",
-    }
-}
-words! {
-    /// How a delivery attempt ended.
-    DeliveryResult {
-        Delivered = "delivered", Retry = "retry", Permanent = "permanent",
-    }
-}
-words! {
-    /// How a backup ended.
-    BackupResult { Ok = "ok", Failed = "failed" }
-}
-words! {
-    /// How a publish to the intake log ended.
-    PublishOutcome {
-        Ok = "ok", Unavailable = "unavailable", Throttled = "throttled",
-        Permanent = "permanent", NotFound = "not_found",
-    }
-}
-words! {
-    /// The class of a failed publish.
-    IntakeClass {
-        Unavailable = "unavailable", Throttled = "throttled", Permanent = "permanent",
-        NotFound = "not_found",
-    }
-}
-words! {
-    /// The half of a `dual` commit that a retry completed.
-    Half { Local = "local", Log = "log" }
-}
-words! {
-    /// Why the intake refused a hook.
-    IntakeRefusal {
-        Breaker = "breaker", Backlog = "backlog", PendingDedupe = "pending_dedupe",
-        RecordTooLarge = "record_too_large",
-    }
-}
-words! {
-    /// The outcome of replaying a record.
-    ReplayResult {
-        Applied = "applied", Present = "present", Collision = "collision",
-        Unroutable = "unroutable", SkippedUnknown = "skipped_unknown",
-    }
-}
-
 macro_rules! families {
     ($visibility:vis $table:ident: $($variant:ident $name:literal $kind:expr, [$($label:expr),*], $intake:literal, $help:literal;)*) => {
         /// Identifies a metric family.
@@ -222,13 +123,11 @@ macro_rules! families {
         }
     };
 }
-pub(super) use families;
 
 use Kind::{Counter, CounterPerCore, GaugeMax, GaugePerCore, GaugeSum, Histogram};
 use LabelSet::{Sinks, SourceSinks, Sources, Words};
 use Scale::{Micro, Milli, Whole};
 
-// This table is released and must not grow. New families go in `added.rs`.
 families! {
     pub Metric:
     IngestRequests "ankusa_ingest_requests_total" Counter, [Sources, Words("outcome", IngestOutcome::WORDS)], false,
@@ -450,4 +349,105 @@ families! {
         "1 if another node has taken over this intake.node_id, so that this node refuses hooks.";
     IntakeAdopted "ankusa_intake_adopted_total" Counter, [], true,
         "Hooks of another node with the same intake.node_id that this node stored while serving.";
+    DedupeFleetLastReset "ankusa_dedupe_fleet_last_reset_timestamp_seconds" GaugeMax(Whole), [], false,
+        "When Redis was last found to have possibly lost keys, or 0.";
+    SourceDedupeMismatches "ankusa_source_dedupe_mismatches_total" Counter, [Sources], false,
+        "Requests that had the dedupe key of another hook, but another body or URL, by source.";
+    WalSyncWait "ankusa_wal_sync_wait_seconds_total" Counter, [], false,
+        "Time that completed syncs have waited for other syncs on a disk with a volatile write cache.";
+    SinkRateLimit "ankusa_sink_rate_limit" GaugeMax(Milli), [SourceSinks], false,
+        "The sink's current limit on attempts per second, configured or adaptive, or 0 if it has none.";
+    SinkConcurrencyLimit "ankusa_sink_concurrency_limit" GaugeMax(Whole), [SourceSinks], false,
+        "The sink's current limit on concurrent attempts, configured or adaptive.";
+    SinkPaceLimited "ankusa_sink_pace_limited" GaugeMax(Whole), [SourceSinks, Words("reason", PaceLimit::WORDS)], false,
+        "1 while the sink's due deliveries wait for this limit.";
+    SinkDrain "ankusa_sink_drain_seconds" GaugeSum(Milli), [SourceSinks], false,
+        "Estimated time to make the sink's due deliveries, or 0 if it is unknown.";
+    QuarantineNotBackedUp "ankusa_quarantine_not_backed_up_hooks" GaugeSum(Whole), [], false,
+        "Hooks in quarantine that no backup has.";
+    ReplayRestored "ankusa_replay_restored" GaugeMax(Whole), [], false,
+        "1 while a replay job that a restore paused waits for the operator.";
+    PossibleLoss "ankusa_possible_loss_timestamp_seconds" GaugeMax(Whole), [], false,
+        "When the node last found that acknowledged hooks may be lost, or 0.";
+    PossibleLossResendFrom "ankusa_possible_loss_resend_from_timestamp_seconds" GaugeMax(Whole), [], false,
+        "The time from which providers should resend after that loss, or 0 if it is unknown.";
+    SourceRefusals "ankusa_source_refusals_total" Counter, [Sources, Words("reason", SourceRefusal::WORDS)], false,
+        "Requests that a source refused, by reason.";
+    SinkSkippedRows "ankusa_sink_skipped_rows_total" Counter, [SourceSinks], false,
+        "Deliveries that added no row, because the table already had their idempotency key.";
+    SinkFilterResults "ankusa_sink_filter_results_total" Counter, [SourceSinks, Words("result", FilterResult::WORDS)], false,
+        "New hooks that a sink's filter matched, skipped, or passed because of an error.";
+    SinkReplies "ankusa_sink_replies_total" Counter, [SourceSinks, Words("result", ReplyResult::WORDS)], false,
+        "Requests that waited for the sink's reply. Every result but returned is a missed reply.";
+    SourceRefusing "ankusa_source_refusing" GaugeMax(Whole), [Sources, Words("cause", RefusalCause::WORDS)], false,
+        "1 while status reports the source's refusals of this cause as a problem.";
+    UnknownPaths "ankusa_ingest_unknown_paths" GaugeMax(Whole), [], false,
+        "1 while status reports hooks for a path that no source has.";
+    IngestUnserved "ankusa_ingest_unserved_total" Counter, [Words("reason", UnservedReason::WORDS)], false,
+        "Unverified requests that were dropped at a limit, and failed handshakes, by reason.";
+    SourceSilent "ankusa_source_silent" GaugeMax(Whole), [Sources], false,
+        "1 if the source has received no hook for longer than its expect_every_ms.";
+    SourceBackfillFault "ankusa_source_backfill_fault" GaugeMax(Whole), [Sources, Words("fault", BackfillFault::WORDS)], false,
+        "1 while status reports this problem of the source's backfill.";
+    BatchElements "ankusa_batch_elements_total" Counter, [], false,
+        "Hooks that were committed as elements of a batch.";
+    BatchesUnsplit "ankusa_batches_unsplit_total" Counter, [], false,
+        "Requests to a source with split that were not split.";
+    GroupMissing "ankusa_group_missing_total" Counter, [], false,
+        "Hooks for which group_by had no result.";
+    Superseded "ankusa_superseded_total" Counter, [], false,
+        "Deliveries that debounce replaced by that of a newer hook.";
+    SinkDiscarded "ankusa_sink_discarded_total" Counter, [SourceSinks], false,
+        "Deliveries that a pull queue without a consumer discarded after discard_after_ms.";
+    SinkBlockedGroups "ankusa_sink_blocked_groups" GaugeSum(Whole), [SourceSinks], false,
+        "Groups of an ordered sink that wait behind a dead letter.";
+    IoBackend "ankusa_io_backend" GaugeMax(Whole), [Words("backend", Backend::NAMES)], false,
+        "1 for the I/O back end that the cores use.";
+    HistoryDiskBytes "ankusa_history_disk_bytes" GaugeMax(Whole), [], false,
+        "Disk space that the history uses.";
+    HistoryDropped "ankusa_history_dropped_events_total" Counter, [], false,
+        "Events that were not written to the history because the disk was slow, failing or short of space.";
+    SpansExported "ankusa_traces_exported_spans_total" Counter, [], false,
+        "Spans in the requests that the collector accepted.";
+    SpansDropped "ankusa_traces_dropped_spans_total" Counter, [], false,
+        "Spans that did not fit in the queue, or that the collector refused.";
+    ArchiveExpired "ankusa_archive_expired_objects_total" Counter, [], false,
+        "Objects deleted from the archive at archive.retention_days.";
+    ArchiveEvicted "ankusa_archive_evicted_hooks_total" Counter, [], false,
+        "Delivered hooks that were deleted from the archive to free disk space.";
+    ArchiveDiskBytes "ankusa_archive_disk_bytes" GaugeMax(Whole), [], false,
+        "The size of the archive, if it is on the data volume.";
+    MemoryLimit "ankusa_memory_limit_bytes" GaugeMax(Whole), [], false,
+        "The memory that the node may use: node.memory_bytes, or the limit of the cgroup or host.";
+    SettingsFault "ankusa_settings_fault" GaugeMax(Whole), [], false,
+        "1 while the node cannot follow the settings log, or keeps a value that conflicts with it.";
+    ConfigRestartNeeded "ankusa_config_restart_needed" GaugeMax(Whole), [], false,
+        "1 if the last reload found changed keys that are not in effect until a restart.";
+    ConfigReplacementUnsafe "ankusa_config_replacement_unsafe" GaugeMax(Whole), [], false,
+        "1 if those changes would make a replacement host miss hooks of this node.";
 }
+
+/// The name and help of the gauges that have one series for each other node. The admin port renders
+/// them from the list of nodes.
+#[rustfmt::skip]
+pub(crate) const PEER_FAMILIES: [(&str, &str); 5] = [
+    ("ankusa_peer_silent", "1 while the node sends no heartbeat and is not rescued."),
+    ("ankusa_peer_undelivered_hooks", "The undelivered hooks that a silent node last reported."),
+    ("ankusa_peer_log_deadline_timestamp_seconds", "When the intake log stops covering a silent node."),
+    ("ankusa_peer_rescue_failed", "1 while the rescue of the node is incomplete or paused."),
+    ("ankusa_peer_sources_differ", "1 while the node's file has other sources than most nodes'."),
+];
+
+/// The name, type and help of the families that the admin port renders from its periodic status.
+#[rustfmt::skip]
+pub(crate) const STATUS_FAMILIES: [(&str, &str, &str); 6] = [
+    ("ankusa_problems", "gauge", "The problems of status that are not acknowledged."),
+    ("ankusa_problems_acknowledged", "gauge", "The problems of status that are acknowledged."),
+    ("ankusa_tenant_backlog", "gauge", "The tenant's waiting deliveries."),
+    ("ankusa_tenant_dead_letters", "gauge", "The tenant's dead letters."),
+    ("ankusa_tenant_accepted_total", "counter", "New hooks and duplicates of the tenant's sources."),
+    ("ankusa_tenant_refused_total", "counter", "Requests that the tenant's sources refused."),
+];
+
+/// The tenants that get their own series.
+pub(crate) const TENANT_SERIES_MAX: usize = 1000;

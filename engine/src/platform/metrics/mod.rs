@@ -13,12 +13,12 @@
 //! Recording never allocates. Rendering allocates, and runs on the core that serves the scrape, in slices
 //! between which the core can yield.
 
-pub(crate) mod added;
 pub(crate) mod event_types;
-pub mod families;
-pub mod histogram;
+pub(crate) mod families;
+pub(crate) mod histogram;
 pub(crate) mod minutes;
 pub(crate) mod recent;
+pub(crate) mod words;
 
 mod labels;
 mod render;
@@ -34,18 +34,20 @@ use std::sync::{Arc, Mutex};
 
 use ankusa_net::server::MalformedPart;
 
-pub use families::{
-    BackupResult, DeliveryResult, Half, IngestOutcome, IntakeClass, IntakeRefusal, Metric,
-    PublishOutcome, RefusedReason, ReplayResult,
-};
+pub use families::Metric;
 pub use render::{CONTENT_TYPE, Renderer};
 pub use stalls::StallMeter;
+pub use words::{
+    BackupResult, DeliveryResult, Half, IngestOutcome, IntakeClass, IntakeRefusal, PublishOutcome,
+    RefusedReason, ReplayResult,
+};
 
+use self::words::{FilterResult, ReplyResult};
 use crate::platform::names::SinkId;
-use added::{AddedMetric, MetricId, PaceLimit};
 use families::Kind;
 use histogram::BUCKETS_COUNT;
 use labels::Slots;
+use words::PaceLimit;
 
 /// Cells per 128 bytes. That is two cache lines, because the CPU fetches adjacent lines in pairs.
 const CELLS_PER_LINE: usize = 16;
@@ -147,7 +149,9 @@ impl Registry {
         };
         let (sources, sinks) = (with_other(config.sources), with_other(config.sinks));
         let mut cells = 0;
-        let places = MetricId::all()
+        let places = Metric::ALL
+            .iter()
+            .copied()
             .map(|metric| {
                 let family = metric.family();
                 (config.with_intake || !family.only_with_intake).then(|| {
@@ -211,7 +215,7 @@ impl Registry {
     }
 
     /// Sets one series of a labelled gauge of the node.
-    pub(crate) fn node_set_series(&self, metric: impl Into<MetricId>, label: usize, value: u64) {
+    pub(crate) fn node_set_series(&self, metric: Metric, label: usize, value: u64) {
         if let Some(at) = self.at(metric, label) {
             self.node.cell(at).store(value, Ordering::Relaxed);
         }
@@ -237,15 +241,21 @@ impl Registry {
     }
 
     /// The first cell of a series, `None` when the family is not registered.
-    fn at(&self, metric: impl Into<MetricId>, label: usize) -> Option<usize> {
-        let metric = metric.into();
-        let place = (*self.places.get(metric.index())?)?;
+    fn at(&self, metric: Metric, label: usize) -> Option<usize> {
+        let place = (*self.places.get(metric as usize)?)?;
         debug_assert!(
             label < place.series,
             "{} has no series {label}",
             metric.family().name
         );
         (label < place.series).then(|| place.start + label * place.cells_each)
+    }
+
+    /// Adds to one series of a counter, from any thread.
+    pub(crate) fn node_add_series(&self, metric: Metric, label: usize, by: u64) {
+        if let Some(at) = self.at(metric, label) {
+            self.node.cell(at).fetch_add(by, Ordering::Relaxed);
+        }
     }
 }
 
@@ -276,7 +286,7 @@ impl CoreMetrics {
         self.add_at(metric, 0, by);
     }
 
-    /// Sets a gauge of this core, in the family's own unit (see [`families`]).
+    /// Sets a gauge of this core, in the family's own unit (see `families`).
     pub fn set(&self, metric: Metric, value: u64) {
         self.set_at(metric, 0, value);
     }
@@ -298,12 +308,12 @@ impl CoreMetrics {
     }
 
     /// Counts a request that got 429.
-    pub(crate) fn rate_limited(&self, scope: families::LimitScope) {
+    pub(crate) fn rate_limited(&self, scope: words::LimitScope) {
         self.add_at(Metric::RateLimited, scope as usize, 1);
     }
 
     /// Counts a fleet claim.
-    pub(crate) fn fleet_claim(&self, result: families::FleetClaimResult) {
+    pub(crate) fn fleet_claim(&self, result: words::FleetClaimResult) {
         self.add_at(Metric::DedupeFleetClaims, result as usize, 1);
     }
 
@@ -337,12 +347,7 @@ impl CoreMetrics {
     }
 
     /// Sets a gauge of one sink.
-    pub(crate) fn set_for_sink(
-        &self,
-        metric: impl Into<MetricId>,
-        sink: SourceSinkLabel,
-        value: u64,
-    ) {
+    pub(crate) fn set_for_sink(&self, metric: Metric, sink: SourceSinkLabel, value: u64) {
         self.set_at(metric, sink.0 as usize, value);
     }
 
@@ -354,7 +359,7 @@ impl CoreMetrics {
     ) {
         for (limit, applies) in limits.into_iter().enumerate() {
             let series = sink.0 as usize * limits.len() + limit;
-            self.set_at(AddedMetric::SinkPaceLimited, series, applies.into());
+            self.set_at(Metric::SinkPaceLimited, series, applies.into());
         }
     }
 
@@ -390,7 +395,7 @@ impl CoreMetrics {
     }
 
     /// Adds to one series of a counter of this core.
-    pub(crate) fn add_at(&self, metric: impl Into<MetricId>, label: usize, by: u64) {
+    pub(crate) fn add_at(&self, metric: Metric, label: usize, by: u64) {
         if let Some(cell) = self.cell(metric, label, 0) {
             bump(cell, by);
         }
@@ -405,9 +410,34 @@ impl CoreMetrics {
         }
     }
 
-    fn cell(&self, metric: impl Into<MetricId>, label: usize, offset: usize) -> Option<&AtomicU64> {
+    fn cell(&self, metric: Metric, label: usize, offset: usize) -> Option<&AtomicU64> {
         let at = self.registry.at(metric, label)?;
         Some(self.registry.cores[self.core].cell(at + offset))
+    }
+
+    pub(crate) fn discarded(&self, sink: SourceSinkLabel) {
+        self.add_at(Metric::SinkDiscarded, sink.0 as usize, 1);
+    }
+
+    pub(crate) fn filter_result(&self, sink: SourceSinkLabel, result: FilterResult) {
+        let label = sink.0 as usize * FilterResult::WORDS.len() + result as usize;
+        self.add_at(Metric::SinkFilterResults, label, 1);
+    }
+
+    pub(crate) fn reply_result(&self, sink: SourceSinkLabel, result: ReplyResult) {
+        let label = sink.0 as usize * ReplyResult::WORDS.len() + result as usize;
+        self.add_at(Metric::SinkReplies, label, 1);
+    }
+
+    pub(crate) fn row_skipped(&self, sink: SourceSinkLabel) {
+        self.add_at(Metric::SinkSkippedRows, sink.0 as usize, 1);
+    }
+
+    /// Sets one series of a gauge of this core.
+    pub(crate) fn set_at(&self, metric: Metric, label: usize, value: u64) {
+        if let Some(cell) = self.cell(metric, label, 0) {
+            cell.store(value, Ordering::Relaxed);
+        }
     }
 }
 

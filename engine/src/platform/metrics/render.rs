@@ -7,10 +7,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::added::MetricId;
 use super::families::{Family, Kind, LabelSet, Scale};
 use super::histogram::{BUCKETS_COUNT, upper_bound};
-use super::{Block, Registry};
+use super::{Block, Metric, Registry};
 
 /// The content type of the rendered text.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -39,7 +38,7 @@ impl Renderer {
     /// Appends the next slice of one family. Returns false if nothing was left. Takes less than a
     /// millisecond, regardless of the number of sources.
     pub fn next_slice(&mut self, out: &mut String) -> bool {
-        let Some(metric) = MetricId::all().nth(self.next) else {
+        let Some(metric) = Metric::ALL.iter().copied().nth(self.next) else {
             self.at += SLICE_SERIES;
             return self
                 .registry
@@ -52,7 +51,7 @@ impl Renderer {
             _ => SLICE_SERIES,
         };
         let end = (self.at + slice).min(series);
-        if let Some(place) = registry.places[metric.index()] {
+        if let Some(place) = registry.places[metric as usize] {
             // Writing to a string cannot fail.
             _ = write_series(registry, family, place.start, self.at..end, out);
         }

@@ -204,7 +204,7 @@ fn reloads_add_a_bounded_number_of_series() {
 #[test]
 fn every_name_is_well_formed_unique_and_says_its_unit() {
     let mut seen = HashSet::new();
-    for metric in MetricId::all() {
+    for metric in Metric::ALL.iter().copied() {
         let family = metric.family();
         assert!(seen.insert(family.name), "{} twice", family.name);
         assert!(family.name.starts_with("ankusa_"));
@@ -325,12 +325,16 @@ fn words_lead_back_to_their_variants() {
 #[test]
 fn dashboard_and_alert_rules_name_families_that_exist() {
     let shipped = [
-        ankusa_harness::internal::page("docs/ops/dashboard.json"),
-        ankusa_harness::internal::page("docs/ops/alerts.yml"),
+        ankusa_harness::manual::page("docs/ops/dashboard.json"),
+        ankusa_harness::manual::page("docs/ops/alerts.yml"),
     ];
-    let mut known: Vec<&str> = MetricId::all().map(|m| m.family().name).collect();
-    known.extend(super::added::PEER_FAMILIES.map(|(name, _)| name));
-    known.extend(super::added::STATUS_FAMILIES.map(|(name, ..)| name));
+    let mut known: Vec<&str> = Metric::ALL
+        .iter()
+        .copied()
+        .map(|m| m.family().name)
+        .collect();
+    known.extend(super::families::PEER_FAMILIES.map(|(name, _)| name));
+    known.extend(super::families::STATUS_FAMILIES.map(|(name, ..)| name));
     let mut asked = 0;
     for text in shipped {
         for at in text.match_indices("ankusa_").map(|(at, _)| at) {

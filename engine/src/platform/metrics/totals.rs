@@ -2,14 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
-use super::added::{AddedMetric, MetricId, SourceRefusal};
 use super::families::Kind;
+use super::words::SourceRefusal;
 use super::{DeliveryResult, IngestOutcome, Metric, Registry};
 
 impl Registry {
     /// The value of one series of a counter or gauge, in the unit of its cells.
-    pub(crate) fn total(&self, metric: impl Into<MetricId>, label: usize) -> u64 {
-        let metric = metric.into();
+    pub(crate) fn total(&self, metric: Metric, label: usize) -> u64 {
         let Some(at) = self.at(metric, label) else {
             return 0;
         };
@@ -33,7 +32,7 @@ impl Registry {
     pub(crate) fn total_refusals(&self, refusal: SourceRefusal) -> u64 {
         let label = |source| source * SourceRefusal::WORDS.len() + refusal as usize;
         (0..self.sources.used())
-            .map(|source| self.total(AddedMetric::SourceRefusals, label(source)))
+            .map(|source| self.total(Metric::SourceRefusals, label(source)))
             .sum()
     }
 

@@ -41,7 +41,7 @@ impl Choice {
     /// Probes this host. `setting` is `node.io_backend`, and `dir` is where the cores will open files.
     pub(crate) fn probe(setting: &str, dir: Option<&Path>) -> Result<Choice, BackendError> {
         Choice::of(setting, || {
-            ankusa_wal::internal::io_uring_obstacle(dir, super::start::ring_obstacle)
+            ankusa_wal::disk::preflight::io_uring_obstacle(dir, super::start::ring_obstacle)
         })
     }
 

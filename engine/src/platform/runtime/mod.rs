@@ -7,7 +7,7 @@
 //! Runs on a shard core.
 
 mod backend;
-pub(crate) mod bench;
+pub mod bench;
 pub(crate) mod pulse;
 mod start;
 

@@ -44,7 +44,7 @@ where
     T: Send + 'static,
 {
     check_memory(name)?;
-    let ring_depth = match ankusa_wal::internal::is_memlock_unlimited() {
+    let ring_depth = match ankusa_wal::disk::is_memlock_unlimited() {
         true => LARGE_RING_DEPTH,
         false => RING_DEPTH,
     };

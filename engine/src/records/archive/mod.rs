@@ -33,7 +33,7 @@ mod writer;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use ankusa_recovery::internal::Traffic;
+use ankusa_recovery::objects::Traffic;
 
 pub(crate) use self::core_task::wait_until_flushed;
 use self::encoder::Queue;
@@ -68,7 +68,7 @@ pub(crate) enum ArchiveError {
 impl ArchiveError {
     /// Whether the object must be restored before it can be read. A search skips and reports it.
     pub(crate) fn is_cold(&self) -> bool {
-        matches!(self, ArchiveError::Store(error) if ankusa_recovery::internal::is_in_cold_storage(error))
+        matches!(self, ArchiveError::Store(error) if ankusa_recovery::objects::is_in_cold_storage(error))
     }
 }
 
@@ -106,7 +106,7 @@ impl Archive {
         let retention_error = LastUploadError::default();
         if let days @ 1.. = settings.retention_days {
             let hold = Arc::clone(&node.retention);
-            let node = (!config.sharing().is_shared).then(|| prefix_of(config));
+            let node = (!config.sharing.is_shared).then(|| prefix_of(config));
             retention::start(
                 system,
                 Arc::clone(&store),

@@ -5,8 +5,7 @@
 
 use std::io;
 
-use ankusa_recovery::internal::NameRange;
-use ankusa_recovery::objects::BackupStore;
+use ankusa_recovery::objects::{BackupStore, NameRange};
 
 use super::layout::{self, HOUR_MS, Listing, hour_dir};
 use crate::platform::element_id::ErasedSet;

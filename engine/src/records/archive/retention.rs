@@ -10,8 +10,7 @@ use ankusa_recovery::objects::BackupStore;
 use super::SharedStore;
 use super::layout::{self, ALWAYS, DAY_MS, Entry, HISTORY_PREFIX, HOUR_MS, Listing};
 use crate::cores::archive::LastUploadError;
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::System;
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
@@ -61,7 +60,7 @@ pub(super) fn start(
                 Ok(0) => done = end,
                 Ok(objects) => {
                     done = end;
-                    registry.node_add_series(AddedMetric::ArchiveExpired, 0, objects);
+                    registry.node_add_series(Metric::ArchiveExpired, 0, objects);
                     tracing::info!(
                         objects,
                         "deleted archive objects older than archive.retention_days"

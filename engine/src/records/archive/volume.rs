@@ -13,8 +13,7 @@ use crate::config::Config;
 use crate::config::fit::volume::free_bytes;
 use crate::cores::node_state::NodeState;
 use crate::host_loss::backup::stores::prefix_of;
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::lock;
 use crate::records::history::History;
 
@@ -69,7 +68,7 @@ impl Archive {
         let reserve = config.wal_reserve_bytes(shards) + margin;
         let headroom = Arc::clone(state.headroom());
         // In the data directory, other names are earlier ones of this node, such as a container's host names.
-        let owns_all = config.sharing().is_shared || root.starts_with(&data_dir);
+        let owns_all = config.sharing.is_shared || root.starts_with(&data_dir);
         let writer = (!owns_all).then(|| format!("{:.64}", prefix_of(config)));
         let history = history.filter(|_| config.archive.evict_delivered);
         let mut evictor =
@@ -102,7 +101,7 @@ impl Archive {
                 if let Some(evictor) = evictor.as_mut().filter(|_| room() == 0) {
                     let started = clock.now();
                     let evicted = evictor.pass(clock.wall_ms(), segment_bytes, &|| room() == 0);
-                    registry.node_add_series(AddedMetric::ArchiveEvicted, 0, evicted.hooks);
+                    registry.node_add_series(Metric::ArchiveEvicted, 0, evicted.hooks);
                     usage.evicted_until_ms = usage.evicted_until_ms.max(evicted.until_ms);
                     if evicted.hooks == 0 {
                         pause = pause
@@ -122,7 +121,7 @@ impl Archive {
                 {
                     usage.archive_bytes = disk_bytes(&root);
                     usage.room_bytes = room();
-                    registry.node_set_series(AddedMetric::ArchiveDiskBytes, 0, usage.archive_bytes);
+                    registry.node_set_series(Metric::ArchiveDiskBytes, 0, usage.archive_bytes);
                     measure_at = started + (clock.now() - started) * MEASURE_PAUSES;
                 }
                 *lock(&shared) = Some(usage);

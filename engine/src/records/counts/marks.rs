@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use ankusa_wal::internal::tally::{self, Hourly};
+use ankusa_wal::state::tally;
+use ankusa_wal::state::tally::Hourly;
 use ankusa_wal::{HookId, State, TableId};
 use serde::{Deserialize, Serialize};
 

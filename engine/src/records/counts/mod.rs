@@ -1,4 +1,4 @@
-//! The hourly counts behind `ankusa report`. The store keeps them (`ankusa_wal::internal::tally`); this
+//! The hourly counts behind `ankusa report`. The store keeps them (`ankusa_wal::state::tally`); this
 //! module reads, checks and expires them.
 
 pub(crate) mod marks;
@@ -6,7 +6,7 @@ mod refusals;
 mod sum;
 pub(crate) mod upkeep;
 
-use ankusa_wal::internal::tally;
+use ankusa_wal::state::tally;
 use ankusa_wal::{Disk, HookId, Host, Seq, State, TableId};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Reads the minutes in which release 0.7.0 has refused verified requests. Pure.
 
-use ankusa_wal::internal::tally::HOUR_MS;
+use ankusa_wal::state::tally::HOUR_MS;
 
 use crate::ingest::counts::MINUTE_MS;
 use crate::platform::gaps::{Cause, Gap};

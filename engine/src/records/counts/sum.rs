@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ankusa_wal::internal::tally::{
+use ankusa_wal::state::tally::{
     ACCEPTED, CALLER, DAMAGED, DEAD, ENDED, REPLAYED, TAKEN_OVER, WAITING,
 };
 
-use super::Rows;
-use super::Unverified;
 use super::marks::{Cause, Gap, Marks};
-use super::refusals;
+use super::{Rows, Unverified, refusals};
 use crate::delivery::end::End;
 use crate::ingest::counts::{ACKNOWLEDGED, EXPIRED_STRAY, REFUSAL_MINUTES, REFUSED};
 use crate::jobs::redrive::Wanted;
@@ -221,7 +219,7 @@ mod tests {
             (6, Unverified::Dropped),
             (6, Unverified::FailedHandshake),
         ] {
-            ankusa_wal::internal::tally::raise(state, hour, kind as u8, 3);
+            ankusa_wal::state::tally::raise(state, hour, kind as u8, 3);
         }
         let mut sum = Sum::default();
         sum.add_marks(

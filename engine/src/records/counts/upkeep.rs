@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_wal::internal::tally;
+use ankusa_wal::state::tally;
 use ankusa_wal::{Disk, Host, State, TaskClass};
 
 use super::marks::{self, Marks, RETENTION_HOURS};
@@ -11,7 +11,7 @@ use super::{Cursor, Scope, sum_by};
 use crate::cores::Core;
 use crate::health::gaps;
 use crate::host_loss::recent_losses::was_restore_lossy;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::Metric;
 use crate::records::uptime;
 use crate::routing::yield_if_due;
 use crate::shard::Shard;
@@ -70,8 +70,8 @@ fn write_now<D: Disk>(shard: &Shard<D>, state: &mut State) {
 /// Marks a loss of unknown extent that `status` reports. A restore has its own mark.
 fn note_loss(core: &Core, state: &mut State) {
     let gauge = |metric| core.observer.metrics.registry().total(metric, 0);
-    let at_s = gauge(AddedMetric::PossibleLoss);
-    if at_s > 0 && gauge(AddedMetric::PossibleLossResendFrom) == 0 {
+    let at_s = gauge(Metric::PossibleLoss);
+    if at_s > 0 && gauge(Metric::PossibleLossResendFrom) == 0 {
         marks::data_loss(state, tally::hour_at(at_s * 1000));
     }
 }

@@ -104,7 +104,7 @@ impl Round {
 
     /// A search of bodies names the hooks from this time on whose request is missing. Older ones have expired.
     fn unarchived_since_ms(&self, has_archive: bool) -> Option<u64> {
-        if self.filter.selection.field.is_none() && self.filter.condition.is_none() {
+        if self.filter.selection.field.is_none() && !self.filter.selection.reads_requests() {
             return None;
         }
         Some(match self.filter.config.archive.retention_days {

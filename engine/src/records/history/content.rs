@@ -45,7 +45,7 @@ pub(super) type Verdict = Result<bool, Undecided>;
 
 pub(super) struct ContentFilter {
     pub(super) selection: Arc<Selection>,
-    pub(super) condition: Option<Arc<Condition>>,
+    pub(super) conditions: Arc<[Condition]>,
     /// A dedupe key, or a part of one.
     pub(super) key: Option<String>,
     pub(super) config: Arc<Config>,
@@ -101,10 +101,11 @@ fn has_value(settings: &RoutingConfig, hook: &Envelope<'_>, name: &str, value: &
 impl ContentFilter {
     pub(super) fn is_set(&self) -> bool {
         let s = &self.selection;
-        [&s.event_type, &s.group, &s.batch, &s.condition, &self.key]
+        [&s.event_type, &s.group, &s.batch, &self.key]
             .iter()
             .any(|filter| filter.is_some())
             || s.field.is_some()
+            || s.reads_requests()
     }
 
     /// Text that a line or a body with the key contains.
@@ -197,7 +198,7 @@ impl ContentFilter {
     pub(super) fn by_history(&self, trace: &Trace) -> Option<bool> {
         match self.compare(trace) {
             results if results.contains(&Some(false)) => Some(false),
-            results if results.contains(&None) || self.condition.is_some() => None,
+            results if results.contains(&None) || self.selection.reads_requests() => None,
             _ => Some(true),
         }
     }
@@ -244,17 +245,15 @@ impl ContentFilter {
                 false => Some(has_value(settings, &hook, name, value)?),
             };
         }
-        let may_match = event_type.unwrap_or(is_whole_batch)
+        let mut may_match = event_type.unwrap_or(is_whole_batch)
             && group.unwrap_or(is_whole_batch)
             && key.unwrap_or_else(|| is_whole_batch && self.key_text().is_some_and(is_in_body))
             && field != Some(false)
             && batch == Some(true);
-        let may_match = match self.condition.as_ref().filter(|_| may_match) {
-            Some(condition) => {
-                condition.selects(settings.as_deref(), &hook, trace.event_type.as_deref())?
-            }
-            None => may_match,
-        };
+        for condition in self.conditions.iter() {
+            may_match = may_match
+                && condition.selects(settings.as_deref(), &hook, trace.event_type.as_deref())?;
+        }
         match may_match && [event_type, group, key, field].contains(&None) {
             true => Err(Undecided::WholeBatch),
             false => Ok(may_match),

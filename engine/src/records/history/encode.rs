@@ -35,7 +35,7 @@ impl Named {
                         .or_insert_with(|| name_of(event.sink));
                 }
                 Fact::Erased { .. } => has_erasure = true,
-                Fact::Arrival { .. } | Fact::Tags => {}
+                Fact::Arrival { .. } | Fact::Tags | Fact::Released { .. } => {}
             }
         }
         Named {
@@ -105,6 +105,8 @@ impl Named {
         json.number(",\"size\":", head.size);
         json.number(",\"sinks\":", head.sinks);
         json.number(",\"erased_at\":", head.erased_at);
+        json.number(",\"released_at\":", head.released_at);
+        json.text(",\"released_as\":", head.released_as.as_bytes());
         let mut has_steps = false;
         for item in items {
             if let Fact::Event { event, .. } = &item.fact {
@@ -158,6 +160,11 @@ impl Named {
                     }
                 }
                 Fact::Tags => (head.group, head.batch, head.decided_by) = (tenant, source, first),
+                Fact::Released { at_ms, form } => {
+                    (head.tenant, head.source) = (tenant, source);
+                    head.released_at = Some(*at_ms);
+                    head.released_as = form.state().unwrap_or_default();
+                }
                 Fact::Erased { at_ms } => head.erased_at = Some(*at_ms),
             }
         }
@@ -216,6 +223,8 @@ pub(crate) struct Head<'a> {
     pub(crate) size: Option<u64>,
     pub(crate) sinks: Option<u16>,
     pub(crate) erased_at: Option<u64>,
+    pub(crate) released_at: Option<u64>,
+    pub(crate) released_as: &'a str,
 }
 
 /// Appends members. A `name` includes its punctuation. Inlining gives its copy a known length.

@@ -45,8 +45,11 @@ impl BackupStore for Counting {
 fn round(config: Arc<Config>, key: Option<String>, condition: Option<&str>) -> Round {
     Round {
         filter: Arc::new(ContentFilter {
-            selection: Arc::default(),
-            condition: condition.map(|text| Arc::new(Condition::compile(text).unwrap())),
+            selection: Arc::new(crate::jobs::redrive::job::Selection {
+                condition: condition.map(String::from),
+                ..Default::default()
+            }),
+            conditions: Arc::from_iter(condition.map(|text| Condition::compile(text).unwrap())),
             key,
             config,
             key_plans: Mutex::default(),

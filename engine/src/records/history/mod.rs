@@ -40,7 +40,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ankusa_recovery::objects::LocalStore;
-use ankusa_wal::internal::wait_until;
 use ankusa_wal::{Host, TaskClass};
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
@@ -61,8 +60,7 @@ use crate::delivery::history::feed::{Feed, Spares};
 use crate::host_loss::backup::stores::prefix_of;
 use crate::platform::budget::headroom::Headroom;
 use crate::platform::disk::NodeDisk;
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::{System, lock};
 use crate::records::archive::readers::{self, read_on};
 use crate::records::archive::{Archive, ArchiveError, SharedStore};
@@ -167,7 +165,7 @@ pub(crate) fn start(
     }
     let limits = Limits {
         bytes_max,
-        days: config.fixed().history_retention_days,
+        days: config.history.retention_days,
         free_bytes_min: config.wal_reserve_bytes(shards),
         serves_eviction: config.archive.evict_delivered,
     };
@@ -183,7 +181,7 @@ pub(crate) fn start(
         headroom: Arc::clone(state.headroom()),
         archive_index: archive.index.clone(),
         system: system.clone(),
-        traces: (config.fixed().traces.as_ref()).map(|traces| Exporter::new(traces, registry)),
+        traces: (config.traces.as_ref()).map(|traces| Exporter::new(traces, registry)),
         ..Shared::default()
     });
     let (messages, queue) = mpsc::channel();
@@ -457,7 +455,7 @@ impl History {
             false => dropped += named.batch.items.len() as u64,
         }
         if dropped > 0 {
-            registry.node_add_series(AddedMetric::HistoryDropped, 0, dropped);
+            registry.node_add_series(Metric::HistoryDropped, 0, dropped);
             crate::log_limited!(
                 warn,
                 Duration::from_secs(60),
@@ -470,7 +468,9 @@ impl History {
     /// Tells the writer whether the disk has time for a sync of the history.
     async fn report_wal(&self, shard: &Shard<NodeDisk>) {
         let (store, applied) = (&shard.store, shard.store.applied_lsn());
-        let is_slow = !wait_until(store, WAL_DELAY_MAX, || store.durable_lsn() >= applied).await;
+        let is_slow = !store
+            .wait_until(WAL_DELAY_MAX, || store.durable_lsn() >= applied)
+            .await;
         if self.reserve(writer::REQUEST_BYTES, false) {
             let _ = self.messages.send(Message::Wal { is_slow });
         }

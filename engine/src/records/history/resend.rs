@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::internal::wait_until;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, SinkNo};
 
@@ -430,10 +429,12 @@ async fn make_due(
         row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
     };
     // IMPORTANT: no timeout. A row that becomes due and is not scheduled would wait for a restart.
-    while !wait_until(&shard.store, CORE_TIMEOUT, || {
-        letters.last().is_none_or(|last| !is_dead(last))
-    })
-    .await
+    while !shard
+        .store
+        .wait_until(CORE_TIMEOUT, || {
+            letters.last().is_none_or(|last| !is_dead(last))
+        })
+        .await
     {}
     for (_, seq, sink) in letters.iter() {
         shard.dispatch.replayed(*seq, *sink, replay);

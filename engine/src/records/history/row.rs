@@ -108,7 +108,9 @@ impl Row {
         match outcome {
             "accepted" => self.is_accepted() || !self.outcomes.is_empty(),
             "quarantined" => quarantined.is_some() || self.state == "quarantined",
-            "released" => quarantined.is_some() && (sinks.is_some() || self.state == "unknown"),
+            "released" => {
+                self.trace.is_released() || (quarantined.is_some() && self.state == "unknown")
+            }
             "filtered" => {
                 own.next().is_none()
                     && sinks.is_some_and(|sinks| self.outcomes.len() >= sinks.into())

@@ -26,7 +26,7 @@ use crate::jobs::redrive::job::Selection;
 use crate::records::archive::layout::DAY_MS;
 use crate::records::archive::read_ahead::ReadAhead;
 use crate::records::archive::{Archive, coverage};
-use crate::routing::Condition;
+use crate::routing::{Condition, Text};
 
 /// The limit on the candidates of one round.
 const ROUND_HOOKS: usize = 1000;
@@ -74,11 +74,20 @@ pub(crate) enum Reach {
     Archive,
 }
 
-/// A selection, with its `where` compiled.
+/// A filter that does not compile.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidSearch {
+    #[error(transparent)]
+    Where(#[from] SyntaxError),
+    #[error(transparent)]
+    Text(#[from] regex::Error),
+}
+
+/// A selection, with its `text` and `where` compiled.
 #[derive(Clone)]
 pub(crate) struct Search {
     selection: Arc<Selection>,
-    condition: Option<Arc<Condition>>,
+    conditions: Arc<[Condition]>,
     key: Option<String>,
     purpose: Purpose,
     reach: Reach,
@@ -144,11 +153,17 @@ impl Search {
         mut selection: Selection,
         tenants: Option<&BTreeSet<String>>,
         purpose: Purpose,
-    ) -> Result<Search, SyntaxError> {
-        let condition = selection.condition.as_deref().map(Condition::compile);
+    ) -> Result<Search, InvalidSearch> {
+        let mut conditions = Vec::new();
+        if let Some(text) = &selection.text {
+            conditions.push(Condition::Text(Text::new(text)?.into()));
+        }
+        if let Some(expression) = &selection.condition {
+            conditions.push(Condition::compile(expression)?);
+        }
         selection.visible = tenants.cloned();
         Ok(Search {
-            condition: condition.transpose()?.map(Arc::new),
+            conditions: conditions.into(),
             selection: Arc::new(selection),
             key: None,
             purpose,
@@ -196,19 +211,26 @@ impl Search {
                 Err(error) => page.archive_error = Some(error),
             }
         }
-        if let Some(search) = self.of_unknown_outcomes(page.next) {
+        if let Some(search) = self.of_unknown_outcomes(core, page.next) {
             page.add_unknown(search.page(core, before, ROUND_HOOKS, time_limit).await?);
         }
         debug_assert!(page.rows.is_sorted_by(|a, b| a.trace.id > b.trace.id));
         Ok(page)
     }
 
-    /// Finds the hooks down to `last` that a resend or an erasure misses because their outcome is not recorded.
-    fn of_unknown_outcomes(&self, last: Option<HookId>) -> Option<Search> {
+    /// Finds the hooks down to `last` that a search misses because their outcome is not recorded.
+    fn of_unknown_outcomes(&self, core: &Core, last: Option<HookId>) -> Option<Search> {
         let selects_sink = self.purpose == Purpose::Erase && self.selection.sink.is_some();
         let mut selection = self.selection.with_unknown_outcome(selects_sink)?;
         selection.since = selection.since.max(last.map(time));
-        self.purpose.changes_hooks().then(|| Search {
+        if !self.purpose.changes_hooks() {
+            // The report counts the deliveries that the history has lost in a crash, so their list must name them.
+            // For a rare outcome, this second pass would take far longer than the search.
+            let is_of_report = self.selection.outcome.as_deref() == Some("delivered");
+            let history = super::status(core).filter(|_| is_of_report)?;
+            selection.since = selection.since.max(Some(history.since_ms));
+        }
+        Some(Search {
             selection: Arc::new(selection),
             ..self.clone()
         })
@@ -315,7 +337,7 @@ impl Search {
     fn filter(&self, core: &Core) -> Arc<ContentFilter> {
         Arc::new(ContentFilter {
             selection: Arc::clone(&self.selection),
-            condition: self.condition.clone(),
+            conditions: Arc::clone(&self.conditions),
             key: self.key.clone(),
             config: Arc::clone(&core.config.borrow()),
             key_plans: Default::default(),
@@ -489,7 +511,7 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
         && selection.has_source(trace.tenant().as_bytes(), trace.source().as_bytes())
         && selection.has_reason(reason.map_or(&[], |reason| reason.as_bytes()))
         && (selection.has_stored_state() || selection.state.as_deref().is_none_or(has_state))
-        && (selection.condition.is_none() || trace.refused.is_none())
+        && (!selection.reads_requests() || trace.refused.is_none())
         && selection.delivered_period().is_none_or(|period| {
             let mut times = trace.delivered_at(selection.sink.as_deref());
             times.any(|ms| period.contains(&ms))
@@ -514,7 +536,7 @@ async fn drop_mismatches(
         field: search.selection.field.clone(),
         ..Selection::default()
     });
-    search.condition = None;
+    search.conditions = Arc::default();
     let by_value = search.filter(core);
     let verdict = move |id, envelope: Vec<u8>| by_value.by_request(&mut Trace::new(id), &envelope);
     let ids = stored.hooks.iter().map(|(id, _)| *id).collect();

@@ -6,6 +6,7 @@ use ankusa_wal::HookId;
 use serde::Deserialize;
 
 use super::search::PRECEDENCE;
+use crate::ingest::arrivals::ReleasedAs;
 use crate::jobs::scan::dead_letters::received_ms;
 use crate::jobs::scan::history::EventView;
 
@@ -49,6 +50,9 @@ pub(crate) struct Trace {
     pub(crate) client: Option<String>,
     pub(crate) path: Option<String>,
     pub(crate) erased_at: Option<u64>,
+    pub(crate) released_at: Option<u64>,
+    /// A [`ReleasedAs::state`].
+    pub(crate) released_as: Option<String>,
     /// Oldest first, after [`Trace::sort`].
     pub(crate) events: Vec<Step>,
 }
@@ -121,6 +125,7 @@ impl Trace {
             (&mut self.refused, other.refused),
             (&mut self.client, other.client),
             (&mut self.path, other.path),
+            (&mut self.released_as, other.released_as),
         ] {
             *own = own.take().or(other);
         }
@@ -129,6 +134,7 @@ impl Trace {
         self.size = self.size.or(other.size);
         self.sinks = self.sinks.max(other.sinks);
         self.erased_at = self.erased_at.or(other.erased_at);
+        self.released_at = self.released_at.or(other.released_at);
         self.events.extend(other.events);
     }
 
@@ -181,6 +187,20 @@ impl Trace {
         last
     }
 
+    pub(crate) fn is_released(&self) -> bool {
+        self.released_at.is_some() || (self.quarantined.is_some() && self.sinks.is_some())
+    }
+
+    /// The state of a hook that has left the quarantine without being stored under its id.
+    pub(crate) fn state_after_release(&self) -> Option<&'static str> {
+        let mut states = [ReleasedAs::Duplicate, ReleasedAs::Elements]
+            .into_iter()
+            .filter_map(ReleasedAs::state);
+        // A release that is repeated after a crash finds its own first copy.
+        let is_stored = self.sinks.is_some() || self.is_archived;
+        states.find(|state| !is_stored && self.released_as.as_deref() == Some(state))
+    }
+
     /// The state of the hook if its events alone show it, and `None` if that depends on the store.
     pub(super) fn final_state(&self) -> Option<&'static str> {
         let last = self.last_steps();
@@ -191,6 +211,8 @@ impl Trace {
         let in_events = |end: &&str| self.events.iter().any(|step| step.result == *end);
         if self.refused.is_some() {
             Some("refused")
+        } else if let Some(state) = self.state_after_release() {
+            Some(state)
         } else if self.sinks.is_none()
             && last.is_empty()
             && let Some(end) = QUARANTINE_ENDS.into_iter().find(in_events)

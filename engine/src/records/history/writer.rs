@@ -17,8 +17,7 @@ use ankusa_wal::disk::flush;
 use super::block::{self, Block, BlockBuilder};
 use super::encoders::Pending;
 use super::{Shared, copies, lock, seal};
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::{Metric, Registry};
 use crate::records::archive::layout::{self, ALWAYS, HOUR_MS, TEMP_DIR};
 use crate::records::archive::retention;
 use crate::records::index::Contents;
@@ -214,7 +213,7 @@ impl Writer {
             self.is_short_of_space || (self.error.is_some() && self.open_bytes > 2 * SEAL_BYTES);
         if is_blocked && !batch.has_erasure {
             self.registry
-                .node_add_series(AddedMetric::HistoryDropped, 0, batch.events);
+                .node_add_series(Metric::HistoryDropped, 0, batch.events);
             return Ok(());
         }
         if self.open_bytes == 0 {
@@ -394,7 +393,7 @@ impl Writer {
     fn publish(&self) {
         let disk_bytes = self.sealed_bytes + self.open_bytes + self.index_bytes();
         self.registry
-            .node_set_series(AddedMetric::HistoryDiskBytes, 0, disk_bytes);
+            .node_set_series(Metric::HistoryDiskBytes, 0, disk_bytes);
         let shortage = self
             .is_short_of_space
             .then(|| "the free disk space is reserved for the WAL".into());

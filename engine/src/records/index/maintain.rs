@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ankusa_recovery::internal::is_in_cold_storage;
+use ankusa_recovery::objects::is_in_cold_storage;
 use ankusa_wal::Envelope;
 
 use super::table::{self, Contents, Header, TableFile};

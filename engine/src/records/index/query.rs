@@ -15,6 +15,9 @@ use crate::records::history::search::PRECEDENCE;
 /// The limit on the terms that are looked up for one filter.
 pub(super) const FILTER_TERMS_MAX: usize = 8;
 
+/// No line of the history adds a term for these.
+const STATES_WITHOUT_TERM: [&str; 3] = ["unknown", "duplicate", "split"];
+
 /// A matching hook has at least one of the terms.
 pub(super) struct Clause<'a> {
     pub(super) terms: Vec<Term>,
@@ -87,7 +90,7 @@ impl<'a> Query<'a> {
         let end = s
             .state
             .as_deref()
-            .filter(|state| *state != "unknown" && !s.has_stored_state());
+            .filter(|state| !STATES_WITHOUT_TERM.contains(state) && !s.has_stored_state());
         // The other outcomes are not the result of an event.
         let outcome = s.outcome.as_deref().filter(|own| PRECEDENCE.contains(own));
         for (kind, value) in [

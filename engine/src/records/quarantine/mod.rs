@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_wal::internal::tally;
+use ankusa_wal::state::tally;
 use ankusa_wal::{Disk, HookId, Host, State, TaskClass, mutations};
 
 pub(crate) use release::{Release, pending_release};

@@ -12,7 +12,8 @@ use crate::commit::rows::table;
 use crate::cores::Core;
 use crate::delivery::ReplayId;
 use crate::delivery::end::End;
-use crate::ingest::quarantine::{Entry, NotReleased};
+use crate::ingest::arrivals::ReleasedAs;
+use crate::ingest::quarantine::{Entry, NotReleased, Released};
 use crate::jobs::redrive::job::{self, Kind, Page, Replayer, Step};
 use crate::jobs::redrive::{parts, split};
 use crate::jobs::scan::dead_letters::received_ms;
@@ -73,6 +74,8 @@ impl Release {
     /// The cursor stops before the first hook that must be tried again.
     async fn release_page(&self, page: Page) -> Result<Step, NotReleased> {
         let ids = self.next_ids(&page, &page.cursor).await;
+        // The time of the release must precede those of the deliveries.
+        let began_ms = self.core.host.wall_ms();
         let is_selected = |sink: &SinkName| page.selection.has_source(&sink.tenant, &sink.source);
         let is_ordered = self.shard.dispatch.has_ordered(is_selected).await;
         let is_serial = is_ordered || ids.iter().any(|id| self.may_split(*id));
@@ -87,7 +90,7 @@ impl Release {
             extra_hooks += own
                 .iter()
                 .flatten()
-                .map(|hooks| hooks.len() - 1)
+                .map(|released| released.hooks.len() - 1)
                 .sum::<usize>();
             results.extend(own);
             if !matches!(results.last(), Some(Ok(_) | Err(NotReleased::Unverified)))
@@ -105,10 +108,11 @@ impl Release {
         let (mut failure, mut released) = (None, Vec::new());
         for (id, result) in ids.into_iter().zip(results) {
             match result {
-                Ok(hooks) => {
+                Ok(own) => {
                     step.moved += 1;
-                    step.deliveries.extend(self.deliveries(&hooks));
-                    released.push(id);
+                    step.duplicates += u64::from(own.form == ReleasedAs::Duplicate);
+                    step.deliveries.extend(self.deliveries(&own.hooks));
+                    released.push((id, own));
                 }
                 Err(NotReleased::Unverified) => step.skipped += u64::from(failure.is_none()),
                 Err(error) => failure = Some(error),
@@ -124,8 +128,14 @@ impl Release {
         }
         if !page.dry_run {
             // Needed for a duplicate, a batch, and a hook that moved to the core's home shard.
-            (super::delete(&self.core, &self.shard, &released, End::Moved).await)
+            let ids = Vec::from_iter(released.iter().map(|(id, _)| *id));
+            (super::delete(&self.core, &self.shard, &ids, End::Moved).await)
                 .map_err(|_| NotReleased::Refused(IngestOutcome::StoreUnavailable))?;
+            if let Some(feed) = &mut self.shard.dispatch.history().borrow_mut().feed {
+                for (id, own) in &released {
+                    feed.released(*id, &own.names, began_ms, own.form);
+                }
+            }
             self.core
                 .observer
                 .metrics
@@ -172,8 +182,7 @@ impl Release {
         split::source_of(&self.core, entry.tenant, entry.source).is_some()
     }
 
-    /// Releases one hook and returns its id, or those of its elements.
-    async fn release(&self, id: HookId, dry_run: bool) -> Result<Vec<HookId>, NotReleased> {
+    async fn release(&self, id: HookId, dry_run: bool) -> Result<Released, NotReleased> {
         let store = &self.shard.store;
         let seq = store
             .state()
@@ -200,12 +209,7 @@ impl Release {
         let is_erased = |element| {
             self.core.node.erased.contains(element) || store.state().quarantined(id).is_none()
         };
-        let elements = ingest.release(&envelope, dry_run, is_erased).await?;
-        Ok(if elements.is_empty() {
-            vec![id]
-        } else {
-            elements
-        })
+        ingest.release(&envelope, dry_run, is_erased).await
     }
 
     /// The deliveries of released hooks in this shard.

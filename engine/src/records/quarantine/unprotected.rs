@@ -16,7 +16,7 @@ use crate::commit::rows::table;
 use crate::cores::backups::{Coverage, Trigger};
 use crate::cores::{Core, ask};
 use crate::ingest::quarantine::Entry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::Metric;
 use crate::platform::system::lock;
 use crate::shard::Shard;
 
@@ -117,7 +117,7 @@ pub(crate) async fn watch(core: Rc<Core>) {
         }
         if has_changed {
             let metrics = &core.observer.metrics;
-            metrics.set_at(AddedMetric::QuarantineNotBackedUp, 0, count(&core));
+            metrics.set_at(Metric::QuarantineNotBackedUp, 0, count(&core));
         }
         core.host.sleep(pause).await;
     }

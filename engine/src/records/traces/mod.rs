@@ -21,8 +21,7 @@ use crate::cores::fetch::{FetchError, Outbound};
 use crate::delivery::history::Event;
 use crate::delivery::history::feed::Batch;
 use crate::delivery::sinks::parse_retry_after;
-use crate::platform::metrics::Registry;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::{Metric, Registry};
 use crate::platform::system::lock;
 
 const REQUEST_SPANS_MAX: usize = 512;
@@ -84,10 +83,10 @@ impl Exporter {
                 dropped = usize::from(!push(&mut lock(&self.queue), &json));
             }
         }
-        self.count(AddedMetric::SpansDropped, dropped);
+        self.count(Metric::SpansDropped, dropped);
     }
 
-    fn count(&self, metric: AddedMetric, spans: usize) {
+    fn count(&self, metric: Metric, spans: usize) {
         self.registry.node_add_series(metric, 0, spans as u64);
     }
 
@@ -117,8 +116,8 @@ impl Exporter {
                 };
                 let body = [head.clone(), json.into(), tail.clone()];
                 let dropped = exporter.export(&*host, &outbound, &body).await.min(count);
-                exporter.count(AddedMetric::SpansExported, count - dropped);
-                exporter.count(AddedMetric::SpansDropped, dropped);
+                exporter.count(Metric::SpansExported, count - dropped);
+                exporter.count(Metric::SpansDropped, dropped);
             }
         });
     }

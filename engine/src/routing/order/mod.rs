@@ -30,8 +30,7 @@ pub(crate) const NOT_STARTED: u64 = 0;
 /// The version of a UUIDv7, and the lowest value of a request's counter.
 const FIRST_IN_MS: u64 = 0x7800;
 
-/// How a sink treats the groups of its hooks. Not offered to other programs.
-#[doc(hidden)]
+/// How a sink treats the groups of its hooks.
 #[derive(Clone)]
 pub struct Grouping {
     pub(crate) routing: Arc<RoutingConfig>,

@@ -13,7 +13,7 @@ impl Target for Given {
             let hook = Envelope::parse(envelope).unwrap();
             self.0.borrow_mut().push(hook.id);
             self.1.borrow_mut().push(hook.body.to_vec());
-            crate::delivery::dispatch::Outcome::Delivered
+            crate::delivery::dispatch::AttemptOutcome::Delivered
         })
     }
 }

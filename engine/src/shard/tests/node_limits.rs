@@ -88,7 +88,7 @@ fn dedupe_rows_follow_the_traffic_from_one_shard_to_another() {
     };
     let stores = [open(0), open(1)];
     let write_file = |store: &Store<SimDisk>, number: u64| {
-        let mut group = store.try_begin_sized(200 << 10).unwrap();
+        let mut group = store.try_begin_with(200 << 10, 0).unwrap();
         for n in number * FILE_ROWS..(number + 1) * FILE_ROWS {
             let hash = u128::from(n + 1).to_le_bytes();
             let row = DedupeRow {

@@ -1,7 +1,7 @@
 //! A reload works in steps whose size does not depend on the number of sinks or waiting hooks.
 
 use super::*;
-use crate::delivery::dispatch::plan::Grouping;
+use crate::routing::order::Grouping;
 
 struct Table {
     sink: OneSink,

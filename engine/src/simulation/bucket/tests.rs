@@ -14,8 +14,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::commit::log::bucket::BucketLog;
-use crate::commit::log::bucket::Pass;
+use crate::commit::log::bucket::{BucketLog, Pass};
 use crate::commit::log::{Adapter, Phase};
 use crate::config::Config;
 use crate::platform::system::System;
@@ -71,7 +70,7 @@ impl Writer {
                 &intake,
             )
             .unwrap();
-            let publisher = wait(Adapter::of_bucket(log.clone()).publisher(0, 0, node)).unwrap();
+            let publisher = wait(Adapter::Bucket(log.clone()).publisher(0, 0, node)).unwrap();
             Writer(log, publisher)
         })
     }
@@ -88,7 +87,8 @@ impl Writer {
             source: b"s",
             value,
         };
-        self.1.publish(&mut [record].into_iter(), 0, u64::MAX);
+        self.1
+            .publish(&mut [record].into_iter(), &|_, _| {}, 0, u64::MAX);
         pass_ms(150);
     }
 
@@ -123,6 +123,7 @@ impl Writer {
             below,
             chunk_records: 2,
             chunk_bytes: 1000,
+            is_urgent: false,
         };
         let (mut replay, mut found) = (
             self.0.of_node(node).replay(request),
@@ -130,7 +131,7 @@ impl Writer {
         );
         while let Some(chunk) = wait(replay.next()).transpose()? {
             found[0].extend(chunk.records.iter().map(|record| record.seq));
-            found[1].extend(ankusa_intake::internal::gap_start(&chunk));
+            found[1].extend(ankusa_intake::gap_start(&chunk));
         }
         Ok(found)
     }

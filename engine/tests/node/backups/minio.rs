@@ -62,7 +62,7 @@ impl Minio {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let address = free_port();
         let mut command =
-            ankusa_harness::internal::minio("minio".as_ref(), dir.path(), address, USER, SECRET);
+            ankusa_harness::programs::minio("minio".as_ref(), dir.path(), address, USER, SECRET);
         // A built-in key management service with one key: 32 bytes in Base64.
         let key = format!("{KMS_KEY}:{}=", "A".repeat(43));
         command.env("MINIO_KMS_SECRET_KEY", key);
@@ -113,13 +113,18 @@ impl Minio {
     }
 
     pub(crate) fn store(&self, bucket: &str) -> S3Store {
-        let store = S3Store::open(&S3Settings {
-            bucket,
-            prefix: "fleet/a",
-            region: "us-east-1",
-            endpoint: Some(&format!("http://{}", self.address)),
-            keys: Some((USER, SECRET)),
-        });
+        let store = S3Store::open(
+            &S3Settings {
+                bucket,
+                prefix: "fleet/a",
+                region: "us-east-1",
+                endpoint: Some(&format!("http://{}", self.address)),
+                keys: Some((USER, SECRET)),
+            },
+            &Default::default(),
+            &|_| None,
+            ankusa_recovery::objects::Traffic::Background,
+        );
         store.unwrap()
     }
 }

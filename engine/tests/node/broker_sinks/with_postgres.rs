@@ -158,7 +158,7 @@ fn two_nodes_leave_one_row_per_event_and_only_a_refused_row_is_a_dead_letter() {
         "32|on"
     );
 
-    let consume = ankusa_harness::internal::page("docs/guides/queues.md")
+    let consume = ankusa_harness::manual::page("docs/guides/queues.md")
         .split("```sql")
         .nth(1)
         .unwrap()

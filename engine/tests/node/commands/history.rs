@@ -66,7 +66,7 @@ fn each_outcome_is_reported_and_a_purged_hook_is_never_called_delivered() {
         &node,
         &format!("hook show {dead}"),
         0,
-        &["    reason: permanent\nreceived_at: "],
+        &["dead", "no such customer"],
     );
 
     let first = json_of(&node, "dlq list --status 4xx --since 1h --limit 1");

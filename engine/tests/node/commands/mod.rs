@@ -2,6 +2,7 @@
 
 mod cancel;
 mod config_text;
+mod confirmations;
 mod decisions;
 mod events;
 mod history;

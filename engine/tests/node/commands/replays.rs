@@ -98,9 +98,9 @@ fn a_hook_is_followed_through_quarantine_dead_letter_replay_and_archive() {
     );
     expect(
         &node,
-        &format!("replay start --id {id} --wait"),
+        &format!("replay start --id {id} --wait --json"),
         0,
-        &["state: done\nreason: null\n"],
+        &[r#""state": "done""#],
     );
     until_state(&node, &id, "delivered");
     node.until("the archive", || node.get("/v1/wal").1["wal"]["hooks"] == 0);

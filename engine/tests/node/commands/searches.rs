@@ -50,6 +50,77 @@ fn erase(node: &Node, filters: &str, code: i32, parts: &[&str]) -> String {
     expect(node, &format!("hook erase {filters} --yes"), code, parts)
 }
 
+#[test]
+fn text_is_found_as_a_person_reads_it_by_a_list_a_resend_and_an_erasure() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    let post = |source: &str, content_type: &str, body: &[u8]| {
+        let header = format!("content-type: {content_type}\r\n");
+        let (_, _, answer) = post_to(node.ingest, &format!("/webhooks/{source}"), &header, body);
+        let answer: Value = serde_json::from_str(&answer).unwrap();
+        answer["id"].as_str().unwrap().to_owned()
+    };
+    let escaped = br#"{"id":"1","type":"paid","order":"o1","name":"M\u00fcller"}"#;
+    let json = post("pay", "application/json", escaped);
+    let form = post(
+        "app",
+        "application/x-www-form-urlencoded",
+        b"name=M%C3%9CLLER&order=o1",
+    );
+    post("app", "application/octet-stream", b"\xff\xfe\x00");
+    until_empty(&node);
+
+    let found = listed(&node, "--text müller");
+    assert!(found.len() == 2 && found.contains(&json) && found.contains(&form));
+    assert_eq!(json_of(&node, "hook list --text müller")["complete"], true);
+    assert_eq!(listed(&node, "--text müller --where body.id"), [&*json]);
+    assert_eq!(listed(&node, "--where 'müller'in(raw)"), [""; 0]);
+    let unsearched = ["default/app", "--text searches their bodies"];
+    expect(&node, "hook list --field order=o1", 0, &unsearched);
+    let page = json_of(&node, "hook list --field order=o1 --source pay");
+    assert_eq!(page["unindexed_sources"], json!([]));
+
+    let job = json_of(&node, "hook resend --text müller --yes --wait");
+    assert_eq!(
+        (&job["moved"], &job["filter"]["text"]),
+        (&json!(2), &json!("müller"))
+    );
+    until_empty(&node);
+    let text = super::confirmations::confirm(&node, "hook erase --text müller", || ());
+    let (before, after) = text.split_once("[y/N]").unwrap();
+    assert!(before.contains(&json) && before.contains(&form), "{text}");
+    assert!(after.contains("Erased 2 hooks"), "{text}");
+    assert_eq!(listed(&node, "").len(), 1);
+}
+
+#[test]
+fn a_list_of_delivered_hooks_names_those_whose_outcome_a_crash_has_lost() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    let recorded = pay(&node, "c1", 0..1);
+    expect(&node, "sink pause --source app --sink out", 0, &[]);
+    let lost = node.post("app", &json!(1));
+    let delivered = |node: &Node| json_of(node, "hook list --outcome delivered");
+    assert_eq!(delivered(&node)["complete"], true);
+    let [open] = &files(node.dir.path(), "open-v1")[..] else {
+        panic!("expected one open file of the history");
+    };
+    let before = fs::read(open).unwrap();
+    expect(&node, "sink resume --source app --sink out", 0, &[]);
+    until_empty(&node);
+    // This commit also makes the end of the delivery durable.
+    quarantine(&node, "held", &json!({ "id": 1 }));
+    node.kill();
+    fs::write(open, before).unwrap();
+    start_again(&mut node);
+    assert_eq!(listed(&node, "--outcome delivered"), recorded);
+    let page = delivered(&node);
+    assert_eq!(
+        (&page["complete"], &page["undecided"][0]["id"]),
+        (&json!(false), &json!(lost))
+    );
+}
+
 /// The files below `dir` whose names start with `prefix`.
 fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();

@@ -131,27 +131,6 @@ fn with_kafka_the_recovery_of_highly_compressed_hooks_stays_within_the_memory_li
     }
 }
 
-#[test]
-#[ignore = "needs the brokers of drills/kafka, and ANKUSA_OLD_BINARY"]
-fn the_previous_release_recovers_a_compressed_log() {
-    let old = std::env::var("ANKUSA_OLD_BINARY").unwrap();
-    for codec in ["lz4", "zstd"] {
-        let mut site = Site::start("previous", codec);
-        let bodies = orders();
-        for (number, body) in bodies.iter().enumerate() {
-            site.accept(number, body);
-        }
-        site.dual.0.lose_disk();
-        site.edit("paused: true", "paused: false");
-        site.edit(&format!(", compression: {codec}"), "");
-        let dir = site.dual.0.dir.path();
-        let mut serve = ankusa_harness::node::serve(old.as_ref(), dir, &dir.join("log")).unwrap();
-        site.dual.0.child = serve.current_dir(dir).spawn().unwrap();
-        site.assert_delivers(&bodies);
-        site.finish();
-    }
-}
-
 #[cfg(feature = "kafka")]
 #[test]
 fn check_config_notes_a_log_without_a_chosen_codec() {

@@ -50,7 +50,7 @@ fn kept_hooks_survive_the_host_once_the_log_has_returned() {
 fn with_haproxy_hooks_arrive_while_one_node_is_unready_and_the_other_is_gone() {
     let sink = Sink::start(200);
     let dual = in_outage(&sink);
-    let page = ankusa_harness::internal::page("docs/operate/load-balancing.md");
+    let page = ankusa_harness::manual::page("docs/operate/load-balancing.md");
     let example = page
         .split("```")
         .find_map(|block| block.strip_prefix("haproxy"))

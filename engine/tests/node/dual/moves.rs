@@ -277,13 +277,23 @@ fn a_replacement_with_a_renamed_source_delivers_the_hooks_of_the_backup_and_of_t
         .until_logged("source app is not in the configuration");
     site.node().until_is("/v1/status", "/queue/dead", 10);
     let replay = "replay start --source app --to-source renamed --wait";
-    expect(site.node(), replay, 0, &["moved: 10"]);
+    expect(
+        site.node(),
+        &format!("{replay} --json"),
+        0,
+        &[r#""moved": 10,"#],
+    );
     site.dual.run_command(&["backup", "now"]);
     site.replace_host();
     edit(site.node(), "  renamed:", "  app:");
     site.node().reload();
     site.node().until_is("/v1/status", "/queue/dead", 10);
     let back = "replay start --source renamed --to-source app --wait";
-    expect(site.node(), back, 0, &["moved: 10"]);
+    expect(
+        site.node(),
+        &format!("{back} --json"),
+        0,
+        &[r#""moved": 10,"#],
+    );
     site.assert_all_delivered();
 }

@@ -1,4 +1,4 @@
-//! A rolling upgrade from an earlier release. `ANKUSA_OLD_BINARY` is the path of its program.
+//! A rolling upgrade from the previous release. `ANKUSA_OLD_BINARY` is the path of its program.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -11,14 +11,10 @@ use super::*;
 
 fn run_old(node: &mut Node) {
     let binary = PathBuf::from(std::env::var_os("ANKUSA_OLD_BINARY").unwrap());
-    // Releases before 0.7.0 do not know the key.
-    let text = fs::read_to_string(node.file()).unwrap();
-    fs::write(node.file(), text.replace("wait_for_owner: false, ", "")).unwrap();
     let dir = node.dir.path();
     let mut command = node::serve(&binary, dir, &dir.join("log")).unwrap();
     node.child = command.current_dir(dir).spawn().unwrap();
     node.until_ready();
-    fs::write(node.file(), text).unwrap();
 }
 
 #[test]
@@ -85,30 +81,4 @@ fn nodes_of_both_releases_see_answer_and_rescue_each_other() {
         2
     );
     b.until("the deliveries", || delivered(&fleet.sink) == ids);
-}
-
-#[test]
-#[ignore = "needs the program of release 0.3.0"]
-fn an_old_peer_gets_no_request_that_is_limited_to_tenants() {
-    use super::super::monitoring::access::{add_credentials, get};
-    let fleet = Fleet::new(422);
-    let mut old = fleet.start("b", SHARED);
-    remove_host(&mut old);
-    fs::remove_dir_all(fleet.path("")).unwrap();
-    fs::create_dir(fleet.path("")).unwrap();
-    run_old(&mut old);
-    make_dead_letters(&old, 1);
-    let new = fleet.start("a", SHARED);
-    until_state(&new, "b", "live");
-    add_credentials(&new);
-    assert_eq!(get(&new, "viewer", "/v1/dlq?scope=fleet").1["total"], 1);
-    let page = get(&new, "acme-admin", "/v1/dlq?scope=fleet").1;
-    assert!(
-        page["total"] == 0
-            && page["scope"]["unanswered"]
-                .to_string()
-                .contains("release 0.3"),
-        "{page}"
-    );
-    assert_eq!(get(&new, "acme-admin", "/v1/audit?node=b").0, 503);
 }

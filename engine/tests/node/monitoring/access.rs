@@ -259,6 +259,7 @@ fn every_route_applies_its_role_and_hides_a_foreign_tenant() {
         ("acme-viewer", &*body, 403),
         ("acme-operator", &body, 200),
         ("viewer", "/v1/events?where=false", 403),
+        ("viewer", "/v1/events?text=false", 403),
         ("operator", "/v1/tenants/acme/sources/pay?reveal=true", 403),
         (
             "acme-admin",
@@ -403,6 +404,15 @@ fn a_sign_in_link_works_once_and_its_session_ends_with_the_credential() {
     for renewal in ["POST /v1/access/links", "POST /v1/access/sessions"] {
         assert_eq!(call(session, renewal).0, 400);
     }
+    let link = call(&own, "POST /v1/access/links").1;
+    let other = call(link["token"].as_str().unwrap(), "POST /v1/access/sessions").1;
+    let other = other["token"].as_str().unwrap();
+    assert_eq!(call(other, "DELETE /v1/access/sessions").0, 204);
+    assert_eq!(call(&own, "DELETE /v1/access/sessions").0, 400);
+    assert_eq!(
+        [other, session, &own].map(|token| access(token).0),
+        [401, 200, 200]
+    );
     edit(&node, &own, &token("replaced"));
     node.signal("-HUP");
     node.until("the revocation", || access(session).0 == 401);

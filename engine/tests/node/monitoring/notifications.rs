@@ -5,7 +5,7 @@ use super::*;
 
 /// The sinks of the manual's example, at other URLs.
 fn example(chat: &Sink, pager: &Sink) -> String {
-    let page = ankusa_harness::internal::page("docs/reference/notifications.md");
+    let page = ankusa_harness::manual::page("docs/reference/notifications.md");
     let yaml = page
         .split("```")
         .nth(1)

@@ -357,7 +357,7 @@ mod with_alertmanager {
         let (node, _) = init(&format!(
             "--source alerts --verify token --to http://{handler}/alerts --sign-as provider --order-by body.groupKey"
         ));
-        let page = ankusa_harness::internal::page("docs/guides/providers.md");
+        let page = ankusa_harness::manual::page("docs/guides/providers.md");
         let receivers = block(page, "# alertmanager.yml\n")
             .replace("https://YOUR_HOST", &format!("http://{}", node.ingest))
             .replace("TOKEN", SECRET);

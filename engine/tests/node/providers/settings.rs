@@ -115,8 +115,8 @@ fn the_examples_in_the_documentation_are_valid() {
     let jwks = json!({ "kty": "EC", "crv": "P-256", "x": point, "y": point });
     let jwks = jwks.to_string().replace('"', "\\\"");
     for page in [
-        ankusa_harness::internal::page("docs/guides/verification.md"),
-        ankusa_harness::internal::page("docs/reference/ingest-api.md"),
+        ankusa_harness::manual::page("docs/guides/verification.md"),
+        ankusa_harness::manual::page("docs/reference/ingest-api.md"),
     ] {
         let blocks: Vec<_> = page.split("\n```yaml\n").skip(1).collect();
         assert!(!blocks.is_empty());

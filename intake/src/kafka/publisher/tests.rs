@@ -12,15 +12,14 @@ use bytes::Bytes;
 use super::next_request::NextRequest;
 use super::{FULL, HELD_RECORDS_MAX, KafkaPublisher, Shared};
 use crate::attempts::{DEADLINE, Key};
-use crate::compression::Compression;
 use crate::kafka::keeper::{self, BlockingJob};
 use crate::kafka::raw::RawClient;
-use crate::kafka::settings::{ClientSettings, KafkaSettings, Sasl, SaslMechanism};
+use crate::kafka::settings::{KafkaSettings, Sasl, SaslMechanism};
 use crate::log::{Answer, Class, Outgoing, Publisher, Readiness};
 
 /// Settings without brokers, so that the client produces no events after its initial ones.
-pub(super) fn settings(sasl: Option<Sasl>) -> ClientSettings {
-    let kafka = KafkaSettings {
+pub(super) fn settings(sasl: Option<Sasl>) -> KafkaSettings {
+    KafkaSettings {
         brokers: Vec::new(),
         topic: "topic".to_owned(),
         node: "node".to_owned(),
@@ -29,11 +28,8 @@ pub(super) fn settings(sasl: Option<Sasl>) -> ClientSettings {
         max_record_bytes: 1_000_000,
         tls: None,
         sasl,
-    };
-    ClientSettings {
-        kafka,
         sasl_extensions: Vec::new(),
-        compression: Compression::None,
+        compression: Default::default(),
         memory_bytes: None,
     }
 }
@@ -83,7 +79,8 @@ impl Rig {
     /// Publishes one record per token, all with the same deadline.
     pub(super) fn publish(&self, tokens: std::ops::Range<u64>, now_us: u64, deadline_us: u64) {
         let mut records = tokens.map(record);
-        self.publisher.publish(&mut records, now_us, deadline_us);
+        self.publisher
+            .publish(&mut records, &|_, _| {}, now_us, deadline_us);
     }
 
     pub(super) fn raise_fatal_error(&self) {
@@ -270,7 +267,7 @@ fn the_payload_of_a_waiting_record_is_freed_when_its_client_is_closed() {
             value: value.clone(),
             ..record(2)
         });
-        rig.publisher.publish(&mut records, 0, 10);
+        rig.publisher.publish(&mut records, &|_, _| {}, 0, 10);
         if is_replaced {
             rig.files.fetch_add(1, Ordering::AcqRel);
             rig.publisher.tick(1, &mut Vec::new());

@@ -35,7 +35,7 @@ fn they_wait_for_its_result_and_keep_their_order() {
             source: b"github",
             value: Bytes::from_static(b"hook"),
         });
-        publisher.publish(&mut records, 0, u64::MAX);
+        publisher.publish(&mut records, &|_, _| {}, 0, u64::MAX);
     }
     let mut cx = Context::from_waker(Waker::noop());
     let mut answers = Vec::new();

@@ -14,7 +14,7 @@ fn send(sink: &Producer, key_if_compacted: Option<&'static str>) -> Result<(), S
         destination: TOPIC.into(),
         key: Some(SHARED.into()),
         key_if_compacted,
-        headers: vec![("id", b"unique".into())],
+        headers: vec![("id".into(), b"unique".into())],
         value: "{}".into(),
     };
     wait_for(sink.send(message, std::future::pending()))

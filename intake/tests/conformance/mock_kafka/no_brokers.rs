@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
-use ankusa_intake::{IntakeLog, internal, wait_for};
+use ankusa_intake::{IntakeLog, wait_for};
 
 use super::scripted::{self, Scripted, TOPIC};
 use super::sparse::{metadata, ordered_sink, send};
@@ -42,7 +42,7 @@ fn a_sink_finds_the_brokers_again_and_keeps_its_producer_id() {
         answer_without_brokers(&cluster);
         for sink in &sinks {
             // This asks for metadata.
-            wait_for(internal::is_reachable(sink, TOPIC));
+            wait_for(sink.is_reachable(TOPIC));
         }
         cluster.set_rule(|_| None);
         send_all();

@@ -1,8 +1,7 @@
 //! The producer of a sink, against refusals that a current broker does not make.
 
-use ankusa_intake::internal::{self, Compression, Destination, KafkaClientSettings};
 use ankusa_intake::kafka::KafkaSettings;
-use ankusa_intake::producer::{self, Message, SendError};
+use ankusa_intake::producer::{self, Destination, Message, SendError};
 use ankusa_intake::wait_for;
 use rdkafka::types::RDKafkaApiKey::{InitProducerId, Produce};
 use rdkafka::types::RDKafkaRespErr as Error;
@@ -21,17 +20,13 @@ impl Rig {
     fn new(is_ordered: bool) -> Rig {
         let brokers = Recording::new(2);
         brokers.cluster().create_topic(TOPIC, 2, 2).unwrap();
-        let settings = KafkaClientSettings {
-            kafka: KafkaSettings {
-                brokers: vec![brokers.cluster().bootstrap_servers()],
-                publish_timeout_ms: 30_000,
-                ..settings(TOPIC, "sink")
-            },
-            sasl_extensions: Vec::new(),
-            compression: Compression::None,
-            memory_bytes: None,
+        let settings = KafkaSettings {
+            brokers: vec![brokers.cluster().bootstrap_servers()],
+            publish_timeout_ms: 30_000,
+            ..settings(TOPIC, "sink")
         };
-        let (producer, driver) = internal::kafka_producer(settings, is_ordered).unwrap();
+        let (producer, driver) =
+            ankusa_intake::producer::Producer::kafka(settings, is_ordered).unwrap();
         std::thread::spawn(driver);
         Rig { producer, brokers }
     }
@@ -48,7 +43,7 @@ impl Rig {
     }
 
     fn check(&self) -> Result<Destination, SendError> {
-        wait_for(internal::check_destination(&self.producer, TOPIC))
+        wait_for(self.producer.check(TOPIC))
     }
 }
 
@@ -125,10 +120,7 @@ fn a_probe_needs_one_leader_and_a_check_needs_all() {
             .cluster()
             .partition_leader(TOPIC, partition, None)
             .unwrap();
-        assert_eq!(
-            wait_for(internal::is_reachable(&rig.producer, TOPIC)),
-            is_reachable
-        );
+        assert_eq!(wait_for(rig.producer.is_reachable(TOPIC)), is_reachable);
         assert_eq!(
             rig.check(),
             Err(SendError::Broker("partition 0 has no leader".into()))

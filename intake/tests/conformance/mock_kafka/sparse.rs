@@ -1,6 +1,5 @@
 //! Responses whose nullable fields are null or whose lists are empty. A fault here ends the test process.
 
-use ankusa_intake::internal::{self, Compression, KafkaClientSettings};
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings, Sasl, SaslMechanism};
 use ankusa_intake::producer::{Message, Producer, SendError};
 use ankusa_intake::{From, IntakeLog, ReplayRequest, wait_for};
@@ -11,14 +10,8 @@ use crate::driver::{Driver, NODE, ask, eventually, read_back};
 
 const REBOOTSTRAP_REQUIRED: i16 = 129;
 
-pub fn ordered_sink(kafka: KafkaSettings) -> Producer {
-    let settings = KafkaClientSettings {
-        kafka,
-        sasl_extensions: Vec::new(),
-        compression: Compression::None,
-        memory_bytes: None,
-    };
-    let (producer, driver) = internal::kafka_producer(settings, true).unwrap();
+pub fn ordered_sink(settings: KafkaSettings) -> Producer {
+    let (producer, driver) = Producer::kafka(settings, true).unwrap();
     std::thread::spawn(driver);
     producer
 }
@@ -28,7 +21,7 @@ pub fn send(sink: &Producer) -> Result<(), SendError> {
         destination: TOPIC.into(),
         key: None,
         key_if_compacted: Some("id"),
-        headers: vec![("id", b"1".into())],
+        headers: vec![("id".into(), b"1".into())],
         value: "{}".into(),
     };
     wait_for(sink.send(message, std::future::pending()))
@@ -50,7 +43,7 @@ fn a_sink_leaves_a_silent_leader_of_a_cluster_without_an_id() {
             ..cluster.settings()
         });
         assert_eq!(send(&sink), Ok(()));
-        assert!(wait_for(internal::is_reachable(&sink, TOPIC)));
+        assert!(wait_for(sink.is_reachable(TOPIC)));
         // The sink reads the list of brokers in the background.
         let requests = cluster.count(scripted::METADATA);
         assert_eq!(send(&sink), Ok(()));
@@ -105,7 +98,7 @@ fn every_request_works_with_null_fields() {
     assert_eq!(chunks[0].records.len(), 1);
     let sink = ordered_sink(settings);
     assert_eq!(send(&sink), Ok(()));
-    assert!(wait_for(internal::check_destination(&sink, TOPIC)).is_ok());
+    assert!(wait_for(sink.check(TOPIC)).is_ok());
     for api in [
         scripted::SASL_AUTHENTICATE,
         scripted::FIND_COORDINATOR,
@@ -136,11 +129,12 @@ fn survives(api: i16, response: Vec<u8>) {
         below: Some(head),
         chunk_records: 1,
         chunk_bytes: 1,
+        is_urgent: false,
     });
     let _ = wait_for(log.verify(EXPECTED));
     let _ = wait_for(log.confirmed_head(0));
     let _ = send(&sink);
-    let _ = wait_for(internal::check_destination(&sink, TOPIC));
+    let _ = wait_for(sink.check(TOPIC));
     eventually("the request", || cluster.count(api) > requests);
     drop(replay);
     cluster.set_rule(|_| None);

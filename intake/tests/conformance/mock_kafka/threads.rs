@@ -57,6 +57,7 @@ fn a_replay_that_a_pinned_core_asks_for_is_not_pinned_with_it() {
             below: Some(10),
             chunk_records: 1,
             chunk_bytes: 1,
+            is_urgent: false,
         });
         // The replay thread stays alive, because it continues only as chunks are taken.
         assert!(wait_for(replay.next()).unwrap().is_ok());

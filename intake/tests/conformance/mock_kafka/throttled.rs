@@ -1,8 +1,7 @@
 //! A broker that answers `POLICY_VIOLATION`, as Azure Event Hubs does when it throttles.
 
-use ankusa_intake::internal::{Destination, check_destination, is_throttled};
 use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
-use ankusa_intake::producer::{Message, Producer};
+use ankusa_intake::producer::{Destination, Message, Producer, SendError};
 use ankusa_intake::{Class, wait_for};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 
@@ -24,7 +23,7 @@ fn start() -> (Recording, KafkaSettings) {
 }
 
 fn producer(settings: KafkaSettings) -> Producer {
-    let (producer, driver) = Producer::kafka(settings, Vec::new()).unwrap();
+    let (producer, driver) = Producer::kafka(settings, false).unwrap();
     std::thread::spawn(driver);
     producer
 }
@@ -48,7 +47,7 @@ fn a_sink_reports_throttling_and_does_not_send_the_record_again() {
         mock.cluster()
             .request_errors(RDKafkaApiKey::Produce, &THROTTLED);
         let error = send().unwrap_err();
-        assert!(is_throttled(&error), "{error:?}");
+        assert!(matches!(error, SendError::Throttled(_)), "{error:?}");
         assert_eq!(mock.count(RDKafkaApiKey::Produce), requests);
     }
     assert_eq!(send(), Ok(()));
@@ -70,7 +69,7 @@ fn the_intake_log_reports_throttling() {
 fn a_check_finds_the_topic_or_names_the_fault_and_publishes_nothing() {
     let (mock, settings) = start();
     let producer = producer(settings);
-    let check = |topic| wait_for(check_destination(&producer, topic));
+    let check = |topic| wait_for(producer.check(topic));
     assert!(matches!(check(TOPIC), Ok(Destination::Found(_))));
     for (topic, code, text) in [
         (

@@ -53,6 +53,9 @@ pub fn settings(topic: &str, node: &str) -> KafkaSettings {
         max_record_bytes: 10_000_000,
         tls: None,
         sasl: None,
+        sasl_extensions: Vec::new(),
+        compression: Default::default(),
+        memory_bytes: None,
     }
 }
 
@@ -299,7 +302,11 @@ fn the_kafka_adapter_speaks_tls_and_sasl() {
         "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbmt1c2EiLCJpYXQiOjE2MDAwMDAwMDAsImV4cCI6NDEwMDAwMDAwMH0.";
     let with_extension = |name: &str| {
         let settings = secure(&state, &topic, SaslMechanism::Oauthbearer, token, true);
-        KafkaLog::open_with_extensions(settings, vec![(name.into(), "lkc-1".into())]).unwrap()
+        KafkaLog::open(KafkaSettings {
+            sasl_extensions: vec![(name.into(), "lkc-1".into())],
+            ..settings
+        })
+        .unwrap()
     };
     refused(&with_extension("auth"), "reserved `auth`");
     let log = with_extension("logicalCluster");

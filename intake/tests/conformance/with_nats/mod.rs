@@ -221,6 +221,7 @@ fn a_replay_survives_a_restart_and_reports_retention_that_overtakes_it() {
             below: None,
             chunk_records: 1,
             chunk_bytes: 1,
+            is_urgent: false,
         });
         let mut seqs = Vec::new();
         while let Some(chunk) = wait_for(replay.next()) {

@@ -142,13 +142,11 @@ impl Live {
         let identity = Identity::from_pem(&read("server.pem"), &read("server.key")).unwrap();
         let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let service = Rc::new(Service::default());
-        let server = Server::start_tls(
-            listener,
-            Rc::clone(&service),
-            limits,
-            CurrentIdentity::new(identity),
-        )
-        .unwrap();
+        let transport = crate::server::Transport {
+            tls: Some(Rc::unwrap_or_clone(CurrentIdentity::new(identity))),
+            ..Default::default()
+        };
+        let server = Server::start(listener, Rc::clone(&service), limits, transport).unwrap();
         Live {
             clock: server.manual_clock(),
             server,

@@ -6,8 +6,10 @@ use std::rc::Rc;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use ankusa_net::client::{CallError, Client, ClientConfig, Destination, Route, Scheme, TlsClient};
-use ankusa_net::internal::{Request, RequestLine, Response, SendError, send};
+use ankusa_net::client::{
+    CallError, Client, ClientConfig, Destination, Request, RequestLine, Response, Route, Scheme,
+    SendError, TlsClient, send,
+};
 use ankusa_net::types::{Method, Uri};
 use ankusa_ring::Timer;
 

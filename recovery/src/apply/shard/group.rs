@@ -7,7 +7,6 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use ankusa_intake::Replayed;
-use ankusa_intake::internal::split_sinks;
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
 use ankusa_wal::{DedupeRow, Disk, GroupBuilder, HookExtra, Record, Resequenced, Seq, mutations};
@@ -228,7 +227,7 @@ impl<D: Disk> Inner<D> {
         if part.filter_ms > FILTER_MS_MAX && !is_empty {
             return Err(Stop::Full);
         }
-        let (value, wanted) = split_sinks(&record.value);
+        let (value, wanted) = (&record.value[..], record.sinks.names());
         // An erased hook is stored without work, so that it keeps its seq and its dedupe key.
         let is_erased = self.sources.is_erased(read.id);
         let mut sinks = match is_erased {

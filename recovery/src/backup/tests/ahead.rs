@@ -7,7 +7,6 @@ use ankusa_wal::Seq;
 use super::folder::{CUTS, MemFolder};
 use super::rig::{Free, Rig, facts, key, prefix, restored};
 use crate::backup::{Prefix, SendError, Sent, catalog, check_objects};
-use crate::internal::{copy_ahead, defer_pruning_when, is_pruned};
 
 struct Site {
     rig: Rig,
@@ -37,16 +36,17 @@ impl Site {
     /// Copies ahead, and then accepts more hooks.
     fn copy_ahead(&mut self) -> Result<(), SendError> {
         let source = self.rig.source();
-        let copied = copy_ahead(&mut self.prefix, 1, |run| {
-            run.shard(&self.rig.files(), &source, &mut Free)
-        });
+        let copied = self
+            .prefix
+            .copy_ahead(1, |run| run.shard(&self.rig.files(), &source, &mut Free));
         let next = self.hooks.len() as u64;
         self.hooks.extend(self.rig.put(next..next + 4));
         copied
     }
 
     fn final_backup(&mut self) -> Result<Sent, SendError> {
-        defer_pruning_when(&mut self.prefix, std::sync::Arc::new(true.into()));
+        self.prefix
+            .defer_pruning_when(std::sync::Arc::new(true.into()));
         let mut run = self.prefix.begin(1)?;
         let source = self.rig.source();
         run.shard(&self.rig.files(), &source, &mut Free)?;
@@ -63,7 +63,7 @@ fn the_final_backup_copies_only_the_rest_and_the_next_process_prunes() {
     assert!(sent.bytes * 2 < sent.bytes_whole, "{sent:?}");
     restored(&site.folder, None).0.check(&site.hooks);
     assert_eq!(catalog::numbers(&site.folder).unwrap(), [3, 2, 1]);
-    assert!(!is_pruned(&site.prefix));
+    assert!(!site.prefix.is_pruned());
     site.rig.back_up(&mut prefix(&site.folder, "11")).unwrap();
     assert_eq!(catalog::numbers(&site.folder).unwrap(), [4, 3]);
 }
@@ -128,7 +128,7 @@ fn a_fault_at_any_operation_damages_no_backup() {
         }
         site.folder.live();
         site.final_backup().unwrap();
-        let newest = catalog::pick(&site.folder, &key(), None).unwrap();
+        let newest = super::rig::manifest(&site.folder, &key(), None).unwrap();
         assert_eq!(newest.hooks(), 64, "op {op}");
         check_objects(&site.folder, &newest, &mut |_, _| {}).unwrap();
     }

@@ -42,7 +42,7 @@ fn death_at_any_operation_leaves_the_backup_before_whole() {
             copy.die_at(copy.ops() + op);
             let ended = rig.back_up(&mut prefix(&copy, "11"));
             let left = copy.after(cut);
-            let newest = catalog::pick(&left, &key(), None);
+            let newest = super::rig::manifest(&left, &key(), None);
             let newest = newest.unwrap_or_else(|e| panic!("op {op} {cut:?}: {e}"));
             let checked = check_objects(&left, &newest, &mut |_, _| {});
             checked.unwrap_or_else(|e| panic!("op {op} {cut:?}: {e}"));
@@ -59,14 +59,14 @@ fn death_at_any_operation_leaves_the_backup_before_whole() {
                 .collect();
             assert!(numbers.contains(&2), "op {op} {cut:?}: {numbers:?}");
             for number in numbers {
-                let manifest = catalog::pick(&left, &key(), Some(number)).unwrap();
+                let manifest = super::rig::manifest(&left, &key(), Some(number)).unwrap();
                 check_objects(&left, &manifest, &mut |_, _| {})
                     .unwrap_or_else(|e| panic!("op {op} {cut:?} backup {number}: {e}"));
             }
             // The next process can take a backup.
             rig.back_up(&mut prefix(&left, "22"))
                 .unwrap_or_else(|e| panic!("op {op} {cut:?}: {e}"));
-            let newest = catalog::pick(&left, &key(), None).unwrap();
+            let newest = super::rig::manifest(&left, &key(), None).unwrap();
             check_objects(&left, &newest, &mut |_, _| {}).unwrap();
             let unnamed = left.paths().into_iter().find(|p| p.contains("sending-"));
             assert_eq!(unnamed, None, "op {op} {cut:?}");
@@ -88,12 +88,12 @@ fn death_during_the_very_first_backup_leaves_nothing_that_is_taken_for_one() {
             folder.die_at(op);
             let ended = rig.back_up(&mut prefix(&folder, "00"));
             let left = folder.after(cut);
-            match catalog::pick(&left, &key(), None) {
-                Ok(manifest) => check_objects(&left, &manifest, &mut |_, _| {}).unwrap(),
-                Err(error) => {
-                    assert!(ended.is_err(), "op {op} {cut:?}: {error}");
-                    assert_eq!(error.word(), "no_backup", "op {op} {cut:?}: {error}");
+            match catalog::numbers(&left).unwrap().first() {
+                Some(newest) => {
+                    let manifest = catalog::read(&left, &key(), *newest).unwrap();
+                    check_objects(&left, &manifest, &mut |_, _| {}).unwrap();
                 }
+                None => assert!(ended.is_err(), "op {op} {cut:?}"),
             }
             rig.back_up(&mut prefix(&left, "11"))
                 .unwrap_or_else(|e| panic!("op {op} {cut:?}: {e}"));
@@ -114,7 +114,7 @@ fn run_that_failed_is_taken_up_where_it_was_and_its_checkpoint_goes() {
     assert!(segments > 0, "{there:?}");
     let sent = rig.back_up(&mut first).unwrap();
     assert!(sent.bytes < sent.bytes_whole, "{sent:?}");
-    let needed = catalog::pick(&folder, &key(), None).unwrap();
+    let needed = super::rig::manifest(&folder, &key(), None).unwrap();
     let objects = folder
         .paths()
         .iter()

@@ -15,8 +15,11 @@ use ankusa_wal::{
 
 use super::folder::MemFolder;
 use crate::backup::folder::ReadFile;
-use crate::backup::{Meter, Owner, Prefix, SendError, Sent, ShardFiles, SigningKey};
+use crate::backup::{
+    CatalogError, Manifest, Meter, Owner, Prefix, SendError, Sent, ShardFiles, SigningKey, catalog,
+};
 use crate::restore;
+use crate::restore::Download;
 
 pub(crate) const UUID: [u8; 16] = *b"store-of-a-test!";
 
@@ -156,7 +159,7 @@ impl Rig {
             assert!(self.store.enqueue(record.clone()));
         }
         let mut group = loop {
-            match self.store.try_begin_sized(numbers.len() * 1600) {
+            match self.store.try_begin_with(numbers.len() * 1600, 0) {
                 Some(group) => break group,
                 None => poll_fn(|cx| self.store.poll_ready(cx)).await,
             }
@@ -265,10 +268,13 @@ fn draft(number: u64, body: &[u8]) -> HookDraft<'_> {
 
 /// Restores into a temporary directory, records the new incarnation and opens the result.
 pub(crate) fn restored(folder: &MemFolder, asked: Option<u64>) -> (Rig, StoreFacts) {
-    let plan = restore::plan(folder, &key(), "node-a", asked, &mut |_, _| {}).unwrap();
+    let plan = checked(folder, &key(), "node-a", asked).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let into = Restoring::begin(dir.path(), plan.facts.shards).unwrap();
-    restore::unpack(folder, &plan.manifest, &into, &mut |_, _| {}).unwrap();
+    download(folder, &plan.manifest, |files| {
+        files.unpack(&into, |_, _| {})
+    })
+    .unwrap();
     let mut image = SimDisk::new(&SimWorld::new(1), SimDiskConfig::new(1))
         .snapshot()
         .as_seen();
@@ -281,7 +287,14 @@ pub(crate) fn restored(folder: &MemFolder, asked: Option<u64>) -> (Rig, StoreFac
     let disk = SimDisk::with_image(&world, SimDiskConfig::new(2), &image);
     let event = Some(b"{}".to_vec().into_boxed_slice());
     let incarnation = plan.facts.incarnation;
-    let stamped = restore::stamp(disk.clone(), world.host(), config(), incarnation, event);
+    let stamped = restore::stamp(
+        disk.clone(),
+        world.host(),
+        config(),
+        incarnation,
+        restore::Trail { event, audit: None },
+        |_| Vec::new(),
+    );
     world.block_on(stamped).unwrap().unwrap();
     let image = disk.snapshot().as_seen();
     into.finish(&plan.facts).unwrap();
@@ -293,9 +306,44 @@ pub(crate) fn unpacked(
     folder: &MemFolder,
     data: &std::path::Path,
 ) -> Result<(), restore::RestoreError> {
-    let plan = restore::plan(folder, &key(), "node-a", None, &mut |_, _| {})?;
+    let plan = checked(folder, &key(), "node-a", None)?;
     let into = Restoring::begin(data, plan.facts.shards)?;
-    restore::unpack(folder, &plan.manifest, &into, &mut |_, _| {})?;
+    download(folder, &plan.manifest, |files| {
+        files.unpack(&into, |_, _| {})
+    })?;
     into.finish(&plan.facts)?;
     Ok(())
+}
+
+/// Reads the manifest `asked`, or the newest.
+pub(crate) fn manifest(
+    folder: &MemFolder,
+    key: &SigningKey,
+    asked: Option<u64>,
+) -> Result<Manifest, CatalogError> {
+    catalog::read(
+        folder,
+        key,
+        asked.unwrap_or_else(|| catalog::numbers(folder).unwrap()[0]),
+    )
+}
+
+fn download<T>(folder: &MemFolder, manifest: &Manifest, work: impl FnOnce(Download<'_>) -> T) -> T {
+    work(Download {
+        manifest,
+        for_each_file: &|count, work| (0..count).try_for_each(|index| work(index, folder)),
+    })
+}
+
+/// Plans the restore of backup `asked`, or of the newest, and verifies its objects.
+pub(crate) fn checked(
+    folder: &MemFolder,
+    key: &SigningKey,
+    node: &str,
+    asked: Option<u64>,
+) -> Result<restore::Plan, restore::RestoreError> {
+    let number = asked.unwrap_or_else(|| catalog::numbers(folder).unwrap()[0]);
+    let plan = restore::prepare(folder, key, node, number)?;
+    download(folder, &plan.manifest, |files| files.check(|_, _| {}))?;
+    Ok(plan)
 }

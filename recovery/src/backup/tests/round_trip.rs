@@ -7,7 +7,8 @@ use std::time::Duration;
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::blocking::block_on;
 use ankusa_wal::disk::sim::{SimDisk, SimDiskConfig};
-use ankusa_wal::offline::{self, judge::Expect};
+use ankusa_wal::offline::judge::Expect;
+use ankusa_wal::offline::{self};
 use ankusa_wal::sim::SimWorld;
 use ankusa_wal::{DeliveryState, Incarnation, LogOffset, OpenError, Record, Seq, ShardId, Store};
 
@@ -174,7 +175,7 @@ fn offset_never_runs_ahead_of_what_the_backup_holds() {
         let mut run = prefix.begin(1).unwrap();
         run.shard(&rig.files(), &source, &mut Free).unwrap();
         run.finish(&facts(), 2).unwrap();
-        let claimed = catalog::pick(&folder, &key(), None)
+        let claimed = super::rig::manifest(&folder, &key(), None)
             .unwrap()
             .offset()
             .unwrap();
@@ -279,7 +280,7 @@ fn backup_is_judged_sound_without_being_unpacked() {
     let (rig, folder) = (Rig::open(6, None), MemFolder::default());
     rig.put(0..300);
     rig.back_up(&mut prefix(&folder, "00")).unwrap();
-    let manifest = catalog::pick(&folder, &key(), None).unwrap();
+    let manifest = super::rig::manifest(&folder, &key(), None).unwrap();
     let expect = Expect {
         store_uuid: Some(UUID),
         shard: Some(ShardId(0)),

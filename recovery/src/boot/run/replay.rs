@@ -9,8 +9,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
-use ankusa_intake::internal::gap_start;
-use ankusa_intake::{AskError, Chunk, From, Replay, ReplayRequest, Replayed};
+use ankusa_intake::{AskError, Chunk, From, Replay, ReplayRequest, Replayed, gap_start};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::{ShardId, mutations};
 
@@ -51,13 +50,14 @@ impl Run<'_> {
             // Skip a gap that was accepted, for an existing store or by `allow_gap`.
             let at = next.map(|at| at.clamp(bounds.earliest, bounds.head));
             let mut reading = Reading {
-                replay: self.log.replay_with_sinks(ReplayRequest {
+                replay: self.log.replay(ReplayRequest {
                     node: self.options.node.clone(),
                     partition,
                     from: at.map_or(From::Earliest, From::Position),
                     below: (!self.options.dry_run).then_some(bounds.head),
                     chunk_records: self.options.chunk_records,
                     chunk_bytes: self.options.chunk_bytes,
+                    is_urgent: true,
                 }),
                 window: Window::default(),
             };

@@ -8,10 +8,13 @@ mod cloud;
 mod credentials;
 mod empty_dirs;
 mod error;
+mod options;
 mod resolver;
 mod s3;
 mod transfer;
 mod transport;
+
+pub use options::{S3WriteOptions, Traffic, Variables};
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -31,7 +34,7 @@ use self::transfer::{CHUNK_BYTES, Download, Upload};
 use super::{BackupStore, set_aside_dir};
 use crate::backup::folder::{Bucket, Condition, Folder, ReadFile, WriteFile};
 use crate::backup::layout::{MANIFESTS, OWNER, OWNER_BYTES_MAX};
-use crate::internal::{ListedRange, NameRange, S3WriteOptions, Traffic, Variables};
+use crate::objects::{ListedRange, NameRange};
 
 /// The object used to test conditional writes.
 const WRITE_CHECK: &str = "write-check";
@@ -50,12 +53,8 @@ pub struct S3Store {
 }
 
 impl S3Store {
-    /// Creates the client and starts its thread. Sends no request.
-    pub fn open(settings: &S3Settings<'_>) -> io::Result<S3Store> {
-        crate::internal::open_s3(settings, &S3WriteOptions::default(), Traffic::Background)
-    }
-
-    pub(crate) fn open_with(
+    /// Creates the client and starts its thread. Sends no request. `variables` has the values of the `AWS_` variables.
+    pub fn open(
         settings: &S3Settings<'_>,
         writes: &S3WriteOptions,
         variables: Variables<'_>,
@@ -67,11 +66,8 @@ impl S3Store {
         )
     }
 
-    pub(crate) fn open_url(
-        url: &str,
-        variables: Variables<'_>,
-        traffic: Traffic,
-    ) -> io::Result<S3Store> {
+    /// Opens `gs://BUCKET/PREFIX` or `az://CONTAINER@ACCOUNT/PREFIX`. Sends no request.
+    pub fn open_url(url: &str, variables: Variables<'_>, traffic: Traffic) -> io::Result<S3Store> {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let client = match scheme {

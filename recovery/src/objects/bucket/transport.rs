@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use ankusa_net::client::TlsClient;
-use ankusa_net::internal::{Body, Bytes, Frame, SizeHint, client_tls};
+use ankusa_net::types::{Body, Bytes, Frame, SizeHint};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
@@ -179,9 +179,8 @@ impl Transport {
                 .get()
                 .cloned()
                 .map_or_else(|| TlsClient::load(None), Ok)?;
-            builder.tls_backend_preconfigured(Arc::unwrap_or_clone(client_tls(
-                cache.get_or_init(|| tls),
-            )))
+            builder
+                .tls_backend_preconfigured(Arc::unwrap_or_clone(cache.get_or_init(|| tls).config()))
         };
         Ok(builder.build()?)
     }

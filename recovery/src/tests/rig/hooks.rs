@@ -64,6 +64,7 @@ pub(crate) fn record_of(
             id: id_of(number).0,
             incarnation,
             value: value.into(),
+            sinks: Default::default(),
         },
     )
 }

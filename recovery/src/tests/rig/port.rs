@@ -114,6 +114,7 @@ impl NodePort for Node {
                         id: envelope.id.0,
                         incarnation,
                         value: bytes.to_vec().into(),
+                        sinks: Default::default(),
                     },
                 ));
             }

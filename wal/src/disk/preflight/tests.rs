@@ -10,15 +10,12 @@ fn sound() -> Found {
     Found {
         dir: PathBuf::from("/data"),
         magic: 0xEF53,
-        io_uring: None,
-        memlock_bytes: u64::MAX,
         direct_io: None,
-        block_device: None,
     }
 }
 
 fn check(found: Found, fatal: &[bool], needle: &str) {
-    let findings = judge(&found, 4);
+    let findings = judge(&found);
     let got: Vec<bool> = findings.iter().map(|f| f.fatal).collect();
     assert_eq!(got, fatal, "{findings:?}");
     assert!(
@@ -56,58 +53,29 @@ fn tmpfs_without_direct_io_is_one_finding_that_may_be_allowed() {
 }
 
 #[test]
-fn blocked_io_uring_names_the_seccomp_profile() {
-    for errno in [libc::EPERM, libc::ENOSYS] {
-        let found = Found {
-            io_uring: Some(errno),
-            ..sound()
-        };
-        check(found, &[true], "ankusa-seccomp.json");
+fn a_missing_io_uring_or_too_little_locked_memory_names_its_remedy() {
+    for (errno, memlock_bytes, needle) in [
+        (Some(libc::EPERM), u64::MAX, "ankusa-seccomp.json"),
+        (Some(libc::ENOSYS), u64::MAX, "ankusa-seccomp.json"),
+        (Some(libc::EPERM), u64::MAX, "io_uring_disabled"),
+        (Some(libc::ENOSYS), u64::MAX, "5.8"),
+        (None, 64 << 10, "needs 512 KiB"),
+    ] {
+        let problems = Vec::from_iter(executor_problems(errno, memlock_bytes));
+        assert!(
+            matches!(&problems[..], [only] if only.contains(needle)),
+            "{problems:?}"
+        );
     }
 }
 
 #[test]
-fn what_nothing_can_run_without_is_fatal() {
-    check(
-        Found {
-            io_uring: Some(libc::EPERM),
-            ..sound()
-        },
-        &[true],
-        "io_uring_disabled",
-    );
-    check(
-        Found {
-            io_uring: Some(libc::ENOSYS),
-            ..sound()
-        },
-        &[true],
-        "5.8",
-    );
-    check(
-        Found {
-            memlock_bytes: 64 << 10,
-            ..sound()
-        },
-        &[true],
-        "needs 512 KiB",
-    );
-    check(
-        Found {
-            direct_io: Some(libc::EINVAL),
-            ..sound()
-        },
-        &[true],
-        "O_DIRECT",
-    );
-    check(
-        Found {
-            block_device: Some("x is absent".into()),
-            ..sound()
-        },
-        &[true],
-        "x is absent",
-    );
+fn missing_direct_io_is_fatal() {
+    let found = Found {
+        direct_io: Some(libc::EINVAL),
+        ..sound()
+    };
+    check(found, &[true], "O_DIRECT");
 }
 
 #[test]
@@ -168,12 +136,8 @@ fn a_full_disk_says_nothing_about_direct_io() {
 }
 
 #[test]
-fn the_common_memlock_limit_is_enough_for_64_cores() {
-    let found = Found {
-        memlock_bytes: 8 << 20,
-        ..sound()
-    };
-    assert_eq!(judge(&found, 64), []);
+fn the_common_memlock_limit_is_enough() {
+    assert_eq!(executor_problems(None, 8 << 20).count(), 0);
 }
 
 #[test]

@@ -22,6 +22,8 @@ pub(crate) mod shared_cache;
 #[cfg(test)]
 mod tests;
 
+pub use shared_cache::share_cache;
+
 pub use crash::{CrashMode, Grain, LenFate, NameFate, SimImage, SimSnapshot, WriteFate};
 pub use device::{FlushEdge, OpOutcome, OpRecord, SimBuf, SimDisk, SimDiskConfig, SimFile};
 pub use fault::{Fate, Fault, FaultPlan, FaultRates, OpKind, SimCounters};

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{CheckpointClaim, Found, HEAL, Judgement, MISSING, Piece, Placed, SALVAGE};
+use crate::DamageKind;
 use crate::error::{Damage, span};
 use crate::format::segment::{SEGMENT_DATA_OFFSET, store_tag};
 use crate::ids::{Lsn, SegmentId, Seq};
@@ -218,6 +219,7 @@ fn report_gap(scan: &ShardScan, replay_from: Lsn, gap: Gap, out: &mut Judgement)
     };
     let file = file.map(|f| f.name.clone());
     let damage = Damage {
+        kind: DamageKind::Data,
         what,
         file,
         segment,

@@ -5,21 +5,23 @@
 //! persists, the operator decides whether to discard it.
 
 use super::{CheckpointClaim, Found, Judgement};
+use crate::DamageKind;
 use crate::error::Damage;
+use crate::format::FormatErrorKind;
 use crate::format::segment::SEGMENT_DATA_OFFSET;
 use crate::ids::{Lsn, Seq};
-use crate::offline::scan::{MOVED_OUT, ShardScan, SlotScan};
+use crate::offline::scan::{ShardScan, SlotScan};
 
 /// The damage reported for a dedupe generation with a read error.
-pub(crate) const GENERATION_UNREADABLE: &str = "dedupe rows that cannot be read";
+const GENERATION_UNREADABLE: &str = "dedupe rows that cannot be read";
 const GENERATION_GONE: &str = "the file contains no hooks. If the error persists, `ankusa wal repair` moves it aside: \
      provider retries with the keys in it are then stored again";
 /// The damage reported for a checkpoint with a read error, if no newer checkpoint is valid.
-pub(crate) const CHECKPOINT_UNREADABLE: &str = "a checkpoint that cannot be read";
+const CHECKPOINT_UNREADABLE: &str = "a checkpoint that cannot be read";
 const CHECKPOINT_GONE: &str = "the node cannot start. If the error persists, `ankusa wal repair` moves the checkpoint \
      aside: the previous checkpoint and the WAL contain the same data";
 /// The damage reported for unreadable blocks that contain nothing recorded as durable.
-pub(crate) const BLOCKS_UNREADABLE: &str =
+const BLOCKS_UNREADABLE: &str =
     "blocks that cannot be read and are not known to contain acked data";
 const BLOCKS_GONE: &str = "the node cannot start. If the error persists, `ankusa wal repair` rewrites the file with \
      zeros in those blocks";
@@ -27,12 +29,12 @@ const BLOCKS_GONE: &str = "the node cannot start. If the error persists, `ankusa
 impl Found {
     /// Whether this is a read error that cannot have affected acked hooks.
     pub(crate) fn is_harmless(&self) -> bool {
-        let harmless = [
-            GENERATION_UNREADABLE,
-            CHECKPOINT_UNREADABLE,
-            BLOCKS_UNREADABLE,
-        ];
-        harmless.contains(&self.damage.what) && self.damage.seqs.is_none()
+        matches!(
+            self.damage.kind,
+            DamageKind::UnreadableGeneration
+                | DamageKind::UnreadableCheckpoint
+                | DamageKind::UnreadableBlocks
+        ) && self.damage.seqs.is_none()
     }
 }
 
@@ -43,11 +45,21 @@ pub(super) fn check_unreadable(
     out: &mut Judgement,
 ) {
     for (name, offset) in &scan.unreadable_generations {
-        let damage = damage(GENERATION_UNREADABLE, name, *offset);
+        let damage = damage(
+            DamageKind::UnreadableGeneration,
+            GENERATION_UNREADABLE,
+            name,
+            *offset,
+        );
         out.found.push(found(damage, GENERATION_GONE));
     }
     for name in &scan.unreadable_checkpoints {
-        let damage = damage(CHECKPOINT_UNREADABLE, name, 0);
+        let damage = damage(
+            DamageKind::UnreadableCheckpoint,
+            CHECKPOINT_UNREADABLE,
+            name,
+            0,
+        );
         out.found.push(found(damage, CHECKPOINT_GONE));
     }
     let start = checkpoint.map_or(Lsn(0), |c| c.start_lsn);
@@ -59,7 +71,12 @@ pub(super) fn check_unreadable(
         if !is_read_by_open(slot, file, start, out) || out.found.iter().any(is_named) {
             continue;
         }
-        let mut damage = damage(BLOCKS_UNREADABLE, &file.name, *first);
+        let mut damage = damage(
+            DamageKind::UnreadableBlocks,
+            BLOCKS_UNREADABLE,
+            &file.name,
+            *first,
+        );
         damage.segment = file.header.as_ref().ok().map(|h| h.segment);
         if may_hold_acked(slot, file, out) {
             let next = out.kept.last().map_or(Seq(0), |p| p.frame.header.next_seq);
@@ -69,8 +86,9 @@ pub(super) fn check_unreadable(
     }
 }
 
-fn damage(what: &'static str, file: &str, offset: u64) -> Damage {
+fn damage(kind: DamageKind, what: &'static str, file: &str, offset: u64) -> Damage {
     Damage {
+        kind,
         what,
         file: Some(file.to_owned()),
         segment: None,
@@ -96,7 +114,9 @@ fn is_read_by_open(slot: usize, file: &SlotScan, start: Lsn, j: &Judgement) -> b
             let next = j.chain.get(at + 1);
             next.is_none_or(|next| next.header.cut.lsn > start)
         }
-        None => file.header.is_err_and(|error| error.what != MOVED_OUT),
+        None => file
+            .header
+            .is_err_and(|error| error.kind != FormatErrorKind::MovedOut),
     }
 }
 

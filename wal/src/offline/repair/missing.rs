@@ -2,6 +2,7 @@
 //! its data remains. This module changes only copies in memory.
 
 use super::plan::{Work, cut_after};
+use crate::DamageKind;
 use crate::disk::{BLOCK_BYTES, DirEntry, Disk};
 use crate::error::Damage;
 use crate::format::segment::{SEGMENT_FLAG_GAP, SegmentHeader};
@@ -9,7 +10,7 @@ use crate::ids::Lsn;
 use crate::offline::OfflineError;
 use crate::offline::judge::{Found, Judgement};
 use crate::offline::scan::{FrameScan, SlotScan, scan_slot};
-use crate::slots::{SLOT_CUT_SHORT, SlotNo};
+use crate::slots::SlotNo;
 
 impl<D: Disk> Work<'_, D> {
     /// Rebuilds the header of a segment that a checkpoint needs, or replaces the segment with an empty one.
@@ -101,7 +102,7 @@ impl<D: Disk> Work<'_, D> {
         let bytes = listed.map_or(0, |s| s.bytes) as usize;
         let mut content = self.content(slot).await?;
         content.resize(bytes.max(content.len()), 0);
-        let step = if damage.what == SLOT_CUT_SHORT {
+        let step = if damage.kind == DamageKind::SlotTruncated {
             format!("extend {name} to its original length")
         } else {
             content.fill(0);

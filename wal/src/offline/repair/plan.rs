@@ -4,26 +4,24 @@
 use std::hash::{BuildHasher, RandomState};
 
 use super::RepairPlan;
+use crate::DamageKind;
 use crate::disk::{BLOCK_BYTES, DirEntry, Disk};
 use crate::error::{Damage, span};
 use crate::format::frame::{FRAME_HEADER_BYTES, FrameHeader, PayloadSum};
 use crate::format::padded;
 use crate::format::record::{encode_record, record_len};
 use crate::format::segment::{
-    Cut, Moved, NEWER_VERSION, SEGMENT_DATA_OFFSET, SEGMENT_FLAG_GAP, SegmentHeader, store_tag,
+    Cut, Moved, SEGMENT_DATA_OFFSET, SEGMENT_FLAG_GAP, SegmentHeader, store_tag,
 };
 use crate::ids::{Lsn, SegmentId, Seq};
 use crate::offline::OfflineError;
 use crate::offline::checkpoints::{newest_valid, read_checkpoints};
 use crate::offline::judge::{
-    BLOCKS_UNREADABLE, CHECKPOINT_UNREADABLE, CheckpointClaim, Expect, Found,
-    GENERATION_UNREADABLE, Judgement, NEEDED_ABSENT, Piece, Placed, SLOT_ABSENT, find_headless,
-    judge,
+    CheckpointClaim, Expect, Found, Judgement, Piece, Placed, find_headless, judge,
 };
 use crate::offline::lost::{Changed, lost_hooks};
 use crate::offline::scan::{ShardScan, SlotScan, read_slot, scan, scan_slot};
 use crate::record::Record;
-use crate::slots::{SLOT_CUT_SHORT, SLOT_OVERWRITTEN};
 
 /// An upper bound on the seqs that one lost group can have assigned.
 const SEQS_PER_GROUP_MAX: u64 = 1 << 16;
@@ -87,16 +85,19 @@ pub(crate) async fn make_plan<D: Disk>(
 
 impl<D: Disk> Work<'_, D> {
     async fn fix(&mut self, j: &Judgement, found: &Found) -> Result<(), OfflineError> {
-        if found.damage.what == NEEDED_ABSENT {
+        if found.damage.kind == DamageKind::SegmentMissing {
             return self.restore_needed(j, found).await;
         }
-        if found.damage.what == SLOT_ABSENT {
+        if found.damage.kind == DamageKind::SlotMissing {
             return self.blank_slot(&found.damage);
         }
-        if [SLOT_CUT_SHORT, SLOT_OVERWRITTEN].contains(&found.damage.what) {
+        if matches!(
+            found.damage.kind,
+            DamageKind::SlotTruncated | DamageKind::SlotOverwritten
+        ) {
             return self.restore_slot(&found.damage).await;
         }
-        if found.damage.what == BLOCKS_UNREADABLE {
+        if found.damage.kind == DamageKind::UnreadableBlocks {
             return self.rewrite_slot(&found.damage).await;
         }
         let Some((first, last)) = found.damage.lsns else {
@@ -145,19 +146,23 @@ impl<D: Disk> Work<'_, D> {
     /// Plans to rename a file so that it is no longer read: a foreign or duplicate segment, or an unreadable
     /// generation or checkpoint.
     fn plan_rename(&mut self, damage: &Damage) -> Result<(), OfflineError> {
-        let Some(file) = damage.file.clone().filter(|_| damage.what != NEWER_VERSION) else {
+        let Some(file) = damage
+            .file
+            .clone()
+            .filter(|_| damage.kind != DamageKind::NewerVersion)
+        else {
             return Err(OfflineError::NoRepair(damage.to_string()));
         };
         self.plan
             .steps
             .push(format!("move {file} aside: {}", damage.what));
         self.scan.slots.retain(|s| s.name != file);
-        if damage.what == GENERATION_UNREADABLE {
+        if damage.kind == DamageKind::UnreadableGeneration {
             self.plan.lost.push(damage.clone());
             let rest = &mut self.scan.unreadable_generations;
             rest.retain(|(name, _)| *name != file);
         }
-        if damage.what == CHECKPOINT_UNREADABLE {
+        if damage.kind == DamageKind::UnreadableCheckpoint {
             self.scan
                 .unreadable_checkpoints
                 .retain(|name| *name != file);
@@ -387,6 +392,7 @@ impl<D: Disk> Work<'_, D> {
         if header.first_lsn > last.next() {
             let seqs = before.map(|p| (p.frame.header.next_seq, Seq(u64::MAX)));
             self.plan.lost.push(Damage {
+                kind: DamageKind::Data,
                 what: "groups after the damage that can no longer be linked into the WAL",
                 file: None,
                 segment: None,

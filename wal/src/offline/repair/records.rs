@@ -8,6 +8,7 @@
 //! This module changes only copies in memory.
 
 use super::plan::Work;
+use crate::DamageKind;
 use crate::disk::Disk;
 use crate::error::Damage;
 use crate::format::Envelope;
@@ -83,6 +84,7 @@ impl<D: Disk> Work<'_, D> {
         let named = lost.iter().filter_map(|one| one.hook_in(&before));
         self.plan.likely_hooks.extend(named);
         self.plan.lost.extend(lost.iter().map(|one| Damage {
+            kind: DamageKind::Data,
             what: "records that cannot be read",
             file: damage.file.clone(),
             segment: damage.segment,

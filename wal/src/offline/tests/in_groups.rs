@@ -22,7 +22,7 @@ fn group_of(bodies: &[Vec<u8>]) -> (SimImage, BTreeMap<Seq, Location>) {
     let (store, _) = open(&world, &disk).unwrap();
     let mut places = BTreeMap::new();
     for bodies in [bodies, &[vec![1; 10]]] {
-        let mut group = store.try_begin_sized(24 << 10).unwrap();
+        let mut group = store.try_begin_with(24 << 10, 0).unwrap();
         let mut seqs = Vec::new();
         for (n, body) in bodies.iter().enumerate() {
             seqs.push(group.hook(&HookDraft {

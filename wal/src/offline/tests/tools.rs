@@ -98,19 +98,21 @@ fn cell(sync: SyncMode, inflight: usize, per_second: f64) -> BenchCell {
 #[test]
 fn the_default_stays_unless_something_is_clearly_better() {
     use SyncMode::{Dsync, Fdatasync};
-    let check = |rates: [f64; 4], want: (SyncMode, usize)| {
+    let check = |rates: [f64; 4], default, want: (SyncMode, usize)| {
         let shapes = [(Fdatasync, 1), (Fdatasync, 2), (Dsync, 2), (Dsync, 4)];
         let cells: Vec<_> = shapes
             .iter()
             .zip(rates)
             .map(|((s, n), rate)| cell(*s, *n, rate))
             .collect();
-        assert_eq!(recommend(&cells), want, "{rates:?}");
+        assert_eq!(recommend(&cells, default), want, "{rates:?}");
     };
-    check([100.0, 150.0, 160.0, 170.0], (Fdatasync, 2));
-    check([100.0, 150.0, 300.0, 310.0], (Dsync, 2));
-    check([100.0, 150.0, 200.0, 310.0], (Dsync, 4));
-    check([300.0, 150.0, 160.0, 170.0], (Fdatasync, 1));
+    check([100.0, 150.0, 160.0, 170.0], Fdatasync, (Fdatasync, 2));
+    check([100.0, 150.0, 300.0, 310.0], Fdatasync, (Dsync, 2));
+    check([100.0, 150.0, 200.0, 310.0], Fdatasync, (Dsync, 4));
+    check([300.0, 150.0, 160.0, 170.0], Fdatasync, (Fdatasync, 1));
+    check([300.0, 150.0, 160.0, 170.0], Dsync, (Dsync, 2));
+    check([900.0, 150.0, 160.0, 310.0], Dsync, (Dsync, 4));
 }
 
 #[test]
@@ -126,6 +128,7 @@ fn bench_measures_every_cell_and_cleans_up() {
             inflight: vec![1, 2],
             cell: std::time::Duration::from_millis(2),
             rounds: 1,
+            default_sync: SyncMode::Fdatasync,
         };
         device_bench(&disk, &config, &mut |_, _| {}).await.unwrap()
     });

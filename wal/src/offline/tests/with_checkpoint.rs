@@ -36,6 +36,8 @@ fn with_checkpoint(live: &[u64]) -> (SimImage, Vec<Spot>) {
             lsn: Lsn(*lsn),
         };
         state.apply_hook(
+            None,
+            false,
             &Envelope::parse(record.body).unwrap().facts(false),
             &extra,
             at,

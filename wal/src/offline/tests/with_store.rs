@@ -60,7 +60,7 @@ async fn put(store: &Store<SimDisk>, number: u64, bytes: usize) -> Option<Seq> {
         },
     };
     let mut group = loop {
-        match store.try_begin_sized(bytes + 400) {
+        match store.try_begin_with(bytes + 400, 0) {
             Some(group) => break group,
             None => poll_fn(|cx| store.poll_ready(cx)).await,
         }

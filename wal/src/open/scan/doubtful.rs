@@ -7,9 +7,9 @@
 
 use super::frames::claim_of;
 use super::*;
-use crate::format::Envelope;
-use crate::format::padded;
+use crate::DamageKind;
 use crate::format::record::{kind, read_record};
+use crate::format::{Envelope, padded};
 use crate::record::Location;
 
 /// A byte range of a segment that contains no intact frame.
@@ -149,6 +149,7 @@ impl<D: Disk> Scan<'_, D> {
                 "live hooks that cannot be read, by seq: {lost:?}"
             );
             return Err(OpenError::Damaged(Damage {
+                kind: DamageKind::Data,
                 what: doubtful.what,
                 file: Some(doubtful.no.file_name()),
                 segment: Some(doubtful.segment),

@@ -109,17 +109,6 @@ pub fn add(state: &mut State, owner: Owner<'_>, hour: u32, counter: u8) {
     state.note(owner, key(hour, counter), |count| count.saturating_add(1));
 }
 
-/// Changes a noted value. It cannot fall, because the larger of two stored values wins.
-pub fn increase(
-    state: &mut State,
-    owner: Owner<'_>,
-    hour: u32,
-    counter: u8,
-    change: impl FnOnce(u64) -> u64,
-) {
-    state.note(owner, key(hour, counter), |old| change(old).max(old));
-}
-
 /// Raises a noted value of the shard to at least `value`.
 pub fn raise(state: &mut State, hour: u32, counter: u8, value: u64) {
     state.note(Owner::Shard, key(hour, counter), |old| old.max(value));

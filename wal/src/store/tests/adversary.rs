@@ -278,7 +278,7 @@ fn the_name_of_a_sink_never_comes_after_a_hook_that_uses_it() {
         // The names must be in the first group, and again in the group after the fence.
         for outcome in [Outcome::Fenced, Outcome::Durable] {
             ready(&rig.store).await;
-            let group = rig.store.try_begin_sized(400).unwrap();
+            let group = rig.store.try_begin_with(400, 0).unwrap();
             let names = group.others.iter();
             let names = names.filter(|record| matches!(record, Record::SinkName(_)));
             assert_eq!(names.count(), 100);

@@ -348,7 +348,7 @@ fn the_disk_holds_no_more_dedupe_rows_than_it_may_and_none_is_missed_after_a_kil
     for turn in 0..12 {
         let add = async {
             ready(&rig.store).await;
-            let mut group = rig.store.try_begin_sized(200 << 10).unwrap();
+            let mut group = rig.store.try_begin_with(200 << 10, 0).unwrap();
             for number in turn * 900..(turn + 1) * 900 {
                 group.record(Record::Dedupe(crate::DedupeRow {
                     hash: id_of(number).0,

@@ -233,7 +233,7 @@ fn a_hook_that_was_given_up_can_be_written_again_under_its_seq() {
     let rig = reopen(&after).unwrap();
     let store = rig.store.clone();
     let work = async move {
-        let mut group = store.try_begin_sized(1000).unwrap();
+        let mut group = store.try_begin_with(1000, 0).unwrap();
         let extra = crate::HookExtra {
             sinks: &[SinkNo(3)],
             ..crate::HookExtra::default()

@@ -242,8 +242,6 @@ fn an_open_takes_no_more_memory_for_a_log_ten_times_as_long() {
 
 #[test]
 fn a_wait_ends_when_the_group_is_durable_or_at_its_timeout() {
-    use crate::internal::wait_until;
-
     let rig = fresh(1);
     let (store, world) = (&rig.store, &rig.world);
     let timeout = std::time::Duration::from_secs(5);
@@ -252,9 +250,13 @@ fn a_wait_ends_when_the_group_is_durable_or_at_its_timeout() {
         submit(store, 0..1, 100).await;
         let lsn = store.applied_lsn();
         assert!(store.durable_lsn() < lsn);
-        assert!(wait_until(store, timeout, || store.durable_lsn() >= lsn).await);
+        assert!(
+            store
+                .wait_until(timeout, || store.durable_lsn() >= lsn)
+                .await
+        );
         let durable_us = world.now_us();
-        assert!(!wait_until(store, timeout, || false).await);
+        assert!(!store.wait_until(timeout, || false).await);
         (durable_us - started_us, world.now_us() - durable_us)
     });
     let (until_durable_us, until_timeout_us) = elapsed_us.unwrap();

@@ -63,7 +63,7 @@ impl Drop for Mutated {
 
 #[test]
 fn every_mutation_is_noticed() {
-    for name in crate::internal::mutation_names() {
+    for name in crate::mutations::NAMES {
         let (_, history) = NOTICED_BY
             .iter()
             .find(|(noticed, _)| *noticed == name)

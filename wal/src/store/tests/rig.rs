@@ -120,7 +120,7 @@ pub(crate) async fn next_settled(store: &Store<SimDisk>) -> Settled {
 /// Waits until a group of `planned` bytes can begin.
 pub(crate) async fn begin_group(store: &Store<SimDisk>, planned: usize) -> GroupBuilder<SimDisk> {
     loop {
-        match store.try_begin_sized(planned) {
+        match store.try_begin_with(planned, 0) {
             Some(group) => return group,
             None => ready(store).await,
         }

@@ -36,7 +36,7 @@ fn with_erased() -> (Rig, Ledger) {
             continue;
         }
         rig.world.run_for(Duration::from_millis(50));
-        let mut group = rig.store.try_begin_sized(HOOK_BYTES + 300).unwrap();
+        let mut group = rig.store.try_begin_with(HOOK_BYTES + 300, 0).unwrap();
         let seq = group.hook(&draft(ERASED, &[SECRET; HOOK_BYTES]));
         rig.store.submit(group);
         rig.run(next_settled(&rig.store));

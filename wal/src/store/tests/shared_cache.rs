@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::*;
-use crate::disk::sim::{CrashMode, Fate, Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig};
-use crate::internal::share_cache;
+use crate::disk::sim::{
+    CrashMode, Fate, Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig, share_cache,
+};
 use crate::sim::SimWorld;
 use crate::{Outcome, StoreConfig, SyncMode};
 

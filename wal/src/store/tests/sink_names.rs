@@ -3,7 +3,6 @@
 use super::full::delivered;
 use super::*;
 use crate::SinkNo;
-use crate::internal::{free_sink_name, reuse_sink_numbers};
 
 /// Gives `name` a number and queues its record.
 fn number(rig: &Rig, name: &str) -> Option<SinkNo> {
@@ -28,10 +27,10 @@ fn a_number_is_reused_only_without_rows_and_after_both_checkpoints() {
     // The hook has rows for the sinks 3 and 9.
     rig.run(put(&rig.store, 0..1, 100));
     for sink in [3, 5, 7] {
-        free_sink_name(&mut rig.store.state_mut(), SinkNo(sink));
+        rig.store.state_mut().free_name(SinkNo(sink));
     }
     assert_eq!(number(&rig, "new"), None);
-    rig.run(reuse_sink_numbers(&rig.store, async {})).unwrap();
+    rig.run(rig.store.reuse_sink_numbers(async {})).unwrap();
     assert_eq!(number(&rig, "new"), Some(SinkNo(5)));
     delivered(&rig, &[]);
     let rig = reopen(&as_seen(&rig)).unwrap();
@@ -44,7 +43,7 @@ fn a_name_that_returns_before_a_checkpoint_has_only_its_new_number_after_a_crash
     let rig = fresh(1);
     let old = number(&rig, "app").unwrap();
     delivered(&rig, &[]);
-    free_sink_name(&mut rig.store.state_mut(), old);
+    rig.store.state_mut().free_name(old);
     let new = number(&rig, "app");
     assert_ne!(new, Some(old));
     delivered(&rig, &[]);

@@ -78,7 +78,7 @@ fn send_to_bot(node: &Node) -> Result<()> {
 
 /// Runs the resend of the manual, which must repeat the event and no command.
 fn resend_to_bot(node: &Node, bot: &Recorder) -> Result<()> {
-    let mut page = ankusa_harness::internal::page("docs/operate/routine.md").lines();
+    let mut page = ankusa_harness::manual::page("docs/operate/routine.md").lines();
     let resend = page
         .find(|line| line.contains("hook resend"))
         .context("the page has no resend")?;
@@ -124,7 +124,10 @@ fn recovered_decisions(site: &mut Site) -> Result<()> {
     send_to_bot(&site.node)?;
     resend_to_bot(&site.node, &bot)?;
     until("the end of the resend", || {
-        Ok(site.node.run("replay list")?.contains("state: done"))
+        Ok(site
+            .node
+            .run("replay list --json")?
+            .contains(r#""state": "done""#))
     })?;
     site.node.run("backup now")?;
     // The end of the resend can start one more backup, which must not record that the next commands were answered.

@@ -4,7 +4,7 @@ use super::{backlog_of, last_cause, remedy};
 use crate::admin::api::SinkStatus;
 use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::health::problems::{Code, Problem, Subject};
-use crate::platform::metrics::added::ReplyResult;
+use crate::platform::metrics::words::ReplyResult;
 use crate::platform::states::SinkBreaker;
 
 /// For how long a missed reply is reported.

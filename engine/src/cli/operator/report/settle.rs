@@ -4,7 +4,6 @@ use serde_json::json;
 
 use super::{describe_gap, read};
 use crate::admin::api::{MissedEvents, Settled};
-use crate::cli::admin_client::CallError;
 use crate::cli::operator::filters::{ask, counted};
 use crate::cli::operator::requests::Filter;
 use crate::cli::operator::{Context, Failure, Format};
@@ -46,14 +45,9 @@ pub(super) fn run(
             break;
         }
         confirm(&selected, options)?;
-        let settled = match context.call::<Settled>("POST", "/v1/report/settlements", &request) {
-            Err(CallError::Refused { status: 404, .. }) => {
-                return Err(Failure::Failed(
-                    "--settle needs a node that is newer than release 0.8.0",
-                ));
-            }
-            response => response?.body,
-        };
+        let settled = context
+            .call::<Settled>("POST", "/v1/report/settlements", &request)?
+            .body;
         items.extend(settled.items);
         report = read(context, filter.clone(), false, Some(before))?;
     }

@@ -67,7 +67,9 @@ impl Sample {
             ..Sample::default()
         };
         // Only a verified hook gets the provider's signature.
-        let mut rules = source.sinks().filter_map(|sink| sink.options.request);
+        let mut rules = source
+            .sinks()
+            .filter_map(|sink| sink.config.request.as_ref());
         if rules.any(|rules| rules.provider_keys.is_some()) {
             sample.verification = "verified".into();
         }
@@ -143,11 +145,11 @@ impl Sample {
             .headers
             .iter()
             .find(|[name, _]| name.eq_ignore_ascii_case("content-encoding"));
-        let body_bytes = config.body_bytes(&source.endpoint);
+        let body_bytes = config.body_bytes(source.as_written());
         let encoding = encoding.map(|[_, value]| value.as_bytes());
         let mut limits = SplitLimits::REQUEST.of_request(body_bytes, encoding);
         if config.has_wal() {
-            let routing = source.endpoint.options.routing.as_ref();
+            let routing = source.routing.as_ref();
             limits = limits.for_large_batch(routing.is_some_and(|own| own.group_by.is_some()));
         }
         let pieces =

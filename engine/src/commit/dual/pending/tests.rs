@@ -78,7 +78,11 @@ fn every_state_waits_for_its_own_half_local_first() {
         assert_eq!(!published.is_empty(), done == Done::HalfLocal, "{done:?}");
         assert!(!alone);
         assert_eq!(!set.take_local(10, 1_000).is_empty(), !local, "{done:?}");
-        assert!(!set.is_due(u64::MAX), "busy with one or the other");
+        let again = (
+            set.take_log(u64::MAX, 10, 1_000).0,
+            set.take_local(10, 1_000),
+        );
+        assert_eq!(again, (vec![], vec![]), "busy with one or the other");
     }
     let mut set = set_of(1, false, false);
     assert_eq!(set.take_local(10, 1_000), [Seq(1)]);
@@ -139,21 +143,21 @@ fn past_the_deadline_every_state_is_stuck_once_and_goes_on() {
         assert_eq!(set.lowest_unconfirmed(), None);
         let named: Vec<Seq> = set.stuck_unconfirmed().collect();
         assert_eq!(named.len(), usize::from(!log), "{done:?}");
-        assert!(set.is_due(0), "{done:?}");
+        let retried = [set.take_log(0, 10, 1_000).0, set.take_local(10, 1_000)];
+        assert!(retried.concat().contains(&Seq(1)), "{done:?}");
         assert_eq!(set.get(Seq(1)).unwrap().claim(), Some(held(1)));
     }
 }
 
 #[test]
-fn the_three_indexes_find_it_until_it_is_complete() {
+fn both_indexes_find_it_until_it_is_complete() {
     let mut set = set_of(1, true, false);
     set.carry(Seq(2), kept(2), false, true);
     let id = HookId([1; 16]);
     assert_eq!(set.by_id(id).unwrap().0, Seq(1));
-    assert_eq!(set.by_key(&[2; 16]).unwrap().0, Seq(2));
     assert!(set.get(Seq(2)).is_some());
     set.confirmed(Seq(1));
-    assert!(set.by_id(id).is_none() && set.by_key(&[1; 16]).is_none());
+    assert!(set.by_id(id).is_none());
     assert_eq!(set.hold(id, held(1)), Attached::Completed);
     assert_eq!(set.oldest_us(), Some(2_000));
 }

@@ -11,7 +11,7 @@
 
 use std::task::{Context, Poll};
 
-use ankusa_intake::internal::SinksOf;
+use ankusa_intake::SinksOf;
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
 use ankusa_wal::format::envelope;
 use ankusa_wal::{HookId, IntakeOffset, LogOffset, Record, Seq, State, Watermark, mutations};
@@ -50,16 +50,6 @@ impl LogHalf for ShardLog {
     }
 
     fn publish(
-        &self,
-        incarnation: u32,
-        bytes: usize,
-        copied: Vec<u8>,
-        records: &mut dyn Iterator<Item = (Seq, &[u8])>,
-    ) -> LogOffset {
-        self.publish_with_sinks(incarnation, bytes, copied, records, &|_, _| {})
-    }
-
-    fn publish_with_sinks(
         &self,
         incarnation: u32,
         bytes: usize,

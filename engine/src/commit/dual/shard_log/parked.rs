@@ -121,12 +121,6 @@ impl ShardLog {
         })
     }
 
-    /// An alias of [`ShardLog::parked`], so that programs that use this name still compile.
-    #[doc(hidden)]
-    pub fn aside(&self, seq: Seq) -> Option<Halves> {
-        self.parked(seq)
-    }
-
     /// Whether the hook is parked, as rejected or unreadable, and so is missing from the log.
     pub fn lacks(&self, seq: Seq) -> bool {
         let is_refused = self.parked.refused.borrow().contains_key(&seq);

@@ -62,7 +62,13 @@ impl Fleet {
 }
 
 impl ClaimStore for Fleet {
-    fn claim(&self, key: KeyHash, id: HookId, _now_s: u32, _now_us: u64) -> Asked<'_> {
+    fn claim(
+        &self,
+        _names: [&[u8]; 2],
+        Claim { key, id }: Claim,
+        _now_s: u32,
+        _now_us: u64,
+    ) -> Asked<'_> {
         Box::pin(async move {
             let is_carried = self.rows.borrow().get(&key).is_some_and(|row| row.carried);
             match self.ask(key, id) {

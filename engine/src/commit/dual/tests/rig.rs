@@ -239,7 +239,7 @@ impl Rig {
             host: host_dyn,
             sources: Rc::new(sources.unwrap()),
             claims,
-            commit: shard.commit.clone(),
+            commit: shard.commit.clone().into(),
             core: 0,
             hash_key: HASH_KEY,
             limits: IngestLimits {
@@ -257,6 +257,7 @@ impl Rig {
                 })
             }),
             congested: Box::new(|| false),
+            services: Default::default(),
         }));
         let rig = Rig {
             world,

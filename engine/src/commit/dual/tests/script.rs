@@ -150,6 +150,7 @@ impl Publisher for ScriptPublisher {
     fn publish(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
+        _sinks: ankusa_intake::SinksOf<'_>,
         _now_us: u64,
         deadline_us: u64,
     ) {

@@ -20,13 +20,12 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use ankusa_intake::internal::{Queued, stream};
+use ankusa_intake::queue::Queued;
 use ankusa_intake::{
     Answering, AskError, Asked, Bounds, Expected, IntakeLog, Readiness, Replay, ReplayRequest,
-    Verified, question,
+    Verified, question, stream,
 };
-use ankusa_recovery::internal::Traffic;
-use ankusa_recovery::objects::BackupStore;
+use ankusa_recovery::objects::{BackupStore, Traffic};
 use ankusa_wal::mutations;
 
 use self::format::Keys;
@@ -49,7 +48,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The log of one node ID. Clones share it.
 #[derive(Clone)]
-pub(crate) struct BucketLog {
+pub struct BucketLog {
     client: Arc<Client>,
     node: String,
     /// False for the log of another node, to which this one appends nothing.
@@ -347,25 +346,6 @@ impl BucketLog {
         }
         Ok(bounds)
     }
-
-    fn start_replay(&self, request: ReplayRequest, with_sinks: bool) -> Box<dyn Replay> {
-        let (mut feed, replay) = stream(8);
-        self.spawn(move |log| {
-            let prefix = log.prefix();
-            let below = request
-                .below
-                .map_or_else(|| log.find_bounds(&prefix).map(|bounds| bounds.head), Ok);
-            if let Err(error) =
-                below.and_then(|below| read::replay(&prefix, request, below, with_sinks, &mut feed))
-            {
-                if let AskError::Truncated { earliest, .. } = error {
-                    log.note_floor(earliest);
-                }
-                prefix.system.wait_for(feed.push(Err(error)));
-            }
-        });
-        Box::new(replay)
-    }
 }
 
 impl IntakeLog for BucketLog {
@@ -400,11 +380,22 @@ impl IntakeLog for BucketLog {
     }
 
     fn replay(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, false)
-    }
-
-    fn replay_with_sinks(&self, request: ReplayRequest) -> Box<dyn Replay> {
-        self.start_replay(request, true)
+        let (mut feed, replay) = stream(8);
+        self.spawn(move |log| {
+            let prefix = log.prefix();
+            let below = request
+                .below
+                .map_or_else(|| log.find_bounds(&prefix).map(|bounds| bounds.head), Ok);
+            if let Err(error) =
+                below.and_then(|below| read::replay(&prefix, request, below, &mut feed))
+            {
+                if let AskError::Truncated { earliest, .. } = error {
+                    log.note_floor(earliest);
+                }
+                prefix.system.wait_for(feed.push(Err(error)));
+            }
+        });
+        Box::new(replay)
     }
 
     fn assign_partition(&self, _: &str) -> Asked<u32> {

@@ -1,7 +1,7 @@
 //! Replays a range of the log, and reports the positions that it lacks. Blocking.
 
-use ankusa_intake::internal::{Chunker, Feed, gap_chunk, header_names};
-use ankusa_intake::{AskError, Chunk, From, ReplayRequest};
+use ankusa_intake::queue::header_names;
+use ankusa_intake::{AskError, Chunk, Chunker, Feed, From, ReplayRequest, gap_chunk};
 use ankusa_wal::mutations;
 use bytes::Bytes;
 
@@ -31,7 +31,6 @@ pub(super) fn replay(
     prefix: &Prefix,
     request: ReplayRequest,
     below: u64,
-    with_sinks: bool,
     feed: &mut Feed,
 ) -> Result<(), AskError> {
     let at = match request.from {
@@ -44,7 +43,8 @@ pub(super) fn replay(
         }
         From::Position(position) => position,
     };
-    let chunker = Chunker::new(request, with_sinks);
+    let is_urgent = request.is_urgent;
+    let chunker = Chunker::new(request);
     let mut reader = Reader {
         prefix,
         feed,
@@ -53,8 +53,7 @@ pub(super) fn replay(
         below,
         cause: Invalid::Missing,
     };
-    // Providers wait for the replay of a start, which asks for the sinks.
-    reader.read_short_range(with_sinks)?;
+    reader.read_short_range(is_urgent)?;
     if reader.at < below {
         reader.read_listed()?;
     }

@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::mpsc::{Sender, channel};
 
-use ankusa_intake::internal::Queued;
+use ankusa_intake::queue::Queued;
 use ankusa_intake::{AskError, Asked, question};
 use ankusa_wal::mutations;
 

@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Appender, Queued, probe_headers};
+use ankusa_intake::queue::{Appender, Queued};
+use ankusa_intake::record::probe_headers;
 use ankusa_intake::{Answering, AskError, Asked, Class, Failure};
 use ankusa_wal::mutations;
 

@@ -1,12 +1,13 @@
 //! `type: google_pubsub`: one REST `publish` per hook.
 
-use ankusa_intake::internal::{Destination, throttled};
-use ankusa_intake::producer::{Message, SendError};
+use ankusa_intake::producer::{Destination, Message, SendError};
 use base64::prelude::*;
 use serde_json::{Map, Value};
 
-use super::{ApiRequest, HttpApi, Outgoing, Registration, SinkType, Transport};
-use super::{attributes, excerpt, identifier};
+use super::{
+    ApiRequest, HttpApi, Outgoing, Registration, SinkType, Transport, attributes, excerpt,
+    identifier,
+};
 use crate::config::broker_sinks::{BrokerSinkConfig, read_endpoint};
 use crate::config::key::Key;
 use crate::config::problem::Fault;
@@ -185,7 +186,7 @@ fn parse(status: u16, body: &[u8], expected: &str) -> Result<(), SendError> {
         400 if text.contains("too large") || text.contains("size exceeds") => too_large(),
         // Other causes of a 400, such as a disabled encryption key, concern every message.
         400 if text.contains("schema validation") => SendError::Invalid(text),
-        429 => throttled(&text),
+        429 => SendError::Throttled(text),
         _ => SendError::Broker(text),
     })
 }

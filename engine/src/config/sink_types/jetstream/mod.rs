@@ -85,7 +85,7 @@ impl SinkType for JetstreamConfig {
         outgoing.add_key_header(message);
         message
             .headers
-            .push(("Nats-Msg-Id", outgoing.deduplication_id().into()));
+            .push(("Nats-Msg-Id".into(), outgoing.deduplication_id().into()));
     }
 
     fn reserves(&self, name: &str) -> bool {

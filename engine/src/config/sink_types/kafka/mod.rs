@@ -1,6 +1,6 @@
 //! `type: kafka`: one record per hook. The client is in the `intake` crate.
 
-use ankusa_intake::internal::Compression;
+use ankusa_intake::Compression;
 use ankusa_intake::producer::Message;
 
 use super::{Outgoing, Registration, SinkType, Transport};

@@ -3,7 +3,7 @@
 mod hosts;
 mod parameters;
 
-use ankusa_net::internal::Checks;
+use ankusa_net::client::Checks;
 
 use self::parameters::Parameters;
 use super::server::Server;

@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::io;
 
-use ankusa_net::internal::Checks;
+use ankusa_net::client::Checks;
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, SslNegotiation};
 

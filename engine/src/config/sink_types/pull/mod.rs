@@ -9,11 +9,10 @@ use ankusa_intake::producer::Message;
 use super::{Outgoing, Registration, SinkType, Transport};
 use crate::config::broker_sinks::BrokerSinkConfig;
 use crate::config::key::{Key, Unit};
-use crate::config::placeholder;
 use crate::config::problem::Fault;
 use crate::config::values::Reader;
 use crate::config::{
-    Config, DispatchConfig, Secret, SinkConfig, SinkKind, TlsConfig, text, verify,
+    Config, DispatchConfig, Secret, SinkConfig, SinkKind, TlsConfig, placeholder, text, verify,
 };
 use crate::platform::names::SinkId;
 
@@ -176,7 +175,7 @@ impl PullPort {
 impl Config {
     /// With the default of `advertise_url`, which a reload can change.
     pub(crate) fn pull_port(&self) -> Option<PullPort> {
-        let mut port = self.fixed().pull.clone()?;
+        let mut port = self.pull.clone()?;
         let url = match port.advertise_url.as_str() {
             "" if port.address.ip().is_unspecified() => self.advertise_url(),
             "" => format!("http://{}", port.address),

@@ -1,11 +1,12 @@
 //! `type: sqs`: one `SendMessage` per hook, to a standard or FIFO queue.
 
-use ankusa_intake::internal::{Destination, throttled};
-use ankusa_intake::producer::{Message, SendError};
+use ankusa_intake::producer::{Destination, Message, SendError};
 use serde_json::{Map, Value, json};
 
-use super::{ApiRequest, HttpApi, Outgoing, Registration, SinkType, Transport};
-use super::{attributes, excerpt, has_sibling, header, identifier};
+use super::{
+    ApiRequest, HttpApi, Outgoing, Registration, SinkType, Transport, attributes, excerpt,
+    has_sibling, header, identifier,
+};
 use crate::config::broker_sinks::{BrokerSinkConfig, read_endpoint};
 use crate::config::key::Key;
 use crate::config::sink_auth::{AwsConfig, SinkAuth};
@@ -108,7 +109,7 @@ impl SinkType for Sqs {
         if is_fifo {
             message
                 .headers
-                .push((DEDUPLICATION_ID, outgoing.deduplication_id().into()));
+                .push((DEDUPLICATION_ID.into(), outgoing.deduplication_id().into()));
         }
         message.key = (is_fifo || outgoing.sink.key.is_some()).then(|| outgoing.key_or_source());
     }
@@ -228,7 +229,7 @@ fn parse(status: u16, body: &[u8], expected: &str) -> Result<(), SendError> {
         } else if code == "InvalidMessageContents" {
             SendError::Invalid(text)
         } else if status == 429 || code.contains("Throttl") {
-            throttled(&text)
+            SendError::Throttled(text)
         } else {
             SendError::Broker(text)
         },

@@ -13,8 +13,8 @@
 //!
 //! Runs on the shard's core.
 
-use ankusa_wal::internal::tally::{self, Owner};
-use ankusa_wal::state::RowId;
+use ankusa_wal::state::tally::Owner;
+use ankusa_wal::state::{RowId, tally};
 use ankusa_wal::{Delivery, HookId, SinkNo};
 
 use super::finish::stored_attempts;
@@ -23,7 +23,6 @@ use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::delivery::end::{End, Ending};
 use crate::delivery::history::{Event, EventKind};
 use crate::platform::metrics::Metric;
-use crate::platform::metrics::added::AddedMetric;
 
 impl<B: Backlog + 'static> Dispatch<B> {
     /// Records an end. Returns false, and changes nothing, if the store's queue is full. If the
@@ -129,7 +128,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     /// Counts a delivery that has ended without reaching its sink, and adds it to the history.
     fn record_undelivered(&self, record: &Delivery, end: End, by: Option<HookId>) {
         match end {
-            End::Superseded => self.metrics.add_at(AddedMetric::Superseded, 0, 1),
+            End::Superseded => self.metrics.add_at(Metric::Superseded, 0, 1),
             End::Discarded => self.metrics.discarded(self.label(record.sink)),
             _ => {}
         }

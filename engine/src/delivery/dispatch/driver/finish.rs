@@ -100,12 +100,12 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         // A row that was erased during its attempt must not be scheduled again.
         let is_due = outcome == AttemptOutcome::Delivered || self.backlog.facts(row).is_some();
         let verdict = match (is_same_hook && is_due, finished.no_retry) {
-            (true, None) => scheduler.finish_attempt(start, outcome, now_ms, random),
+            (true, None) => scheduler.finish(start, outcome, now_ms, random),
             (true, Some(no_retry)) => {
                 scheduler.finish_without_retry(start, no_retry, outcome, now_ms)
             }
             (false, _) => {
-                scheduler.let_go_attempt(start, outcome, now_ms);
+                scheduler.let_go(start, outcome, now_ms);
                 Verdict::Unchanged
             }
         };

@@ -144,7 +144,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         };
         self.scheduler
             .borrow_mut()
-            .let_go_attempt(start, outcome, now.mono_ms);
+            .let_go(start, outcome, now.mono_ms);
         self.store_due_in(message, self.attempts_of(message.row), grant.length_ms);
         self.leases
             .borrow_mut()

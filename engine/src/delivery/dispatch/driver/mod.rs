@@ -56,7 +56,7 @@ use self::workers::IdleWorkers;
 use crate::dedupe::HashedKeys;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::health::breaker::BreakerState;
-use crate::delivery::dispatch::outcome::Cause;
+use crate::delivery::dispatch::outcome::AttemptCause;
 use crate::delivery::dispatch::queue::lease::Leases;
 use crate::delivery::dispatch::queue::row_key::RowKey;
 use crate::delivery::dispatch::scheduler::gauges::Gauges;
@@ -359,11 +359,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
 
     /// The end time (wall-clock milliseconds) and cause of a sink's last failed attempt. `None` if no
     /// attempt has failed on this shard since startup.
-    pub fn last_failure(&self, sink: SinkNo) -> Option<(u64, Cause)> {
+    pub fn last_failure(&self, sink: SinkNo) -> Option<(u64, AttemptCause)> {
         let results = self.inner.results.borrow();
         results
             .last_failure(sink)
-            .map(|last| (last.at_ms, last.cause.into()))
+            .map(|last| (last.at_ms, last.cause))
     }
 
     /// The current state of a sink. Looks up its configuration on first use.

@@ -6,16 +6,14 @@
 //!
 //! These types stay on the core that has built them.
 //!
-//! An *envelope* is the stored form of a hook, with its ID, headers and body. "Not offered to other
-//! programs" marks an item that is public only for the node's own use, and is no part of this crate's
-//! API.
+//! An *envelope* is the stored form of a hook, with its ID, headers and body.
 
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ankusa_net::internal::Response;
+use ankusa_net::client::Response;
 use ankusa_wal::SinkName;
 use ankusa_wal::format::{Envelope, FormatError};
 
@@ -23,16 +21,17 @@ use crate::config::DispatchConfig;
 use crate::delivery::ReplayId;
 use crate::delivery::dispatch::health::breaker::BreakerPolicy;
 use crate::delivery::dispatch::health::shared::SinkHealth;
-use crate::delivery::dispatch::outcome::{AttemptOutcome, Outcome};
+use crate::delivery::dispatch::outcome::AttemptOutcome;
 use crate::delivery::dispatch::queue::lease::Grant;
 use crate::delivery::dispatch::retry::backoff::RetryPolicy;
 use crate::delivery::dispatch::scheduler::Limits;
 use crate::delivery::sinks::NamedSink;
 use crate::platform::metrics::SinkLabel;
+use crate::routing::order::Grouping;
 use crate::syntax::encodings;
 
 /// The future of one attempt. It stays on its core.
-pub type Attempt<'a> = Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+pub type Attempt<'a> = Pin<Box<dyn Future<Output = AttemptOutcome> + 'a>>;
 
 /// A sink to which hooks can be delivered.
 pub trait Target {
@@ -54,40 +53,23 @@ pub trait Target {
         0
     }
 
-    /// The HTTP status and body of the attempt that just completed. Call it before the next `await`,
-    /// because another attempt could replace them.
-    fn take_response(&self) -> Option<(u16, bytes::Bytes)> {
-        None
-    }
-
-    /// The error text of the attempt that just completed. Call it before the next `await`.
-    fn take_error(&self) -> Option<String> {
-        None
-    }
-
-    /// Whether the rate and the concurrency are lowered after responses that mean overload. Not offered
-    /// to other programs.
-    #[doc(hidden)]
+    /// Whether the rate and the concurrency are lowered after responses that mean overload.
     fn adapts_pace(&self) -> bool {
         false
     }
 
-    /// Whether the concurrency follows the response time. Not offered to other programs.
-    #[doc(hidden)]
+    /// Whether the concurrency follows the response time.
     fn has_auto_concurrency(&self) -> bool {
         false
     }
 
     /// The limit on attempts per second of all shards, and its burst: how many may start at once after
-    /// an idle time. Not offered to other programs.
-    #[doc(hidden)]
+    /// an idle time.
     fn rate_limit(&self) -> Option<(f64, u32)> {
         None
     }
 
-    /// `Some` for the node's own sinks, which are called directly, without a boxed future. Not offered
-    /// to other programs.
-    #[doc(hidden)]
+    /// `Some` for the node's own sinks, which are called directly, without a boxed future.
     fn as_named_sink(&self) -> Option<&NamedSink> {
         None
     }
@@ -213,25 +195,16 @@ impl Plan {
         if let Some(sink) = self.target.as_named_sink() {
             return sink.attempt(stored, replay, report).await;
         }
-        let outcome = self.target.deliver(stored.bytes, replay).await;
-        report.error = self.target.take_error();
-        if let Some((status, body)) = self.target.take_response() {
-            (report.response.status, report.response.body) = (status, body.into());
-        }
-        outcome.into()
+        self.target.deliver(stored.bytes, replay).await
     }
 }
-
-pub use crate::routing::order::Grouping;
 
 /// The currently configured sinks.
 pub trait SinkTable {
     /// The sink of this name; `None` when it is not configured any more.
     fn plan(&self, name: &SinkName) -> Option<Plan>;
 
-    /// The sink's rules for `debounce` and `ordered`, and how to find the group of a hook. Not offered
-    /// to other programs.
-    #[doc(hidden)]
+    /// The sink's rules for `debounce` and `ordered`, and how to find the group of a hook.
     fn grouping(&self, _name: &SinkName) -> Option<Grouping> {
         None
     }

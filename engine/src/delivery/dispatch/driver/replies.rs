@@ -15,7 +15,7 @@
 //!
 //! Runs on the shard's core.
 
-use ankusa_net::internal::Relay;
+use ankusa_net::client::Relay;
 use ankusa_wal::state::RowId;
 use ankusa_wal::{HookId, Seq, SinkNo};
 use futures_channel::oneshot;
@@ -30,7 +30,7 @@ use crate::delivery::dispatch::scheduler::lanes::LaneState;
 use crate::delivery::dispatch::scheduler::{NoRetry, Start};
 use crate::delivery::dispatch::store::backlog::Backlog;
 use crate::ingest::reply::{Replier, Reply, ReplyTerms};
-use crate::platform::metrics::added::ReplyResult;
+use crate::platform::metrics::words::ReplyResult;
 
 impl<B: Backlog + 'static> Replier for Dispatch<B> {
     fn expect(&self, id: HookId, sink: SinkNo, terms: ReplyTerms) -> oneshot::Receiver<Reply> {

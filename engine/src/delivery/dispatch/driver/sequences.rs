@@ -23,13 +23,13 @@ use std::task::Waker;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{HookId, Seq, SinkName, SinkNo, TaskClass, mutations};
 
-use super::plan::Grouping;
 use super::{Dispatch, Dispatcher};
 use crate::delivery::dispatch::queue::sequence::Sequence;
 use crate::delivery::dispatch::queue::shared_order::{Local, SharedOrder};
 use crate::delivery::dispatch::scheduler::Start;
 use crate::delivery::dispatch::scheduler::lanes::LaneState;
 use crate::delivery::dispatch::store::backlog::Backlog;
+use crate::routing::order::Grouping;
 use crate::routing::yield_if_due;
 
 /// What a new sequence must still *adopt*: find in the store, because the dispatcher will not pass

@@ -15,7 +15,7 @@ use super::{Dispatch, Dispatcher};
 use crate::delivery::dispatch::health::breaker::BreakerState;
 use crate::delivery::dispatch::scheduler::lanes::LaneState;
 use crate::delivery::dispatch::store::backlog::Backlog;
-use crate::platform::metrics::added::{AddedMetric, PaceLimit};
+use crate::platform::metrics::words::PaceLimit;
 use crate::platform::metrics::{CoreMetrics, Metric, SourceSinkLabel};
 use crate::platform::names::SinkId;
 
@@ -132,10 +132,10 @@ impl SinkGauges {
                 metrics.set_for_sink(metric, label, value);
             }
             for (metric, value) in [
-                (AddedMetric::SinkRateLimit, values.rate_limit),
-                (AddedMetric::SinkConcurrencyLimit, values.concurrency_limit),
-                (AddedMetric::SinkDrain, values.drain_ms),
-                (AddedMetric::SinkBlockedGroups, values.blocked_groups),
+                (Metric::SinkRateLimit, values.rate_limit),
+                (Metric::SinkConcurrencyLimit, values.concurrency_limit),
+                (Metric::SinkDrain, values.drain_ms),
+                (Metric::SinkBlockedGroups, values.blocked_groups),
             ] {
                 metrics.set_for_sink(metric, label, value);
             }

@@ -7,8 +7,8 @@
 //! for a sink, has the times of those lines. Runs on the shard's core.
 
 use ankusa_wal::SinkNo;
-use ankusa_wal::internal::tally::{self, Owner};
-use ankusa_wal::state::RowState;
+use ankusa_wal::state::tally::Owner;
+use ankusa_wal::state::{RowState, tally};
 
 use super::state::sink_results::LastFailure;
 use super::{Dispatch, Dispatcher};

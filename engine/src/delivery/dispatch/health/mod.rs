@@ -25,7 +25,7 @@
 //! breaker tries during its first open period, so that it notices the end of a short outage.
 
 pub(crate) mod added_tries;
-pub mod breaker;
+pub(crate) mod breaker;
 pub(crate) mod event_types;
 pub(crate) mod failures;
 pub(crate) mod gate;

@@ -21,7 +21,7 @@ use super::failures::SharedFailures;
 use crate::delivery::dispatch::outcome::{
     AttemptCause, Attempted, Blame, FailedAttempt, QUICK_RETRIES,
 };
-use crate::platform::metrics::added::ReplyResult;
+use crate::platform::metrics::words::ReplyResult;
 use crate::platform::system::lock;
 
 /// The size of the *window*: the recent hooks of which it is remembered whether they were rejected.

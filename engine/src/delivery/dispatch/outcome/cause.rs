@@ -1,14 +1,14 @@
 //! Why an attempt has not delivered its hook, with the names that operators see.
 //!
-//! This is plain data, which any thread may use. A new cause needs a variant, a name in `word`, a line
-//! in the table of `meaning`, which says how each failure is handled, and a value of the crate's
-//! public type `Cause`, in `released`. A dead letter can store it only if the format has an index
+//! This is plain data, which any thread may use. A new cause needs a variant, a name in `word`, and a line
+//! in the table of `meaning`, which says how each failure is handled. A dead letter can store it only if the format has an index
 //! left; see [`AttemptCause::WITHOUT_STATUS`].
 
 use std::fmt;
 
+/// Why a hook was not delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum AttemptCause {
+pub enum AttemptCause {
     /// The sink answered with this HTTP status.
     Status(u16),
     /// The sink responded with this redirect status. Redirects are not followed, so the URL must be

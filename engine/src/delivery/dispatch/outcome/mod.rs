@@ -2,19 +2,16 @@
 //!
 //! A sink returns an `AttemptOutcome`, which for a failure has an `AttemptCause`. `meaning` has the table
 //! of what each failure says about the hook and the sink, and `attempted` combines an outcome with its
-//! row of that table for the rest of dispatch. Programs that use this crate as a library see the public
-//! types [`Outcome`] and [`Cause`], to which `released` converts. None of this has state, does I/O or
+//! row of that table for the rest of dispatch. None of this has state, does I/O or
 //! reads a clock, so any thread may use it.
 
 mod attempted;
 mod cause;
 mod meaning;
-mod released;
 
 pub(crate) use attempted::{Attempted, FailedAttempt, ForBreaker, ForPace, ForSink};
-pub(crate) use cause::AttemptCause;
+pub use cause::AttemptCause;
 pub(crate) use meaning::{Blame, BreakerScope, Early, IfPermanent, Load, Probe};
-pub use released::{Cause, Outcome};
 
 use crate::platform::metrics::DeliveryResult;
 
@@ -27,7 +24,8 @@ pub(crate) const QUICK_RETRIES: u32 = 5;
 
 /// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AttemptOutcome {
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum AttemptOutcome {
     /// The sink has confirmed that it has the hook.
     Delivered,
     /// The sink did not confirm. It may still have received the hook, so a retry can cause a duplicate.
@@ -57,7 +55,7 @@ impl AttemptOutcome {
     const BLOCKED_AGAIN_MS: u64 = 100;
 
     /// A retryable failure without a `Retry-After`.
-    pub(crate) fn retry(cause: AttemptCause) -> AttemptOutcome {
+    pub fn retry(cause: AttemptCause) -> AttemptOutcome {
         AttemptOutcome::Retry {
             cause,
             retry_after_ms: None,

@@ -8,7 +8,7 @@
 //! Each shard has its own state, and uses it only on its core.
 
 use super::sink_pace::SinkPace;
-use crate::platform::metrics::added::PaceLimit;
+use crate::platform::metrics::words::PaceLimit;
 
 /// A backlog that has grown for this long is reported.
 const REPORT_AFTER_MS: u64 = 60_000;

@@ -11,7 +11,7 @@
 
 use super::Adaptive;
 use super::growth::Bottleneck;
-use crate::platform::metrics::added::PaceLimit;
+use crate::platform::metrics::words::PaceLimit;
 
 /// The pace of a sink on one shard, or on several together.
 #[derive(Clone, Copy, Debug, Default)]

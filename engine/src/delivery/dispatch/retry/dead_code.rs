@@ -3,7 +3,7 @@
 //!
 //! | Byte | Meaning |
 //! |---|---|
-//! | 1 to 15 | A [`DeadReason`] alone, or [`CANCELLED`] |
+//! | 1 to 15 | A [`DeadReason`] alone |
 //! | 16 to 135 | `permanent`, plus the index of the failure |
 //! | 136 to 255 | `attempts_exhausted`, plus the index of the failure |
 //!
@@ -17,9 +17,7 @@ use std::ops::RangeInclusive;
 use super::verdict::DeadReason;
 use crate::delivery::dispatch::outcome::AttemptCause;
 
-/// An operator has cancelled the delivery. The code is no `DeadReason`, because that public enum cannot gain
-/// a variant. Releases up to 0.8.0 show such a dead letter without a reason after a downgrade.
-pub(crate) const CANCELLED: u8 = 6;
+pub(crate) const CANCELLED: u8 = DeadReason::Cancelled.code();
 pub(crate) const MISMATCH: u8 = ankusa_wal::format::mismatch::DEAD_REASON;
 const PERMANENT: u8 = 16;
 const EXHAUSTED: u8 = 136;
@@ -72,10 +70,7 @@ pub(crate) fn reason_code(code: u8) -> u8 {
 
 /// The reason in a stored byte, as operators see it.
 pub(crate) fn reason_word(code: u8) -> Option<&'static str> {
-    match code {
-        CANCELLED => Some("cancelled"),
-        _ => DeadReason::from_code(code).map(DeadReason::word),
-    }
+    DeadReason::from_code(code).map(DeadReason::word)
 }
 
 /// The last failure in a stored byte.

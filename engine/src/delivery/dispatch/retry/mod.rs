@@ -8,8 +8,8 @@
 //! `dead_code` has the stored form of a dead letter's reason. None of them does I/O or reads a clock.
 //! Only `outage` has state, which belongs to one shard and is used on its core.
 
-pub mod backoff;
+pub(crate) mod backoff;
 pub(crate) mod dead_code;
 pub(crate) mod decide;
 pub(crate) mod outage;
-pub mod verdict;
+pub(crate) mod verdict;

@@ -106,17 +106,20 @@ pub enum DeadReason {
     TooLarge,
     /// Another hook had the same dedupe key, but another body or URL.
     Mismatch,
+    /// An operator has cancelled the delivery.
+    Cancelled,
 }
 
 impl DeadReason {
     /// The code under which the reason is stored.
-    pub fn code(self) -> u8 {
+    pub const fn code(self) -> u8 {
         match self {
             DeadReason::Permanent => 1,
             DeadReason::AttemptsExhausted => 2,
             DeadReason::SinkGone => 3,
             DeadReason::SourceUnknown => 4,
             DeadReason::TooLarge => 5,
+            DeadReason::Cancelled => 6,
             DeadReason::Mismatch => super::dead_code::MISMATCH,
         }
     }
@@ -130,6 +133,7 @@ impl DeadReason {
             DeadReason::SourceUnknown,
             DeadReason::TooLarge,
             DeadReason::Mismatch,
+            DeadReason::Cancelled,
         ]
         .into_iter()
         .find(|reason| reason.code() == super::dead_code::reason_code(code))
@@ -144,6 +148,7 @@ impl DeadReason {
             DeadReason::SourceUnknown => "source_unknown",
             DeadReason::TooLarge => "too_large",
             DeadReason::Mismatch => "mismatch",
+            DeadReason::Cancelled => "cancelled",
         }
     }
 }

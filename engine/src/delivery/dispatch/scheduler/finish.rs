@@ -21,7 +21,7 @@ use super::lanes::LaneState;
 use super::pacing::Finding;
 use super::{Scheduler, Start};
 use crate::delivery::dispatch::outcome::{
-    AttemptOutcome, Attempted, Blame, Early, FailedAttempt, ForSink, Outcome,
+    AttemptOutcome, Attempted, Blame, Early, FailedAttempt, ForSink,
 };
 use crate::delivery::dispatch::retry::decide::{Circumstances, decide};
 use crate::delivery::dispatch::retry::outage::Timing;
@@ -44,12 +44,7 @@ pub(crate) enum NoRetry {
 
 impl Scheduler {
     /// Ends an attempt and returns the verdict to persist. `random` is 64 random bits for the backoff.
-    pub fn finish(&mut self, start: Start, outcome: Outcome, now_ms: u64, random: u64) -> Verdict {
-        self.finish_attempt(start, outcome.into(), now_ms, random)
-    }
-
-    /// [`Scheduler::finish`], with the node's own type of outcome.
-    pub(crate) fn finish_attempt(
+    pub fn finish(
         &mut self,
         start: Start,
         outcome: AttemptOutcome,
@@ -243,12 +238,7 @@ impl Scheduler {
 
     /// Ends an attempt whose row must not be scheduled again, for example because its hook was erased.
     /// Frees its capacity and updates the sink's breaker, but decides nothing about the row.
-    pub fn let_go(&mut self, start: Start, outcome: Outcome, now_ms: u64) {
-        self.let_go_attempt(start, outcome.into(), now_ms);
-    }
-
-    /// [`Scheduler::let_go`], with the node's own type of outcome.
-    pub(crate) fn let_go_attempt(&mut self, start: Start, outcome: AttemptOutcome, now_ms: u64) {
+    pub(crate) fn let_go(&mut self, start: Start, outcome: AttemptOutcome, now_ms: u64) {
         let handler = self.lanes.get_mut(start.sink).retry_options.handler;
         self.end_attempt(start, Attempted::of(outcome).for_sink(handler), now_ms);
     }

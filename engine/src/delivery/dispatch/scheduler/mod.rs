@@ -71,9 +71,7 @@ pub trait Rows {
     /// The row's facts; `None` when it is not (or no longer) due for delivery.
     fn facts(&self, row: RowId) -> Option<RowFacts>;
 
-    /// The bucket into which the row's group is hashed. The buckets of a lane take turns. It is
-    /// public only for the node's own use.
-    #[doc(hidden)]
+    /// The bucket into which the row's group is hashed. The buckets of a lane take turns.
     fn bucket(&self, _row: RowId) -> u16 {
         NO_GROUP
     }

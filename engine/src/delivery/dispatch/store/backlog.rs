@@ -10,8 +10,7 @@
 //! [`Backlog`] is the interface, and [`StoreBacklog`] implements it for a shard's [`Store`].
 //!
 //! An *envelope* is the stored form of a hook, with its ID, headers and body. A *hook slot* is a hook's
-//! place in the index, and is unrelated to the slots of the WAL. "Not offered to other programs" marks an
-//! item that is public only for the node's own use.
+//! place in the index, and is unrelated to the slots of the WAL.
 //!
 //! Invariant: a row is returned as due only if its hook is durable. The store's index also shows hooks
 //! that are applied but not yet synced, and a failed sync would roll those back.
@@ -72,14 +71,12 @@ pub trait Backlog: Rows {
         1
     }
 
-    /// Reads the store's index, if there is one. Not offered to other programs.
-    #[doc(hidden)]
+    /// Reads the store's index, if there is one.
     fn with_state<T>(&self, _read: impl FnOnce(&ankusa_wal::State) -> Option<T>) -> Option<T> {
         None
     }
 
-    /// Changes the store's counters of results per hour, if it has any. Not offered to other programs.
-    #[doc(hidden)]
+    /// Changes the store's counters of results per hour, if it has any.
     fn change_state(&self, _change: impl FnOnce(&mut ankusa_wal::State)) {}
 
     /// The number of dead letters.
@@ -98,16 +95,13 @@ pub trait Backlog: Rows {
     /// the attempt.
     fn write(&self, delivery: Delivery);
 
-    /// Like `write`, and returns false if the queue is full. Not offered to other programs.
-    #[doc(hidden)]
+    /// Like `write`, and returns false if the queue is full.
     fn try_write(&self, delivery: Delivery) -> bool {
         self.write(delivery);
         true
     }
 
-    /// Waits until the queued outcomes are durable, and returns false if they never will be. Not offered to other
-    /// programs.
-    #[doc(hidden)]
+    /// Waits until the queued outcomes are durable, and returns false if they never will be.
     fn sync(&self) -> LocalFuture<bool> {
         Box::pin(async { true })
     }

@@ -7,7 +7,7 @@
 //! replay that has made a row due, and the attempt counts that wait for a commit group. None of that
 //! is needed after a restart. Runs on the shard's core.
 
-pub mod backlog;
+pub(crate) mod backlog;
 pub(crate) mod oldest;
 pub(crate) mod replayed;
 mod unapplied;

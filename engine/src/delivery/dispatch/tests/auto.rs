@@ -3,7 +3,7 @@
 use super::limited::Refuses::Status;
 use super::limited::{Limit, Limiter};
 use super::pacing_rig::{DEFAULTS, Node, Settings};
-use crate::platform::metrics::added::PaceLimit;
+use crate::platform::metrics::words::PaceLimit;
 
 fn node(limit: Limit, cores: usize) -> Node {
     let settings = Settings {

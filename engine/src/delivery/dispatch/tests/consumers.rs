@@ -10,12 +10,12 @@ use ankusa_wal::state::RowId;
 use ankusa_wal::{DeliveryState, Seq, SinkName, SinkNo};
 
 use super::super::{
-    Attempt, BreakerState, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy, Rows as _,
-    Scheduler, SinkHealth, SinkTable, Target,
+    Attempt, AttemptCause, AttemptOutcome, BreakerState, Dispatch, Limits, Plan, RetryPolicy,
+    Rows as _, Scheduler, SinkHealth, SinkTable, Target,
 };
 use super::driving::FakeBacklog;
 use crate::delivery::ReplayId;
-use crate::delivery::sinks::judge;
+use crate::delivery::sinks::answer::judge_by_table as judge;
 use crate::platform::metrics::{MetricsConfig, Registry};
 
 const SINK: SinkNo = SinkNo(0);
@@ -27,9 +27,9 @@ struct Consumer {
     world: SimWorld,
     health: Arc<SinkHealth>,
     /// The response to each hook, by its number.
-    responses: RefCell<Vec<Outcome>>,
+    responses: RefCell<Vec<AttemptOutcome>>,
     /// The response to every hook, while it is set.
-    outage: Cell<Option<Outcome>>,
+    outage: Cell<Option<AttemptOutcome>>,
     requests: Cell<u32>,
 }
 
@@ -47,7 +47,7 @@ impl Target for Endpoint {
             .get()
             .unwrap_or(consumer.responses.borrow()[hook]);
         Box::pin(async move {
-            if outcome == Outcome::retry(Cause::Timeout) {
+            if outcome == AttemptOutcome::retry(AttemptCause::Timeout) {
                 std::future::pending::<()>().await;
             }
             consumer.world.sleep_us(1_000).await;
@@ -109,7 +109,7 @@ impl Node {
     }
 
     /// Accepts `count` hooks that the consumer answers with `response`, spread over the shards.
-    fn accept(&self, count: usize, response: Outcome) {
+    fn accept(&self, count: usize, response: AttemptOutcome) {
         let mut responses = self.consumer.responses.borrow_mut();
         for _ in 0..count {
             let hook = responses.len();
@@ -141,13 +141,18 @@ impl Node {
     }
 }
 
-fn status(status: u16) -> Outcome {
+fn status(status: u16) -> AttemptOutcome {
     judge(status, None, 0)
 }
 
 #[test]
 fn fewer_bad_hooks_than_the_limit_never_delay_good_ones() {
-    let broken = [Cause::Timeout, Cause::Protocol, Cause::Broker].map(Outcome::retry);
+    let broken = [
+        AttemptCause::Timeout,
+        AttemptCause::Protocol,
+        AttemptCause::Broker,
+    ]
+    .map(AttemptOutcome::retry);
     for bad in [302, 404, 409, 429, 500, 503]
         .map(status)
         .into_iter()
@@ -190,7 +195,7 @@ fn any_mix_of_bad_hooks_delays_good_ones_by_one_period_at_most() {
 #[test]
 fn retries_that_hang_leave_connections_for_new_hooks() {
     let node = Node::new(1, 1);
-    node.accept(30, Outcome::retry(Cause::Timeout));
+    node.accept(30, AttemptOutcome::retry(AttemptCause::Timeout));
     node.run_ms(3 * PERIOD_MS);
     for round in 1..=30 {
         node.accept(1, status(200));
@@ -224,7 +229,7 @@ fn missing_route_costs_five_dead_letters_on_any_number_of_cores() {
 
 #[test]
 fn unreachable_or_overloaded_sink_gets_only_probes() {
-    for outage in [Outcome::retry(Cause::Connect), status(429)] {
+    for outage in [AttemptOutcome::retry(AttemptCause::Connect), status(429)] {
         let node = Node::new(3, 2);
         node.consumer.outage.set(Some(outage));
         node.accept(200, status(200));
@@ -287,7 +292,7 @@ fn retry_now_and_a_changed_sink_end_every_wait() {
     };
     let actions: [fn(&Node); 2] = [retry_now, |node| node.reload(1)];
     let waits = [
-        (20, Outcome::retry(Cause::Connect)),
+        (20, AttemptOutcome::retry(AttemptCause::Connect)),
         (20, judge(429, Some(b"3600"), 0)),
         (2, status(500)),
     ];
@@ -313,7 +318,7 @@ fn timeouts_of_the_old_url_do_not_open_the_breaker_of_the_new_one() {
     let node = Node::new(8, 1);
     node.consumer
         .outage
-        .set(Some(Outcome::retry(Cause::Timeout)));
+        .set(Some(AttemptOutcome::retry(AttemptCause::Timeout)));
     node.accept(CONCURRENCY as usize, status(200));
     node.run_ms(10);
     node.consumer.outage.set(None);

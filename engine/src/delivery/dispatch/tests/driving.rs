@@ -11,11 +11,11 @@ use ankusa_wal::state::RowId;
 use ankusa_wal::{Delivery, DeliveryState, Host, ReadError, Seq, SinkName, SinkNo, TaskClass};
 
 use super::super::{
-    Attempt, Backlog, DeadReason, Dispatch, Limits, Outcome, Plan, RetryPolicy, RowFacts, Rows,
-    SinkTable, Target,
+    Attempt, AttemptOutcome, Backlog, DeadReason, Dispatch, Limits, Plan, RetryPolicy, RowFacts,
+    Rows, SinkTable, Target,
 };
 use crate::delivery::ReplayId;
-use crate::delivery::dispatch::Cause;
+use crate::delivery::dispatch::AttemptCause;
 use crate::platform::metrics::{CoreMetrics, Registry};
 use crate::shard::tests::fixture;
 
@@ -166,7 +166,7 @@ impl Backlog for FakeBacklog {
 struct FakeSink {
     world: SimWorld,
     takes_ms: Cell<u64>,
-    answer: Cell<Outcome>,
+    answer: Cell<AttemptOutcome>,
     saw: RefCell<Vec<(u64, u64)>>,
     inflight: RefCell<Vec<u64>>,
     replays: RefCell<Vec<Option<ReplayId>>>,
@@ -252,7 +252,7 @@ fn not_started(seed: u64, sinks: usize, fill: impl FnOnce(&FakeBacklog, u64)) ->
             Rc::new(FakeSink {
                 world: world.clone(),
                 takes_ms: Cell::new(1),
-                answer: Cell::new(Outcome::Delivered),
+                answer: Cell::new(AttemptOutcome::Delivered),
                 saw: RefCell::default(),
                 inflight: RefCell::default(),
                 replays: RefCell::default(),
@@ -404,14 +404,14 @@ fn hook_that_gets_a_started_row_is_not_sent_to_the_sink_of_the_old_one() {
 fn row_that_names_another_hook_waits_for_nothing_that_the_first_was_told() {
     let rig = rig(1, 1, |shelf, _| shelf.put(0, 0, 0, 0));
     rig.sinks[0].takes_ms.set(100);
-    rig.sinks[0].answer.set(Outcome::Retry {
-        cause: Cause::Timeout,
+    rig.sinks[0].answer.set(AttemptOutcome::Retry {
+        cause: AttemptCause::Timeout,
         retry_after_ms: Some(3_600_000),
     });
     rig.run_ms(50);
     rig.backlog.0.rows.borrow_mut().get_mut(&0).unwrap().seq = Seq(10);
     rig.run_ms(100);
-    rig.sinks[0].answer.set(Outcome::Delivered);
+    rig.sinks[0].answer.set(AttemptOutcome::Delivered);
     rig.run_ms(5_000);
     assert_eq!(rig.saw(0), [0, 10]);
 }
@@ -434,12 +434,14 @@ fn delivery_that_a_replay_asked_for_names_it_until_the_row_comes_to_its_end() {
     let rig = rig(1, 1, |_, _| {});
     let replay = Some(ReplayId(77));
     rig.backlog.put(0, 0, 0, 0);
-    rig.sinks[0].answer.set(Outcome::retry(Cause::Timeout));
+    rig.sinks[0]
+        .answer
+        .set(AttemptOutcome::retry(AttemptCause::Timeout));
     rig.dispatch.replayed(Seq(0), SinkNo(0), ReplayId(77));
     rig.backlog.put(1, 0, 0, 0);
     rig.run_ms(50);
     assert_eq!(*rig.sinks[0].replays.borrow(), [replay]);
-    rig.sinks[0].answer.set(Outcome::Delivered);
+    rig.sinks[0].answer.set(AttemptOutcome::Delivered);
     rig.run_ms(20_000);
     assert_eq!(
         *rig.sinks[0].replays.borrow(),
@@ -501,11 +503,13 @@ fn attempt_over_its_time_has_failed_and_is_made_again() {
 fn backoff_is_kept_whatever_the_wall_clock_does() {
     for shift_ms in [-86_400_000i64, 86_400_000, 0] {
         let rig = rig(3, 1, |backlog, _| backlog.put(0, 0, 0, 9));
-        rig.sinks[0].answer.set(Outcome::retry(Cause::Timeout));
+        rig.sinks[0]
+            .answer
+            .set(AttemptOutcome::retry(AttemptCause::Timeout));
         rig.run_ms(100);
         rig.world.shift_wall_ms(shift_ms);
         let failed_at = rig.sinks[0].saw.borrow()[0].1;
-        rig.sinks[0].answer.set(Outcome::Delivered);
+        rig.sinks[0].answer.set(AttemptOutcome::Delivered);
         // The delay is 100 ms · 2^9, plus at most one timer wheel slot.
         rig.run_ms(51_000);
         assert_eq!(rig.saw(0).len(), 1, "shift {shift_ms}");
@@ -519,8 +523,8 @@ fn backoff_is_kept_whatever_the_wall_clock_does() {
 #[test]
 fn retry_is_written_with_its_wall_time() {
     let rig = rig(4, 1, |backlog, _| backlog.put(0, 0, 0, 0));
-    rig.sinks[0].answer.set(Outcome::Retry {
-        cause: Cause::Timeout,
+    rig.sinks[0].answer.set(AttemptOutcome::Retry {
+        cause: AttemptCause::Timeout,
         retry_after_ms: Some(60_000),
     });
     rig.run_ms(10);
@@ -774,7 +778,9 @@ fn age_of_the_oldest_undelivered_is_shown_while_it_waits_for_its_next_attempt() 
     let rig = rig(14, 1, |_, _| {});
     rig.run_ms(10);
     let now_ms = rig.host.wall_ms();
-    rig.sinks[0].answer.set(Outcome::retry(Cause::Timeout));
+    rig.sinks[0]
+        .answer
+        .set(AttemptOutcome::retry(AttemptCause::Timeout));
     for (no, age_ms) in [(0, 1_000), (1, 60_000), (2, 5_000)] {
         rig.backlog.put(no, 0, 0, 0);
         let mut received = rig.backlog.0.received_ms.borrow_mut();
@@ -787,7 +793,7 @@ fn age_of_the_oldest_undelivered_is_shown_while_it_waits_for_its_next_attempt() 
         age.parse().unwrap()
     };
     assert!((60.0..61.0).contains(&age()), "{}", age());
-    rig.sinks[0].answer.set(Outcome::Delivered);
+    rig.sinks[0].answer.set(AttemptOutcome::Delivered);
     rig.run_ms(60_000);
     assert_eq!(age(), 0.0);
 }

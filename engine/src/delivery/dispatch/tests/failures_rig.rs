@@ -135,7 +135,7 @@ impl Rig {
         let scheduler = &mut own.scheduler;
         let is_sent = outcome.is_made();
         let verdict = match response.no_retry.filter(|_| is_sent) {
-            None => scheduler.finish_attempt(start, outcome, self.now_ms, response.random),
+            None => scheduler.finish(start, outcome, self.now_ms, response.random),
             Some(no_retry) => scheduler.finish_without_retry(start, no_retry, outcome, self.now_ms),
         };
         if scheduler.note_attempt(row, SINK, outcome, verdict) {

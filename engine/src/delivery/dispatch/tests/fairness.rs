@@ -7,11 +7,11 @@ use ankusa_wal::state::RowId;
 
 use super::super::scheduler::lanes::{QUANTUM, ROW_COST};
 use super::super::{
-    BreakerState, DeadReason, Decision, LaneConfig, LaneState, Limits, Outcome, RetryPolicy,
+    AttemptOutcome, BreakerState, DeadReason, Decision, LaneConfig, LaneState, Limits, RetryPolicy,
     Scheduler, Start, TenantNo, Verdict,
 };
 use super::{Table, live};
-use crate::delivery::dispatch::Cause;
+use crate::delivery::dispatch::AttemptCause;
 
 fn scheduler() -> Scheduler {
     Scheduler::new(Limits::default(), 0)
@@ -60,7 +60,7 @@ fn slow_sink_never_stalls_another() {
             }
             for start in started {
                 assert_eq!(start.sink, SinkNo(1));
-                scheduler.finish(start, Outcome::Delivered, 0, 0);
+                scheduler.finish(start, AttemptOutcome::Delivered, 0, 0);
                 delivered += 1;
             }
         }
@@ -125,7 +125,7 @@ fn turns_are_equal_whatever_waits_behind_them() {
     for _ in 0..20_000 {
         let start = start(&mut scheduler, &table).unwrap();
         served[usize::from(start.sink.0 == 100)] += ROW_COST + i64::from(start.bytes);
-        scheduler.finish(start, Outcome::Delivered, 0, 0);
+        scheduler.finish(start, AttemptOutcome::Delivered, 0, 0);
         let apart = (served[0] - served[1]).abs();
         assert!(apart <= 2 * QUANTUM + ROW_COST + 50_000, "{served:?}");
     }
@@ -144,11 +144,11 @@ fn hook_larger_than_the_window_is_sent_alone_and_is_not_overtaken() {
     add_ready(&mut scheduler, &table, 2..3, 0, 10);
     let first = start(&mut scheduler, &table).unwrap();
     assert_eq!(start(&mut scheduler, &table), None);
-    scheduler.finish(first, Outcome::Delivered, 0, 0);
+    scheduler.finish(first, AttemptOutcome::Delivered, 0, 0);
     let large = start(&mut scheduler, &table).unwrap();
     assert_eq!(large.row, RowId(1));
     assert_eq!(start(&mut scheduler, &table), None);
-    scheduler.finish(large, Outcome::Delivered, 0, 0);
+    scheduler.finish(large, AttemptOutcome::Delivered, 0, 0);
     assert_eq!(start(&mut scheduler, &table).unwrap().row, RowId(2));
 }
 
@@ -204,7 +204,7 @@ fn sink_that_goes_while_in_flight_ends_cleanly() {
     add_ready(&mut scheduler, &table, 0..1, 0, 10);
     let start = start(&mut scheduler, &table).unwrap();
     scheduler.set_sink(SinkNo(0), LaneState::Gone);
-    let verdict = scheduler.finish(start, Outcome::retry(Cause::Timeout), 0, 0);
+    let verdict = scheduler.finish(start, AttemptOutcome::retry(AttemptCause::Timeout), 0, 0);
     assert!(matches!(verdict, Verdict::RetryIn { attempts: 1, .. }));
     // Without waiting for the retry delay.
     assert_eq!(
@@ -222,7 +222,12 @@ fn open_breaker_spends_no_attempt_and_lets_one_probe_through() {
     let started = start_all(&mut scheduler, &table);
     assert_eq!(started.len(), 32);
     for start in started {
-        scheduler.finish(start, Outcome::retry(Cause::Timeout), 0, u64::MAX);
+        scheduler.finish(
+            start,
+            AttemptOutcome::retry(AttemptCause::Timeout),
+            0,
+            u64::MAX,
+        );
     }
     assert_eq!(
         scheduler.breaker(SinkNo(0)),
@@ -236,7 +241,7 @@ fn open_breaker_spends_no_attempt_and_lets_one_probe_through() {
     assert_eq!(probes.len(), 1);
     for probe in probes {
         assert_eq!(probe.attempt, 1);
-        scheduler.finish(probe, Outcome::Delivered, 30_001, 0);
+        scheduler.finish(probe, AttemptOutcome::Delivered, 30_001, 0);
     }
     assert_eq!(scheduler.breaker(SinkNo(0)), BreakerState::Closed);
     assert_eq!(start_all(&mut scheduler, &table).len(), 32);
@@ -255,9 +260,9 @@ fn refusals_of_whoever_asks_open_the_breaker_and_those_of_one_hook_do_not() {
         let (mut scheduler, table) = (scheduler(), Table::default());
         scheduler.set_sink(SinkNo(0), live(0));
         add_ready(&mut scheduler, &table, 0..5, 0, 10);
-        let cause = Cause::Status(status);
+        let cause = AttemptCause::Status(status);
         for start in start_all(&mut scheduler, &table) {
-            let verdict = scheduler.finish(start, Outcome::Permanent { cause }, 0, 0);
+            let verdict = scheduler.finish(start, AttemptOutcome::Permanent { cause }, 0, 0);
             assert!(matches!(verdict, Verdict::Dead { .. }));
         }
         assert_eq!(scheduler.breaker(SinkNo(0)), state, "{status}");
@@ -275,8 +280,8 @@ fn permanent_refusal_and_last_attempt_are_dead_letters() {
     assert_eq!(
         scheduler.finish(
             first,
-            Outcome::Permanent {
-                cause: Cause::Status(422)
+            AttemptOutcome::Permanent {
+                cause: AttemptCause::Status(422)
             },
             0,
             0
@@ -289,8 +294,8 @@ fn permanent_refusal_and_last_attempt_are_dead_letters() {
     assert_eq!(
         scheduler.finish(
             second,
-            Outcome::Retry {
-                cause: Cause::Timeout,
+            AttemptOutcome::Retry {
+                cause: AttemptCause::Timeout,
                 retry_after_ms: Some(5)
             },
             0,
@@ -312,8 +317,8 @@ fn attempt_that_was_not_made_is_not_counted_and_comes_again() {
     let first = start(&mut scheduler, &table).unwrap();
     let verdict = scheduler.finish(
         first,
-        Outcome::NotMade {
-            cause: Cause::Busy,
+        AttemptOutcome::NotMade {
+            cause: AttemptCause::Busy,
             again_ms: 1_000,
         },
         0,
@@ -332,7 +337,7 @@ fn row_that_is_known_is_not_taken_up_twice() {
     assert!(!scheduler.add(RowId(0), 0, 0, &table));
     let start = start(&mut scheduler, &table).unwrap();
     assert!(!scheduler.add(RowId(0), 0, 0, &table));
-    scheduler.finish(start, Outcome::retry(Cause::Timeout), 0, 0);
+    scheduler.finish(start, AttemptOutcome::retry(AttemptCause::Timeout), 0, 0);
     assert!(!scheduler.add(RowId(0), 0, 0, &table));
 }
 
@@ -398,7 +403,7 @@ fn million_rows_cost_four_bytes_each_and_a_constant() {
             break;
         };
         assert_eq!(
-            scheduler.finish(start, Outcome::Delivered, 400_000, 0),
+            scheduler.finish(start, AttemptOutcome::Delivered, 400_000, 0),
             Verdict::Delivered
         );
         ended += 1;
@@ -417,7 +422,7 @@ fn row_dies_when_the_store_can_count_no_further_whatever_is_configured() {
     add_ready(&mut scheduler, &table, 0..1, 0, 10);
     table.0.borrow_mut().get_mut(&0).unwrap().attempts = 4_094;
     let last = start(&mut scheduler, &table).unwrap();
-    let verdict = scheduler.finish(last, Outcome::retry(Cause::Timeout), 0, 0);
+    let verdict = scheduler.finish(last, AttemptOutcome::retry(AttemptCause::Timeout), 0, 0);
     assert!(
         matches!(
             verdict,

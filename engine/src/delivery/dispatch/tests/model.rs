@@ -7,11 +7,11 @@ use ankusa_wal::state::RowId;
 use proptest::prelude::*;
 
 use super::super::{
-    BreakerPolicy, BreakerState, Decision, LaneConfig, LaneState, Limits, Outcome, RetryPolicy,
-    Scheduler, Start, TenantNo, Verdict,
+    AttemptOutcome, BreakerPolicy, BreakerState, Decision, LaneConfig, LaneState, Limits,
+    RetryPolicy, Scheduler, Start, TenantNo, Verdict,
 };
 use super::Table;
-use crate::delivery::dispatch::Cause;
+use crate::delivery::dispatch::AttemptCause;
 
 const SINKS: u16 = 5;
 
@@ -222,20 +222,20 @@ impl Run {
         let is_live = matches!(self.scheduler.sink(start.sink), LaneState::Live(_));
         let is_gone = self.scheduler.sink(start.sink) == LaneState::Gone;
         let outcome = match how {
-            0..=2 => Outcome::Delivered,
-            3 => Outcome::Permanent {
-                cause: Cause::Status(422),
+            0..=2 => AttemptOutcome::Delivered,
+            3 => AttemptOutcome::Permanent {
+                cause: AttemptCause::Status(422),
             },
-            4 => Outcome::NotMade {
-                cause: Cause::Busy,
+            4 => AttemptOutcome::NotMade {
+                cause: AttemptCause::Busy,
                 again_ms: random % 2_000,
             },
-            5 => Outcome::Retry {
-                cause: Cause::Timeout,
+            5 => AttemptOutcome::Retry {
+                cause: AttemptCause::Timeout,
                 retry_after_ms: Some(random % 10_000_000),
             },
-            6 => Outcome::retry(Cause::Connect),
-            _ => Outcome::retry(Cause::Timeout),
+            6 => AttemptOutcome::retry(AttemptCause::Connect),
+            _ => AttemptOutcome::retry(AttemptCause::Timeout),
         };
         match self.scheduler.finish(start, outcome, self.now_ms, random) {
             Verdict::Delivered | Verdict::Dead { .. } => {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use ankusa_wal::SinkName;
 
 use super::*;
-use crate::delivery::dispatch::{Decision, Limits, Outcome, Scheduler, Start};
+use crate::delivery::dispatch::{AttemptOutcome, Decision, Limits, Scheduler, Start};
 use crate::platform::budget::Budgets;
 
 struct Node {
@@ -81,7 +81,7 @@ impl Node {
     /// Finishes the oldest delivery and returns its shard, which is the first to try again.
     fn finish(&mut self) -> usize {
         let (shard, start) = self.running.pop_front().unwrap();
-        self.shards[shard].finish(start, Outcome::Delivered, 0, 0);
+        self.shards[shard].finish(start, AttemptOutcome::Delivered, 0, 0);
         self.run_from(shard);
         shard
     }

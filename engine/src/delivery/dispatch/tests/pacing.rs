@@ -1,12 +1,12 @@
 //! Adaptive pacing and configured rates, with the real dispatcher in virtual time.
 
-use super::super::{AttemptCause, BreakerState, Cause, Outcome};
+use super::super::{AttemptCause, AttemptOutcome, BreakerState};
 use super::limited::Limit::{self, Bucket, Concurrency, Queue, Window};
 use super::limited::Limiter;
 use super::limited::Refuses::{self, Hang, RetryAfter, Status};
 use super::pacing_rig::{DEFAULTS, Node, SINK, Settings};
 use crate::delivery::ReplayId;
-use crate::platform::metrics::added::PaceLimit;
+use crate::platform::metrics::words::PaceLimit;
 
 fn on(cores: usize) -> Settings {
     Settings { cores, ..DEFAULTS }
@@ -158,11 +158,14 @@ fn consumer_that_fails_at_random_is_not_slowed() {
 
 #[test]
 fn full_speed_returns_after_a_pause_or_a_period_of_timeouts() {
-    let pause = Outcome::Retry {
-        cause: Cause::Status(503),
+    let pause = AttemptOutcome::Retry {
+        cause: AttemptCause::Status(503),
         retry_after_ms: Some(5_000),
     };
-    for (outage, outage_ms) in [(pause, 1_000), (Outcome::retry(Cause::Timeout), 7_000)] {
+    for (outage, outage_ms) in [
+        (pause, 1_000),
+        (AttemptOutcome::retry(AttemptCause::Timeout), 7_000),
+    ] {
         let settings = Settings {
             attempts_max: 84,
             ..on(2)
@@ -289,9 +292,9 @@ fn lone_bad_hook_becomes_a_dead_letter() {
 #[test]
 fn outage_opens_the_breaker_and_ends_with_a_ramp() {
     for (cause, opens_ms) in [
-        (Cause::Connect, 100),
-        (Cause::Status(503), 6_000),
-        (Cause::Status(429), 80_000),
+        (AttemptCause::Connect, 100),
+        (AttemptCause::Status(503), 6_000),
+        (AttemptCause::Status(429), 80_000),
     ] {
         let node = Node::new(
             6,
@@ -303,7 +306,7 @@ fn outage_opens_the_breaker_and_ends_with_a_ramp() {
         );
         node.accept(100);
         node.drain();
-        node.consumer.outage.set(Some(Outcome::retry(cause)));
+        node.consumer.outage.set(Some(AttemptOutcome::retry(cause)));
         node.accept(1_000);
         node.run_ms(opens_ms);
         assert_ne!(
@@ -363,10 +366,14 @@ fn healthy_sink_is_never_paced() {
 
 #[test]
 fn occasional_failure_sets_no_limit() {
-    for cause in [Cause::Timeout, Cause::Status(429), Cause::Status(503)] {
+    for cause in [
+        AttemptCause::Timeout,
+        AttemptCause::Status(429),
+        AttemptCause::Status(503),
+    ] {
         let node = Node::new(8, healthy(10), on(2));
         for tick in 1..=600 {
-            let failure = (tick % 50 == 0).then_some(Outcome::retry(cause));
+            let failure = (tick % 50 == 0).then_some(AttemptOutcome::retry(cause));
             node.consumer.outage.set(failure);
             node.accept(1);
             node.run_ms(1);
@@ -476,12 +483,12 @@ fn concurrency_applies_to_all_cores_and_is_reported() {
 
 #[test]
 fn wait_for_a_token_or_a_retry_after_is_reported() {
-    let no_token = Outcome::NotMade {
-        cause: AttemptCause::Token.into(),
+    let no_token = AttemptOutcome::NotMade {
+        cause: AttemptCause::Token,
         again_ms: 5_000,
     };
-    let retry_after = Outcome::Retry {
-        cause: Cause::Status(429),
+    let retry_after = AttemptOutcome::Retry {
+        cause: AttemptCause::Status(429),
         retry_after_ms: Some(60_000),
     };
     for (outage, limit) in [

@@ -11,8 +11,8 @@ use ankusa_wal::state::RowId;
 use ankusa_wal::{Delivery, DeliveryState, ReadError, Seq, SinkName, SinkNo};
 
 use super::super::{
-    Attempt, AttemptOutcome, Backlog, Cause, Dispatch, Limits, Outcome, Plan, RetryPolicy,
-    RowFacts, Rows, SinkHealth, SinkPace, SinkTable, Target,
+    Attempt, AttemptCause, AttemptOutcome, Backlog, Dispatch, Limits, Plan, RetryPolicy, RowFacts,
+    Rows, SinkHealth, SinkPace, SinkTable, Target,
 };
 use super::limited::{Answer, Limit, Limiter};
 use crate::delivery::ReplayId;
@@ -130,7 +130,7 @@ pub(super) struct Consumer {
     /// The percentage of requests that get 503 at random.
     pub(super) failing_percent: Cell<u64>,
     /// The response to every request, while it is set.
-    pub(super) outage: Cell<Option<Outcome>>,
+    pub(super) outage: Cell<Option<AttemptOutcome>>,
     /// The time and the hook of each request.
     pub(super) requests: RefCell<Vec<(u64, usize)>>,
     pub(super) delivered: Cell<usize>,
@@ -146,28 +146,29 @@ impl Consumer {
     }
 
     /// The outcome of a request, and its duration in microseconds.
-    fn answer(&self, hook: usize) -> (Outcome, u64) {
+    fn answer(&self, hook: usize) -> (AttemptOutcome, u64) {
         let random = self.rng.borrow_mut().below(1 << 40);
         let is_unlucky = (random >> 20) % 100 < self.failing_percent.get();
         let bad = is_unlucky || self.bad.borrow().contains(&hook);
-        let bad = bad.then_some(Outcome::retry(Cause::Status(503)));
+        let bad = bad.then_some(AttemptOutcome::retry(AttemptCause::Status(503)));
         if let Some(outcome) = self.outage.get().or(bad) {
-            let hangs = outcome == Outcome::retry(Cause::Timeout);
+            let hangs = outcome == AttemptOutcome::retry(AttemptCause::Timeout);
             return (outcome, if hangs { TIMEOUT_MS * 1_000 } else { 300 });
         }
         let answer = (self.limiter.borrow_mut()).request(self.world.now_us(), random);
         match answer {
-            Answer::Dropped => (Outcome::from(AttemptOutcome::ConnectTimeout), 0),
+            Answer::Dropped => (AttemptOutcome::ConnectTimeout, 0),
             Answer::Accepted(us) if us < TIMEOUT_MS * 1_000 || self.is_listening() => {
-                (Outcome::Delivered, us + 200)
+                (AttemptOutcome::Delivered, us + 200)
             }
-            Answer::Accepted(_) | Answer::Never => {
-                (Outcome::retry(Cause::Timeout), TIMEOUT_MS * 1_000)
-            }
+            Answer::Accepted(_) | Answer::Never => (
+                AttemptOutcome::retry(AttemptCause::Timeout),
+                TIMEOUT_MS * 1_000,
+            ),
             Answer::Refused(status, retry_after_ms) => {
-                let cause = Cause::Status(status);
+                let cause = AttemptCause::Status(status);
                 (
-                    Outcome::Retry {
+                    AttemptOutcome::Retry {
                         cause,
                         retry_after_ms,
                     },
@@ -191,7 +192,7 @@ impl Target for Endpoint {
                 .set(c.inflight_max.get().max(c.inflight.get()));
             let (mut outcome, mut us) = c.answer(hook);
             for (tries, wait_ms) in (1..).zip(CONNECT_WAITS_MS) {
-                if outcome == Outcome::from(AttemptOutcome::ConnectTimeout) {
+                if outcome == AttemptOutcome::ConnectTimeout {
                     c.world.sleep_us(wait_ms * 1_000).await;
                     if tries < CONNECT_WAITS_MS.len() {
                         (outcome, us) = c.answer(hook);
@@ -200,7 +201,7 @@ impl Target for Endpoint {
             }
             c.world.sleep_us(us).await;
             c.inflight.set(c.inflight.get() - 1);
-            if outcome == Outcome::Delivered {
+            if outcome == AttemptOutcome::Delivered {
                 c.delivered.set(c.delivered.get() + 1);
                 c.last_delivery_ms.set(c.world.now_us() / 1_000);
             }

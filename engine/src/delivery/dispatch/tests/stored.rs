@@ -13,9 +13,9 @@ use ankusa_wal::{
 };
 
 use super::super::{
-    Attempt, Dispatch, Limits, Outcome, Plan, RetryPolicy, SinkTable, StoreBacklog, Target,
+    Attempt, AttemptOutcome, Dispatch, Limits, Plan, RetryPolicy, SinkTable, StoreBacklog, Target,
 };
-use crate::delivery::dispatch::Cause;
+use crate::delivery::dispatch::AttemptCause;
 use crate::shard::tests::fixture;
 
 /// The delivery count of each hook, by the last byte of its id. It survives restarts.
@@ -37,10 +37,10 @@ impl Target for Flaky {
             assert_eq!(hook.body, [hook.id.0[15]; 100], "delivered as written");
             self.world.sleep_us(self.world.random() % 5_000).await;
             if self.world.random().is_multiple_of(3) {
-                return Outcome::retry(Cause::Timeout);
+                return AttemptOutcome::retry(AttemptCause::Timeout);
             }
             *self.ledger.borrow_mut().entry(hook.id.0[15]).or_default() += 1;
-            Outcome::Delivered
+            AttemptOutcome::Delivered
         })
     }
 }
@@ -153,7 +153,7 @@ impl Shard {
             let mut next = groups.next();
             while next.is_some() || !pending.is_empty() {
                 if let Some(chunk) = next
-                    && let Some(mut group) = store.try_begin_sized(4 * 600)
+                    && let Some(mut group) = store.try_begin_with(4 * 600, 0)
                 {
                     let seqs = chunk
                         .iter()

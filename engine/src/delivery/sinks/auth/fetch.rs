@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use ankusa_net::internal::{Headers, Response};
+use ankusa_net::client::{Headers, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -12,8 +12,7 @@ use super::super::request::AGENT;
 use super::super::{HttpSink, SinkContext, SinkError};
 use super::cache::Fetched;
 use crate::config::Secret;
-use crate::config::delivery::ProxyConfig;
-use crate::config::resolved::SinkOptions;
+use crate::config::delivery::{ExchangeRules, ProxyConfig};
 use crate::config::sink_auth::OAuth2Config;
 
 pub(super) const TIMEOUT_MS: u64 = 10_000;
@@ -63,16 +62,16 @@ pub(super) struct TokenEndpoint {
 impl TokenEndpoint {
     pub(super) fn new(
         config: &OAuth2Config,
-        sink: &SinkOptions,
+        sink: &ExchangeRules,
         proxy: Option<ProxyConfig>,
         context: &SinkContext,
     ) -> Result<TokenEndpoint, SinkError> {
         let mut http = HttpSink::for_api(&config.token_url, TIMEOUT_MS, context)?;
         let tls = sink.tls.clone().filter(|_| config.uses_sink_tls);
         http.configure(
-            SinkOptions {
+            ExchangeRules {
                 tls,
-                ..SinkOptions::default()
+                ..ExchangeRules::default()
             },
             proxy,
         );

@@ -23,7 +23,7 @@ use self::cache::{Fetched, Lookup, Token};
 use self::fetch::{TokenEndpoint, TokenError};
 use super::shaping::Additions;
 use super::{Delivery, HttpSink, Sink, SinkContext, SinkError};
-use crate::config::resolved::SinkOptions;
+use crate::config::delivery::ExchangeRules;
 use crate::config::sink_auth::{AwsConfig, ServiceAccount, SinkAuth};
 use crate::config::{Config, Secret};
 use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, Report};
@@ -73,14 +73,14 @@ pub(super) struct NoToken(String, TokenError);
 impl Auth {
     pub(super) fn new(
         auth: &SinkAuth,
-        options: &SinkOptions,
+        options: &ExchangeRules,
         config: &Config,
         context: &SinkContext,
         cache: Arc<Mutex<TokenCache>>,
     ) -> Result<Rc<Auth>, SinkError> {
         let (source, place) = match auth {
             SinkAuth::OAuth2(oauth2) => {
-                let proxy = config.delivery.proxy.clone();
+                let proxy = config.outbound.proxy.clone();
                 let endpoint = TokenEndpoint::new(oauth2, options, proxy, context)?;
                 (
                     Source::Endpoint(Box::new(endpoint)),
@@ -91,7 +91,7 @@ impl Auth {
             SinkAuth::Token(token) => (Source::Fixed(token.clone()), "the configuration".into()),
             SinkAuth::Aws(aws) => (
                 Source::Aws(Box::new(AwsConfig {
-                    keys: aws.keys.clone().or(config.extensions().aws_keys.clone()),
+                    keys: aws.keys.clone().or(config.runtime.aws_keys.clone()),
                     ..*aws.clone()
                 })),
                 "the AWS credential sources".into(),
@@ -103,7 +103,7 @@ impl Auth {
                         fetch::TIMEOUT_MS,
                         context,
                     )?);
-                    endpoint.configure(SinkOptions::default(), config.delivery.proxy.clone());
+                    endpoint.configure(ExchangeRules::default(), config.outbound.proxy.clone());
                     let place = account.token_url.origin();
                     (
                         Source::GoogleAccount {

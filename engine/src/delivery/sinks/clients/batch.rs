@@ -12,8 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Destination, into_owned};
-use ankusa_intake::producer::{Driver, Message, SendError};
+use ankusa_intake::producer::{Destination, Driver, Message, SendError};
 use ankusa_wal::host::LocalFuture;
 use futures_lite::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture};
@@ -132,7 +131,7 @@ impl<P: Protocol> Client for BatchClient<P> {
         message: Message<'a>,
         timeout: LocalFuture<()>,
     ) -> LocalBoxFuture<'a, Sent> {
-        let (message, (reply, result)) = (into_owned(message), oneshot::channel());
+        let (message, (reply, result)) = (message.into_owned(), oneshot::channel());
         let mut queues = lock(&self.shared.queues);
         let queue = queues
             .entry(Arc::clone(&message.destination))

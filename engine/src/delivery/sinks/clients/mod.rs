@@ -10,8 +10,7 @@ mod stream;
 use std::io;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Destination, check_destination};
-use ankusa_intake::producer::{Driver, Message, Producer, SendError};
+use ankusa_intake::producer::{Destination, Driver, Message, Producer, SendError};
 use ankusa_wal::host::LocalFuture;
 use futures_util::future::LocalBoxFuture;
 
@@ -22,10 +21,11 @@ use crate::config::{JetstreamConfig, connection};
 impl Connector for KafkaSink {
     #[cfg(feature = "kafka")]
     fn client(&self, timeout: Duration) -> io::Result<(Box<dyn Client>, Driver)> {
-        let settings = connection::kafka(&self.connection, "sink", timeout.as_millis() as u64);
-        let settings = connection::kafka_client(settings, &self.connection, self.compression);
-        let (producer, driver) =
-            ankusa_intake::internal::kafka_producer(settings, self.is_ordered)?;
+        let settings = ankusa_intake::kafka::KafkaSettings {
+            compression: self.compression,
+            ..connection::kafka(&self.connection, "sink", timeout.as_millis() as u64)
+        };
+        let (producer, driver) = Producer::kafka(settings, self.is_ordered)?;
         Ok((Box::new(producer), driver))
     }
 
@@ -59,10 +59,10 @@ impl Client for Producer {
         &'a self,
         destination: &'a str,
     ) -> LocalBoxFuture<'a, Result<Destination, SendError>> {
-        Box::pin(check_destination(self, destination))
+        Box::pin(Producer::check(self, destination))
     }
 
     fn probe<'a>(&'a self, destination: &'a str) -> LocalBoxFuture<'a, bool> {
-        Box::pin(ankusa_intake::internal::is_reachable(self, destination))
+        Box::pin(Producer::is_reachable(self, destination))
     }
 }

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use ankusa_intake::producer::SendError;
-use ankusa_net::internal::tls_with_checks;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -39,8 +38,10 @@ impl Server {
         tcp: TcpStream,
         alpn: Option<&str>,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let mut config =
-            tls_with_checks(&self.tls_client().map_err(io::Error::other)?, self.checks);
+        let mut config = self
+            .tls_client()
+            .map_err(io::Error::other)?
+            .with_checks(self.checks);
         config.alpn_protocols.extend(alpn.map(Vec::from));
         let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
         TlsConnector::from(Arc::new(config))

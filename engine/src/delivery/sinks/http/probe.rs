@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use ankusa_net::client::Route;
-use ankusa_net::internal::try_connect;
+use ankusa_net::client::{Route, try_connect};
 use futures_lite::FutureExt;
 
 use super::HttpSink;
@@ -21,7 +20,7 @@ impl HttpSink {
     /// Whether a permitted address accepts a connection. Sends no request.
     pub(in super::super) async fn can_connect(&self) -> bool {
         #[cfg(test)]
-        if let Some(endpoints) = self.context.files.registry.endpoints.get() {
+        if let Some(endpoints) = self.context.registry.endpoints.get() {
             return endpoints.can_connect();
         }
         let Ok(allowed) = self.router.addresses(&self.url).await else {

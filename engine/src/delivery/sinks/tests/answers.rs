@@ -2,8 +2,9 @@
 
 use proptest::prelude::*;
 
+use super::super::answer::judge_by_table;
 use super::*;
-use crate::delivery::dispatch::{Cause, Outcome, RETRY_AFTER_MS_MAX};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome, RETRY_AFTER_MS_MAX};
 
 /// Sun, 06 Nov 1994 08:49:37 GMT.
 const NOW_MS: u64 = 784_111_777_000;
@@ -11,13 +12,13 @@ const NOW_MS: u64 = 784_111_777_000;
 #[test]
 fn every_status_has_its_outcome() {
     for status in 100..1000u16 {
-        let outcome = judge(status, None, NOW_MS);
-        let cause = Cause::Status(status);
+        let outcome = judge_by_table(status, None, NOW_MS);
+        let cause = AttemptCause::Status(status);
         let expected = match status {
-            200..=299 => Outcome::Delivered,
-            300..=399 => Outcome::retry(Cause::Redirect(status)),
-            400 | 401 | 403 | 404 | 410 | 413 | 422 => Outcome::Permanent { cause },
-            _ => Outcome::retry(cause),
+            200..=299 => AttemptOutcome::Delivered,
+            300..=399 => AttemptOutcome::retry(AttemptCause::Redirect(status)),
+            400 | 401 | 403 | 404 | 410 | 413 | 422 => AttemptOutcome::Permanent { cause },
+            _ => AttemptOutcome::retry(cause),
         };
         assert_eq!(outcome, expected, "{status}");
     }
@@ -35,18 +36,18 @@ fn retry_after_counts_where_the_sink_is_only_busy() {
         (425, false),
     ] {
         let retry_after_ms = honoured.then_some(7_000);
-        let cause = Cause::Status(status);
+        let cause = AttemptCause::Status(status);
         assert_eq!(
-            judge(status, Some(b"7"), NOW_MS),
-            Outcome::Retry {
+            judge_by_table(status, Some(b"7"), NOW_MS),
+            AttemptOutcome::Retry {
                 cause,
                 retry_after_ms
             }
         );
     }
     assert_eq!(
-        judge(301, Some(b"7"), NOW_MS),
-        Outcome::retry(Cause::Redirect(301))
+        judge_by_table(301, Some(b"7"), NOW_MS),
+        AttemptOutcome::retry(AttemptCause::Redirect(301))
     );
 }
 
@@ -83,8 +84,8 @@ fn retry_after_is_seconds_or_a_date_and_at_most_an_hour() {
 
 #[test]
 fn cause_is_shown_with_its_status() {
-    assert_eq!(Cause::Status(503).to_string(), "status:503");
-    assert_eq!(Cause::Egress.to_string(), "egress_refused");
+    assert_eq!(AttemptCause::Status(503).to_string(), "status:503");
+    assert_eq!(AttemptCause::Egress.to_string(), "egress_refused");
 }
 
 proptest! {

@@ -8,20 +8,20 @@ use futures_lite::future::{block_on, poll_once, zip};
 use serde_json::Value;
 
 use super::*;
-use crate::delivery::dispatch::{Cause, Outcome};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome};
 
 fn sink(writers: &FileWriters, path: &Path) -> FileSink {
     let writer = writers.writer(path).unwrap();
     FileSink::new(writer, ForwardRule::all(), Rc::new(EagerHost::default()))
 }
 
-fn deliver(sink: &FileSink, body: &[u8]) -> Outcome {
+fn deliver(sink: &FileSink, body: &[u8]) -> AttemptOutcome {
     let envelope = HookSpec {
         body,
         ..HookSpec::default()
     }
     .envelope();
-    block_on(sink.deliver(&delivery(&envelope)))
+    block_on(sink.attempt(&delivery(&envelope), Default::default()))
 }
 
 fn sizes(path: &Path) -> Vec<u64> {
@@ -41,7 +41,7 @@ fn each_hook_is_a_line() {
     let path = dir.path().join("out.ndjson");
     let sink = sink(&FileWriters::default(), &path);
     for len in [0, 1, 70_000] {
-        assert_eq!(deliver(&sink, &vec![b'\n'; len]), Outcome::Delivered);
+        assert_eq!(deliver(&sink, &vec![b'\n'; len]), AttemptOutcome::Delivered);
     }
     assert_eq!(sizes(&path), [0, 1, 70_000]);
     assert_eq!(
@@ -61,7 +61,7 @@ fn cores_share_the_writer_of_a_path() {
             std::thread::spawn(move || {
                 let sink = sink(&writers, &path);
                 for _ in 0..50 {
-                    assert_eq!(deliver(&sink, &[7; 5000]), Outcome::Delivered);
+                    assert_eq!(deliver(&sink, &[7; 5000]), AttemptOutcome::Delivered);
                 }
             })
         })
@@ -76,7 +76,7 @@ fn torn_line_is_closed_off() {
     let path = dir.path().join("out.ndjson");
     std::fs::write(&path, "{\"v\":1,\"size\":9}\n{\"v\":1,\"si").unwrap();
     let sink = sink(&FileWriters::default(), &path);
-    assert_eq!(deliver(&sink, b"abc"), Outcome::Delivered);
+    assert_eq!(deliver(&sink, b"abc"), AttemptOutcome::Delivered);
     assert_eq!(sizes(&path), [9, 3]);
     assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 3);
 }
@@ -86,11 +86,11 @@ fn rotated_file_is_left_and_its_path_opened_anew() {
     let dir = tempfile::tempdir().unwrap();
     let (path, old) = (dir.path().join("out.ndjson"), dir.path().join("out.1"));
     let sink = sink(&FileWriters::default(), &path);
-    assert_eq!(deliver(&sink, b"a"), Outcome::Delivered);
+    assert_eq!(deliver(&sink, b"a"), AttemptOutcome::Delivered);
     std::fs::rename(&path, &old).unwrap();
-    assert_eq!(deliver(&sink, b"bc"), Outcome::Delivered);
+    assert_eq!(deliver(&sink, b"bc"), AttemptOutcome::Delivered);
     std::fs::remove_file(&path).unwrap();
-    assert_eq!(deliver(&sink, b"def"), Outcome::Delivered);
+    assert_eq!(deliver(&sink, b"def"), AttemptOutcome::Delivered);
     assert_eq!(sizes(&old), [1]);
     assert_eq!(sizes(&path), [3]);
 }
@@ -100,9 +100,12 @@ fn failure_is_retried_and_heals() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("missing").join("out.ndjson");
     let sink = sink(&FileWriters::default(), &path);
-    assert_eq!(deliver(&sink, b"a"), Outcome::retry(Cause::File));
+    assert_eq!(
+        deliver(&sink, b"a"),
+        AttemptOutcome::retry(AttemptCause::File)
+    );
     std::fs::create_dir(path.parent().unwrap()).unwrap();
-    assert_eq!(deliver(&sink, b"a"), Outcome::Delivered);
+    assert_eq!(deliver(&sink, b"a"), AttemptOutcome::Delivered);
     assert_eq!(sizes(&path), [1]);
 }
 
@@ -113,7 +116,7 @@ fn only_regular_files_are_written() {
         let sink = sink(&FileWriters::default(), path);
         assert_eq!(
             deliver(&sink, b"a"),
-            Outcome::retry(Cause::File),
+            AttemptOutcome::retry(AttemptCause::File),
             "{}",
             path.display()
         );
@@ -128,8 +131,14 @@ fn waiting_lines_are_written_together() {
     let envelope = HookSpec::default().envelope();
     let (one, two) = (delivery(&envelope), delivery(&envelope));
     // Both futures run in one task, and neither may block the other.
-    let both = zip(sink.deliver(&one), sink.deliver(&two));
-    assert_eq!(block_on(both), (Outcome::Delivered, Outcome::Delivered));
+    let both = zip(
+        sink.attempt(&one, Default::default()),
+        sink.attempt(&two, Default::default()),
+    );
+    assert_eq!(
+        block_on(both),
+        (AttemptOutcome::Delivered, AttemptOutcome::Delivered)
+    );
     assert_eq!(sizes(&path), [2, 2]);
 }
 
@@ -147,7 +156,7 @@ fn full_queue_means_not_made() {
     let mut queued_count = 0;
     let outcome = loop {
         // A queued line stays queued when its attempt is dropped.
-        let mut attempt = Box::pin(sink.deliver(&delivery));
+        let mut attempt = Box::pin(sink.attempt(&delivery, Default::default()));
         match block_on(poll_once(&mut attempt)) {
             None => queued_count += 1,
             Some(outcome) => break outcome,
@@ -156,8 +165,8 @@ fn full_queue_means_not_made() {
     assert!(
         matches!(
             outcome,
-            Outcome::NotMade {
-                cause: Cause::Busy,
+            AttemptOutcome::NotMade {
+                cause: AttemptCause::Busy,
                 ..
             }
         ),

@@ -9,7 +9,7 @@ use ankusa_net::dns::ResolverThreads;
 
 use super::*;
 use crate::config::{Cidr, EgressRule, HttpSinkConfig, SinkMethod, SinkUrl, UrlHost};
-use crate::delivery::dispatch::{Cause, Outcome};
+use crate::delivery::dispatch::{AttemptCause, AttemptOutcome};
 use crate::platform::runtime::{CoreHost, on_test_core};
 
 /// Resolves the host names that these tests use.
@@ -71,11 +71,16 @@ fn context(egress: EgressConfig) -> SinkContext {
         resolver: Resolver::new(ResolverThreads::start_with(look_up).unwrap()),
         egress: Rc::new(egress),
         files: FileWriters::default(),
+        registry: Default::default(),
     }
 }
 
 /// Makes one attempt for each body, on a new core.
-fn attempts(config: HttpSinkConfig, egress: EgressConfig, bodies: Vec<Vec<u8>>) -> Vec<Outcome> {
+fn attempts(
+    config: HttpSinkConfig,
+    egress: EgressConfig,
+    bodies: Vec<Vec<u8>>,
+) -> Vec<AttemptOutcome> {
     on_test_core(move || async move {
         let sink = HttpSink::new(&config, ForwardRule::all(), &context(egress)).unwrap();
         let mut outcomes = Vec::new();
@@ -85,13 +90,20 @@ fn attempts(config: HttpSinkConfig, egress: EgressConfig, bodies: Vec<Vec<u8>>) 
                 ..HookSpec::default()
             }
             .envelope();
-            outcomes.push(sink.deliver(&delivery(&envelope)).await);
+            outcomes.push(
+                sink.attempt(
+                    &delivery(&envelope),
+                    Default::default(),
+                    &mut Default::default(),
+                )
+                .await,
+            );
         }
         outcomes
     })
 }
 
-fn attempt(config: HttpSinkConfig, egress: EgressConfig) -> Outcome {
+fn attempt(config: HttpSinkConfig, egress: EgressConfig) -> AttemptOutcome {
     attempts(config, egress, vec![b"{}".to_vec()]).remove(0)
 }
 
@@ -152,7 +164,7 @@ fn hook_arrives_as_it_was_received() {
         loopback_only(),
         vec![body.clone()],
     );
-    assert_eq!(outcomes, [Outcome::Delivered]);
+    assert_eq!(outcomes, [AttemptOutcome::Delivered]);
     let (requests, _) = server.join().unwrap();
     assert!(requests[0].ends_with(&body));
     let head = String::from_utf8(requests[0][..requests[0].len() - body.len()].to_vec()).unwrap();
@@ -181,7 +193,7 @@ fn connection_is_kept_between_attempts() {
         loopback_only(),
         vec![b"{}".to_vec(); 3],
     );
-    assert_eq!(outcomes, [Outcome::Delivered; 3]);
+    assert_eq!(outcomes, [AttemptOutcome::Delivered; 3]);
     assert_eq!(server.join().unwrap().1, 1);
 }
 
@@ -190,22 +202,25 @@ fn answers_become_outcomes() {
     for (answer, expected) in [
         (
             &b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n"[..],
-            Outcome::Permanent {
-                cause: Cause::Status(404),
+            AttemptOutcome::Permanent {
+                cause: AttemptCause::Status(404),
             },
         ),
         (
             b"HTTP/1.1 503 x\r\nretry-after: 9\r\ncontent-length: 0\r\n\r\n",
-            Outcome::Retry {
-                cause: Cause::Status(503),
+            AttemptOutcome::Retry {
+                cause: AttemptCause::Status(503),
                 retry_after_ms: Some(9_000),
             },
         ),
         (
             b"HTTP/1.1 307 x\r\nlocation: /elsewhere\r\ncontent-length: 0\r\n\r\n",
-            Outcome::retry(Cause::Redirect(307)),
+            AttemptOutcome::retry(AttemptCause::Redirect(307)),
         ),
-        (b"SSH-2.0-OpenSSH\r\n\r\n", Outcome::retry(Cause::Protocol)),
+        (
+            b"SSH-2.0-OpenSSH\r\n\r\n",
+            AttemptOutcome::retry(AttemptCause::Protocol),
+        ),
     ] {
         let (port, server) = serve(1, answer);
         assert_eq!(attempt(config("app.test", port), loopback_only()), expected);
@@ -227,7 +242,7 @@ fn endless_answer_is_cut_off() {
     });
     assert_eq!(
         attempt(config("app.test", port), loopback_only()),
-        Outcome::Delivered
+        AttemptOutcome::Delivered
     );
     server.join().unwrap();
 }
@@ -240,8 +255,8 @@ fn silent_endpoint_is_a_timeout() {
     // On a busy machine the timeout can expire before the connection is made.
     let outcome = (0..100)
         .map(|_| attempt(config.clone(), loopback_only()))
-        .find(|outcome| *outcome != Outcome::retry(Cause::Connect));
-    assert_eq!(outcome, Some(Outcome::retry(Cause::Timeout)));
+        .find(|outcome| *outcome != AttemptOutcome::retry(AttemptCause::Connect));
+    assert_eq!(outcome, Some(AttemptOutcome::retry(AttemptCause::Timeout)));
 }
 
 /// The first address drops packets. `addresses` tests how the timeout is divided.
@@ -256,7 +271,7 @@ fn next_address_is_tried_when_connecting_times_out() {
     let _first = TcpStream::connect(address).unwrap();
     assert_eq!(
         attempt(config("second.test", port), loopback_only()),
-        Outcome::Delivered
+        AttemptOutcome::Delivered
     );
     server.join().unwrap();
 }
@@ -268,7 +283,7 @@ fn closed_egress_dials_nothing() {
     for (name, rules) in [("app.test", closed()), ("forbidden.test", loopback_only())] {
         assert_eq!(
             attempt(config(name, port), rules),
-            Outcome::retry(Cause::Egress),
+            AttemptOutcome::retry(AttemptCause::Egress),
             "{name}"
         );
     }
@@ -284,7 +299,7 @@ fn only_addresses_that_passed_are_dialled() {
     let (port, server) = serve(1, OK);
     assert_eq!(
         attempt(config("mixed.test", port), loopback_only()),
-        Outcome::Delivered
+        AttemptOutcome::Delivered
     );
     server.join().unwrap();
 }
@@ -294,12 +309,12 @@ fn next_address_is_tried_when_nobody_listens() {
     let (port, server) = serve(1, OK);
     assert_eq!(
         attempt(config("second.test", port), loopback_only()),
-        Outcome::Delivered
+        AttemptOutcome::Delivered
     );
     server.join().unwrap();
     assert_eq!(
         attempt(config("app.test", port), loopback_only()),
-        Outcome::retry(Cause::Connect)
+        AttemptOutcome::retry(AttemptCause::Connect)
     );
 }
 
@@ -307,7 +322,7 @@ fn next_address_is_tried_when_nobody_listens() {
 fn name_that_does_not_resolve_is_retried() {
     assert_eq!(
         attempt(config("nobody.test", 1), loopback_only()),
-        Outcome::retry(Cause::Resolve)
+        AttemptOutcome::retry(AttemptCause::Resolve)
     );
 }
 
@@ -317,5 +332,8 @@ fn plain_server_is_no_tls_endpoint() {
     let mut config = config("app.test", port);
     config.url.https = true;
     // This client has no trusted CA certificates.
-    assert_eq!(attempt(config, loopback_only()), Outcome::retry(Cause::Tls));
+    assert_eq!(
+        attempt(config, loopback_only()),
+        AttemptOutcome::retry(AttemptCause::Tls)
+    );
 }

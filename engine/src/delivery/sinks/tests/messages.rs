@@ -9,7 +9,14 @@ use super::*;
 
 fn message(spec: &HookSpec<'_>, forward: &ForwardRule) -> Value {
     let envelope = spec.envelope();
-    let bytes = MessageWriter::begin(&delivery(&envelope), forward, &sha256(spec.body), 1).finish();
+    let bytes = MessageWriter::begin(
+        &delivery(&envelope),
+        Default::default(),
+        forward,
+        &sha256(spec.body),
+        1,
+    )
+    .finish();
     assert!(!bytes.contains(&b'\n'));
     serde_json::from_slice(&bytes).unwrap()
 }
@@ -26,7 +33,14 @@ fn message_has_every_field_in_its_order() {
         replay_id: Some("r1"),
         ..delivery(&envelope)
     };
-    let bytes = MessageWriter::begin(&delivery, &ForwardRule::all(), &sha256(b"{}"), 0).finish();
+    let bytes = MessageWriter::begin(
+        &delivery,
+        Default::default(),
+        &ForwardRule::all(),
+        &sha256(b"{}"),
+        0,
+    )
+    .finish();
     let expected = format!(
         concat!(
             r#"{{"v":1,"id":"{}","source_id":"pay","tenant_id":"acme","received_at":1737500000000,"#,
@@ -132,7 +146,13 @@ fn buffer_never_grows_after_the_head() {
         ..HookSpec::default()
     };
     let envelope = spec.envelope();
-    let writer = MessageWriter::begin(&delivery(&envelope), &ForwardRule::all(), &sha256(&body), 1);
+    let writer = MessageWriter::begin(
+        &delivery(&envelope),
+        Default::default(),
+        &ForwardRule::all(),
+        &sha256(&body),
+        1,
+    );
     let mut bytes = writer.finish();
     let capacity = bytes.capacity();
     bytes.push(b'\n');

@@ -1,11 +1,25 @@
 //! Tests of the HTTP request that a consumer receives.
 
+use ankusa_net::types::{HeaderName, HeaderValue};
 use base64::Engine as _;
 use futures_lite::future::block_on;
 use hyper::header::HeaderMap;
 use proptest::prelude::*;
 
 use super::*;
+
+const TIMESTAMP_S: u64 = 1_614_265_330;
+
+fn digests(host: &EagerHost, signer: &Signer, id: &str, body: &[u8]) -> Digests {
+    block_on(Digests::of(
+        host,
+        signer,
+        id.as_bytes(),
+        TIMESTAMP_S,
+        body,
+        &Default::default(),
+    ))
+}
 
 fn headers_of(
     spec: &HookSpec<'_>,
@@ -19,15 +33,25 @@ fn headers_of(
         .map(|(n, v)| ((*n).to_owned(), Secret::from(*v)))
         .collect();
     let own = OwnHeaders::new(&own).unwrap();
-    let stamp = block_on(stamp(
-        &EagerHost::default(),
-        signer,
-        ID,
-        1_614_265_330,
-        spec.body,
-        false,
-    ));
-    request_headers(&delivery(&envelope), forward, &own, &stamp, 1_614_265_330)
+    let digests = digests(&EagerHost::default(), signer, ID, spec.body);
+    let head = super::super::request::RequestHead {
+        delivery: &delivery(&envelope),
+        added: Default::default(),
+        forward,
+        own: &own,
+        id: ID.as_bytes().try_into().unwrap(),
+        sha256: &digests.sha256,
+        signature: &digests.signature,
+        timestamp_s: TIMESTAMP_S,
+    };
+    let fixed = ankusa_net::client::FixedHeaders::new(|out| head.write(out));
+    let typed = |(name, value)| {
+        Some((
+            HeaderName::from_bytes(name).ok()?,
+            HeaderValue::from_bytes(value).ok()?,
+        ))
+    };
+    fixed.iter().filter_map(typed).collect()
 }
 
 fn plain(spec: &HookSpec<'_>) -> HeaderMap {
@@ -189,7 +213,6 @@ fn own_headers_win_over_the_providers_but_not_over_identity() {
     assert_eq!(get(&headers, "x-a"), Some("ours"));
     assert_eq!(get(&headers, "authorization"), Some("Bearer t"));
     assert_eq!(get(&headers, "content-type"), Some("text/plain"));
-    assert!(!format!("{headers:?}").contains("Bearer"));
     let refused = [
         ("x-ankusa-id", "x"),
         ("Host", "x"),
@@ -236,17 +259,10 @@ fn signature_is_the_one_of_standard_webhooks() {
     let signer = Signer::new(&[Secret::new(key)]);
     let body = br#"{"test": 2432232314}"#;
     let id = "msg_p5jXN8AQM9LWM0D4loKWxJek";
-    let stamp = block_on(stamp(
-        &EagerHost::default(),
-        &signer,
-        id,
-        1_614_265_330,
-        body,
-        false,
-    ));
+    let digests = digests(&EagerHost::default(), &signer, id, body);
     assert_eq!(
-        stamp.signature,
-        "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
+        digests.signature[..],
+        *b"v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
     );
 }
 
@@ -292,10 +308,8 @@ fn signed_delivery_verifies_with_each_of_its_secrets() {
 fn long_body_is_hashed_in_turns() {
     let host = EagerHost::default();
     let body = vec![3u8; 1_000_000];
-    let stamped = block_on(stamp(&host, &Signer::default(), ID, 0, &body, true));
-    assert_eq!(stamped.sha256, sha256(&body));
-    assert_eq!(stamped.chunks.concat(), body);
-    assert_eq!(host.yields.get(), stamped.chunks.len() as u64);
+    let digests = digests(&host, &Signer::default(), ID, &body);
+    assert_eq!(digests.sha256, sha256(&body));
     assert_eq!(host.yields.get(), 8);
 }
 

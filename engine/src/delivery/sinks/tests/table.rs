@@ -6,7 +6,7 @@ use ankusa_wal::{SinkName, SinkNo};
 
 use super::*;
 use crate::config::Config;
-use crate::delivery::dispatch::{Outcome as Scheduled, SinkTable as _};
+use crate::delivery::dispatch::{AttemptOutcome as Scheduled, SinkTable as _};
 use crate::platform::metrics::SinkLabel;
 use crate::platform::runtime::{CoreHost, on_test_core};
 
@@ -26,14 +26,12 @@ fn row_finds_its_sink_by_name_and_is_delivered() {
     let path = dir.path().join("out.ndjson");
     let mut config = Config::tryout();
     let file = SinkConfig {
-        name: "keep".into(),
         paused: true,
-        kind: SinkKind::File { path: path.clone() },
+        ..SinkConfig::new("keep".into(), SinkKind::File { path: path.clone() })
     };
     let log = SinkConfig {
-        name: "show".into(),
         paused: false,
-        kind: SinkKind::Log,
+        ..SinkConfig::new("show".into(), SinkKind::Log)
     };
     config.sources = vec![SourceConfig {
         sinks: vec![file, log],
@@ -47,9 +45,17 @@ fn row_finds_its_sink_by_name_and_is_delivered() {
             resolver: Resolver::new(threads),
             egress: Rc::new(config.egress.clone()),
             files: FileWriters::default(),
+            registry: Default::default(),
         };
         let label = |_: &str| SinkLabel::default();
-        let sinks = CoreSinks::build(&config, &context, 11, label).unwrap();
+        let sinks = CoreSinks::of(
+            &config.clone().into(),
+            &config.catalog().in_file,
+            &context,
+            11,
+            label,
+        )
+        .unwrap();
         let keep = sinks.plan(&name("pay", "keep")).unwrap();
         assert!(keep.paused);
         assert_eq!(keep.concurrency, 11);

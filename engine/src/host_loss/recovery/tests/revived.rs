@@ -57,6 +57,7 @@ fn record(seq: u64, body: &[u8]) -> Replayed {
         id: ID.0,
         incarnation: 1,
         value: value.into(),
+        sinks: Default::default(),
     }
 }
 

@@ -19,12 +19,12 @@ use futures_util::future::join_all;
 
 use crate::dedupe::claims::store::FreeOnDrop;
 use crate::dedupe::claims::{Claim, ClaimStore, KeyHash};
-use crate::ingest::item::{Dedupe, HeaderSet};
 use crate::ingest::pipeline::accept::{NewHook, NotStored, Submitted};
 use crate::ingest::pipeline::admission::Admission;
 use crate::ingest::pipeline::mismatch::{Difference, Mismatch};
+use crate::ingest::pipeline::prepare::Prepared;
 use crate::ingest::pipeline::{Ingest, Outcome};
-use crate::routing::{Decision, yield_if_due};
+use crate::routing::yield_if_due;
 
 /// How many claims are sent to other cores at once. Far more would fill their inboxes, and other requests would get 503.
 const MESSAGES_MAX: usize = 256;
@@ -35,12 +35,10 @@ pub(super) struct Candidate {
     /// In its window.
     pub(super) position: usize,
     pub(super) hook: NewHook,
-    pub(super) kept: HeaderSet,
-    pub(super) decision: Option<Decision>,
-    pub(super) dedupe: Option<Dedupe>,
+    pub(super) prepared: Prepared,
     /// All 32 bits. The ID has room for only 12 or 24.
     pub(super) fingerprint: u32,
-    /// Set once `dedupe` is the key of a mismatch.
+    /// Set once the key is that of a mismatch.
     pub(super) mismatch: Option<Mismatch>,
 }
 
@@ -153,8 +151,8 @@ impl<D: Disk> Ingest<D> {
                 let result = match self.fate(&mut candidate, entry.state, holders) {
                     Fate::Store(claim) => self.store(candidate, claim, admission).await,
                     Fate::ClaimAgain(mismatch) => {
-                        let Candidate { hook, dedupe, .. } = &mut candidate;
-                        let dedupe = dedupe.as_mut().expect("a mismatch has a key");
+                        let Candidate { hook, prepared, .. } = &mut candidate;
+                        let dedupe = prepared.dedupe.as_mut().expect("a mismatch has a key");
                         self.rekey(hook, dedupe, mismatch.difference).await;
                         candidate.mismatch = Some(mismatch);
                         entries.push_back(Entry::new(candidate));
@@ -189,7 +187,7 @@ impl<D: Disk> Ingest<D> {
             }
             let mut remote = Vec::new();
             for Entry { candidate, state } in chunk.iter_mut() {
-                let Some(dedupe) = &candidate.dedupe else {
+                let Some(dedupe) = &candidate.prepared.dedupe else {
                     continue;
                 };
                 let is_first = !holders.0.contains_key(&dedupe.hash) && asked.insert(dedupe.hash);
@@ -197,7 +195,7 @@ impl<D: Disk> Ingest<D> {
                     continue;
                 }
                 let (names, claim) = candidate.hook.wanted_claim(dedupe);
-                if let Some(claimed) = self.claims.try_claim_in(names, claim, self.now_s()) {
+                if let Some(claimed) = self.claims.try_claim(names, claim, self.now_s()) {
                     *state = self.state_of(self.granted(claimed));
                     continue;
                 }
@@ -229,9 +227,9 @@ impl<D: Disk> Ingest<D> {
     }
 
     async fn wait_if_busy<'a>(&'a self, Entry { candidate, state }: &mut Entry<'a>) {
-        if let (State::Busy, Some(dedupe)) = (&*state, &candidate.dedupe) {
+        if let (State::Busy, Some(dedupe)) = (&*state, &candidate.prepared.dedupe) {
             let (names, claim) = candidate.hook.wanted_claim(dedupe);
-            let claimed = (self.claims).claim_in(names, claim, self.now_s(), self.host.mono_us());
+            let claimed = (self.claims).claim(names, claim, self.now_s(), self.host.mono_us());
             *state = self.state_of(self.granted(claimed.await));
         }
     }
@@ -255,7 +253,7 @@ impl<D: Disk> Ingest<D> {
     async fn confirm<'a>(&'a self, entries: &mut [Entry<'a>]) {
         let mut in_fleet = Vec::new();
         for Entry { candidate, state } in entries.iter_mut() {
-            let Some(dedupe) = &candidate.dedupe else {
+            let Some(dedupe) = &candidate.prepared.dedupe else {
                 continue;
             };
             let claim = match std::mem::replace(state, State::Unasked) {
@@ -276,16 +274,16 @@ impl<D: Disk> Ingest<D> {
         join_all(in_fleet).await;
         for chunk in entries.chunks_mut(MESSAGES_MAX) {
             let lookups = chunk.iter_mut().filter(|Entry { candidate, state }| {
-                (candidate.dedupe.is_none() || matches!(state, State::Granted(_)))
+                (candidate.prepared.dedupe.is_none() || matches!(state, State::Granted(_)))
                     && candidate.mismatch.is_none()
-                    && candidate.hook.may_have_legacy_key()
+                    && candidate.prepared.may_have_legacy_key
             });
             join_all(lookups.map(|entry| self.look_for_legacy_key(entry))).await;
         }
     }
 
     async fn look_for_legacy_key(&self, Entry { candidate, state }: &mut Entry<'_>) {
-        let key = candidate.dedupe.as_ref().map(|dedupe| dedupe.hash);
+        let key = candidate.prepared.dedupe.as_ref().map(|dedupe| dedupe.hash);
         match self.check_legacy_keys(&candidate.hook, key).await {
             Ok(()) => {}
             Err(NotStored::Duplicate(original)) => *state = State::Legacy(original),
@@ -301,7 +299,7 @@ impl<D: Disk> Ingest<D> {
         holders: &mut Holders,
     ) -> Fate<'a> {
         let hook = &mut candidate.hook;
-        let Some(dedupe) = &candidate.dedupe else {
+        let Some(dedupe) = &candidate.prepared.dedupe else {
             return match state {
                 State::Legacy(original) => Fate::Answer(NotStored::Duplicate(original)),
                 State::Refused(why) => Fate::Answer(why),
@@ -312,8 +310,12 @@ impl<D: Disk> Ingest<D> {
         let holder = match state {
             State::Granted(claim) => {
                 if let Some(mismatch) = candidate.mismatch
-                    && let Err(why) =
-                        self.mark_mismatch(hook, dedupe, mismatch, candidate.decision.as_ref())
+                    && let Err(why) = self.mark_mismatch(
+                        hook,
+                        dedupe,
+                        mismatch,
+                        candidate.prepared.decision.as_ref(),
+                    )
                 {
                     holders.0.insert(dedupe.hash, Err(why));
                     return Fate::NoRoom(why);
@@ -367,9 +369,9 @@ impl<D: Disk> Ingest<D> {
     ) -> Result<Submitted, NotStored> {
         let item = self.build_item(
             &mut candidate.hook,
-            candidate.kept,
-            candidate.decision.as_ref(),
-            candidate.dedupe,
+            candidate.prepared.kept,
+            candidate.prepared.decision.as_ref(),
+            candidate.prepared.dedupe,
             claim.as_ref().map(|claim| claim.1),
         );
         let queued_us = self.host.mono_us();
@@ -378,7 +380,7 @@ impl<D: Disk> Ingest<D> {
         std::mem::forget(claim);
         Ok(Submitted {
             item,
-            decision: candidate.decision,
+            decision: candidate.prepared.decision,
             queued_us,
             _reservation: reservation,
         })

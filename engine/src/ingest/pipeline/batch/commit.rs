@@ -12,7 +12,6 @@ use super::claim::{Candidate, Holders, Window};
 use super::{content_type, element_head};
 use crate::config::split::Split;
 use crate::ingest::element::Element;
-use crate::ingest::item::HeaderSet;
 use crate::ingest::mint::Minter;
 use crate::ingest::pipeline::accept::{NewHook, NotStored, Submitted};
 use crate::ingest::pipeline::admission::Admission;
@@ -20,7 +19,7 @@ use crate::ingest::pipeline::{Ingest, Outcome};
 use crate::ingest::tags::Tags;
 use crate::ingest::{answers, fingerprint};
 use crate::platform::budget::Amount;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::Metric;
 use crate::routing::{self, Piece};
 
 /// The size of a *window*, the elements that are submitted together. The next window is prepared while one is written.
@@ -69,7 +68,7 @@ impl<'a> Template<'a> {
             .and(self.head_of_rest.as_ref())
             .unwrap_or(&self.head);
         NewHook {
-            request: ankusa_net::internal::with_body(head, element.body().clone()),
+            request: head.with_body(element.body().clone()),
             source: Rc::clone(&request.source),
             id: match request.is_from_quarantine && mutations::is("release_mints_element_ids") {
                 true => {
@@ -192,13 +191,10 @@ impl<D: Disk> Ingest<D> {
             if !is_wanted(hook.id) {
                 continue;
             }
-            let kept = HeaderSet::kept(&hook.request, &hook.source);
             candidates.push(Candidate {
                 position: candidates.len(),
-                decision: self.group_and_filter(&mut hook, kept).await,
-                dedupe: (self.dedupe_key(&hook).await).or_else(|| self.quarantine_key(&hook)),
+                prepared: self.prepare(&mut hook).await,
                 hook,
-                kept,
                 fingerprint,
                 mismatch: None,
             });
@@ -214,14 +210,15 @@ impl<D: Disk> Ingest<D> {
                     .tags
                     .as_ref()
                     .and_then(|tags| tags.rest.as_ref()?.flaw())
-                && let Some(rule) = item.source.split()
             {
-                rule.rests
+                item.source
+                    .counts
+                    .rests
                     .add_example(self.host.wall_ms(), flaw.of_hook(item.id));
             }
             let id = match async { self.await_commit(submitted?).await }.await {
                 Ok(id) => {
-                    self.count(AddedMetric::BatchElements, 1);
+                    self.count(Metric::BatchElements, 1);
                     id
                 }
                 Err(NotStored::Duplicate(original)) => {

@@ -31,7 +31,7 @@ use crate::ingest::item::{HeaderSet, Kept};
 use crate::ingest::sources::Source;
 use crate::ingest::{element, routes};
 use crate::platform::budget::Amount;
-use crate::platform::metrics::added::AddedMetric;
+use crate::platform::metrics::Metric;
 use crate::platform::system::lock;
 use crate::routing::{self, SplitError};
 use crate::syntax::{CREDENTIAL, describes_body};
@@ -48,7 +48,7 @@ impl<D: Disk> Ingest<D> {
     ) -> (Option<Outcome>, Response) {
         let content_type = element::content_type(content_type(hook), rule);
         let Some(head) = element_head(&hook.request, &hook.source, content_type) else {
-            return self.accept_whole(hook, rule, &SplitError::LargeHead).await;
+            return self.accept_whole(hook, &SplitError::LargeHead).await;
         };
         let origin = match hook.is_from_quarantine {
             true => Origin::Quarantine,
@@ -82,7 +82,7 @@ impl<D: Disk> Ingest<D> {
                 drop(whole_key);
                 // The wait for the turn must not use up the time of the commit.
                 hook.started_us = self.host.mono_us();
-                return self.accept_whole(hook, rule, &error).await;
+                return self.accept_whole(hook, &error).await;
             }
         };
         let template = Template::new(hook, rule, head, &pieces, whole_key.is_some());
@@ -92,7 +92,7 @@ impl<D: Disk> Ingest<D> {
             .await;
         if let Some(whole_key) = whole_key
             && tally.has_stored_all()
-            && !hook.source.endpoint.config.options.retries_on_duplicate
+            && !hook.source.endpoint.config.retries_on_duplicate
         {
             whole_key.promote(self.now_s());
         }
@@ -127,10 +127,9 @@ impl<D: Disk> Ingest<D> {
     async fn accept_whole(
         &self,
         hook: &mut NewHook,
-        rule: &Split,
         error: &SplitError,
     ) -> (Option<Outcome>, Response) {
-        self.count(AddedMetric::BatchesUnsplit, 1);
+        self.count(Metric::BatchesUnsplit, 1);
         let (outcome, response) = self.accept(hook).await;
         // After `IntakeUnavailable`, the hook may be on the disk, and is then delivered despite the 503.
         let may_be_stored = matches!(
@@ -138,18 +137,20 @@ impl<D: Disk> Ingest<D> {
             Some(Outcome::Committed | Outcome::IntakeUnavailable)
         );
         if may_be_stored {
-            self.report_whole(hook.id, rule, error);
+            self.report_whole(hook.id, &hook.source, error);
         }
         (outcome, response)
     }
 
     /// Lets `status` say why the batch `id` is whole, unless that is no fault.
-    pub(in crate::ingest) fn report_whole(&self, id: HookId, rule: &Split, error: &SplitError) {
+    pub(in crate::ingest) fn report_whole(&self, id: HookId, source: &Source, error: &SplitError) {
         if !matches!(
             error,
             SplitError::Empty | SplitError::OnlyContext | SplitError::Flagged
         ) {
-            rule.failures
+            source
+                .counts
+                .unsplit
                 .add_example(self.host.wall_ms(), error.of_hook(id));
         }
     }
@@ -164,17 +165,20 @@ impl<D: Disk> Ingest<D> {
     ) -> Option<routing::Decision> {
         // Without a WAL, the code that delivers the hook applies the filters, because it has its own list of sinks.
         let has_filters = hook.source.filters.is_some() && self.commit.wal().is_some();
-        let config = hook.source.endpoint.config.options.routing.as_ref();
+        let config = hook.source.endpoint.config.routing.as_ref();
         let config = config.filter(|config| has_filters || config.group_by.is_some())?;
         let turns = &self.request_turns;
         let route = routes::route(&*self.host, turns, config, has_filters, hook, kept).await;
-        if let Some(rule) = &config.group_by {
+        if config.group_by.is_some() {
             let tags = hook.tags.get_or_insert_default();
             match route.group.transpose() {
                 Ok(group) => tags.group = group.unwrap_or_default(),
                 Err(error) => {
-                    self.count(AddedMetric::GroupMissing, 1);
-                    rule.failures.add(self.host.wall_ms(), &error);
+                    self.count(Metric::GroupMissing, 1);
+                    hook.source
+                        .counts
+                        .ungrouped
+                        .add(self.host.wall_ms(), &error);
                 }
             }
             if !hook.is_from_quarantine {
@@ -193,7 +197,7 @@ impl<D: Disk> Ingest<D> {
         route.decision
     }
 
-    fn count(&self, metric: AddedMetric, by: u64) {
+    fn count(&self, metric: Metric, by: u64) {
         if let Some(metrics) = &self.services.metrics {
             metrics.add_at(metric, 0, by);
         }
@@ -208,7 +212,7 @@ fn content_type(hook: &NewHook) -> &[u8] {
 /// A request without a body, with those headers of `request` that also hold for an element. It leaves out the headers
 /// that describe the whole body, such as its signature.
 fn element_head(request: &Request, source: &Source, content_type: &[u8]) -> Option<Request> {
-    let signatures = source.endpoint.verify.signature_headers();
+    let signatures = source.endpoint.config.verify.signature_headers();
     let mut head = [
         request.head().method(),
         b" ",

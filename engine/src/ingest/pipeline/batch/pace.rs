@@ -10,7 +10,7 @@
 use std::ops::Range;
 
 use super::commit::WINDOW;
-use crate::config::Config;
+use crate::config::{Config, DedupeScope};
 use crate::platform::budget::Amount;
 
 /// The CPU time that a slow core needs to accept and deliver one element.
@@ -24,12 +24,16 @@ const LATE_BATCH_US: u64 = 600_000_000;
 const SCHEDULE_US_MAX: u64 = 2_500_000;
 /// The size of the first window, unless one element is larger.
 const FIRST_WINDOW_BYTES: u64 = 256 << 10;
+/// The elements of the first window with fleet dedupe. Each window waits for Redis, and its keys go there in several
+/// calls, so that Redis works on one while the next is in transit.
+const FLEET_WINDOW: u64 = 4 * WINDOW as u64;
 /// Larger windows save little, and a hook of another request can wait behind two of them, because two are in flight.
 const WINDOW_MAX: Amount = Amount::new(4_096, 4 << 20);
 
 /// How far a window may grow.
 #[derive(Clone, Copy)]
 pub(super) struct WindowLimits {
+    first_count: u64,
     size: Amount,
     /// A window that is expected to take longer than this is not enlarged, or its commit could time out.
     time_us: u64,
@@ -47,6 +51,10 @@ impl WindowLimits {
             timeout_ms = intake.publish_timeout_ms;
         }
         WindowLimits {
+            first_count: match config.dedupe.scope {
+                DedupeScope::Node => WINDOW as u64,
+                DedupeScope::Fleet => FLEET_WINDOW,
+            },
             size: Amount::new(
                 WINDOW_MAX.count.min(queue.count / 4),
                 WINDOW_MAX.bytes.min(queue.bytes / 4),
@@ -79,7 +87,7 @@ impl Pace {
         let window_max = (limits.size.bytes / element_bytes)
             .min(limits.size.count)
             .max(1);
-        let window = (FIRST_WINDOW_BYTES / element_bytes).clamp(1, WINDOW as u64);
+        let window = (FIRST_WINDOW_BYTES / element_bytes).clamp(1, limits.first_count);
         Pace {
             elements: batch.count,
             element_bytes,
@@ -174,6 +182,19 @@ mod tests {
             run.took_ms += window_ms;
         }
         run
+    }
+
+    #[test]
+    fn a_batch_begins_with_a_larger_window_if_each_waits_for_redis() {
+        let fleet = "dedupe: { scope: fleet }\nfleet: { redis_url: 'redis://127.0.0.1' }";
+        for (settings, element_bytes, expected) in
+            [("", 100, 256), (fleet, 100, 1_024), (fleet, 4_096, 64)]
+        {
+            let config = crate::config::for_test(&format!("sources: {{}}\n{settings}"));
+            let batch = Amount::new(16_384, 16_384 * element_bytes);
+            let mut pace = Pace::new(batch, WindowLimits::of(&config), 0..ALLOWED_US);
+            assert_eq!(pace.next_window(0, 0), expected, "{settings}");
+        }
     }
 
     #[test]

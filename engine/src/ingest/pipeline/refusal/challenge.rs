@@ -30,7 +30,7 @@ use crate::ingest::marks::Origin;
 use crate::ingest::sources::Source;
 use crate::ingest::verify::Reason;
 use crate::platform::gaps::{Cause, Gap, RequestKey};
-use crate::platform::metrics::added::SourceRefusal;
+use crate::platform::metrics::words::SourceRefusal;
 use crate::platform::names::SourceId;
 
 /// How long a client has to repeat its request.
@@ -51,7 +51,7 @@ struct Challenge {
 pub(in crate::ingest::pipeline) struct Waiting(RefCell<VecDeque<Challenge>>);
 
 fn is_basic(source: &Source) -> bool {
-    matches!(source.endpoint.verify, VerifyConfig::Basic { .. })
+    matches!(source.endpoint.config.verify, VerifyConfig::Basic { .. })
 }
 
 impl<D: Disk> Ingest<D> {

@@ -15,8 +15,7 @@ mod record;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use ankusa_net::internal::HeadLimit;
-use ankusa_net::server::{Head, Refusal as HttpError, Response};
+use ankusa_net::server::{Head, HeadLimit, Refusal as HttpError, Response};
 
 use super::Outcome;
 use super::counts::Sender;
@@ -24,9 +23,9 @@ use crate::ingest::answers;
 use crate::ingest::limits::Limited;
 use crate::ingest::marks::{Origin, is_signed};
 use crate::ingest::sources::Source;
-use crate::ingest::verify::{ADDRESS_NOT_ALLOWED, Reason};
+use crate::ingest::verify::Reason;
 use crate::platform::gaps::Cause;
-use crate::platform::metrics::added::SourceRefusal;
+use crate::platform::metrics::words::SourceRefusal;
 
 /// Why a request to a source is refused.
 pub(super) enum Kind {
@@ -234,6 +233,6 @@ impl Unrouted {
 fn failure_label(source: &Source, client: IpAddr, reason: Reason) -> &'static str {
     match source.endpoint.allows(client) {
         true => reason.as_str(),
-        false => ADDRESS_NOT_ALLOWED,
+        false => Reason::AddressNotAllowed.as_str(),
     }
 }

@@ -9,13 +9,13 @@
 
 use std::net::IpAddr;
 
-use ankusa_net::internal::Unserved;
-use ankusa_net::server::{Head, Refusal as HttpError, Response};
+use ankusa_net::server::{Head, Refusal as HttpError, Response, Unserved};
 use ankusa_wal::Disk;
-use ankusa_wal::internal::tally::{self, Owner};
+use ankusa_wal::state::tally;
+use ankusa_wal::state::tally::Owner;
 
 use super::{Kind, Labels, Metric, Refusal, Unrouted, failure_label};
-use crate::config::resolved::near_misses::NearMiss;
+use crate::config::counts::near_misses::NearMiss;
 use crate::ingest::arrivals::Refused;
 use crate::ingest::counts::{REFUSED, REFUSED_KEPT, REFUSED_STRAY, Sender, Unverified};
 use crate::ingest::marks::Origin;
@@ -23,7 +23,8 @@ use crate::ingest::sources::{Route, Source};
 use crate::ingest::verify::Reason;
 use crate::ingest::{Ingest, refusals as log};
 use crate::platform::gaps::{Cause, Gap};
-use crate::platform::metrics::added::{AddedMetric, SourceRefusal, UnservedReason};
+use crate::platform::metrics;
+use crate::platform::metrics::words::{SourceRefusal, UnservedReason};
 use crate::platform::names::SourceId;
 
 impl<D: Disk> Ingest<D> {
@@ -130,8 +131,7 @@ impl<D: Disk> Ingest<D> {
             _ => false,
         };
         if !is_probe && source.trusts(head.peer().ip()) {
-            let options = &source.endpoint.config.options;
-            options.near_misses.note(self.host.wall_ms(), cause);
+            source.counts.near_misses.note(self.host.wall_ms(), cause);
         }
     }
 
@@ -167,7 +167,7 @@ impl<D: Disk> Ingest<D> {
                 .dropped(client, is_client_verified, self.host.wall_ms());
         }
         if let Some(metrics) = &self.services.metrics {
-            metrics.add_at(AddedMetric::IngestUnserved, reason as usize, 1);
+            metrics.add_at(metrics::Metric::IngestUnserved, reason as usize, 1);
         }
     }
 

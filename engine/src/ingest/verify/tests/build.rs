@@ -86,17 +86,6 @@ fn signature_that_does_not_cover_the_body_is_refused() {
 }
 
 #[test]
-fn unusable_source_refuses_everything() {
-    let v = Verifier::refusing("github");
-    fails(
-        &v,
-        &[("x-hub-signature-256", "sha256=00")],
-        b"",
-        Reason::BadSecret,
-    );
-}
-
-#[test]
 fn reasons_are_the_words_of_the_contract() {
     let words = Reason::ALL.map(Reason::as_str);
     assert_eq!(
@@ -108,7 +97,8 @@ fn reasons_are_the_words_of_the_contract() {
             "bad_scheme",
             "bad_secret",
             "timestamp_too_old",
-            "timestamp_in_future"
+            "timestamp_in_future",
+            "address_not_allowed"
         ]
     );
 }

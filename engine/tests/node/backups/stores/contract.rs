@@ -5,8 +5,7 @@ use std::sync::Barrier;
 
 use ankusa_recovery::backup::Folder;
 use ankusa_recovery::backup::folder::{Condition, read_small};
-use ankusa_recovery::internal::{Traffic, open_url};
-use ankusa_recovery::objects::{BackupStore, LocalStore};
+use ankusa_recovery::objects::{BackupStore, LocalStore, S3Store, Traffic};
 
 use super::*;
 use crate::backups::minio::Minio;
@@ -132,7 +131,7 @@ fn check_url(url: &str, variables: Variables) {
             .find(|(own, _)| *own == name)
             .map(|(_, value)| value.clone())
     };
-    check(&open_url(url, &variable, Traffic::Background).unwrap());
+    check(&S3Store::open_url(url, &variable, Traffic::Background).unwrap());
 }
 
 #[test]

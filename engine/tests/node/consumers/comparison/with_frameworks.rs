@@ -42,7 +42,7 @@ impl Site {
 
 /// Runs the guide's commands for a source that is named after its provider.
 fn follow_guide(node: &Node, provider: &str, to: SocketAddr) {
-    let (_, example) = ankusa_harness::internal::page("docs/guides/consumers.md")
+    let (_, example) = ankusa_harness::manual::page("docs/guides/consumers.md")
         .split_once("```console")
         .unwrap();
     let example = example

@@ -97,10 +97,6 @@ impl Counts {
         *highest = value.max(*highest);
     }
 
-    pub(super) fn increase_from(&self, old: &Counts, measure: Measure) -> u64 {
-        self.0[&measure].saturating_sub(old.0[&measure])
-    }
-
     fn differences<'a>(&'a self, new: &'a Counts) -> impl Iterator<Item = Difference> + 'a {
         assert!(self.0.keys().eq(new.0.keys()), "the sides count alike");
         self.0.iter().map(|(&measure, &old)| Difference {

@@ -12,34 +12,26 @@ mod senders;
 mod side;
 
 use std::path::Path;
-use std::process::Command;
-use std::{fs, thread};
+use std::thread;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use self::counts::{Counts, Measure};
+use self::counts::Counts;
 use self::scenario::{ROWS, Scenario};
 use self::side::{Peer, Side};
-use crate::fleet::host::output;
 use crate::fleet::in_directory;
 use crate::fleet::operator::OperatorOptions;
 use crate::power::host::Interrupt;
 
 /// Runs the selected rows and seeds against the binary `old`, and returns whether each has passed.
 pub(in super::super) fn run(options: &OperatorOptions, old: &Path) -> Result<Vec<bool>> {
-    // No difference of a binary from itself is excused.
-    let is_same = fs::read(old).context("--against")? == fs::read(&options.binary)?;
-    let old_version = match is_same {
-        true => String::new(),
-        false => output(Command::new(old).arg("version"))?,
-    };
     let run = |(name, scenario): (String, Scenario)| {
         in_directory("operator", |dir| {
             println!("operator: comparison {name}: {scenario:?}");
             let counts = play(&scenario, old, &options.binary, dir);
             Interrupt::check_installed()?;
             Ok(match counts {
-                Ok([old, new]) => judge(&scenario, &old_version, &old, &new),
+                Ok([old, new]) => judge(&scenario, &old, &new),
                 Err(error) => {
                     println!("operator:   {error:#}");
                     false
@@ -86,16 +78,11 @@ fn play(scenario: &Scenario, old: &Path, new: &Path, dir: &Path) -> Result<[Coun
     })
 }
 
-fn judge(scenario: &Scenario, old_version: &str, old: &Counts, new: &Counts) -> bool {
+fn judge(scenario: &Scenario, old: &Counts, new: &Counts) -> bool {
     println!("operator:   old/new: {}", old.beside(new));
-    let seen = listed::Circumstances {
-        old_version,
-        scenario,
-        newly_named_sources: new.increase_from(old, Measure::SourcesInChat),
-    };
     let mut has_passed = true;
     for difference in new.regressions_from(old) {
-        match listed::note(&difference, &seen) {
+        match listed::note(&difference, scenario) {
             Some(note) => println!("operator:   listed: {difference}: {note}"),
             None => {
                 println!("operator:   WORSE: {difference}");

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::SystemTime;
 
-use ankusa_harness::internal::LIBFAKETIME;
+use ankusa_harness::programs::LIBFAKETIME;
 use anyhow::Result;
 use aws_lc_rs::hmac;
 

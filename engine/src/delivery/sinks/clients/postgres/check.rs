@@ -1,7 +1,6 @@
 //! The `doctor` checks of a table that an insert of no rows does not cover.
 
-use ankusa_intake::internal::Destination;
-use ankusa_intake::producer::SendError;
+use ankusa_intake::producer::{Destination, SendError};
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 

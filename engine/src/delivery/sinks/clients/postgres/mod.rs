@@ -13,11 +13,11 @@ use std::collections::HashSet;
 use std::error::Error as _;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ankusa_intake::internal::Destination;
-use ankusa_intake::producer::{Message, SendError};
+use ankusa_intake::producer::{Destination, Message, SendError};
 use futures_util::future::join3;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Error, SimpleQueryMessage};

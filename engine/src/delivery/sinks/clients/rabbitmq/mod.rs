@@ -10,8 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Destination, headers_of};
-use ankusa_intake::producer::{Message, SendError};
+use ankusa_intake::producer::{Destination, Message, SendError};
 use bytes::{Buf, Bytes};
 use futures_util::future::try_join;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
@@ -404,7 +403,9 @@ fn header_frame_bytes(message: &Message<'_>) -> usize {
     const FIELD_BYTES: usize = 6;
     /// The content type, the message ID and the fields of fixed size.
     const PROPERTY_BYTES: usize = 384;
-    let fields = headers_of(message).map(|(name, value)| FIELD_BYTES + name.len() + value.len());
+    let fields = message
+        .headers()
+        .map(|(name, value)| FIELD_BYTES + name.len() + value.len());
     frame::OVERHEAD + PROPERTY_BYTES + fields.sum::<usize>()
 }
 
@@ -415,7 +416,9 @@ fn encode(out: &mut Vec<u8>, message: &Message<'_>, frame_bytes: usize) {
         frame::PUBLISH,
         &[&[0, 0], &exchange, &key, &[MANDATORY]],
     );
-    let headers = headers_of(message).map(|(name, value)| field(name, b'S', value));
+    let headers = message
+        .headers()
+        .map(|(name, value)| field(name, b'S', value));
     let content_type = header(message, "content_type")
         .filter(|value| value.len() <= frame::SHORT_BYTES_MAX && value.is_ascii())
         .unwrap_or(b"application/octet-stream");
@@ -447,7 +450,7 @@ mod tests {
             destination: "e".into(),
             key: Some(b"k".into()),
             key_if_compacted: None,
-            headers: vec![("ankusa_id", id.as_bytes().into())],
+            headers: vec![("ankusa_id".into(), id.as_bytes().into())],
             value: Bytes::new(),
         });
         let mut entries = messages.each_ref().map(|message| (message, None));

@@ -1,7 +1,6 @@
 //! The `doctor` check of a stream. An ACL or a hosted service may forbid any command but `XADD`.
 
-use ankusa_intake::internal::Destination;
-use ankusa_intake::producer::SendError;
+use ankusa_intake::producer::{Destination, SendError};
 use redis::aio::MultiplexedConnection;
 use redis::{FromRedisValue, RedisResult};
 

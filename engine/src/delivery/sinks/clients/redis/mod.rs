@@ -5,8 +5,7 @@ mod check;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_intake::internal::{Destination, headers_of};
-use ankusa_intake::producer::{Message, SendError};
+use ankusa_intake::producer::{Destination, Message, SendError};
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisError, Value};
 
@@ -67,7 +66,7 @@ impl Protocol for Redis {
                 pipeline.arg("MAXLEN").arg("~").arg(length);
             }
             pipeline.arg("*");
-            for (name, value) in headers_of(message) {
+            for (name, value) in message.headers() {
                 pipeline.arg(name).arg(value);
             }
             pipeline.arg("message").arg(&message.value[..]);

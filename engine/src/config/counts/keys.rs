@@ -3,14 +3,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
-use crate::config::grouping::Failures;
+use crate::config::counts::Failures;
 
 /// Fewer hooks without a key may be the pings with which a sender is set up.
 const MISSING_MIN: u64 = 20;
 /// Once the key has been found, a shorter run may be a burst of an event type that never has one.
 const RUN_MIN: u64 = 200;
 
-/// The counts are not part of the settings, so all values are equal.
 #[derive(Debug, Default)]
 pub(crate) struct KeyCounts {
     was_found: AtomicBool,
@@ -23,12 +22,6 @@ pub(crate) struct KeyCounts {
     pub(crate) refused_mismatches: Failures<ankusa_wal::HookId>,
     /// The mismatches that no sink wanted, and that are therefore no dead letters.
     pub(crate) unwanted_mismatches: Failures<ankusa_wal::HookId>,
-}
-
-impl PartialEq for KeyCounts {
-    fn eq(&self, _: &KeyCounts) -> bool {
-        true
-    }
 }
 
 impl KeyCounts {

@@ -1,25 +1,24 @@
-//! Lets another crate store the records of a [`MemoryPublisher`](super::MemoryPublisher).
-//!
-//! The engine's released list of adapters cannot grow, so it also carries such a log in a
-//! [`MemoryLog`]. That handle has no files, and answers its own requests with `Closed`.
+//! A publisher for logs whose own thread stores the records: the memory log, and the log in a bucket.
 
-use std::any::Any;
+mod publisher;
+
+pub use publisher::QueuePublisher;
+
 use std::sync::Arc;
 
-use super::worker::{Mailbox, Record, Shared};
-use super::{Closer, MemoryLog};
 use crate::ask::lock;
 use crate::attempts::Key;
 use crate::log::Failure;
+use crate::memory::worker::{Mailbox, Record};
 
 /// A log that stores published records.
-pub trait Appender: Any + Send + Sync {
+pub trait Appender: Send + Sync {
     /// Queues the records without blocking. Each must be passed to [`Queued::answer`].
     fn append(&self, records: Vec<Queued>);
 }
 
 /// A published record that has no result yet.
-pub struct Queued(pub(super) Arc<Mailbox>, pub(super) Key, pub(super) Record);
+pub struct Queued(pub(crate) Arc<Mailbox>, pub(crate) Key, pub(crate) Record);
 
 impl Queued {
     /// The header values in the order of [`header_names`].
@@ -45,24 +44,4 @@ impl Queued {
 pub fn header_names<'a>() -> impl Iterator<Item = &'a str> {
     let names: [&'a str; crate::record::HEADERS] = crate::record::NAMES;
     names.into_iter().chain([crate::record::sinks::NAME])
-}
-
-/// A handle whose publishers pass their records to `log`.
-pub fn wrap(log: Arc<dyn Appender>) -> MemoryLog {
-    let shared = Arc::new(Shared::default());
-    shared.close();
-    MemoryLog {
-        ready: Arc::default(),
-        unclean: Arc::default(),
-        dir: Default::default(),
-        _closer: Arc::new(Closer(Arc::clone(&shared), None)),
-        shared,
-        external: Some(log),
-    }
-}
-
-/// Reverses [`wrap`].
-pub fn wrapped<T: Appender>(handle: &MemoryLog) -> Option<&T> {
-    let log: &dyn Any = handle.external.as_deref()?;
-    log.downcast_ref()
 }

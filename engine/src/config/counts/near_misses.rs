@@ -6,7 +6,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::config::grouping::Failures;
+use crate::config::counts::Failures;
 
 /// Fewer refusals may be a person who opens the URL in a browser.
 const REFUSALS_MIN: u64 = 10;
@@ -25,12 +25,6 @@ pub(crate) struct NearMisses {
     refusals: Failures<Option<NearMiss>>,
     /// The hooks of `ankusa send`, which do not show that the sender gets through.
     test_hooks: AtomicU64,
-}
-
-impl PartialEq for NearMisses {
-    fn eq(&self, _: &NearMisses) -> bool {
-        true
-    }
 }
 
 impl NearMisses {

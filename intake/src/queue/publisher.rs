@@ -1,4 +1,4 @@
-//! One core's publisher for the memory log.
+//! One core's publisher for an [`Appender`].
 //!
 //! It keeps the invariants of [`crate::log::Publisher`]. The number and size of outstanding
 //! attempts are limited, and a record over the limit is reported as failed by the next poll. Runs
@@ -10,12 +10,11 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
-use super::MemoryLog;
-use super::external::Queued;
-use super::worker::{Headers, Mailbox, Op, Record};
+use super::{Appender, Queued};
 use crate::ask::lock;
 use crate::attempts::Attempts;
 use crate::log::{Answer, Class, Confirm, Failure, Outgoing, Publisher};
+use crate::memory::worker::{Headers, Mailbox, Record};
 use crate::record::sinks::SinksOf;
 use crate::record::{HeaderRoom, RecordHead};
 
@@ -30,9 +29,9 @@ const FULL: Failure = Failure {
     reason: "queue full",
 };
 
-/// See [`MemoryLog::publisher`].
-pub struct MemoryPublisher {
-    log: MemoryLog,
+/// Passes records to a log, and collects their results.
+pub struct QueuePublisher {
+    log: Arc<dyn Appender>,
     partition: u32,
     node: Bytes,
     mailbox: Arc<Mailbox>,
@@ -41,9 +40,10 @@ pub struct MemoryPublisher {
     head: Cell<u64>,
 }
 
-impl MemoryPublisher {
-    pub(super) fn new(log: MemoryLog, partition: u32, node: &str) -> MemoryPublisher {
-        MemoryPublisher {
+impl QueuePublisher {
+    /// Creates one core's publisher for a partition.
+    pub fn new(log: Arc<dyn Appender>, partition: u32, node: &str) -> QueuePublisher {
+        QueuePublisher {
             log,
             partition,
             node: Bytes::copy_from_slice(node.as_bytes()),
@@ -85,17 +85,8 @@ impl MemoryPublisher {
     }
 }
 
-impl Publisher for MemoryPublisher {
+impl Publisher for QueuePublisher {
     fn publish(
-        &self,
-        records: &mut dyn Iterator<Item = Outgoing<'_>>,
-        now_us: u64,
-        deadline_us: u64,
-    ) {
-        self.publish_with_sinks(records, &|_, _| {}, now_us, deadline_us);
-    }
-
-    fn publish_with_sinks(
         &self,
         records: &mut dyn Iterator<Item = Outgoing<'_>>,
         sinks: SinksOf<'_>,
@@ -113,13 +104,7 @@ impl Publisher for MemoryPublisher {
             }
             ops.push(self.op(out, sinks, &mut room, now_us, deadline_us));
         }
-        match &self.log.external {
-            Some(log) => log.append(ops),
-            None => self.log.shared.send(
-                ops.into_iter()
-                    .map(|Queued(mailbox, key, record)| Op::Publish(mailbox, key, record)),
-            ),
-        }
+        self.log.append(ops);
     }
 
     fn poll_answers(&self, cx: &mut Context<'_>, out: &mut Vec<Answer>) -> Poll<()> {

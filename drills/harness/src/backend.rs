@@ -1,19 +1,14 @@
-//! Starts MinIO, reads the manual, imitates a restricted host, and checks from outside which I/O back end a node uses. Not offered to other programs.
+//! Imitates a host that forbids system calls, and checks from outside which I/O back end a node uses.
 
 #![expect(unsafe_code, reason = "std has neither seccomp nor io_uring")]
 
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command};
 
 /// If this variable is set, a test or drill fails when its node uses another back end.
 pub const EXPECTED_BACKEND: &str = "EXPECTED_IO_BACKEND";
-
-/// The value of `LD_PRELOAD` that loads libfaketime; the dynamic linker expands `$LIB`. Do not use the `faketime`
-/// command, which fails if an earlier process with its ID has left a semaphore in `/dev/shm`.
-pub const LIBFAKETIME: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
 
 /// The system calls that container runtimes refuse.
 pub const IO_URING_CALLS: [libc::c_long; 3] = [
@@ -111,28 +106,5 @@ pub fn check_backend(node: &Child) -> io::Result<()> {
             "the node uses {used}, but this run is for {expected}"
         ))),
         _ => Ok(()),
-    }
-}
-
-/// The command of a MinIO server that keeps its buckets in `dir/data` and calls no outside address.
-pub fn minio(program: &Path, dir: &Path, address: SocketAddr, user: &str, key: &str) -> Command {
-    let mut command = Command::new(program);
-    command
-        .args(["server", "--quiet", &format!("--address={address}")])
-        .arg("--certs-dir")
-        .args([dir.join("certs"), dir.join("data")])
-        .envs([("MINIO_ROOT_USER", user), ("MINIO_ROOT_PASSWORD", key)])
-        .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
-    command
-}
-
-/// A file of the manual, by its path in the repository. Unlike `include_str!`, an edit of it recompiles nothing.
-pub fn page(path: &str) -> &'static str {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(path);
-    match std::fs::read_to_string(&file) {
-        Ok(text) => text.leak(),
-        Err(error) => panic!("cannot read {}: {error}", file.display()),
     }
 }

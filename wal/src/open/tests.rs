@@ -1,1 +1,0 @@
-//! Empty: opening a shard is tested through the store, in `store/tests`.

@@ -302,6 +302,7 @@ const steps = {
     await until("a job for that sink", async () =>
       JSON.stringify(await site.get("replays")).includes('"sink":"ledger"'),
     );
+    await see("Queued 1 hook for delivery.", toast);
     await press("Erase all matching…");
     await see("Erase 1 hook?", dialog);
     await press("Erase");

@@ -117,6 +117,7 @@ export async function startSite(sections = {}) {
     ...("token" in config.admin && { authorization: `Bearer ${config.admin.token}` }),
   });
   return {
+    dir,
     admin,
     ingest,
     pull,
@@ -140,9 +141,9 @@ export async function startSite(sections = {}) {
      * @param {string} target
      * @param {object} body
      */
-    async send(target, body) {
+    async send(target, body, method = "POST") {
       const headers = { ...adminHeaders(), "content-type": "application/json" };
-      return (await fetch(`${admin}v1/${target}`, { method: "POST", headers, body: JSON.stringify(body) })).json();
+      return (await fetch(`${admin}v1/${target}`, { method, headers, body: JSON.stringify(body) })).json();
     },
     /**
      * Sends a signed hook and returns its id.
@@ -165,7 +166,9 @@ export async function startSite(sections = {}) {
       assert(response.ok, `${response.status}\n${log}`);
       return (await response.json()).id;
     },
+    /** Also applies changes to `config`. */
     async restart() {
+      writeConfig();
       await signal("SIGTERM");
       signal = await serve();
     },

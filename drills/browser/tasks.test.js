@@ -85,7 +85,8 @@ const steps = {
     await screenshot("tasks-settle");
     await dialog.getByRole("button", { name: "Settle", exact: true }).press("Enter");
     await see("Settled the gaps of 1 source.", page.locator("#toast"));
-    await see("Settled: Source paymnets", card("Balance"));
+    await idle();
+    assert.match(String(await card("Balance").textContent()), /Settled: Source paymnets/);
   },
 
   async "a button reloads another node"() {
@@ -226,6 +227,9 @@ const steps = {
   },
 
   async "a used link signs nobody in, and a tenant sees only its own counts"() {
+    await open("o", "Overview");
+    await press("Sign out");
+    await idle();
     await page.goto(signInLink);
     await see("This link was used");
     assert.equal(page.url(), `${one.admin}console/#/`);
@@ -342,6 +346,8 @@ const steps = {
     await see("sinks.google_pubsub.events", dialog);
     assert.equal(await dialog.locator("tbody tr").count(), 1);
     await press("Cancel");
+    await follow("Cancel");
+    await press("Discard");
   },
 
   async "a tenant previews a hook and erases it"() {

@@ -2,6 +2,10 @@
 
 const TOKEN_KEY = "ankusa.token";
 const TIMEOUT_MS = 30_000;
+const CHANGED_ELSEWHERE = "The source was changed elsewhere, so nothing was done. Reload the page to see it.";
+
+export const NAME = /^[\w-]{1,64}$/;
+export const NAME_RULE = "A name has 1 to 64 letters, digits, _ or -.";
 
 /** @type {Record<string, string>} */
 const MESSAGES = {
@@ -17,6 +21,8 @@ const MESSAGES = {
   history_disabled: "This node keeps no history on disk. See history.max_disk_bytes.",
   unknown_node: "The chosen node has left the fleet.",
   source_exists: "A source with this name exists.",
+  revision_changed: CHANGED_ELSEWHERE,
+  concurrent_change: CHANGED_ELSEWHERE,
 };
 
 /** Which nodes of a fleet, and which tenant, the requests cover. */
@@ -25,6 +31,8 @@ export const scope = {
   node: "",
   /** Empty unless the credential is limited to tenants. */
   tenant: "",
+  /** Whether the credential has several tenants. */
+  hasTenants: false,
   /**
    * Called for each response that merges several nodes.
    * @type {(route: string, unanswered: Api["Unanswered"][]) => void}
@@ -47,6 +55,8 @@ export class ApiError extends Error {
     this.key = key;
   }
 }
+
+export const getToken = () => sessionStorage.getItem(TOKEN_KEY);
 
 /** @param {string | null} token */
 export function setToken(token) {
@@ -72,7 +82,7 @@ export function queryString(query) {
  */
 export function path(...segments) {
   for (const segment of segments) {
-    if (!/^[\w-]+$/.test(segment ?? "")) throw new Error(`"${segment ?? ""}" is not a valid name or id.`);
+    if (!NAME.test(segment ?? "")) throw new Error(`"${segment ?? ""}" is not a valid name or id. ${NAME_RULE}`);
   }
   return segments.join("/");
 }
@@ -82,18 +92,19 @@ export function path(...segments) {
  * @param {string} method
  * @param {string} target relative to `/v1/`
  * @param {object} [body]
+ * @param {{ node?: string, tenant?: string, token?: string }} [own] replaces the current scope or token
  * @returns {Promise<T>}
  */
-export async function send(method, target, body) {
+export async function send(method, target, body, own) {
+  const { node: chosen, tenant, token } = { ...scope, token: getToken(), ...own };
   const headers = new Headers({ "x-ankusa-api": "native" });
-  const token = sessionStorage.getItem(TOKEN_KEY);
   if (token) headers.set("authorization", `Bearer ${token}`);
   if (body) headers.set("content-type", "application/json");
-  if (!scope.node) headers.set("x-ankusa-scope", "fleet");
+  if (!chosen) headers.set("x-ankusa-scope", "fleet");
   const [route, query] = target.split("?");
-  if (scope.tenant && route !== "access") headers.set("x-ankusa-tenant", scope.tenant);
+  if (tenant && !route.startsWith("access")) headers.set("x-ankusa-tenant", tenant);
   // The access level and the list of nodes do not depend on the chosen node, which may be down.
-  const node = !/^(access|fleet\/)/.test(route) && scope.node;
+  const node = !/^(access|fleet\/)/.test(route) && chosen;
   const url = `../v1/${route}${queryString({ node, ...Object.fromEntries(new URLSearchParams(query)) })}`;
   const options = { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) };
   const response = await fetch(url, options).catch(() => {
@@ -119,11 +130,15 @@ export async function send(method, target, body) {
 }
 
 /**
- * @template T
- * @param {string} target relative to `/v1/`
- * @param {Query} [query]
- * @returns {Promise<T>}
+ * Requests for a fixed scope. An action that takes several must not follow a later choice of tenant or node.
+ * @param {Context["scope"]} [own] by default, the scope at the time of each request
+ * @returns {Pick<Context, "get" | "send">}
  */
-export function get(target, query = {}) {
-  return send("GET", target + queryString(query));
+export function client(own) {
+  return {
+    send: (method, target, body) => send(method, target, body, own),
+    get: (target, query = {}) => send("GET", target + queryString(query), undefined, own),
+  };
 }
+
+export const { get } = client();

@@ -1,12 +1,11 @@
 // Shows what became of the hooks of a period: the result in a sentence, the counts, and their charts.
 
-import { queryString } from "./api.js";
 import { barChart } from "./chart.js";
 import { PERIODS, periodOf } from "./counts.js";
 import { h } from "./dom.js";
 import { LEVELS, duration, localTime, number, plural, words } from "./format.js";
 import { describeGap, settleButton } from "./gaps.js";
-import { row, small } from "./widgets.js";
+import { href, markdown, row, small } from "./widgets.js";
 
 /** @type {Record<string, string>} */
 const INEXACT = {
@@ -47,7 +46,7 @@ const listed = (counts) =>
  */
 export function eventsHref(period, filter) {
   const [since, until] = [period.since, period.until].map((ms) => new Date(ms).toISOString());
-  return `#/events${queryString({ ...filter, since, until })}`;
+  return href("events", { ...filter, since, until });
 }
 
 /**
@@ -56,8 +55,7 @@ export function eventsHref(period, filter) {
  */
 export function periodChoice(page, params) {
   const links = Object.entries(PERIODS).map(([period, { label }]) => {
-    const href = `#/${page}${queryString({ ...params, period })}`;
-    return h("a", { href, "aria-current": period === periodOf(params) }, label);
+    return h("a", { href: href(page, { ...params, period }), "aria-current": period === periodOf(params) }, label);
   });
   return h("div", { class: "segments", role: "group", "aria-label": "Period" }, links);
 }
@@ -105,9 +103,9 @@ export function balance(context, status, names, report) {
   const { accepted, replayed, taken_over, delivered, waiting, dead, difference, ...ends } = report.deliveries;
   /** @type {(label: string, count: number, filter: Query | null, more?: { tone?: Tone, detail?: string }) => Child} */
   const figure = (label, count, filter, { tone, detail } = {}) => {
-    const href = !!status.history && count > 0 && !!filter && eventsHref(report, { ...names, ...filter });
+    const target = !!status.history && count > 0 && !!filter && eventsHref(report, { ...names, ...filter });
     const value = h("strong", { class: count > 0 && tone }, number(count));
-    return h(href ? "a" : "div", { class: "figure", href }, small(label), value, small(detail));
+    return h(target ? "a" : "div", { class: "figure", href: target }, small(label), value, small(detail));
   };
   /** @param {string} text */
   const sign = (text) => h("span", { class: "sign" }, text);
@@ -163,7 +161,7 @@ export function balance(context, status, names, report) {
     h(
       "div",
       { class: "row spread" },
-      h("h2", { class: `dot ${tone}` }, report.headline || report.summary),
+      h("h2", { class: `dot ${tone}` }, markdown(report.headline || report.summary)),
       row(small(`Hooks received ${period}`), settleButton(context, names, report)),
     ),
     h("div", { class: "figures" }, h("div", {}, ofSources), h("div", {}, ofSinks)),
@@ -172,7 +170,11 @@ export function balance(context, status, names, report) {
         "details",
         { class: "more" },
         h("summary", {}, plural(notes.length, "note")),
-        h("div", { class: "padded" }, notes.map(small)),
+        h(
+          "div",
+          { class: "padded" },
+          notes.map((note) => small(markdown(String(note)))),
+        ),
       ),
   );
 }
@@ -204,15 +206,15 @@ function countChart(status, names, counts, part, note) {
   const isOfSinks = part === "deliveries";
   const bars = counts.map((bar) => {
     /** @param {Query} filter */
-    const href = (filter) =>
+    const target = (filter) =>
       !!status.history && eventsHref(bar, { ...names, sink: isOfSinks && names.sink, ...filter });
     const parts = SERIES[part].map(({ name, tone, filter }) => ({
       name,
       tone,
       count: bar[part][name],
-      href: href(filter),
+      href: target(filter),
     }));
-    return { ...bar, href: href({ outcome: isOfSinks && "accepted" }), parts: parts.filter(({ count }) => count) };
+    return { ...bar, href: target({ outcome: isOfSinks && "accepted" }), parts: parts.filter(({ count }) => count) };
   });
   return barChart(isOfSinks ? "Deliveries" : "Requests", bars, note);
 }

@@ -39,6 +39,46 @@ async function gunzip(data) {
 }
 
 /**
+ * Decodes by the declared character set. Null if the bytes are not such text.
+ * @param {Uint8Array} data
+ * @param {Maybe<string>} charset
+ * @param {boolean} isCut
+ */
+function toText(data, charset, isCut) {
+  // Senders often label UTF-8 as another character set. Only these can be mistaken for it.
+  const labels = /^(utf-16|iso-2022)/i.test(charset ?? "") ? [charset] : ["utf-8", charset];
+  for (const label of labels) {
+    try {
+      if (label) return new TextDecoder(label, { fatal: true, ignoreBOM: true }).decode(data, { stream: isCut });
+    } catch {
+      // The label is unknown, or the bytes are invalid.
+    }
+  }
+  return null;
+}
+
+/**
+ * One line for each field of a form. A part that is not text stays escaped.
+ * @param {string} form
+ * @param {Maybe<string>} charset
+ */
+function formFields(form, charset) {
+  const fields = new URLSearchParams(form);
+  const declared = fields.get("charset") ?? fields.get("_charset_") ?? charset;
+  /** @param {string} part */
+  const unescape = (part) => {
+    const pieces = part.replaceAll("+", " ").split(/%([\da-f]{2})/i);
+    const data = pieces.flatMap((piece, at) => (at % 2 ? parseInt(piece, 16) : [...new TextEncoder().encode(piece)]));
+    return toText(Uint8Array.from(data), declared, false) ?? part;
+  };
+  const lines = form.split("&").map((field) => {
+    const [name, ...value] = field.split("=");
+    return field && `${unescape(name)} = ${indentJson(unescape(value.join("=")))}`;
+  });
+  return lines.filter(Boolean).join("\n");
+}
+
+/**
  * A body as text: decompressed, with JSON indented and form fields decoded, or else in hexadecimal.
  * @param {Uint8Array<ArrayBuffer>} data
  * @param {Maybe<string>} contentType
@@ -47,15 +87,13 @@ async function gunzip(data) {
 export async function decode(data, contentType) {
   const inflated = await gunzip(data);
   const [body, isGzip] = [inflated ?? data, inflated !== null];
-  try {
-    const isCut = body.length > TEXT_BYTES_MAX;
-    const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-    const raw = decoder.decode(body.subarray(0, TEXT_BYTES_MAX), { stream: isCut });
-    const isForm = contentType?.startsWith("application/x-www-form-urlencoded") && /^[^\s{["=]+=/.test(raw);
-    const fields = () => [...new URLSearchParams(raw)].map(([name, value]) => `${name} = ${indentJson(value)}`);
-    return { text: isForm ? fields().join("\n") : indentJson(raw), isGzip, cutAt: isCut && TEXT_BYTES_MAX };
-  } catch {
+  const [, charset] = /;\s*charset="?([^";\s]+)/i.exec(contentType ?? "") ?? [];
+  const isCut = body.length > TEXT_BYTES_MAX;
+  const raw = toText(body.subarray(0, TEXT_BYTES_MAX), charset, isCut);
+  if (raw === null) {
     const cutAt = body.length > HEX_BYTES_MAX && HEX_BYTES_MAX;
     return { text: hexDump(body.subarray(0, HEX_BYTES_MAX)), isGzip, cutAt };
   }
+  const isForm = contentType?.startsWith("application/x-www-form-urlencoded") && /^[^\s{["=]+=/.test(raw);
+  return { text: isForm ? formFields(raw, charset) : indentJson(raw), isGzip, cutAt: isCut && TEXT_BYTES_MAX };
 }

@@ -1,61 +1,50 @@
 // Turns waiting deliveries into dead letters.
 
-import { send } from "./api.js";
-import { number } from "./format.js";
-import { confirmAction, toast } from "./widgets.js";
+import { act, confirmCount, postAll } from "./actions.js";
+import { ApiError, client } from "./api.js";
+import { h } from "./dom.js";
+import { deliveries, sum } from "./format.js";
 
 const EFFECT =
   "They become dead letters, unless a running attempt succeeds. Until you replay or purge them, " +
   "they fail the daily check, and can block their group at an ordered sink.";
 
-/** @param {number} count */
-const deliveries = (count) => `${number(count)} ${count === 1 ? "delivery" : "deliveries"}`;
+/** @type {(context: Pick<Context, "send">, selections: object[], options?: object) => Promise<Api["Cancellation"][]>} */
+const request = (context, selections, options) => postAll(context, "hooks/cancel", selections, options);
 
 /**
- * Repeats each request until it has covered all hooks, and adds up the responses.
- * @param {object[]} selections
- * @param {object} options
+ * The deliveries that wait for a source or a sink, on all nodes.
+ * @param {Context} context
+ * @param {Names} names
  */
-async function request(selections, options) {
-  const sum = { matched: 0, running: 0, cancelled: 0, until: 0, unanswered: new Set() };
-  for (const selection of selections) {
-    /** @type {string | undefined} */
-    let cursor;
-    do {
-      /** @type {Api["Cancellation"]} */
-      const result = await send("POST", "hooks/cancel", { ...selection, ...options, cursor });
-      sum.matched += result.matched;
-      sum.running += result.running;
-      sum.cancelled += result.cancelled;
-      sum.until = Math.max(sum.until, result.until ?? 0);
-      for (const { node } of result.scope?.unanswered ?? []) sum.unanswered.add(node);
-      cursor = result.next ?? undefined;
-    } while (cursor);
+export async function countWaiting({ scope }, names) {
+  try {
+    return sum(await request(client({ ...scope, node: "" }), [names], { dry_run: true }), "matched");
+  } catch (error) {
+    // The store knows no sink of a source that has none.
+    if (error instanceof ApiError && error.status === 404) return 0;
+    throw error;
   }
-  return sum;
 }
 
 /**
  * Counts the selected deliveries, and cancels them after confirmation.
  * @param {Context} context
  * @param {object[]} selections
- * @param {string} scope
+ * @param {string} description of the selections
  */
-export async function cancel(context, selections, scope) {
-  const { matched, until } = await request(selections, { dry_run: true });
-  if (!matched) {
-    toast("No waiting delivery matches.", "info");
-    return true;
-  }
+export async function cancel(context, selections, description) {
   // The dialog's other button is "Cancel".
-  if (!(await confirmAction("Stop", deliveries(matched), `${scope} ${EFFECT}`, "bad"))) return false;
-  const { cancelled, running, unanswered } = await request(selections, { until });
-  await context.refresh();
-  if (unanswered.size)
-    throw new Error(`The cancellation does not cover ${[...unanswered].join(", ")}. Repeat it later.`);
-  toast([
-    `Cancelled ${deliveries(cancelled)}.`,
-    running > 0 && ` A running attempt ends first for ${deliveries(running)}.`,
-  ]);
-  return true;
+  const isConfirmed = await confirmCount(context, "Stop", "bad", async () => {
+    const total = sum(await request(context, selections, { dry_run: true }), "matched");
+    const details = h("p", {}, `${description} ${EFFECT}`);
+    return { total, object: deliveries(total), details, whenNone: "No waiting delivery matches." };
+  });
+  if (!isConfirmed) return;
+  await act(context, async () => {
+    const responses = await request(context, selections);
+    const running = sum(responses, "running");
+    const more = running ? ` A running attempt ends first for ${deliveries(running)}.` : "";
+    return { text: `Cancelled ${deliveries(sum(responses, "cancelled"))}.${more}`, responses };
+  });
 }

@@ -5,7 +5,7 @@ import { get } from "./api.js";
 const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
 const PAGE_MAX = 1000;
 const AGE_MAX_MS = 10_000;
-/** After reading counts, the console waits this many times as long as the node took. */
+/** While hooks only flow, the console waits this many times as long as the node took to count them. */
 const REST_FACTOR = 10;
 const REST_MAX_MS = 30_000;
 
@@ -72,20 +72,25 @@ async function read({ now }, names, period) {
 }
 
 /**
- * Returns a function for each status poll. It reads the counts again if they may have changed.
+ * Returns a function for each status poll. It reads the counts again if they may have changed, and does so at once
+ * after an action, or if the headline may have changed.
+ * @param {Context} context
  * @param {Names} names
- * @param {string} period
  * @returns {(status: Status) => Promise<PeriodCounts>}
  */
-export function watchCounts(names, period) {
-  /** @type {{ counts: PeriodCounts, state: string, restUntil: number } | undefined} */
+export function watchCounts(context, names) {
+  /** @type {{ counts: PeriodCounts, flow: string, headline: string, restUntil: number } | undefined} */
   let last;
   return async (status) => {
+    const { counters, queue, scope, problems } = status;
     const start = performance.now();
-    const state = JSON.stringify([status.counters, status.queue, status.scope, status.problems_total]);
-    if (!last || start >= last.restUntil + (state === last.state ? AGE_MAX_MS : 0)) {
-      const counts = await read(status, names, period);
-      last = { counts, state, restUntil: start + Math.min(REST_MAX_MS, (performance.now() - start) * REST_FACTOR) };
+    const flow = JSON.stringify([counters, queue]);
+    const causes = [queue.dead, queue.quarantined, scope, problems.map(({ id }) => id)];
+    const headline = JSON.stringify([context.actionCount(), causes]);
+    if (!last || headline !== last.headline || start >= last.restUntil + (flow === last.flow ? AGE_MAX_MS : 0)) {
+      const counts = await read(status, names, periodOf(context.params));
+      const restUntil = start + Math.min(REST_MAX_MS, (performance.now() - start) * REST_FACTOR);
+      last = { counts, flow, headline, restUntil };
     }
     return last.counts;
   };

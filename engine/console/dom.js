@@ -1,7 +1,10 @@
 // Builds and updates elements. A string always becomes a text node, never markup.
 
-/** Control and format characters, which can hide or reorder text. Tabs and line ends are kept. */
-const INVISIBLE = /(?![\t\n]|\r\n)[\p{Cc}\p{Cf}]/gu;
+/**
+ * Control and format characters, which can hide or reorder text. Tabs and line ends are kept, and so is a joiner after
+ * a character outside ASCII, where it is part of a word or an emoji.
+ */
+const INVISIBLE = /(?![\t\n]|\r\n|(?<=[^\p{ASCII}\p{Cf}])(?:\u200c|\u200d))[\p{Cc}\p{Cf}]/gu;
 
 /** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
 

@@ -1,7 +1,7 @@
 // The filters of a list, which are kept in the page's address.
 
 import { fill, h } from "./dom.js";
-import { closest, localTime, parseTime, words } from "./format.js";
+import { closest, localTime, parseTime, splitNames, words } from "./format.js";
 import { button, form, input, link, navigate, notice, select } from "./widgets.js";
 
 const AGES = ["15m", "1h", "1d", "7d"];
@@ -20,6 +20,8 @@ const CHOICES = {
     "discarded",
     "expired",
     "handed_over",
+    "duplicate",
+    "split",
     "unknown",
   ],
   outcome: [
@@ -40,7 +42,8 @@ const CHOICES = {
 /** @type {Record<string, string>} */
 const PLACEHOLDERS = {
   since: "1h, or a date",
-  where: "body.customer == 'cus_42', or for any text: 'cus_42' in raw",
+  text: "Any text in the body",
+  where: "body.customer == 'cus_42'",
   field: "customer=cus_42",
   status: "404, 5xx",
 };
@@ -67,7 +70,8 @@ export class Filters {
    * @param {Query} [kept] other parameters of the address
    * @param {string[]} [rare] the names whose fields are hidden until they are set or requested
    */
-  constructor(page, { params, status }, names, kept = {}, rare = []) {
+  constructor(page, { params: entered, status }, names, kept = {}, rare = []) {
+    const params = splitNames(entered, status.sinks);
     const given = names.filter((name) => params[name]);
     /** @type {Child[]} */
     const problems = [];
@@ -89,7 +93,7 @@ export class Filters {
         const ms = parseTime(values[name], status.now, name.endsWith("until"));
         if (values[name].includes("-")) values[name] = new Date(ms).toISOString();
       }
-      navigate(page, { ...values, ...kept });
+      navigate(page, { ...splitNames(values, status.sinks), ...kept });
     });
     const hidden = [...element.querySelectorAll("label")].filter(
       (_, at) => rare.includes(names[at]) && !params[names[at]],
@@ -141,6 +145,6 @@ export class Filters {
     this.suggest(name, FIXED_SUGGESTIONS[name] ?? []);
     const shown = isTime(name) && value?.includes("-") ? localTime(Number(this.values[name])) : value;
     const control = input({ name, value: shown, list: list.id, placeholder: PLACEHOLDERS[name] });
-    return [h("label", { class: name === "where" && "wide" }, label, control), list];
+    return [h("label", { class: ["text", "where"].includes(name) && "wide" }, label, control), list];
   }
 }

@@ -2,6 +2,9 @@
 
 export const LEVELS = /** @type {const} */ (["tenant", "source", "sink"]);
 
+/** Stands for a secret in a response. */
+export const REDACTED = "[REDACTED]";
+
 const UNKNOWN = "–";
 const INDENT_MAX = 16;
 /** @type {Record<string, number>} */
@@ -19,6 +22,17 @@ export function number(value) {
 export function plural(count, noun) {
   return `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 }
+
+/** @param {number} count */
+export const deliveries = (count) => `${number(count)} ${count === 1 ? "delivery" : "deliveries"}`;
+
+/**
+ * Adds up a member. A node of an older release may lack it.
+ * @template {string} K
+ * @param {Partial<Record<K, number>>[]} items
+ * @param {K} key
+ */
+export const sum = (items, key) => items.reduce((total, item) => total + (item[key] ?? 0), 0);
 
 /**
  * @param {Maybe<number>} value
@@ -50,6 +64,17 @@ export function localTime(ms) {
   return shifted.toISOString().slice(0, 19).replace("T", " ");
 }
 
+/**
+ * Converts the UTC times in a text from the node, and keeps their precision.
+ * @param {string} text
+ */
+export function withLocalTimes(text) {
+  return text.replace(/(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(:\d\d)?)(?:\.\d+)?(?:Z| UTC)/g, (all, date, time, seconds) => {
+    const ms = Date.parse(`${date}T${time}Z`);
+    return Number.isNaN(ms) ? all : localTime(ms).slice(0, seconds ? 19 : 16);
+  });
+}
+
 /** The browser's time zone, such as `UTC` or `UTC+01:00`. */
 export function zone() {
   const parts = new Intl.DateTimeFormat("en", { timeZoneName: "longOffset" }).formatToParts();
@@ -60,7 +85,7 @@ export function zone() {
  * Reads an age such as `2h`, or a date with an optional time. Without an offset, the time is local.
  * @param {string} text
  * @param {number} now
- * @param {boolean} isEnd whether a date stands for the end of that day
+ * @param {boolean} isEnd whether the text stands for the end of its day, minute or second
  */
 export function parseTime(text, now, isEnd) {
   const [, count, unit] = /^(\d{1,4})([smhd])$/.exec(text) ?? [];
@@ -68,7 +93,8 @@ export function parseTime(text, now, isEnd) {
   const [, date, time] = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d\S*))?$/.exec(text) ?? [];
   const ms = date ? Date.parse(`${date}T${time ?? (isEnd ? "23:59:59.999" : "00:00")}`) : NaN;
   if (Number.isNaN(ms)) throw new Error(`"${text}" is not a time. Enter an age such as 2h, or 2026-12-01 09:00.`);
-  return ms;
+  if (!isEnd || !time || time.includes(".")) return ms;
+  return ms + (/^\d\d:\d\d:/.test(time) ? 999 : 59_999);
 }
 
 /**
@@ -121,6 +147,27 @@ export function words(code) {
  */
 export function fullName({ tenant, source, sink }) {
   return [tenant !== "default" && tenant, source, sink].filter(Boolean).join("/");
+}
+
+/**
+ * Divides a source or a sink that is written as a full name, such as `acme/shop/app`.
+ * @param {Record<string, string>} values
+ * @param {Names[]} sinks decide whether two parts are a tenant and a source, or a source and a sink
+ * @returns {Record<string, string>}
+ */
+export function splitNames(values, sinks) {
+  const result = { ...values };
+  for (const level of ["source", "sink"]) {
+    const parts = values[level]?.split("/") ?? [];
+    if (parts.length !== 2 && parts.length !== 3) continue;
+    const [first, second] = parts;
+    const isSource = sinks.some(({ tenant, source }) => tenant === first && source === second);
+    const isSink = sinks.some(({ source, sink }) => source === first && sink === second);
+    const hasTenant = parts.length === 3 || (isSource === isSink ? level === "source" : isSource);
+    if (result[level] === values[level]) delete result[level];
+    parts.forEach((part, at) => (result[LEVELS[hasTenant ? at : at + 1]] = part));
+  }
+  return result;
 }
 
 /** @type {(a: Names, b: Names) => number} */

@@ -1,9 +1,9 @@
 // Describes the gaps of a report, and settles them.
 
-import { send } from "./api.js";
+import { act, confirmCount } from "./actions.js";
 import { h } from "./dom.js";
 import { duration, fullName, localTime, plural, words } from "./format.js";
-import { button, confirmAction, markdown, toast } from "./widgets.js";
+import { button, markdown } from "./widgets.js";
 
 /** @param {Api["MissedEvents"]} missed */
 export function describeGap({ tenant, source, refused, periods, next_step, causes = [] }) {
@@ -27,13 +27,16 @@ export function settleButton(context, { tenant, source }, { missed = [], since, 
       selected.map((own) => h("p", {}, markdown(describeGap(own)))),
       h("p", {}, "Settling resends nothing. The gaps stay listed, but no longer fail the daily check."),
     ];
-    if (!(await confirmAction("Settle", `the gaps of ${plural(selected.length, "source")}`, details, "primary")))
-      return;
-    const names = { ...(tenant && { tenant }), ...(source && { source }) };
-    /** @type {Api["Settled"]} */
-    const { items } = await send("POST", "report/settlements", { ...names, since, until, before: now });
-    toast(`Settled the gaps of ${plural(items.length, "source")}.`);
-    await context.refresh();
+    const count = { total: selected.length, object: `the gaps of ${plural(selected.length, "source")}`, details };
+    if (!(await confirmCount(context, "Settle", "primary", () => count))) return;
+    await act(context, async () => {
+      const names = { ...(tenant && { tenant }), ...(source && { source }) };
+      /** @type {Api["Settled"]} */
+      const { items } = await context.send("POST", "report/settlements", { ...names, since, until, before: now });
+      return { text: `Settled the gaps of ${plural(items.length, "source")}.` };
+    });
   };
-  return context.canAct && selected.length > 0 && button("Settle gaps", settle);
+  // The value makes a poll replace the button when the gaps change.
+  const value = JSON.stringify(selected.map((own) => [own.tenant, own.source, own.periods]));
+  return context.canAct && selected.length > 0 && button("Settle gaps", settle, { value });
 }

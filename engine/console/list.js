@@ -10,7 +10,7 @@ const EMPTY_PAGES_MAX = 20;
 
 /**
  * @template T
- * @typedef {{ label: string, style: string, run: (items: T[]) => Promise<boolean> }} Action `run` returns false if it was cancelled.
+ * @typedef {{ label: string, style: string, run: (items: T[]) => Promise<unknown> }} Action
  */
 
 /**
@@ -41,6 +41,15 @@ export function pagesOf(target, query) {
 export function slicePage(items, cursor = "0") {
   const end = Number(cursor) + PAGE_SIZE;
   return { items: items.slice(Number(cursor), end), next: end < items.length ? String(end) : null };
+}
+
+/**
+ * What identifies a row that can be selected.
+ * @param {unknown} item
+ */
+function keyOf(item) {
+  const { id, sink, node } = /** @type {HookSummary} */ (item);
+  return [id, sink, node].join();
 }
 
 /** @template T */
@@ -76,7 +85,7 @@ export class PagedList {
   constructor(options) {
     this.#options = options;
     this.#buttons = (options.actions ?? []).map(({ label, style, run }) =>
-      button(label, async () => (await run(this.#selected())) && this.show(), { class: style }),
+      button(label, () => run(this.#selected()), { class: style }),
     );
     this.#all.addEventListener("change", () => {
       for (const box of this.#boxes.values()) box.checked = this.#all.checked;
@@ -97,13 +106,14 @@ export class PagedList {
     this.#cursors = cursors;
     const page = await this.#options.load(cursors.at(-1)).catch(messageOf);
     if (load !== this.#loads) return this.element;
+    const selected = new Set(this.#selected().map(keyOf));
     this.#boxes.clear();
     if (typeof page === "string") {
       this.#page = { items: [] };
       fill(this.#body, empty(h("span", { class: "bad", role: "alert" }, page)));
     } else {
       this.#page = page;
-      this.#showRows();
+      this.#showRows(selected);
     }
     this.#showSelection();
     this.#previous.disabled = !cursors.length;
@@ -111,6 +121,18 @@ export class PagedList {
     if (this.element.querySelector(":disabled:focus")) this.#refresh.focus();
     fill(this.#position, `Page ${cursors.length + 1}`);
     return this.element;
+  }
+
+  /**
+   * Like `show`, and loads the page again after each action.
+   * @param {Context} context
+   */
+  showAfterActions(context) {
+    context.onAction(async () => {
+      await this.show();
+      if (!this.#page.items.length && this.#cursors.length) await this.show([]);
+    });
+    return this.show();
   }
 
   /**
@@ -122,14 +144,16 @@ export class PagedList {
     return this.element;
   }
 
-  #showRows() {
+  /** @param {Set<string>} selected the rows that stay selected */
+  #showRows(selected) {
     const { items, next, complete } = this.#page;
     const { columns, whenEmpty } = this.#options;
     const none = complete === false ? "No match so far; the search is incomplete." : whenEmpty;
     const text = next || this.#cursors.length ? "Nothing on this page." : none;
     if (!this.#buttons.length) return patch(this.#body, table(items, columns, text));
     items.forEach((item, index) => {
-      this.#boxes.set(item, h("input", { type: "checkbox", "aria-label": `Select row ${index + 1}` }));
+      const checked = selected.has(keyOf(item));
+      this.#boxes.set(item, h("input", { type: "checkbox", checked, "aria-label": `Select row ${index + 1}` }));
     });
     fill(this.#body, table(items, [[this.#all, (item) => this.#boxes.get(item)], ...columns], text));
   }

@@ -1,6 +1,6 @@
 // The application shell: sign-in, routing, the status poll and keyboard shortcuts.
 
-import { ApiError, get, scope, send, setToken } from "./api.js";
+import { ApiError, client, get, getToken, scope, send, setToken } from "./api.js";
 import { byId, fill, h, patch } from "./dom.js";
 import { localTime, number, zone } from "./format.js";
 import { audit } from "./pages/audit.js";
@@ -16,11 +16,30 @@ import { quarantine } from "./pages/quarantine.js";
 import { replays } from "./pages/replays.js";
 import { sinks } from "./pages/sinks.js";
 import { source, sources } from "./pages/sources.js";
-import { badge, button, field, form, heading, messageOf, navigate, notice, pairs, row, showDialog } from "./widgets.js";
+import { shareToken, signOut, useLink } from "./session.js";
+import {
+  badge,
+  button,
+  confirmAction,
+  field,
+  form,
+  heading,
+  href,
+  messageOf,
+  navigate,
+  notice,
+  pairs,
+  row,
+  showDialog,
+  toast,
+} from "./widgets.js";
 
 const POLL_MS = 2000;
 const LINK = "#link=";
 const THEME_KEY = "ankusa.theme";
+const SESSION_ENDED =
+  "The node no longer accepts this sign-in. A session from a link ends after 12 hours, when the node restarts, " +
+  "and when its credential changes. Sign in again to return to this page.";
 
 /** @type {Record<string, (status: Status) => unknown>} */
 const FEATURES = {
@@ -69,30 +88,69 @@ const missing = new Map();
 let session;
 let isSigningIn = false;
 let polls = 0;
-/**
- * The live regions of the current page. Each navigation replaces the array.
- * @type {((status: Status) => Promise<void>)[]}
- */
-let regions = [];
+/** What the open page has registered. Each navigation replaces it. */
+let view = newView();
+
+function newView() {
+  return {
+    /** @type {((status: Status) => Promise<void>)[]} */
+    regions: [],
+    /** @type {(() => unknown)[]} */
+    listeners: [],
+    actions: 0,
+    /** @type {() => boolean} */
+    hasChanges: () => false,
+  };
+}
 
 function currentRoute() {
   const [path, ...rest] = location.hash.slice(2).split("?");
-  const params = Object.fromEntries(new URLSearchParams(rest.join("?")));
-  return { route: ROUTES.find((route) => route.path === path) ?? ROUTES[0], params };
+  const { as, ...params } = Object.fromEntries(new URLSearchParams(rest.join("?")));
+  return { route: ROUTES.find((route) => route.path === path) ?? ROUTES[0], params, as };
+}
+
+/**
+ * Replaces the open page by one that has registered nothing yet, and returns its context.
+ * @param {{ access: Access, status: Status }} session
+ * @param {Record<string, string>} params
+ * @returns {Context}
+ */
+function openView({ access, status }, params) {
+  const own = (view = newView());
+  const canAct = access.access === "admin" && status.store !== null;
+  const fixed = { node: scope.node, tenant: scope.tenant };
+  return {
+    params,
+    status,
+    canAct,
+    isAdmin: canAct && access.role === "admin",
+    scope: fixed,
+    ...client(fixed),
+    isOpen: () => view === own,
+    async live(render) {
+      const region = h("div", { class: "live" }, await render(status));
+      let renders = 0;
+      own.regions.push(async (latest) => {
+        const turn = ++renders;
+        const content = await render(latest);
+        if (turn === renders) patch(region, content);
+      });
+      return region;
+    },
+    refresh,
+    onAction: (listener) => own.listeners.push(listener),
+    actionCount: () => own.actions,
+    guard: (hasChanges) => (own.hasChanges = hasChanges),
+  };
 }
 
 async function showPage() {
   if (!session) return;
   const { access, status } = session;
+  if (tenantOf(access) !== scope.tenant) return restart();
   const { route, params } = currentRoute();
-  regions = [];
-  const own = regions;
-  /** @type {Context["live"]} */
-  const live = async (render) => {
-    const region = h("div", { class: "live" }, await render(status));
-    own.push(async (latest) => patch(region, await render(latest)));
-    return region;
-  };
+  if (scope.hasTenants) history.replaceState(null, "", href(route.path, params));
+  const context = openView(session, params);
   document.title = `${route.title} · ${status.instance} · ankusa`;
   document.querySelector("dialog")?.close();
   fill(byId("toast"), null);
@@ -102,16 +160,14 @@ async function showPage() {
   byId("nav").querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
   main.ariaBusy = "true";
   main.focus({ preventScroll: true });
-  const canAct = access.access === "admin" && status.store !== null;
-  const isAdmin = canAct && access.role === "admin";
-  const content = await Promise.resolve({ params, canAct, isAdmin, status, live, refresh })
+  const content = await Promise.resolve(context)
     .then(route.page)
     .catch((error) => [
       heading(route.title, null),
       notice("bad", messageOf(error)),
       h("p", {}, button("Retry", showPage)),
     ]);
-  if (own !== regions) return;
+  if (!context.isOpen()) return;
   fill(main, content);
   main.ariaBusy = null;
   scrollTo(0, 0);
@@ -128,7 +184,7 @@ function showMenu(status) {
   const links = menuOf(status).map(({ path, title, key, count }) =>
     h(
       "a",
-      { href: `#/${path}`, title: `Shortcut: g, then ${key}`, "aria-current": path === current && "page" },
+      { href: href(path), title: `Shortcut: g, then ${key}`, "aria-current": path === current && "page" },
       title,
       count && queue[count] > 0 && h("span", { class: "badge" }, number(queue[count])),
     ),
@@ -147,7 +203,7 @@ function showNode(state) {
     badge(state),
     access.access === "read" && badge("read-only"),
     access.token_required && h("span", { class: "muted" }, `${access.actor} (${access.role})`),
-    access.token_required && button("Sign out", showSignIn),
+    getToken() && button("Sign out", leave),
   ]);
 }
 
@@ -172,12 +228,23 @@ function showScope({ scope: covered }) {
 }
 
 /**
- * Offers the tenants of a limited credential. The console shows one at a time.
- * @param {string[]} tenants
+ * The tenant that a limited credential acts for: the one in the address, or else the last one.
+ * @param {Access} access
  */
-function showTenants(tenants) {
-  byId("tenants").hidden = tenants.length < 2;
-  if (!tenants.includes(scope.tenant)) scope.tenant = tenants[0] ?? "";
+function tenantOf({ tenants }) {
+  const { as, params } = currentRoute();
+  return [as, params.tenant, scope.tenant].find((name) => tenants?.includes(name)) ?? tenants?.[0] ?? "";
+}
+
+/**
+ * Offers the tenants of a limited credential. The console shows one at a time.
+ * @param {Access} [access]
+ */
+function showTenants(access) {
+  const tenants = access?.tenants ?? [];
+  scope.hasTenants = tenants.length > 1;
+  scope.tenant = access ? tenantOf(access) : "";
+  byId("tenants").hidden = !scope.hasTenants;
   fill(
     tenantChoice,
     tenants.map((name) => h("option", { value: name }, name)),
@@ -185,73 +252,139 @@ function showTenants(tenants) {
   tenantChoice.value = scope.tenant;
 }
 
-function changeScope() {
-  [scope.node, scope.tenant] = [nodeChoice.value, tenantChoice.value];
-  // The page must not keep the data of the previous choice, even if the node does not answer.
-  [session, regions] = [undefined, []];
+/** Loads everything again, for another scope or user. */
+function restart() {
+  // The page must not keep the previous data, even if the node does not answer.
+  [session, view, isSigningIn] = [undefined, newView(), false];
+  document.querySelector("dialog")?.close();
   for (const element of [main, byId("partial")]) fill(element, null);
-  refresh();
+  return poll();
 }
 
-/** Forgets the token and the node's data, and asks for a token. */
-function showSignIn() {
+/** Asks before unsaved changes are dropped. */
+async function mayLeave() {
+  if (view.hasChanges() && !(await confirmAction("Discard", "the changes", "They have not been saved.", "bad")))
+    return false;
+  view.hasChanges = () => false;
+  return true;
+}
+
+async function changeNode() {
+  const node = nodeChoice.value;
+  if (await mayLeave()) {
+    scope.node = node;
+    await restart();
+  } else {
+    nodeChoice.value = scope.node;
+  }
+}
+
+function changeTenant() {
+  const [{ route, params }, as] = [currentRoute(), tenantChoice.value];
+  // The choice follows the address, which the user may yet decline to leave.
+  tenantChoice.value = scope.tenant;
+  // The names in the address belong to the previous tenant.
+  const query = route.key && { ...params, tenant: null, source: null, sink: null };
+  navigate(query ? route.path : "", { ...query, as });
+}
+
+/** @param {HashChangeEvent} event */
+async function changeAddress({ oldURL }) {
+  const [target, previous] = [location.hash, new URL(oldURL || location.href).hash];
+  if (view.hasChanges()) {
+    history.replaceState(null, "", previous);
+    if (await mayLeave()) navigateTo(target);
+  } else if (target.startsWith(LINK)) {
+    await openLink(previous);
+  } else {
+    await showPage();
+  }
+}
+
+/** @param {string} hash */
+function navigateTo(hash) {
+  if (location.hash === hash) showPage();
+  else location.hash = hash;
+}
+
+async function leave() {
+  if (!(await mayLeave())) return;
+  const ended = signOut();
+  showSignIn();
+  await ended;
+}
+
+/**
+ * Forgets the token and the node's data, and asks for a token.
+ * @param {string | false} [reason]
+ */
+function showSignIn(reason) {
   setToken(null);
-  session = undefined;
-  isSigningIn = true;
+  [session, view, isSigningIn] = [undefined, newView(), true];
   polls += 1;
-  regions = [];
+  document.querySelector("dialog")?.close();
   for (const id of ["nav", "node", "connection", "partial", "toast"]) fill(byId(id), null);
   byId("search").hidden = byId("scope").hidden = true;
   scope.node = nodeChoice.value = "";
-  showTenants([]);
+  showTenants();
   const input = field("Token", { name: "token", type: "password", required: true, size: 30 });
   const signIn = form(input, "Sign in", async ({ token = "" }) => {
     if (!/^[!-~]+$/.test(token)) throw new Error("A token has only ASCII characters and no spaces.");
+    await send("GET", "access", undefined, { token });
     setToken(token);
-    await get("access");
-    isSigningIn = false;
-    await refresh();
+    await restart();
   });
   const help = ["Run ", h("code", {}, "ankusa console"), " for a sign-in link, or enter a token."];
-  fill(main, h("div", { class: "card sign-in" }, heading("Sign in", help), signIn));
+  fill(main, h("div", { class: "card sign-in" }, heading("Sign in", help), reason && notice("warn", reason), signIn));
   main.ariaBusy = null;
   input.control?.focus();
 }
 
-/** Exchanges the token of a sign-in link for a session, and removes it from the address. */
-async function useLink() {
-  setToken(location.hash.slice(LINK.length));
-  history.replaceState(null, "", "#/");
-  try {
-    setToken(/** @type {Api["SignIn"]} */ (await send("POST", "access/sessions")).token);
-  } catch (error) {
-    showSignIn();
-    const isSpent = error instanceof ApiError && error.status === 401;
-    main.prepend(notice("bad", isSpent ? "This link was used, has expired or is for another node." : messageOf(error)));
-  }
+/**
+ * Signs in with the link in the address, and replaces it with the address of a page.
+ * @param {string} page
+ */
+async function openLink(page) {
+  const token = location.hash.slice(LINK.length);
+  history.replaceState(null, "", page || "#/");
+  const failure = await useLink(token).then(() => null, messageOf);
+  if (!failure || !session) await restart();
+  if (failure && isSigningIn) showSignIn(failure);
+  else if (failure) toast(session ? `${failure} You are still signed in.` : failure, "warn");
 }
 
+/** @type {Context["refresh"]} */
 async function refresh() {
+  view.actions += 1;
+  const updates = view.listeners.map((listener) => listener());
+  await Promise.all([...updates, poll()]);
+}
+
+async function poll() {
   if (isSigningIn) return;
-  const poll = ++polls;
+  const turn = ++polls;
   try {
     /** @type {Access} */
-    const access = session?.access ?? (await get("access"));
-    if (!session) showTenants(access.tenants ?? []);
+    const access = await get("access");
+    if (turn !== polls) return;
+    // A reload of the configuration can change the role or the tenants of the credential.
+    const isChanged = !!session && JSON.stringify(access) !== JSON.stringify(session.access);
+    const isFirst = !session || isChanged;
+    if (isFirst) showTenants(access);
     /** @type {Status} */
     const status = await get("status");
-    if (poll !== polls) return;
-    const isFirst = !session;
+    if (turn !== polls) return;
     session = { access, status };
     showScope(status);
     showMenu(status);
     showNode(stateOf(status));
     byId("search").hidden = !status.store;
-    await (isFirst ? showPage() : Promise.all(regions.map((update) => update(status))));
+    await (isFirst ? showPage() : Promise.all(view.regions.map((update) => update(status))));
+    if (isChanged) toast(`Your access has changed. Your role is ${access.role}.`, "info");
     fill(byId("connection"), null);
   } catch (error) {
-    if (poll !== polls) return;
-    if (error instanceof ApiError && error.status === 401) return showSignIn();
+    if (turn !== polls) return;
+    if (error instanceof ApiError && error.status === 401) return showSignIn(!!getToken() && SESSION_ENDED);
     if (error instanceof ApiError && (error.status === 0 || error.status >= 500)) showNode("unreachable");
     const age = session ? `The last status is from ${localTime(session.status.now)}. ` : "";
     patch(byId("connection"), notice("bad", messageOf(error), `${age}Retrying.`));
@@ -259,7 +392,7 @@ async function refresh() {
 }
 
 async function keepPolling() {
-  if (!document.hidden || !session) await refresh();
+  if (!document.hidden || !session) await poll();
   setTimeout(keepPolling, POLL_MS);
 }
 
@@ -303,10 +436,13 @@ byId("search").addEventListener("submit", (event) => {
   navigate("search", { id: query.value.trim() });
   query.value = "";
 });
-for (const choice of [nodeChoice, tenantChoice]) choice.addEventListener("change", changeScope);
+nodeChoice.addEventListener("change", changeNode);
+tenantChoice.addEventListener("change", changeTenant);
 scope.onMerged = showMissing;
-addEventListener("hashchange", () => (location.hash.startsWith(LINK) ? location.reload() : showPage()));
+addEventListener("hashchange", changeAddress);
+addEventListener("beforeunload", (event) => view.hasChanges() && event.preventDefault());
 bindShortcuts();
 bindTheme();
-if (location.hash.startsWith(LINK)) await useLink();
+if (location.hash.startsWith(LINK)) await openLink("");
+shareToken({ onToken: restart, onSignOut: () => showSignIn("You have signed out in another tab.") });
 keepPolling();

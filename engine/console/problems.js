@@ -45,8 +45,7 @@ const PAGES = [
  * @param {Problem} problem
  */
 function controlOf(context, status, problem) {
-  // Nodes of earlier releases send no subject.
-  const { tenant, source, sink } = problem.subject ?? {};
+  const { tenant, source, sink } = problem.subject;
   /** @type {Record<string, string>} */
   const names = { ...(tenant && { tenant }), ...(source && { source }), ...(sink && { sink }) };
   if (context.canAct && names.sink) {
@@ -91,16 +90,14 @@ function acknowledgement(context, { id, severity, acknowledged_until }) {
  * @param {Status} status
  * @param {Problem} problem
  */
-function adviceOf({ tenants }, { advice, next_step }) {
-  // Nodes of earlier releases send only the text.
-  if (!advice?.steps.length) return small(markdown(next_step));
+function adviceOf({ tenants }, { advice }) {
   const steps = advice.steps.map(({ text, command }) => {
     if (!command) return h("li", {}, markdown(text));
     const isHidden = CONSOLE_COMMAND.test(command) || (tenants && command === "ankusa doctor");
     return h("li", {}, markdown(text), isHidden ? "." : [":", h("code", { class: "command" }, command)]);
   });
   return [
-    !!advice.likely_cause && h("p", {}, `Likely cause: ${advice.likely_cause}`),
+    !!advice.likely_cause && h("p", {}, markdown(`Likely cause: ${advice.likely_cause}`)),
     h("ul", { class: "advice" }, steps),
   ];
 }
@@ -172,7 +169,7 @@ function subjectRow(context, status, problems) {
       first.acknowledged_until ? "acknowledged" : first.note ? "note" : first.severity,
       distinct.length > 1 && ` and ${distinct.length - 1} more`,
     ),
-    h("small", { class: "gist" }, messages[0][0], cause && ` Likely cause: ${cause}`),
+    h("small", { class: "gist" }, markdown(messages[0][0]), cause && markdown(` Likely cause: ${cause}`)),
   );
   return h(
     "div",

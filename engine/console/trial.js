@@ -23,6 +23,16 @@ function verdictOf({ result }) {
   return [badge(transform_error ? "failed" : matches ? "matches" : "skipped"), [...notes, ...hints].map(small)];
 }
 
+/** @param {Trial[]} trials */
+function summaryOf(trials) {
+  const tried = trials.filter(({ result }) => result);
+  const [matches, last] = [tried.filter(({ result }) => result?.matches).length, plural(trials.length, "hook")];
+  if (tried.length === trials.length) return `${matches} of the last ${last} match.`;
+  const why = "After delivery, only an archive keeps a body.";
+  if (!tried.length) return `It could not be tried, because none of the last ${last} has a stored body. ${why}`;
+  return `Only ${tried.length} of the last ${last} could be tried, and ${matches} of those match. ${why}`;
+}
+
 /** @type {Column<Trial>[]} */
 const COLUMNS = [
   ["Event", ({ hook }) => [hook.event_type, small(shortKey(hook.dedupe_key) ?? hook.id)]],
@@ -71,6 +81,5 @@ export async function trySink(sample, source, sink, advice = 'Name another sourc
       trials.push({ hook });
     }
   }
-  const matches = trials.filter(({ result }) => result?.matches).length;
-  return [h("p", {}, `${matches} of the last ${plural(trials.length, "hook")} match.`), table(trials, COLUMNS, "")];
+  return [h("p", {}, summaryOf(trials)), table(trials, COLUMNS, "")];
 }

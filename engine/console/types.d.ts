@@ -19,8 +19,20 @@ interface Context {
   status: Status;
   /** Returns an element whose content is rendered again after each status poll. */
   live(render: (status: Status) => Child | Promise<Child>): Promise<HTMLElement>;
-  /** Polls the status now. */
+  /** The node and the tenant that the page is for. Each is empty if it is for all. */
+  scope: { node: string; tenant: string };
+  /** Requests for that scope. A target is relative to `/v1/`. */
+  send<T>(method: string, target: string, body?: object): Promise<T>;
+  get<T>(target: string, query?: Query): Promise<T>;
+  /** False once the user has left the page. */
+  isOpen(): boolean;
+  /** Updates the open page after an action: calls the listeners of `onAction`, and polls the status. */
   refresh(): Promise<void>;
+  onAction(listener: () => unknown): void;
+  /** The number of actions so far. Data that a page keeps is outdated when it changes. */
+  actionCount(): number;
+  /** Asks before the page is left while `hasChanges` is true. */
+  guard(hasChanges: () => boolean): void;
 }
 type Page = (context: Context) => Promise<Child>;
 
@@ -56,7 +68,7 @@ type Problem = Api["Problem"];
 type Quarantined = Api["Quarantined"];
 type Replay = Api["Replay"] & {
   filter: { ids?: string[]; since?: number; until?: number } & Partial<
-    Record<"status" | "reason" | "event_type" | "state" | "where", string>
+    Record<"status" | "reason" | "event_type" | "state" | "where" | "text", string>
   >;
 };
 type Sample = Api["TrafficSample"];

@@ -1,8 +1,8 @@
 // The components that pages are made of.
 
-import { queryString } from "./api.js";
-import { byId, fill, h } from "./dom.js";
-import { localTime, shortKey, words } from "./format.js";
+import { queryString, scope } from "./api.js";
+import { byId, fill, h, patch } from "./dom.js";
+import { localTime, shortKey, withLocalTimes, words } from "./format.js";
 
 /** @type {[Tone, string[]][]} */
 const TONES = [
@@ -23,7 +23,7 @@ const TONES = [
       "current",
     ],
   ],
-  ["info", ["waiting", "running", "read-only", "requested", "rescued"]],
+  ["info", ["waiting", "running", "read-only", "requested", "rescued", "begun"]],
   [
     "warn",
     [
@@ -62,9 +62,12 @@ const TONES = [
   ],
 ];
 
-/** @param {string} state */
-export function badge(state) {
-  const tone = TONES.find(([, states]) => states.includes(state))?.[0] ?? "muted";
+/**
+ * @param {string} state
+ * @param {Tone} [otherwise] the tone of a state that has none of its own
+ */
+export function badge(state, otherwise = "muted") {
+  const tone = TONES.find(([, states]) => states.includes(state))?.[0] ?? otherwise;
   return h("span", { class: `badge ${tone}` }, words(state));
 }
 
@@ -86,12 +89,19 @@ export function time(ms) {
 }
 
 /**
+ * The address of a page. For a user of several tenants, `as` names the one that the page is for.
+ * @param {string} page
+ * @param {Query} [query]
+ */
+export const href = (page, query) => `#/${page}${queryString({ as: scope.hasTenants && scope.tenant, ...query })}`;
+
+/**
  * @param {string} page
  * @param {Query} query
  * @param {Child} text
  */
 export function link(page, query, text) {
-  return h("a", { href: `#/${page}${queryString(query)}` }, text);
+  return h("a", { href: href(page, query) }, text);
 }
 
 /**
@@ -101,18 +111,21 @@ export function link(page, query, text) {
  * @param {string} text
  */
 export function buttonLink(page, query, text) {
-  return h("a", { class: "button", href: `#/${page}${queryString(query)}` }, text);
+  return h("a", { class: "button", href: href(page, query) }, text);
 }
 
 /**
- * Opens a page, or loads it again if it is open.
+ * Opens a page, or loads it again if it is open. Resolves when the previous page has been left.
  * @param {string} page
  * @param {Query} query
  */
 export function navigate(page, query) {
-  const hash = `#/${page}${queryString(query)}`;
-  if (location.hash === hash) dispatchEvent(new HashChangeEvent("hashchange"));
-  else location.hash = hash;
+  const hash = href(page, query);
+  return new Promise((resolve) => {
+    addEventListener("hashchange", resolve, { once: true });
+    if (location.hash === hash) dispatchEvent(new HashChangeEvent("hashchange"));
+    else location.hash = hash;
+  });
 }
 
 /**
@@ -209,13 +222,20 @@ export function notice(tone, text, detail) {
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
 /**
- * Shows the result of an action until it is dismissed or the page changes.
+ * Shows the result of an action until it is dismissed or the page changes. Returns a function that updates it.
  * @param {Child} text
  * @param {Tone} [tone]
+ * @returns {(text: Child, tone: Tone) => void}
  */
 export function toast(text, tone = "good") {
   const dismiss = button("Dismiss", () => fill(byId("toast"), null));
-  fill(byId("toast"), h("div", { class: `notice row ${tone}` }, h("p", {}, text), dismiss));
+  const paragraph = h("p", {}, text);
+  const element = h("div", { class: `notice row ${tone}` }, paragraph, dismiss);
+  fill(byId("toast"), element);
+  return (text, tone) => {
+    patch(paragraph, text);
+    element.className = `notice row ${tone}`;
+  };
 }
 
 /**
@@ -265,12 +285,12 @@ export function field(label, attributes) {
 export const labelled = (label, control, help) => h("div", {}, h("label", {}, label, control), small(help));
 
 /**
- * Shows the code spans of a text from the node, and only the text of its links.
+ * Shows the code spans of a text from the node, only the text of its links, and its times in the local zone.
  * @param {string} text
  */
 export function markdown(text) {
   const parts = text.replace(/\[([^[\]]*)\]\(.*?\)/g, "$1").split("`");
-  return parts.map((part, index) => (index % 2 ? code(part) : part));
+  return parts.map((part, index) => (index % 2 ? code(part) : withLocalTimes(part)));
 }
 
 /**

@@ -1,6 +1,6 @@
 // The audit log.
 
-import { flatten, localTime, words } from "../format.js";
+import { deliveries, flatten, localTime, plural, words } from "../format.js";
 import { PagedList, pagesOf } from "../list.js";
 import { badge, heading, small, time } from "../widgets.js";
 
@@ -18,6 +18,16 @@ function detailOf({ detail }) {
   return shown.map((line) => small(line.length > DETAIL_LENGTH_MAX ? `${line.slice(0, DETAIL_LENGTH_MAX)}…` : line));
 }
 
+/** @param {AuditEntry} entry */
+function effectOf({ action, changed_keys, affected }) {
+  const changes = changed_keys && (changed_keys.length ? `Changed: ${changed_keys.join(", ")}` : "No setting changed");
+  if (typeof affected !== "number") return changes;
+  const nouns = { "dlq.purge": "dead letter", "quarantine.purge": "hook" };
+  const noun = Reflect.get(nouns, action);
+  const count = noun ? `Deleted: ${plural(affected, noun)}` : `Turned into dead letters: ${deliveries(affected)}`;
+  return [changes, count].filter(Boolean).join(". ");
+}
+
 /** @type {Page} */
 export async function audit({ status }) {
   /** @type {PagedList<AuditEntry>} */
@@ -27,9 +37,9 @@ export async function audit({ status }) {
       ["Time", (entry) => time(entry.at)],
       ["Action", (entry) => [entry.action, small(entry.resource)]],
       ["Tenant", (entry) => entry.tenant],
-      ["Result", (entry) => badge(entry.result)],
+      ["Result", (entry) => badge(entry.result, "bad")],
       ["Actor", (entry) => [entry.actor, small(entry.remote_ip)]],
-      ["Detail", detailOf],
+      ["Detail", (entry) => [effectOf(entry), detailOf(entry)]],
     ],
     whenEmpty: "No admin actions are recorded.",
   });

@@ -1,50 +1,35 @@
 // Dead letters, with replay and purge.
 
-import { get, send } from "../api.js";
+import { act, confirmCount, pin, postAll, selectionsOf, withTenant } from "../actions.js";
 import { h } from "../dom.js";
 import { Filters } from "../filters.js";
-import { describeFilter, describeRows, fullName, number, plural, words } from "../format.js";
+import { describeFilter, describeRows, fullName, number, plural, sum, words } from "../format.js";
+import { replayMatching, replaySelected } from "../jobs.js";
 import { PagedList, pagesOf } from "../list.js";
 import { PreviewPanel } from "../preview.js";
-import { withTenant } from "../tenants.js";
-import { button, card, code, confirmAction, heading, hookLink, link, small, time, toast } from "../widgets.js";
-import { replayMatching, replaySelected, selectionsOf } from "./replays.js";
+import { button, card, code, heading, hookLink, link, small, time } from "../widgets.js";
 
 const CAUSES_SHOWN = 10;
-
-/**
- * Repeats each purge request until it has covered the queue. Returns the number of matches.
- * @param {object[]} selections
- * @param {boolean} isDryRun
- */
-async function purgeRequests(selections, isDryRun) {
-  let count = 0;
-  for (const selection of selections) {
-    /** @type {string | undefined} */
-    let cursor;
-    do {
-      /** @type {{ purged: number, matched: number, next: string | null }} */
-      const result = await send("POST", "dlq/purge", { ...selection, dry_run: isDryRun, cursor });
-      count += isDryRun ? result.matched : result.purged;
-      cursor = result.next ?? undefined;
-    } while (cursor);
-  }
-  return count;
-}
 
 /**
  * Counts the selected dead letters and purges them after confirmation.
  * @param {Context} context
  * @param {object[]} selections
- * @param {string} scope
+ * @param {string} description of the selections
  */
-async function purge(context, selections, scope) {
-  const object = plural(await purgeRequests(selections, true), "dead letter");
-  if (!(await confirmAction("Purge", object, `${scope} Purged dead letters are permanently deleted.`, "bad")))
-    return false;
-  toast(`Purged ${plural(await purgeRequests(selections, false), "dead letter")}.`);
-  await context.refresh();
-  return true;
+async function purge(context, selections, description) {
+  /** @type {(isDryRun: boolean) => Promise<Api["DeadLetterPurge"][]>} */
+  const request = (dry_run) => postAll(context, "dlq/purge", selections, { dry_run });
+  const isConfirmed = await confirmCount(context, "Purge", "bad", async () => {
+    const total = sum(await request(true), "matched");
+    const details = h("p", {}, `${description} Purged dead letters are permanently deleted.`);
+    return { total, object: plural(total, "dead letter"), details };
+  });
+  if (!isConfirmed) return;
+  await act(context, async () => {
+    const responses = await request(false);
+    return { text: `Purged ${plural(sum(responses, "purged"), "dead letter")}.`, responses };
+  });
 }
 
 /**
@@ -95,26 +80,28 @@ export async function deadLetters(context) {
     actions: context.canAct ? actions.filter(({ style }) => context.isAdmin || style !== "bad") : [],
   });
   const purgeAll = async () => {
-    // Hooks that arrive while the dialog is open were not counted, so they are kept.
-    /** @type {Status} */
-    const { now } = await send("GET", "status");
-    const selection = await withTenant(filter);
-    const until = Math.min(now, Number(filter.until ?? now));
-    if (await purge(context, [{ ...selection, until }], describeFilter(selection))) await list.show([]);
+    const selection = await withTenant(context, filter);
+    await purge(context, [await pin(context, selection, true)], describeFilter(selection));
   };
   const scope = filters.isSet ? "all matching…" : "all…";
   const bulk = context.canAct && [
-    button(`Replay ${scope}`, async () => (await replayMatching(context, "dlq", filter)) && list.show([])),
+    button(`Replay ${scope}`, () => replayMatching(context, "dlq", filter)),
     context.isAdmin && button(`Purge ${scope}`, purgeAll, { class: "bad" }),
   ];
   const help = "Deliveries that a sink rejected, that ran out of attempts or that were cancelled, newest first.";
-  const rows = await list.show();
-  // Counting reads every dead letter, so it is repeated only when their number changes.
-  /** @type {{ dead?: number, items: Api["DeadLetterCause"][] }} */
+  const rows = await list.showAfterActions(context);
+  // Counting reads every dead letter, so it is repeated only when they have changed.
+  /** @type {{ state?: string, items: Api["DeadLetterCause"][] }} */
   let last = { items: [] };
   const { status, since, until, ...names } = filter;
-  const summary = await context.live(async ({ queue: { dead } }) => {
-    if (dead !== last.dead && !(status || since || until)) last = { ...(await get("dlq/causes", names)), dead };
+  const summary = await context.live(async ({ queue, counters }) => {
+    const state = [context.actionCount(), queue.dead, counters.dead_lettered].join();
+    if (state !== last.state && !(status || since || until)) {
+      // The list has the same filter, and shows its error.
+      /** @type {Api["DeadLetterCauses"] | null} */
+      const found = await context.get("dlq/causes", names).catch(() => null);
+      last = { items: found?.items ?? [], state: found ? state : undefined };
+    }
     return causes(context, last.items);
   });
   return [heading("Dead letters", help, bulk), filters.element, summary, preview.beside(rows)];

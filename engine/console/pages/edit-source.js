@@ -1,16 +1,15 @@
 // The form that creates or edits a managed source. The node supplies the presets and validates the settings.
 
-import { ApiError, get, path, scope, send } from "../api.js";
+import { ApiError, NAME, NAME_RULE, get, path } from "../api.js";
 import { fill, h } from "../dom.js";
-import { flatten, fullName, words } from "../format.js";
+import { REDACTED, fullName, words } from "../format.js";
 import { SecretRows } from "../secrets.js";
 import { sinkFields } from "../sink-form.js";
+import { nameOfSink, saveSource } from "../source-change.js";
 import { trySink } from "../trial.js";
 import {
   button,
   card,
-  code,
-  confirmAction,
   form,
   heading,
   input,
@@ -23,11 +22,12 @@ import {
   row,
   select,
   small,
-  table,
 } from "../widgets.js";
 
 /** A trial is repeated after this time without typing. */
 const TYPING_MS = 400;
+/** The controls of the form that are not settings. */
+const NOT_SAVED = ["sample", "new_type"];
 
 /**
  * Removes a text from the settings and returns it. A value of another type stays, and is edited as JSON.
@@ -39,6 +39,21 @@ function take(settings, key) {
   if (typeof value !== "string") return undefined;
   Reflect.deleteProperty(settings, key);
   return value;
+}
+
+/**
+ * The same for a list of texts, which are separated by commas. Adds its key to `lists`.
+ * @param {Settings} settings
+ * @param {string} key
+ * @param {Set<string>} lists
+ */
+function takeList(settings, key, lists) {
+  const value = settings[key];
+  if (!Array.isArray(value) || !value.every((item) => typeof item === "string" && !item.includes(",")))
+    return undefined;
+  Reflect.deleteProperty(settings, key);
+  lists.add(key);
+  return value.join(", ");
 }
 
 /**
@@ -65,22 +80,41 @@ function valuesOf(controls) {
 }
 
 /**
+ * Shows an error beside a field. The first such field gets the focus.
+ * @param {HTMLElement} control
+ * @param {string} text
+ */
+function markInvalid(control, text) {
+  const error = h("small", { class: "field-error", role: "alert" }, text);
+  control.closest("fieldset > *, .fields > *, .live > *")?.append(error);
+  for (const section of control.closest("fieldset")?.querySelectorAll("details") ?? []) {
+    section.open ||= section.contains(control);
+  }
+  if (!control.closest("form")?.querySelector("[aria-invalid]")) control.focus();
+  control.ariaInvalid = "true";
+}
+
+/**
+ * Whether a field has a value that the node has hidden.
+ * @param {Element} control
+ */
+const isHidden = (control) => "value" in control && String(control.value).includes(REDACTED);
+
+/**
  * Shows a validation error beside the field that it names, such as `sinks[0].url`. False if there is no such field.
  * @param {HTMLFormElement} form
  * @param {ApiError} error
  */
 function showBesideField(form, { key = "", message }) {
-  const [, sink, name, index = 0] = /^(?:sinks\[(\d+)\]\.)?([\w.]+)(?:\[(\d+)\])?$/.exec(key) ?? [];
+  const [, sink, name, index = 0] = /^(?:sinks\[(\d+)\]\.)?([\w.-]+)(?:\[(\d+)\])?$/.exec(key) ?? [];
   const group = form.querySelectorAll("fieldset").item(sink ? Number(sink) + 1 : 0);
-  const control = name && group?.querySelectorAll(`[name="${name}"]`).item(Number(index));
+  // One field has all headers.
+  const control =
+    name && group?.querySelectorAll(`[name="${name.replace(/^headers\..*/, "headers")}"]`).item(Number(index));
   if (!(control instanceof HTMLElement)) return false;
+  const hasPlaceholder = isHidden(control) && message.includes("placeholder");
   const text = message.replace(`Invalid ${key}: `, "");
-  control
-    .closest("fieldset > *, .fields > *, .live > *")
-    ?.append(h("small", { id: "field-error", role: "alert" }, text));
-  for (const section of group.querySelectorAll("details")) section.open ||= section.contains(control);
-  control.ariaInvalid = "true";
-  control.focus();
+  markInvalid(control, hasPlaceholder ? `Enter the whole value. A changed value cannot contain ${REDACTED}.` : text);
   return true;
 }
 
@@ -91,7 +125,7 @@ function showBesideField(form, { key = "", message }) {
  */
 function otherSettings(label, settings) {
   const open = Object.keys(settings).length > 0;
-  const area = h("textarea", { "aria-label": label, rows: 5, spellcheck: "false" });
+  const area = h("textarea", { name: "other", "aria-label": label, rows: 5, spellcheck: "false" });
   area.value = open ? JSON.stringify(settings, null, 2) : "";
   const help = small("A JSON object with any other keys of the configuration file.");
   return {
@@ -110,20 +144,31 @@ function otherSettings(label, settings) {
   };
 }
 
+/** @param {Settings} sink */
+const isPaused = ({ paused }) => String(paused) === "true";
+
 /** The fields of one sink, and the trial of its expressions. */
 class SinkEditor {
   #trials = 0;
   #result = h("div", { class: "wide trial", role: "status" });
+  #settings;
+  #state;
+  #readFields;
 
   /**
    * @param {Api["SinkKey"][]} keys
    * @param {Settings} settings
    * @param {Maybe<(editor: SinkEditor) => void>} remove
    * @param {Maybe<(sink: Settings) => Promise<Child>>} trial absent if there is no history
+   * @param {Api["Sink"]} [state] of a sink that is stored
    */
-  constructor(keys, settings, remove, trial) {
-    const { common, rare, read } = sinkFields(keys, settings);
-    this.read = read;
+  constructor(keys, settings, remove, trial, state) {
+    // A button can pause or resume a sink without changing its setting. The field shows the state.
+    const shown = state && state.paused !== isPaused(settings) ? { ...settings, paused: state.paused } : settings;
+    const { common, rare, read } = sinkFields(keys, shown);
+    this.#settings = settings;
+    this.#state = state;
+    this.#readFields = read;
     const controls = [
       trial && button("Try on recent hooks", () => this.#show(trial)),
       remove && button("Remove sink", () => remove(this)),
@@ -143,6 +188,29 @@ class SinkEditor {
       clearTimeout(timer);
       if (trial && this.#trials) timer = setTimeout(() => this.#show(trial), TYPING_MS);
     });
+  }
+
+  /** @returns {Settings} */
+  read() {
+    const sink = this.#readFields();
+    const keepsState = this.#state?.sink === nameOfSink(sink) && this.#state.paused === isPaused(sink);
+    return keepsState && this.#state?.paused !== isPaused(this.#settings)
+      ? { ...sink, paused: this.#settings.paused }
+      : sink;
+  }
+
+  /** The pause or resume that the form asks for, if any. */
+  pauseChanges() {
+    const fields = this.#readFields();
+    const [sink, paused] = [nameOfSink(fields), isPaused(fields)];
+    return this.#state?.sink === sink && this.#state.paused !== paused ? [{ sink, paused }] : [];
+  }
+
+  /** The fields that must be entered again, because the node keeps a hidden value under the name of its sink. */
+  lostFields() {
+    const isRenamed = this.#state && this.#state.sink !== nameOfSink(this.#readFields());
+    const controls = /** @type {HTMLElement[]} */ ([...this.element.querySelectorAll("input, textarea")]);
+    return isRenamed ? controls.filter((control) => isHidden(control) && !control.closest("[hidden]")) : [];
   }
 
   /** @param {(sink: Settings) => Promise<Child>} trial */
@@ -171,6 +239,8 @@ function providerEditor(providers, settings) {
   const parameters = () => providers.find(({ name }) => name === choice.value)?.parameters ?? [];
   /** A value is kept when the preset changes. */
   const controls = new Map();
+  /** @type {Set<string>} The parameters that are stored as a list. */
+  const lists = new Set();
   const fields = h("div", { class: "live" });
   const show = () =>
     fill(
@@ -182,7 +252,7 @@ function providerEditor(providers, settings) {
         const create = () =>
           secret
             ? new SecretRows(label, key, takeSecrets(settings, key), { help, canRotate: key === "secret" })
-            : input({ name: key, value: take(settings, key) });
+            : input({ name: key, value: takeList(settings, key, lists) ?? take(settings, key) });
         const control = controls.get(key) ?? create();
         controls.set(key, control);
         return secret ? control.element : labelled(label, control, help);
@@ -192,45 +262,12 @@ function providerEditor(providers, settings) {
   show();
   return {
     element: [labelled("Provider", choice), fields],
-    read: () => valuesOf([choice, ...parameters().map(({ key }) => controls.get(key))]),
+    read() {
+      const values = valuesOf([choice, ...parameters().map(({ key }) => controls.get(key))]);
+      for (const key of lists) if (values[key]) values[key] = values[key].split(/\s*,\s*/).filter(Boolean);
+      return values;
+    },
   };
-}
-
-/** @param {unknown} value */
-function describe(value) {
-  const lines = flatten(value).map(([key, text]) => h("div", {}, code(key ? `${key}: ${text}` : text)));
-  return lines.length ? lines : "–";
-}
-
-/**
- * Shows the differences, and saves after confirmation.
- * @param {{ tenant: string, source: string }} names
- * @param {Settings} settings
- * @param {number | null} revision that the form was opened with
- */
-async function save(names, settings, revision) {
-  const [target, keep] = [path("tenants", names.tenant, "sources", names.source), "?keep_secrets=true"];
-  /** @type {Api["SourcePlan"]} */
-  const plan = await send("POST", `${target}/plan${revision ? keep : ""}`, settings);
-  if (plan.revision !== revision) {
-    throw new Error(
-      revision ? "The source was changed elsewhere. Reload the page." : "A source with this name exists.",
-    );
-  }
-  if (plan.changes.length) {
-    /** @type {Column<Api["SourceChange"]>[]} */
-    const columns = [
-      ["Setting", (change) => code(change.key)],
-      ["Now", (change) => describe(change.from)],
-      ["New", (change) => describe(change.to)],
-    ];
-    if (!revision) columns.splice(1, 1);
-    const review = [table(plan.changes, columns, ""), plan.warnings.map(({ message }) => notice("warn", message))];
-    if (!(await confirmAction(revision ? "Save" : "Create", `source ${fullName(names)}`, review, "primary"))) return;
-    if (revision) await send("PUT", target + keep, settings);
-    else await send("POST", path("tenants", names.tenant, "sources"), { ...settings, name: names.source });
-  }
-  navigate("source", names);
 }
 
 /**
@@ -253,7 +290,8 @@ function fileSourceTrial({ tenant, source, settings, sinks: states }, keys) {
 }
 
 /** @type {Page} */
-export async function editSource({ params, isAdmin, status }) {
+export async function editSource(context) {
+  const { params, isAdmin, status, scope } = context;
   /** @type {Api["Providers"]} */
   const providers = await get("providers");
   /** @type {Api["Source"] | null} */
@@ -298,13 +336,13 @@ export async function editSource({ params, isAdmin, status }) {
     editor.element.remove();
     add.focus();
   };
-  /** @param {Settings} sink */
-  const addSink = (sink) => {
-    const editor = new SinkEditor(providers.sink_keys, sink, removeSink, status.history && trial);
+  /** @type {(sink: Settings, state?: Api["Sink"]) => HTMLElement} */
+  const addSink = (sink, state) => {
+    const editor = new SinkEditor(providers.sink_keys, sink, removeSink, status.history && trial, state);
     editors.add(editor);
     return list.appendChild(editor.element);
   };
-  for (const sink of Array.isArray(sinks) ? sinks : [{ type: "http", name: "app" }]) addSink(sink);
+  (Array.isArray(sinks) ? sinks : [{ type: "http", name: "app" }]).forEach((sink, at) => addSink(sink, old?.sinks[at]));
 
   const fields = [
     card(
@@ -326,15 +364,26 @@ export async function editSource({ params, isAdmin, status }) {
     ),
   ];
   const element = form(fields, "Review…", async () => {
-    element.querySelector("#field-error")?.remove();
-    element.querySelector("[aria-invalid]")?.removeAttribute("aria-invalid");
+    for (const error of element.querySelectorAll(".field-error")) error.remove();
+    for (const control of element.querySelectorAll("[aria-invalid]")) control.removeAttribute("aria-invalid");
+    for (const control of [tenant, name]) if (!NAME.test(control.value.trim())) markInvalid(control, NAME_RULE);
+    for (const control of [...editors].flatMap((editor) => editor.lostFields())) {
+      markInvalid(control, "Enter this value again. A sink with a new name does not keep hidden values.");
+    }
+    if (element.querySelector("[aria-invalid]")) return;
     const all = { ...readSource(), sinks: [...editors].map((editor) => editor.read()) };
+    const pauses = [...editors].flatMap((editor) => editor.pauseChanges());
     try {
-      await save(names(), all, old?.revision ?? null);
+      if (!(await saveSource(context, names(), all, old, pauses))) return;
+      saved = contents();
+      navigate("source", names());
     } catch (error) {
       if (!(error instanceof ApiError && showBesideField(element, error))) throw error;
     }
   });
+  const contents = () => JSON.stringify([...new FormData(element)].filter(([key]) => !NOT_SAVED.includes(key)));
+  let saved = contents();
+  context.guard(() => contents() !== saved);
   element.className = "editor";
   const help = old
     ? "A hidden value that you do not change keeps its stored secret."

@@ -1,21 +1,19 @@
 // The history of hooks, with search, live mode, resend and erase.
 
-import { get, send } from "../api.js";
+import { withTenant } from "../actions.js";
 import { fill, h, patch } from "../dom.js";
+import { erase } from "../erase.js";
 import { Filters } from "../filters.js";
 import { bytes, fullName, plural, shortKey, words } from "../format.js";
+import { replayMatching } from "../jobs.js";
 import { PAGE_SIZE, PagedList } from "../list.js";
 import { PreviewPanel } from "../preview.js";
-import { withTenant } from "../tenants.js";
-import { badge, button, code, confirmAction, heading, link, navigate, notice, small, time, toast } from "../widgets.js";
-import { replayMatching } from "./replays.js";
+import { badge, button, code, heading, link, markdown, navigate, notice, small, time, toast } from "../widgets.js";
 
 /** A page is shown when it is full, or after this time. */
 const SEARCH_MS = 5000;
 /** The most hooks that one erasure takes. */
 const ERASE_MAX = 1000;
-/** The limit of one request. */
-const ERASE_IDS_MAX = 100;
 
 /**
  * A link to a hook that is named by its event type, above its key or id.
@@ -48,48 +46,14 @@ const COLUMNS = [
 ];
 
 /**
- * Erases hooks after confirmation.
- * @param {Context} context
- * @param {(HookSummary & { state: string })[]} items
- */
-export async function erase(context, items) {
-  const consequence =
-    "Deliveries to all sinks end, and the node never shows or resends the content again. " +
-    "Its bytes remain in the archive and on brokers until they expire. This cannot be undone.";
-  const object = plural(items.length, "hook");
-  const labels = items.map(({ tenant, source, state }) => `${tenant ?? "-"}/${source ?? "-"}, ${words(state)}`);
-  const counts = [...new Set(labels)]
-    .sort()
-    .map((label) => h("li", {}, `${label}: ${plural(labels.filter((other) => other === label).length, "hook")}`));
-  if (!(await confirmAction("Erase", object, [h("ul", {}, counts), h("p", {}, consequence)], "bad"))) return false;
-  /** @type {Set<string>} */
-  const unanswered = new Set();
-  const left = new Set(items.map(({ id }) => id));
-  for (let at = 0; at < items.length; at += ERASE_IDS_MAX) {
-    /** @type {Api["Erasure"]} */
-    const { scope, ids } = await send("POST", "erasures", {
-      ids: items.slice(at, at + ERASE_IDS_MAX).map(({ id }) => id),
-      batches: false,
-    });
-    for (const id of ids) left.delete(id);
-    for (const { node } of scope?.unanswered ?? []) unanswered.add(node);
-  }
-  const missing = [...unanswered].join(", ");
-  if (missing) throw new Error(`The erasure is incomplete, because it does not cover ${missing}. Repeat it later.`);
-  if (left.size) throw new Error(`Not found, and so not erased: ${plural(left.size, "hook")}.`);
-  toast(`Erased ${object}.`);
-  await context.refresh();
-  return true;
-}
-
-/**
  * Repeats a search until it has a full page, has reached the end of the history, or has taken `timeoutMs`.
+ * @param {Context} context
  * @param {Query} filter
  * @param {Maybe<string>} cursor
  * @param {number} timeoutMs
  * @param {number} [size] of a full page
  */
-async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
+async function search({ get }, filter, cursor, timeoutMs, size = PAGE_SIZE) {
   const deadline = performance.now() + timeoutMs;
   /** @type {Api["Events"]} */
   const all = {
@@ -102,6 +66,7 @@ async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
     departed: [],
     undecided: [],
     other_writers: [],
+    unindexed_sources: [],
   };
   do {
     /** @type {Api["Events"]} */
@@ -113,6 +78,7 @@ async function search(filter, cursor, timeoutMs, size = PAGE_SIZE) {
     all.undecided = [...all.undecided, ...(page.undecided ?? [])].slice(0, 5);
     all.other_writers = [...new Set([...all.other_writers, ...(page.other_writers ?? [])])];
     all.departed = [...new Set([...all.departed, ...(page.departed ?? [])])];
+    all.unindexed_sources = page.unindexed_sources ?? [];
     if (page.archive_error) all.archive_error = page.archive_error;
     all.next = page.next;
   } while (all.next && all.items.length < size && performance.now() < deadline);
@@ -132,12 +98,43 @@ function warnings({ items, next, damaged, unevaluated, undecided, departed, othe
     other_writers.length > 0 &&
       notice("info", "The archived hooks of other nodes were not searched.", other_writers.join(", ")),
     unevaluated > 0 &&
-      notice(
-        "warn",
-        `A filter could not be evaluated for ${plural(unevaluated, "hook")}.`,
-        ["These hooks are not listed.", ...undecided.map(({ id, reason }) => `${id}: ${reason}.`)].join(" "),
-      ),
+      notice("warn", `A filter could not be evaluated for ${plural(unevaluated, "hook")}.`, [
+        "These hooks are not listed, and may match.",
+        undecided.map(({ id, reason }) => [" ", link("hook", { id }, id), markdown(`: ${reason}.`)]),
+      ]),
   ];
+}
+
+/**
+ * Names the sources that a search of an indexed field has left out.
+ * @param {Record<string, string>} params
+ * @param {Api["Events"]} page
+ */
+function unindexed({ field = "", ...others }, { unindexed_sources }) {
+  const bodies = link("events", { ...others, text: field.slice(field.indexOf("=") + 1) }, "Search the bodies");
+  const text = ["Sources without this field in their index were not searched. ", bodies];
+  return unindexed_sources.length > 0 && notice("warn", text, unindexed_sources.join(", "));
+}
+
+/**
+ * Erases the first matches of a filter.
+ * @param {Context} context
+ * @param {Query} entered
+ */
+async function eraseMatching(context, entered) {
+  const filter = await withTenant(context, entered);
+  const found = await search(context, { ...filter, purpose: "erase" }, null, Infinity, ERASE_MAX);
+  const cause = found.undecided.slice(0, 1).map(({ id, reason }) => ` Hook ${id}: ${reason}.`);
+  const isIncomplete = !found.complete || warnings(found).some(Boolean);
+  const remainder = [
+    found.next && "More hooks may match. Erase again to continue.",
+    isIncomplete && `The search was incomplete, so matching hooks may remain.${cause.join("")}`,
+    found.unindexed_sources.length > 0 && `Not searched, for lack of the field: ${found.unindexed_sources.join(", ")}.`,
+  ]
+    .filter(Boolean)
+    .join(" ");
+  if (found.items.length) await erase(context, found.items, remainder);
+  else toast(`Nothing matches. ${remainder}`, remainder ? "warn" : "info");
 }
 
 /** @type {Page} */
@@ -146,11 +143,12 @@ export async function events(context) {
   const isLive = params.live === "true";
   const names = ["source", "event_type", "state", "status", "sink", "tenant", "since", "until"];
   const rare = ["delivered_since", "delivered_until", "outcome", "group", "batch", "reason", "key"];
-  const ofContent = ["field", "where"].filter((name) => canAct || params[name]);
+  const ofContent = ["field", "text", "where"].filter((name) => canAct || params[name]);
   const filters = new Filters("events", context, [...names, ...rare, ...ofContent], { live: isLive }, [
     ...rare,
     "field",
   ]);
+  const { sink } = filters.values;
   const preview = new PreviewPanel(context);
   const notes = h("div", { class: "live" });
   /** @type {import("../list.js").Action<HookEvent>[]} */
@@ -158,7 +156,7 @@ export async function events(context) {
     {
       label: "Resend selected…",
       style: "primary",
-      run: (items) => replayMatching(context, "events", params.sink ? { sink: params.sink } : {}, items),
+      run: (items) => replayMatching(context, "events", sink ? { sink } : {}, items),
     },
     { label: "Erase selected…", style: "bad", run: (items) => erase(context, items) },
   ];
@@ -166,8 +164,8 @@ export async function events(context) {
   const list = new PagedList({
     load: async (cursor) => {
       if (!isLive) fill(notes, null);
-      const page = await search(filters.values, cursor, isLive ? 0 : SEARCH_MS);
-      patch(notes, warnings(page));
+      const page = await search(context, filters.values, cursor, isLive ? 0 : SEARCH_MS);
+      patch(notes, [warnings(page), unindexed(params, page)]);
       filters.suggest(
         "event_type",
         page.items.map((event) => event.event_type),
@@ -178,27 +176,14 @@ export async function events(context) {
       );
       return { ...page, complete: page.complete && !warnings(page).some(Boolean) };
     },
-    columns: [...COLUMNS, preview.column],
+    columns: [...COLUMNS, /** @type {Column<HookEvent>} */ (preview.column)],
     whenEmpty: filters.isSet ? "No events match this filter." : "No hooks have arrived yet.",
     // Rows that move cannot be selected.
     actions: canAct && !isLive ? actions.filter(({ style }) => canErase || style !== "bad") : [],
   });
   const toggle = () => navigate("events", { ...params, live: !isLive });
-  const resendAll = async () => (await replayMatching(context, "events", filters.values)) && list.show([]);
-  const eraseAll = async () => {
-    const filter = await withTenant(filters.values);
-    const found = await search({ ...filter, purpose: "erase" }, null, Infinity, ERASE_MAX);
-    if (found.items.length) {
-      if (!(await erase(context, found.items))) return;
-      await list.show([]);
-    }
-    if (found.next) throw new Error("More hooks may match. Erase again to continue.");
-    if (!found.complete || warnings(found).some(Boolean)) {
-      const causes = found.undecided.slice(0, 1).map(({ id, reason }) => ` Hook ${id}: ${reason}.`);
-      throw new Error(`The search was incomplete, so matching hooks may remain.${causes.join("")}`);
-    }
-    if (!found.items.length) toast("Nothing matches.", "info");
-  };
+  const resendAll = () => replayMatching(context, "events", filters.values);
+  const eraseAll = () => eraseMatching(context, filters.values);
   const controls = [
     button("Live", toggle, { "aria-pressed": String(isLive) }),
     canAct && !params.key && button(filters.isSet ? "Resend all matching…" : "Resend all…", resendAll),
@@ -209,6 +194,6 @@ export async function events(context) {
     time(status.history.kept_since),
     ", and a sample of refused requests.",
   ];
-  const rows = await (isLive ? list.showLive(context) : list.show());
+  const rows = await (isLive ? list.showLive(context) : list.showAfterActions(context));
   return [heading("Events", since, controls), filters.element, notes, preview.beside(rows)];
 }

@@ -1,10 +1,12 @@
 // One hook: its timeline, its request, and what each sink answered and would receive now.
 
-import { get, path } from "../api.js";
+import { client, get, path, scope } from "../api.js";
 import { decode, fromBase64 } from "../body.js";
 import { cancel } from "../cancel.js";
 import { h } from "../dom.js";
+import { erase } from "../erase.js";
 import { bytes, duration, fullName, number, words } from "../format.js";
+import { replayMatching, replaySelected } from "../jobs.js";
 import {
   badge,
   button,
@@ -12,6 +14,7 @@ import {
   code,
   facts,
   heading,
+  href,
   link,
   messageOf,
   navigate,
@@ -22,18 +25,27 @@ import {
   table,
   time,
 } from "../widgets.js";
-import { erase } from "./events.js";
-import { replayMatching, replaySelected } from "./replays.js";
 import { changeSink } from "./sinks.js";
 
-/** How long a finished hook is polled after a resend. */
+/** How long a finished hook is polled after an action. */
 const FOLLOW_MS = 60_000;
 const UNFINISHED = ["waiting", "dead", "quarantined"];
 /** @type {Record<string, string>} */
 const WITHOUT_CONTENT = {
   erased: "This hook was erased.",
   refused: "The headers and body of a refused request are not kept.",
+  duplicate: "The headers and body of a duplicate are not kept.",
+  split: "Each event of this batch has its own headers and body.",
 };
+
+/** @type {Record<string, string>} */
+const RELEASES = {
+  duplicate: "Released as a duplicate: the event was already accepted, so this copy is not delivered",
+  split: "Released, and split into its events",
+};
+const UNKNOWN_END =
+  "The history has no record of how this hook ended. It can lose its last second in a crash, and it keeps only recent " +
+  "hooks. The counts of the overview do not depend on it.";
 
 /** @type {Column<Delivery>[]} */
 const DELIVERY_COLUMNS = [
@@ -54,6 +66,14 @@ export async function hook(context) {
   const target = path("hooks", context.params.id, "history");
   /** @type {HookHistory} */
   let story = await get(target, { body: context.canAct });
+  if (!story.found_in.length && scope.hasTenants) {
+    /** @type {HookHistory} */
+    const { tenant } = await client({ ...context.scope, tenant: "" }).get(target);
+    if (tenant && tenant !== context.scope.tenant && context.isOpen()) {
+      location.replace(href("hook", { ...context.params, as: tenant }));
+      return null;
+    }
+  }
   if (!story.found_in.length) {
     // The record of an erased hook has no tenant, so a tenant cannot see it.
     if (context.params.erased) return [heading("Hook", code(story.id)), notice("info", WITHOUT_CONTENT.erased)];
@@ -64,12 +84,12 @@ export async function hook(context) {
   const hasBody = typeof story.body_base64 === "string";
   const request = whyNoContent(story, context) ?? (await content(story));
   let followUntil = 0;
-  const resend = async () => {
+  context.onAction(() => (followUntil = performance.now() + FOLLOW_MS));
+  const resend = () => {
     // A hook that is older than the history, or from a lost node, is only in the archive.
     const isInHistory = context.status.history && story.found_in.includes("history") && !story.history_archived;
     const kind = isInHistory ? "events" : "archive";
-    followUntil = Infinity;
-    await replayMatching(context, kind, {}, [story]).finally(() => (followUntil = performance.now() + FOLLOW_MS));
+    return replayMatching(context, kind, {}, [story]);
   };
   const eraseHook = async () => (await erase(context, [story])) && navigate("hook", { id: story.id, erased: true });
   /** @type {(label: string, action: () => unknown) => Child} */
@@ -140,12 +160,14 @@ function summary(context, story) {
     Received: time(story.received_at),
     "Event id": code(story.dedupe_key),
     Group: story.group && link("events", { tenant, source, group: story.group }, code(story.group)),
+    Events: story.state === "split" && link("events", { tenant, source, batch: story.id }, "View the events"),
     Batch: story.batch_id && link("events", { tenant, source, batch: story.batch_id }, code(story.batch_id)),
     Request: story.method && code(`${story.method} ${story.target}`),
     "Content type": code(story.content_type),
     Client: story.client,
     Size: typeof story.size === "number" && bytes(story.size),
-    Verification: story.quarantine_reason ? `failed: ${words(story.quarantine_reason)}` : story.verification,
+    Verification:
+      story.quarantine_reason && !story.release ? `failed: ${words(story.quarantine_reason)}` : story.verification,
     "Local disk": story.halves?.local,
     "Intake log": story.halves?.log,
     "Found in": story.found_in.join(", "),
@@ -164,6 +186,7 @@ function summary(context, story) {
   const gap = !since ? "The history is disabled" : since > (story.received_at ?? 0) && ["History since ", time(since)];
   return [
     [story.read_error, story.archive_error, story.history_error].map((error) => error && notice("bad", error)),
+    story.state === "unknown" && notice("info", UNKNOWN_END),
     h(
       "div",
       { class: "grid" },
@@ -175,7 +198,8 @@ function summary(context, story) {
 }
 
 /** @param {HookHistory} story */
-function timeline({ received_at, events, deliveries, refusal_reason, quarantine_reason }) {
+function timeline({ state, received_at, events, deliveries, refusal_reason, quarantine_reason, release }) {
+  const whyQuarantined = quarantine_reason ?? release?.quarantine_reason;
   /** @type {(tone: Tone, at: Maybe<number>, text: string, detail?: Child) => Child} */
   const step = (tone, at, text, detail) => {
     const after = at && received_at && at > received_at && ` (+${duration(at - received_at)})`;
@@ -218,7 +242,8 @@ function timeline({ received_at, events, deliveries, refusal_reason, quarantine_
     refusal_reason
       ? step("bad", received_at, `Refused: ${words(refusal_reason)}`)
       : step("accent", received_at, "Received"),
-    quarantine_reason && step("warn", received_at, `Quarantined: ${words(quarantine_reason)}`),
+    whyQuarantined && step("warn", received_at, `Quarantined: ${words(whyQuarantined)}`),
+    release && step(state in RELEASES ? "muted" : "accent", release.at, RELEASES[state] ?? "Released"),
     steps.sort((a, b) => a.at - b.at || 0).map(({ item }) => item),
   );
 }

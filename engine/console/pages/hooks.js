@@ -1,14 +1,13 @@
 // Lists of hooks: search results, recent attempts and waiting deliveries.
 
-import { ApiError, get, path, queryString } from "../api.js";
+import { pin, selectionsOf, withTenant } from "../actions.js";
+import { ApiError, get, path } from "../api.js";
 import { cancel } from "../cancel.js";
 import { fill, h } from "../dom.js";
 import { Filters } from "../filters.js";
 import { describeFilter, describeRows, duration, fullName, number, words } from "../format.js";
 import { PagedList, slicePage } from "../list.js";
-import { withTenant } from "../tenants.js";
-import { badge, button, buttonLink, code, heading, hookLink, notice, row, small, time } from "../widgets.js";
-import { selectionsOf } from "./replays.js";
+import { badge, button, buttonLink, code, heading, hookLink, href, notice, row, small, time } from "../widgets.js";
 
 const HOOK_ID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
 /** These lists have no cursor, so this many items are loaded and paged in the browser. */
@@ -31,18 +30,20 @@ const ATTEMPT_COLUMNS = [
 ];
 
 /**
- * Pages through a snapshot that is taken when the first page loads.
+ * Pages through a snapshot that is taken when the first page loads, and after an action.
  * @template T
+ * @param {Context} context
  * @param {string} target
  * @param {Query} filter
  * @param {(item: T) => boolean} [keep]
  * @returns {(cursor?: string) => Promise<Paged<T>>}
  */
-function snapshotOf(target, filter, keep = () => true) {
-  /** @type {Paged<T>} */
-  let snapshot = { items: [] };
+function snapshotOf(context, target, filter, keep = () => true) {
+  /** @type {Paged<T> | null} */
+  let snapshot = null;
+  context.onAction(() => (snapshot = null));
   return async (cursor) => {
-    if (!cursor) snapshot = await get(target, { ...filter, limit: ITEMS_MAX });
+    if (!cursor || !snapshot) snapshot = /** @type {Paged<T>} */ (await get(target, { ...filter, limit: ITEMS_MAX }));
     return slicePage(snapshot.items.filter(keep), cursor);
   };
 }
@@ -55,7 +56,7 @@ export async function activity(context) {
   const keep = (event) =>
     (!result || event.result === result) && event.at >= Number(since ?? 0) && event.at <= Number(until ?? Infinity);
   const list = new PagedList({
-    load: snapshotOf("history", names, keep),
+    load: snapshotOf(context, "history", names, keep),
     columns: ATTEMPT_COLUMNS,
     whenEmpty: "No recent attempt matches.",
   });
@@ -68,7 +69,7 @@ export async function waiting(context) {
   const filters = new Filters("waiting", context, ["source", "sink", "tenant"]);
   /** @type {PagedList<Waiting>} */
   const list = new PagedList({
-    load: snapshotOf("hooks", { ...filters.values, details: true }),
+    load: snapshotOf(context, "hooks", { ...filters.values, details: true }),
     columns: [
       ["Hook", hookLink],
       ["Sink", fullName],
@@ -89,14 +90,14 @@ export async function waiting(context) {
       : [],
   });
   const cancelAll = async () => {
-    const filter = await withTenant(filters.values);
-    if (await cancel(context, [filter], describeFilter(filter))) await list.show([]);
+    const filter = await withTenant(context, filters.values);
+    await cancel(context, [await pin(context, filter)], describeFilter(filter));
   };
   const bulk = context.canAct && filters.isSet && button("Cancel all matching…", cancelAll, { class: "bad" });
   return [
     heading("Waiting", `The ${ITEMS_MAX} oldest unfinished deliveries.`, bulk),
     filters.element,
-    await list.show(),
+    await list.showAfterActions(context),
   ];
 }
 
@@ -133,8 +134,10 @@ async function mayHaveEvents(filter) {
 
 /** @type {Page} */
 export async function search(context) {
-  const [filters, filter] = [new Filters("search", context, ["id", "source", "tenant"]), context.params];
-  const [warning, address] = [h("div", { class: "live" }), location.hash];
+  const filters = new Filters("search", context, ["id", "source", "tenant"]);
+  const filter = /** @type {Record<string, string>} */ (filters.values);
+  const warning = h("div", { class: "live" });
+  let isPassedOn = false;
   const list = new PagedList({
     load: async () => {
       const result = await find(filter);
@@ -142,12 +145,11 @@ export async function search(context) {
       const hasEvents = !!id && !!context.status.history;
       const [byField, byText] = [
         { field: `*=${id}`, source, tenant },
-        { where: `${JSON.stringify(id)} in raw`, source, tenant },
+        { text: id, source, tenant },
       ];
       const hasField = hasEvents && context.canAct && (await mayHaveEvents(byField));
-      if (hasEvents && context.canAct && result.complete && !result.items.length && location.hash === address) {
-        location.replace(`#/events${queryString(hasField ? byField : byText)}`);
-      }
+      isPassedOn = hasEvents && context.canAct && !!result.complete && !result.items.length && context.isOpen();
+      if (isPassedOn) location.replace(href("events", hasField ? byField : byText));
       const isIncomplete = result.complete === false;
       fill(warning, [
         isIncomplete &&
@@ -175,5 +177,10 @@ export async function search(context) {
       ? "Without a match, it searches the indexed fields and then the bodies."
       : "Your role cannot search the bodies."
   }`;
-  return [heading("Search", help), filters.element, warning, await list.show()];
+  const rows = await list.show();
+  return [
+    heading("Search", help),
+    filters.element,
+    isPassedOn ? notice("info", "Searching the bodies…") : [warning, rows],
+  ];
 }

@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { balance, countCharts, periodChoice } from "../balance.js";
 import { chart } from "../chart.js";
-import { periodOf, watchCounts } from "../counts.js";
+import { watchCounts } from "../counts.js";
 import { h } from "../dom.js";
 import { bytes, duration, fullName, number, LEVELS } from "../format.js";
 import { problemList } from "../problems.js";
@@ -61,7 +61,7 @@ export async function overview(context) {
   const names = { tenant, source, sink };
   /** @param {Names} other */
   const isChosen = (other) => LEVELS.every((level) => !names[level] || !other[level] || other[level] === names[level]);
-  const readCounts = watchCounts(names, periodOf(context.params));
+  const readCounts = watchCounts(context, names);
   /** @type {Sample[]} */
   let samples = [];
   const content = await context.live(async (status) => {

@@ -1,59 +1,42 @@
 // Quarantined hooks, with release and delete.
 
-import { get, queryString, send } from "../api.js";
+import { act, confirmCount, pin, withTenant } from "../actions.js";
+import { queryString } from "../api.js";
+import { h } from "../dom.js";
 import { Filters } from "../filters.js";
-import { bytes, describeFilter, describeRows, fullName, plural } from "../format.js";
+import { bytes, describeFilter, describeRows, fullName, plural, sum } from "../format.js";
+import { dryRun, replayMatching, replaySelected } from "../jobs.js";
 import { PagedList, pagesOf } from "../list.js";
 import { PreviewPanel } from "../preview.js";
-import { withTenant } from "../tenants.js";
-import { button, code, confirmAction, heading, hookLink, time, toast } from "../widgets.js";
-import { replayMatching, replaySelected } from "./replays.js";
+import { button, code, heading, hookLink, time } from "../widgets.js";
 
 /**
- * @param {Context} context
- * @param {Quarantined[]} items
- */
-async function remove(context, items) {
-  const consequence = `${describeRows(items)} This cannot be undone.`;
-  if (!(await confirmAction("Delete", plural(items.length, "hook"), consequence, "bad"))) return false;
-  /** @type {{ deleted: number }} */
-  const { deleted } = await send("DELETE", `quarantine${queryString({ id: items.map(({ id }) => id).join() })}`);
-  toast(`Deleted ${plural(deleted, "hook")}.`);
-  await context.refresh();
-  return true;
-}
-
-/**
- * Counts the matches of a filter and deletes them after confirmation.
+ * Counts the matches of a filter, or the given hooks, and deletes them after confirmation.
  * @param {Context} context
  * @param {Query} entered
+ * @param {Quarantined[]} [items]
  */
-async function removeMatching(context, entered) {
-  const filter = await withTenant(entered);
-  // Hooks that arrive while the dialog is open were not counted, so they are kept.
-  /** @type {Status} */
-  const { now } = await get("status");
-  const selection = { ...filter, until: Math.min(now, Number(filter.until ?? now)) };
-  /** @type {Api["DryRun"]} */
-  const { matched, skipped, complete } = await send("POST", "replays", {
-    kind: "quarantine",
-    ...selection,
-    dry_run: true,
+async function remove(context, entered, items) {
+  const [filter, ids] = [await withTenant(context, entered), items?.map(({ id }) => id)];
+  const selection = items ? filter : await pin(context, filter);
+  const isConfirmed = await confirmCount(context, "Delete", "bad", async () => {
+    const { matched, skipped, complete } = await dryRun(context, "quarantine", { ...selection, ids });
+    const valid = matched ? ` ${plural(matched, "hook")} would pass verification now.` : "";
+    const details = h(
+      "p",
+      {},
+      `${items ? describeRows(items) : describeFilter(filter)}${valid} This cannot be undone.`,
+    );
+    return { total: matched + skipped, object: plural(matched + skipped, "hook"), isPartial: !complete, details };
   });
-  const object = `${complete ? "" : "at least "}${plural(matched + skipped, "hook")}`;
-  const valid = matched ? ` ${plural(matched, "hook")} would pass verification now.` : "";
-  if (!(await confirmAction("Delete", object, `${describeFilter(filter)}${valid} This cannot be undone.`, "bad")))
-    return false;
-  let count = 0;
-  for (let more = true; more; ) {
-    /** @type {Api["QuarantinePurge"]} */
-    const result = await send("DELETE", `quarantine${queryString(selection)}`);
-    count += result.deleted;
-    more = result.more;
-  }
-  toast(`Deleted ${plural(count, "hook")}.`);
-  await context.refresh();
-  return true;
+  if (!isConfirmed) return;
+  await act(context, async () => {
+    /** @type {Api["QuarantinePurge"][]} */
+    const responses = [];
+    do responses.push(await context.send("DELETE", `quarantine${queryString({ ...selection, id: ids?.join() })}`));
+    while (responses.at(-1)?.more);
+    return { text: `Deleted ${plural(sum(responses, "deleted"), "hook")}.`, responses };
+  });
 }
 
 /** @type {Page} */
@@ -63,7 +46,7 @@ export async function quarantine(context) {
   /** @type {import("../list.js").Action<Quarantined>[]} */
   const actions = [
     { label: "Release selected", style: "primary", run: (items) => replaySelected(context, "quarantine", items) },
-    { label: "Delete selected…", style: "bad", run: (items) => remove(context, items) },
+    { label: "Delete selected…", style: "bad", run: (items) => remove(context, {}, items) },
   ];
   const preview = new PreviewPanel(context);
   /** @type {PagedList<Quarantined>} */
@@ -82,10 +65,9 @@ export async function quarantine(context) {
   });
   const scope = filters.isSet ? "all matching…" : "all…";
   const bulk = context.canAct && [
-    button(`Release ${scope}`, async () => (await replayMatching(context, "quarantine", filter)) && list.show([])),
-    context.isAdmin &&
-      button(`Delete ${scope}`, async () => (await removeMatching(context, filter)) && list.show([]), { class: "bad" }),
+    button(`Release ${scope}`, () => replayMatching(context, "quarantine", filter)),
+    context.isAdmin && button(`Delete ${scope}`, () => remove(context, filter), { class: "bad" }),
   ];
   const help = "Hooks that failed verification. Correct the secret first: a release verifies them again.";
-  return [heading("Quarantine", help, bulk), filters.element, preview.beside(await list.show())];
+  return [heading("Quarantine", help, bulk), filters.element, preview.beside(await list.showAfterActions(context))];
 }

@@ -1,25 +1,24 @@
 // The sources of all tenants with their traffic, and one source with its sinks and settings.
 
-import { ApiError, get, path, queryString, send } from "../api.js";
+import { ApiError, get, path } from "../api.js";
 import { balance, countCharts, eventsHref, periodChoice } from "../balance.js";
-import { dayOf, periodOf, rowOf, watchCounts } from "../counts.js";
+import { dayOf, rowOf, watchCounts } from "../counts.js";
 import { h } from "../dom.js";
 import { Filters } from "../filters.js";
 import { flatten, fullName, number, words } from "../format.js";
 import { PagedList, pagesOf } from "../list.js";
+import { deleteSource } from "../source-change.js";
 import { sendTestEvent } from "../test-event.js";
 import {
   button,
   buttonLink,
   card,
   code,
-  confirmAction,
   copyable,
   facts,
   heading,
   link,
   messageOf,
-  navigate,
   notice,
   pairs,
   showDialog,
@@ -122,23 +121,6 @@ export async function sources(context) {
 }
 
 /**
- * Deletes a managed source. If deliveries are waiting, asks a second time.
- * @param {Names} names
- */
-async function remove(names) {
-  const [target, object] = [path("tenants", names.tenant, "sources", names.source), `source ${fullName(names)}`];
-  if (!(await confirmAction("Delete", object, "Its provider then gets 404.", "bad"))) return;
-  try {
-    await send("DELETE", target);
-  } catch (error) {
-    if (!(error instanceof ApiError && error.code === "source_has_deliveries")) throw error;
-    if (!(await confirmAction("Delete", object, "Its waiting deliveries become dead letters.", "bad"))) return;
-    await send("DELETE", target + queryString({ deliveries: "dead_letter" }));
-  }
-  navigate("sources", {});
-}
-
-/**
  * Shows the whole URLs of the HTTP sinks of a source.
  * @param {Names} names
  */
@@ -198,10 +180,17 @@ function settingsCards({ definition, settings, revision, sinks: states }) {
 export async function source(context) {
   const names = { tenant: context.params.tenant, source: context.params.source };
   const isWritable = await canEdit(context);
-  const readCounts = watchCounts(names, periodOf(context.params));
+  const readCounts = watchCounts(context, names);
   return context.live(async (status) => {
-    /** @type {Api["Source"]} */
-    const view = await get(path("tenants", names.tenant, "sources", names.source));
+    /** @type {Api["Source"] | null} */
+    const view = await get(path("tenants", names.tenant, "sources", names.source)).catch((error) => {
+      if (error instanceof ApiError && error.code === "unknown_source") return null;
+      throw error;
+    });
+    if (!view) {
+      const text = ["This source does not exist, or has been deleted. ", link("sources", {}, "View sources")];
+      return [heading(fullName(names), null), notice("info", text)];
+    }
     const refusals = refusalsOf(await get("traffic"), names);
     const result = status.store && (await readCounts(status).catch(messageOf));
     const counts = typeof result === "string" ? null : result;
@@ -211,13 +200,13 @@ export async function source(context) {
     const hasUrls = context.isAdmin && view.sinks.some(({ type }) => type === "http");
     const reveal = hasUrls && button("Show URLs", () => revealUrls(names));
     const actions = [
-      context.canAct && button("Send test event…", () => sendTestEvent(view)),
+      context.canAct && button("Send test event…", () => sendTestEvent(context, view)),
       status.store && buttonLink(status.history ? "events" : "activity", names, "View hooks"),
       context.isAdmin && !view.managed && status.history && buttonLink("edit-source", names, "Try a transform"),
       isWritable &&
         view.managed && [
           buttonLink("edit-source", names, "Edit"),
-          button("Delete…", () => remove(names), { class: "bad" }),
+          button("Delete…", () => deleteSource(context, names), { class: "bad" }),
         ],
     ];
     return [

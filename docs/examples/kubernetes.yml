@@ -1,4 +1,4 @@
-# The configuration of a fleet in dual mode, for the chart. See docs/operate/kubernetes.md.
+# The configuration of a fleet in dual mode, for the chart. See docs/operate/containers.md#kubernetes.
 admin: { token: "${ADMIN_TOKEN}" }
 wal: { type: dual }
 intake:

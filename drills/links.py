@@ -23,7 +23,7 @@ from urllib.parse import unquote
 
 INDEX = "docs/README.md"
 # This file is the start of a generated page, so its links are relative to that page.
-INCLUDED_IN = {"engine/src/config/reference_intro.md": "docs/reference/configuration.md"}
+INCLUDED_IN = {"engine/config/src/reference_intro.md": "docs/reference/configuration.md"}
 
 FENCED = re.compile(r"^ *(`{3,}).*?^ *\1 *$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]+`")

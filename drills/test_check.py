@@ -195,7 +195,7 @@ class Gate(unittest.TestCase):
 
     def test_the_settings_of_sinks_and_stores_select_their_servers(self) -> None:
         for area, part in (("broker_sinks", "tests on Kafka"), ("sink_auth", "tests on an OAuth2 server"), ("backup", "tests on MinIO")):
-            self.stub("bin/git", f"echo engine/src/config/areas/{area}.rs")
+            self.stub("bin/git", f"echo engine/config/src/areas/{area}.rs")
             self.assertIn(part, self.check(0, "--changed", "main", "--list"))
 
 

@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ankusa_engine::platform::runtime::bench::BenchCore;
+use ankusa_runtime::executor::BenchCore;
 use ankusa_wal::Disk;
 use ankusa_wal::disk::glommio::{GlommioBuf, GlommioDisk, GlommioFile};
 use ankusa_wal::host::LocalFuture;
-use anyhow::Context as _;
 use futures_lite::future::try_zip;
 use hdrhistogram::Histogram;
 
 use crate::child::cpu_time;
 use crate::load::new_histogram;
 use crate::measure::{device_of, flushes};
+use anyhow::Context as _;
 
 /// The file's length, which is that of a WAL segment.
 pub const FILE_BYTES: u64 = 128 << 20;

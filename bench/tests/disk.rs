@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use ankusa_bench::{device, sys};
-use ankusa_engine::platform::runtime::bench::BenchCore;
 use ankusa_harness::backend::{IO_URING_CALLS, host_backend, refuse_calls};
+use ankusa_runtime::executor::BenchCore;
 use serde_json::Value;
 
 fn first_cpu() -> usize {

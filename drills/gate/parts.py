@@ -12,12 +12,12 @@ LONG = Tier.LONG
 EVERY_PART = r"Cargo\.(toml|lock)|drills/(check|gate/|tools|harness/)"
 # For parts that are in the second tier only because the default gate must end within 30 minutes.
 PRODUCT = "(engine|wal|net|intake|recovery)/|drills/(src|sim)/"
-STORE = "wal/|recovery/|engine/src/(commit|shard|node|host_loss|operations)/"
-INTAKE = "intake/|engine/src/config/(connection|areas/(broker_sinks|intake)|sink_types/(mod|kafka|jetstream))|engine/src/commit/(dual|log)/|engine/src/delivery/sinks/(broker|clients/mod)|engine/tests/node/(broker_sinks|dual)/"
-SINKS = "net/|engine/src/config/areas/(sink_auth|sinks|delivery)|engine/src/delivery/|engine/tests/node/(consumers|sink_auth)/"
-QUEUES = "engine/src/config/(connection|areas/(broker_sinks|sink_auth|sinks))|engine/src/(config/sink_types|delivery/sinks)/|engine/tests/node/broker_sinks/|drills/queues/"
-ADMIN = "engine/src/admin/|engine/console/|drills/(browser/|console)"
-OPERATOR = f"{STORE}|engine/src/(health|jobs|records|fleet)/|drills/src/fleet/"
+STORE = "wal/|recovery/|engine/(commit/|cores/src/(log|shard)/|src/node/|fleet/src/host_loss/|operations/)"
+INTAKE = "intake/|engine/config/src/(connection|areas/(broker_sinks|intake)|sink_types/(mod|kafka|jetstream))|engine/(commit/src/dual|cores/src/log)/|engine/delivery/src/sinks/(broker|clients/mod)|engine/tests/node/(broker_sinks|dual)/"
+SINKS = "net/|engine/config/src/areas/(sink_auth|sinks|delivery)|engine/delivery/src/|engine/tests/node/(consumers|sink_auth)/"
+QUEUES = "engine/config/src/(connection|areas/(broker_sinks|sink_auth|sinks))|engine/(config/src/sink_types|delivery/src/sinks)/|engine/tests/node/broker_sinks/|drills/queues/"
+ADMIN = "engine/admin/|engine/operations/src/api/|engine/console/|drills/(browser/|console)"
+OPERATOR = f"{STORE}|engine/(records|fleet)/|drills/src/fleet/"
 
 FLEET = "minio valkey-server haproxy"
 DISKS = "sudo e2fsprogs xfsprogs mount"
@@ -64,7 +64,7 @@ BACKGROUND = Lane([
     Part("gate", DEFAULT, "some_tests python3 -B drills/test_check.py", needs_build=False),
     Part("one release build", DEFAULT, "one_release_build", needs_build=False),
     Part("sim, tests", DEFAULT, tests=Tests("simulation")),
-    Part("tests, slow", DEFAULT, tests=Tests("ankusa_(engine|wal|recovery)", marks=[Mark.SLOW])),
+    Part("tests, slow", DEFAULT, tests=Tests("ankusa_.*", marks=[Mark.SLOW])),
     Part("sim, fleet, short", DEFAULT, "ANKUSA_FLEET_SEEDS=40 run_tests", FLEET_SEEDS),
     Part("sim, fleet", SECOND, "ANKUSA_FLEET_SEEDS=${ANKUSA_FLEET_SEEDS:-100} run_tests", FLEET_SEEDS, paths=PRODUCT),
     # The tests of drills/sim run the first 60 and 40 of these 100 seeds.
@@ -102,9 +102,9 @@ TESTS = Lane([
     Part("tests without the ring", DEFAULT, "without_ring run_tests", io_tests("http1:: web:: port:: restart:: dead_letters_are_listed"),
          permits=[Permit.IO_URING]),
     Part("tests without the ring, all", SECOND, "without_ring run_tests", io_tests(),
-         permits=[Permit.IO_URING], paths="net/|wal/src/disk/|engine/src/platform/"),
+         permits=[Permit.IO_URING], paths="net/|wal/src/disk/|engine/runtime/src/"),
     Part("tests on epoll", DEFAULT, tests=io_tests("http1:: web:: port:: client:: dead_letters_are_listed"), on_epoll=True),
-    Part("tests on epoll, all", SECOND, tests=io_tests(), on_epoll=True, paths="net/|wal/src/disk/|engine/src/platform/"),
+    Part("tests on epoll, all", SECOND, tests=io_tests(), on_epoll=True, paths="net/|wal/src/disk/|engine/runtime/src/"),
 ])
 
 SERVERS = Lane([
@@ -112,54 +112,54 @@ SERVERS = Lane([
     Part("SHA-256 kernels, emulated", SECOND, "emulated_kernels",
          needs="qemu-x86_64", paths="engine/sha256/", permits=[Permit.DEBIAN_AMD64]),
     Part("tests on MinIO", SECOND, tests=ignored("with_minio"),
-         needs="minio", paths=f"{STORE}|engine/src/config/(areas/backup|resolved/(stores|credentials))|engine/src/records/archive/|engine/src/commit/log/bucket/|.*with_minio"),
+         needs="minio", paths=f"{STORE}|engine/config/src/(areas/backup|resolved/(stores|credentials))|engine/records/src/archive/|engine/cores/src/log/bucket/|.*with_minio"),
     Part("bucket policy", SECOND, "some_tests python3 -B drills/manual/bucket_policy.py --verbose",
          needs="minio", paths=f"{STORE}|docs/operate/stores|drills/manual/bucket_policy"),
     Part("tests on Valkey", SECOND, tests=ignored("with_valkey"),
-         needs="valkey-server", paths=f"{QUEUES}|engine/(src|tests/node)/dedupe/|engine/src/ingest/pipeline/|engine/src/host_loss/lost_periods|engine/src/(operations|admin)/duplicates|.*with_valkey"),
+         needs="valkey-server", paths=f"{QUEUES}|engine/.*/(dedupe|claims|ack_tests)/|engine/cores/src/ingest/pipeline/|engine/fleet/src/host_loss/lost_periods|engine/(operations|admin)/src/duplicates|.*with_valkey"),
     Part("tests on NATS", SECOND, tests=ignored("with_nats"), needs="nats-server nats-py", paths=f"{INTAKE}|.*with_nats|drills/fleet"),
     Part("tests on Azurite", SECOND,
          "installing drills/azurite/install && run_tests && drill host-loss --intake bucket --azurite --rate 100 --hooks 150",
          ignored("with_azurite"),
-         needs="node npm", paths=f"{STORE}|engine/src/config/(areas/backup|resolved/(stores|credentials))|engine/src/commit/log/bucket/|drills/azurite/|engine/tests/node/backups/stores/"),
+         needs="node npm", paths=f"{STORE}|engine/config/src/(areas/backup|resolved/(stores|credentials))|engine/cores/src/log/bucket/|drills/azurite/|engine/tests/node/backups/stores/"),
     Part("tests on Pebble", SECOND, tests=ignored("with_pebble"),
-         needs="pebble", paths="net/src/tls|engine/src/.*(acme|certificate)|.*with_pebble"),
+         needs="pebble", paths="net/src/tls|engine/.*src/.*(acme|certificate)|.*with_pebble"),
     Part("tests with strace", SECOND, tests=ignored("with_strace"), needs="strace", permits=[Permit.PTRACE], paths=STORE),
     Part("tests on gunicorn", SECOND, tests=ignored("with_gunicorn"),
-         needs="gunicorn", paths="engine/src/delivery/dispatch/|.*with_gunicorn"),
+         needs="gunicorn", paths="engine/delivery/src/dispatch/|.*with_gunicorn"),
     Part("handlers on Django and FastAPI", SECOND, tests=ignored("with_frameworks"),
          needs="nginx gunicorn django fastapi uvicorn stripe twilio",
-         paths="engine/src/(delivery/|cli/init|operations/test_hook)|.*consumers/comparison|docs/guides/consumers"),
+         paths="engine/(delivery/|cli/src/init|operations/src/test_hook)|.*consumers/comparison|docs/guides/consumers"),
     Part("handlers of every preset", SECOND, tests=ignored("handler_of_every_preset"),
-         paths="engine/src/(config/providers|cli/init)|.*consumers/comparison"),
+         paths="engine/(config/src/providers|cli/src/init)|.*consumers/comparison"),
     Part("small volume", SECOND, "run_tests_as_root", ignored("small_hosts::with_root", NODE, skip="::slow::"),
-         needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="engine/src/(config/fit|records/archive)|.*small_hosts"),
+         needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="engine/(config/src/fit|records/src/archive)|.*small_hosts"),
     Part("declared mounts", SECOND, "run_tests_as_root", ignored("with_mounts", NODE),
-         permits=[Permit.MOUNTS], paths="engine/src/platform/(directory_store|mounts)|.*stores/directory"),
+         permits=[Permit.MOUNTS], paths="engine/runtime/src/(directory_store|mounts)|.*stores/directory"),
     Part("local users", SECOND, "run_tests_as_root", ignored("local_users::with_root", NODE),
-         needs="sudo curl", paths="engine/src/admin/(guard|access)|net/src/web/|.*local_users"),
+         needs="sudo curl", paths="engine/admin/src/(guard|access)|net/src/web/|.*local_users"),
     Part("small memory", LONG, "run_tests_as_root", ignored("small_hosts::with_root::slow", NODE), needs=DISKS, permits=SMALL_HOST),
     Part("power-dm, spare devices", SECOND, "run_tests_as_root", ignored("dm::spare::"),
          needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="drills/src/dm/"),
     Part("wrong clocks", SECOND, tests=ignored("with_faketime"),
-         needs="faketime jq zstd", paths="engine/src/(records|platform)|.*with_faketime"),
+         needs="faketime jq zstd", paths="engine/(records|runtime)/|.*with_faketime"),
     Part("tests on proxies", SECOND, tests=ignored("with_haproxy with_nginx with_tinyproxy"),
-         needs="haproxy nginx tinyproxy node", paths=f"{SINKS}|engine/src/cli/init"),
+         needs="haproxy nginx tinyproxy node", paths=f"{SINKS}|engine/cli/src/init"),
     Part("tests on Caddy", SECOND, tests=ignored("with_caddy"),
          needs="caddy curl", paths="net/src/server/|docs/operate/load-balancing|.*providers/senders"),
     Part("tests on Alertmanager", SECOND, tests=ignored("with_alertmanager"),
-         needs="alertmanager", paths=f"{SINKS}|engine/src/cli/init|docs/guides/providers|.*providers/senders"),
+         needs="alertmanager", paths=f"{SINKS}|engine/cli/src/init|docs/guides/providers|.*providers/senders"),
     Part("tests on an OAuth2 server", SECOND, "installing drills/oauth2/install && run_tests", ignored("with_oauth2"),
-         needs="node npm", paths=f"{SINKS}|engine/src/ingest/verify/|engine/tests/node/providers/jwt|drills/oauth2/"),
+         needs="node npm", paths=f"{SINKS}|engine/cores/src/ingest/verify/|engine/tests/node/providers/jwt|drills/oauth2/"),
     Part("tests on PostgreSQL", SECOND, "with_postgres run_tests", ignored("with_postgres"),
          needs="postgres", paths=f"{QUEUES}|docs/(guides/queues|examples/inbox)"),
     Part("provider libraries", SECOND, "provider_tests",
-         needs="python3-venv faketime", paths=f"{SINKS}|engine/src/(delivery/signing/|config/providers|cli/listen)|docs/examples/listen|engine/tests/provider_libraries/"),
+         needs="python3-venv faketime", paths=f"{SINKS}|engine/(delivery/src/signing/|config/src/providers|cli/src/listen)|docs/examples/listen|engine/tests/provider_libraries/"),
     Part("HTTP sink conformance", SECOND, tests=ignored("with_http_consumer"), paths=QUEUES),
     Part("tests on RabbitMQ", SECOND, "installing drills/queues/install clients && run_tests",
          ignored("with_rabbitmq"), needs="rabbitmq-server python3-venv node npm", paths=QUEUES),
     Part("tests with AWS clients", SECOND, "installing drills/queues/install clients elasticmq && run_tests",
-         ignored("with_aws_clients"), needs="python3-venv node npm java mvn", paths=f"{QUEUES}|engine/src/(pull|delivery)/|.*with_aws_clients"),
+         ignored("with_aws_clients"), needs="python3-venv node npm java mvn", paths=f"{QUEUES}|engine/(admin/src/pull|delivery)/|.*with_aws_clients"),
     Part("tests on a Pub/Sub fake", SECOND, "installing drills/queues/install clients pubsub && vet drills/queues/pubsub && run_tests",
          ignored("with_pubsub"), needs="go python3-venv node npm", paths="engine/.*(pubsub|google)|drills/queues/"),
     Part("alert rules", SECOND, "drills/alerts", needs="promtool", paths="docs/ops/|drills/alerts", needs_build=False),
@@ -169,13 +169,13 @@ SERVERS = Lane([
     Part("manual on Kafka", SECOND, "some_tests python3 -B drills/manual/on_kafka.py --verbose",
          needs="kafka nginx", paths=f"{INTAKE}|README|docs/examples/lose|drills/(kafka|manual/on_kafka)|bench/src/pipeline/"),
     Part("tests on Kafka", SECOND, "ANKUSA_KAFKA=$PWD/drills/kafka RUST_TEST_THREADS=1 run_tests", ignored("with_kafka"),
-         needs="kafka kafka-python", paths=f"{INTAKE}|drills/kafka|engine/src/(cli/init/topic|delivery/sinks/broker)|.*with_kafka"),
+         needs="kafka kafka-python", paths=f"{INTAKE}|drills/kafka|engine/(cli/src/init/topic|delivery/src/sinks/broker)|.*with_kafka"),
 ])
 
 OPERATOR_DRILLS = Lane([
     Part("operator", SECOND, "drill operator --only store --random-only --seeds 2", paths=OPERATOR),
     Part("operator, traffic", SECOND, "drill operator --only traffic --seeds 0", paths=OPERATOR),
-    Part("operator, incidents", SECOND, "drill operator --only incidents", needs="faketime minio", paths=f"{OPERATOR}|engine/src/(admin|cli|ingest|platform/gaps)/"),
+    Part("operator, incidents", SECOND, "drill operator --only incidents", needs="faketime minio", paths=f"{OPERATOR}|engine/(admin|cli|cores/src/ingest|runtime/src/gaps)/"),
     Part("operator, features", SECOND, "drill operator --only features --seeds 1", paths=OPERATOR),
     Part("operator, shared, random", SECOND, "drill operator --only shared --random-only --seed 2 --seeds 1 --runs 3",
          needs="minio valkey-server nats-server", paths=OPERATOR),
@@ -194,7 +194,7 @@ FLEET_DRILLS = Lane([
     Part("host-loss, bucket", SECOND, "drill host-loss --intake bucket --rate 200 --hooks 300",
          needs="minio", paths=f"{STORE}|{INTAKE}|drills/src/fleet/"),
     Part("fleet, bucket", SECOND, "drill fleet --short --intake bucket",
-         needs=FLEET, paths=f"{INTAKE}|engine/src/(host_loss|fleet)/|drills/src/fleet/"),
+         needs=FLEET, paths=f"{INTAKE}|engine/fleet/|drills/src/fleet/"),
     Part("operator, real servers", LONG, "optimized drill operator --real-servers --seeds 1", needs="minio valkey-server kafka", reads_manual=True),
     Part("host-loss, disk", LONG, "optimized drill host-loss --wal disk"),
     Part("host-loss, 16 cores", LONG, "optimized drill host-loss --intake bucket --rate 100 --hooks 150 --cores 16,4,16", needs="minio"),
@@ -265,8 +265,8 @@ LAST = Lane([
          needs="sudo debootstrap iproute2 mount", needs_build=False, permits=[Permit.MOUNTS, Permit.INSTALLING, Permit.DEBIAN_AMD64], reads_manual=True),
     Part("release files", LONG, "release_files", needs="sudo helm dpkg-dev podman runc", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
     # These analyze all dependencies again.
-    Part("rustdoc", SECOND, 'rust_lint env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --lib --package=ankusa-{engine,wal,net,intake,recovery} --features ankusa-engine/mutations,ankusa-recovery/mutations',
-         paths="(engine|wal|net|intake|recovery)/src/"),
+    Part("rustdoc", SECOND, 'rust_lint env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --lib --features ankusa-engine/mutations,ankusa-recovery/mutations',
+         paths="(engine|wal|net|intake|recovery)/.*src/"),
     Part("clippy lints, all targets", SECOND, "rust_lint drills/cargo clippy --all-targets -- -D warnings",
          paths=r"[^/]*/(examples|benches)/.*\.rs"),
     # These build with other features, and the second replaces the node binary, so they come last.

@@ -1,43 +1,16 @@
-//! The webhook receiver. The `ankusa` binary is a thin caller of this library.
+//! The `ankusa` binary is a thin caller of this library, which assembles a node from the crates in the directories
+//! beside `src`. ARCHITECTURE.md has the map.
 //!
-//! The modules are layers that follow a hook's path. From the lowest to the highest: `platform`,
-//! `syntax`, `expression`, `config`, `dedupe`, `routing`, `commit`, `ingest`, `delivery`, `shard`,
-//! `cores`, `health`, `jobs`, `host_loss`, `records`, `fleet`, `pull`, `operations`, `admin`, `node`, `cli`.
-//! A module imports only from lower layers; `tests/layers.rs` checks this.
+//! The main thread starts the cores, and then only waits for their events and for signals. The fleet simulation is
+//! here too, because it runs whole nodes.
 
-// These replace the macros of `std`, which panic if the reader of standard error has gone.
-#[cfg(not(test))]
-macro_rules! eprint {
-    ($($text:tt)*) => {
-        drop(std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($text)*)))
-    };
-}
-#[cfg(not(test))]
-macro_rules! eprintln {
-    () => { eprint!("\n") };
-    ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
-}
+#![warn(unreachable_pub, clippy::print_stderr)]
 
-mod admin;
-pub mod cli;
-pub mod commit;
-pub mod config;
-mod cores;
-pub mod dedupe;
-pub mod delivery;
-mod expression;
-mod fleet;
-mod health;
-pub mod host_loss;
-pub mod ingest;
-mod jobs;
 mod node;
-mod operations;
-pub mod platform;
-mod pull;
-pub mod records;
-mod routing;
-pub mod shard;
 #[cfg(test)]
 mod simulation;
-pub mod syntax;
+
+/// Parses the arguments and runs the command.
+pub fn run(args: impl IntoIterator<Item = std::ffi::OsString>) -> ankusa_runtime::exit::Exit {
+    ankusa_cli::run(args, node::serve)
+}

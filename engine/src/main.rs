@@ -9,5 +9,5 @@ fn main() -> ExitCode {
         report(panic);
         std::process::abort();
     }));
-    ankusa_engine::cli::run(std::env::args_os()).into()
+    ankusa_engine::run(std::env::args_os()).into()
 }

@@ -159,7 +159,7 @@ fn a_hook_needs_few_allocations() {
         "--config".into(),
         file.into_os_string(),
     ];
-    std::thread::spawn(move || ankusa_engine::cli::run(args));
+    std::thread::spawn(move || ankusa_engine::run(args));
     let is_ready = || matches!(http::get(ingest, "/ready"), Ok((200, _))).then_some(());
     poll(TIMEOUT, is_ready).unwrap();
 

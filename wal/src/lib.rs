@@ -48,6 +48,7 @@ pub mod store;
 
 pub mod offline;
 
+pub mod replay_mark;
 pub mod sim;
 
 pub mod mutations;

@@ -37,7 +37,7 @@ pub struct BenchArgs {
 
 /// Different indexes get different physical cores, as far as the host has them.
 fn default_cpu(index: usize) -> usize {
-    let cpus = ankusa_engine::config::cpus::allowed_by_thread().concat();
+    let cpus = ankusa_config::cpus::allowed_by_thread().concat();
     cpus.get(index).copied().unwrap_or(index)
 }
 

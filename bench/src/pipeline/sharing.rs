@@ -15,7 +15,7 @@ use crate::measure::Round;
 use crate::report::Report;
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, count: usize) -> Result<()> {
-    let all = ankusa_engine::config::cpus::allowed_by_thread().concat();
+    let all = ankusa_config::cpus::allowed_by_thread().concat();
     ensure!(
         count <= all.len(),
         "cannot measure {count} cores on {} CPUs",

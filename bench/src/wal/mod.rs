@@ -11,7 +11,7 @@ mod store;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ankusa_engine::platform::runtime::bench::BenchCore;
+use ankusa_runtime::executor::BenchCore;
 use clap::Args;
 use serde_json::json;
 

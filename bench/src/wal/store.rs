@@ -12,18 +12,18 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ankusa_engine::platform::runtime::CoreHost;
+use ankusa_runtime::executor::CoreHost;
 use ankusa_wal::disk::glommio::GlommioDisk;
 use ankusa_wal::{
     GroupBuilder, HookDraft, HookExtra, HookId, Host, Outcome, Settled, Store, StoreConfig,
     SyncMode, Verification,
 };
-use anyhow::{Context as _, bail};
 
 use crate::child::cpu_time;
 use crate::device::{DeviceResult, Sync};
 use crate::load::new_histogram;
 use crate::measure::{device_of, flushes};
+use anyhow::{Context as _, bail};
 
 const GROUP_BYTES_MAX: usize = 1 << 20;
 /// A group of at least this size is passed to the kernel before the next is built, as in the node.

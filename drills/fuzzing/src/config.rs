@@ -9,7 +9,7 @@
 
 use std::path::Path;
 
-use ankusa_engine::config::{
+use ankusa_config::{
     Config, ConfigError, Env, Fault, Loaded, Place, Problem, REDACTED, load_bytes,
 };
 
@@ -158,9 +158,8 @@ fn check_print(loaded: &Loaded) {
 }
 
 /// Whether a source has an HTTP sink. Its URL is printed without the path, which may contain a token.
-fn has_url(source: &ankusa_engine::config::SourceConfig) -> bool {
-    let is_http = |sink: &ankusa_engine::config::SinkConfig| {
-        matches!(sink.kind, ankusa_engine::config::SinkKind::Http(_))
-    };
+fn has_url(source: &ankusa_config::SourceConfig) -> bool {
+    let is_http =
+        |sink: &ankusa_config::SinkConfig| matches!(sink.kind, ankusa_config::SinkKind::Http(_));
     source.sinks.iter().any(is_http)
 }

@@ -8,8 +8,8 @@
 
 use std::fmt;
 
-use ankusa_engine::dedupe::DedupeKey;
-use ankusa_engine::syntax::{JsonPath, JsonScan, KEY_BYTES_MAX, Scalar};
+use ankusa_routing::dedupe::DedupeKey;
+use ankusa_syntax::{JsonPath, JsonScan, KEY_BYTES_MAX, Scalar};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// Panics if `input` violates one of the module's properties.

@@ -5,10 +5,11 @@
 
 use std::io::Write;
 
-use ankusa_engine::config::DedupeKeyFrom;
-use ankusa_engine::dedupe::{DedupeKey, KeyPlan};
-use ankusa_engine::syntax::Lookup;
-use flate2::{Compression, write::GzEncoder};
+use ankusa_config::DedupeKeyFrom;
+use ankusa_routing::dedupe::{DedupeKey, KeyPlan};
+use ankusa_syntax::Lookup;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 /// Panics if one of the properties does not hold for `body`.
 pub fn check(body: &[u8]) {

@@ -3,8 +3,8 @@
 //! The stored tokens were signed with keys that no longer exist and that are not in the stored key set,
 //! so no input may be stored as a hook.
 
-use ankusa_engine::config::{Config, Env, load_bytes};
-use ankusa_engine::ingest::Screening;
+use ankusa_config::{Config, Env, load_bytes};
+use ankusa_cores::ingest::Screening;
 
 use crate::screening;
 
@@ -57,7 +57,7 @@ fn screen(token: &[u8], key_set: &[u8]) -> Option<Screening> {
 
 #[test]
 fn the_stored_tokens_are_refused_only_for_their_signature() {
-    use ankusa_engine::ingest::verify::Reason;
+    use ankusa_cores::ingest::Reason;
 
     for token in [RS256, ES256, include_bytes!("../corpus/jwt/eddsa")] {
         let screening = screen(token, KEY_SET);

@@ -3,8 +3,8 @@
 //!
 //! The fuzzer has neither the secrets nor a private key, so no input may be stored as a hook.
 
-use ankusa_engine::config::{Config, Env, load_bytes};
-use ankusa_engine::ingest::Screening;
+use ankusa_config::{Config, Env, load_bytes};
+use ankusa_cores::ingest::Screening;
 
 use crate::screening;
 

@@ -1,7 +1,7 @@
 //! Screens a request as a node does, with a function in place of the provider's server.
 
-use ankusa_engine::config::Config;
-use ankusa_engine::ingest::{Route, Screening, SourceTable};
+use ankusa_config::Config;
+use ankusa_cores::ingest::{Route, Screening, SourceTable};
 use ankusa_net::server::Request;
 use futures_lite::future::block_on;
 

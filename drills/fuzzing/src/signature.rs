@@ -12,8 +12,9 @@
 
 mod cases;
 
-use ankusa_engine::ingest::verify::{Reason, Verified, Verifier};
-use ankusa_engine::syntax::Lookup;
+use ankusa_cores::ingest::{Reason, Verified, Verifier};
+use ankusa_syntax::Lookup;
+
 use cases::{CASES, Case, NOW_S, TOLERANCE_S};
 
 /// Name and value.

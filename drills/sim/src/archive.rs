@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_engine::commit::group::driver::Commit;
-use ankusa_engine::records::archive::{Batch, Feeder, Outlet};
+use ankusa_commit::group::Commit;
+use ankusa_records::archive::{Batch, Feeder, Outlet};
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::{Host, TaskClass};
 

@@ -8,20 +8,17 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_engine::commit::dual::core_log::CoreLogParts;
-use ankusa_engine::commit::dual::{CoreLog, DualSettings, NodeLog};
-use ankusa_engine::config::Config;
-use ankusa_engine::dedupe::claims::store::Asked;
-use ankusa_engine::dedupe::claims::{Claim, ClaimRouter, ClaimStore, Claimed};
-use ankusa_engine::host_loss::recovery::adapter::{RecoveryPort, RecoveryTarget};
-use ankusa_engine::host_loss::recovery::current_sources::serving_sources;
-use ankusa_engine::host_loss::recovery::local::Facts;
-use ankusa_engine::host_loss::recovery::{Part, ShardRecovery};
-use ankusa_engine::platform::metrics::CoreMetrics;
+use ankusa_commit::claims::{Asked, Claim, ClaimRouter, ClaimStore, Claimed};
+use ankusa_commit::dual::{CoreLog, CoreLogParts, DualSettings, NodeLog};
+use ankusa_config::Config;
+use ankusa_fleet::host_loss::recovery::{
+    Facts, Part, RecoveryPort, RecoveryTarget, ShardRecovery, serving_sources,
+};
 use ankusa_intake::{Expected, IntakeLog, Publisher, question};
 use ankusa_recovery::boot::may_deliver;
 use ankusa_recovery::port::{NodeState, PortError, PortFuture, Progress, Stamp};
 use ankusa_recovery::{Options, Refusal, Start, Summary};
+use ankusa_runtime::metrics::CoreMetrics;
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::sim::SimHost;

@@ -7,18 +7,16 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ankusa_engine::commit::dual::NodeLog;
-use ankusa_engine::commit::group::QueueLimits;
-use ankusa_engine::commit::group::driver::GroupLimits;
-use ankusa_engine::config::{Config, Env, load};
-use ankusa_engine::dedupe::claims::{ClaimRouter, ClaimStore};
-use ankusa_engine::delivery::dispatch::Limits;
-use ankusa_engine::ingest::{Ingest, IngestLimits, IngestParts, Readiness, SourceTable};
-use ankusa_engine::platform::budget::Budgets;
-use ankusa_engine::platform::metrics::{MetricsConfig, Registry};
-use ankusa_engine::shard::observe::CoreObserver;
-use ankusa_engine::shard::{Shard, ShardParts};
+use ankusa_commit::claims::{ClaimRouter, ClaimStore};
+use ankusa_commit::dual::NodeLog;
+use ankusa_commit::group::{GroupLimits, QueueLimits};
+use ankusa_config::{Config, Env, load};
+use ankusa_cores::ingest::{Ingest, IngestLimits, IngestParts, Readiness, SourceTable};
+use ankusa_cores::shard::{CoreObserver, Shard, ShardParts};
+use ankusa_delivery::dispatch::Limits;
 use ankusa_recovery::Refusal;
+use ankusa_runtime::budget::Budgets;
+use ankusa_runtime::metrics::{MetricsConfig, Registry};
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::sim::{SimHost, SimWorld};
 use ankusa_wal::{Host, OpenError, ShardId, StoreConfig, SyncMode, TaskClass};
@@ -456,7 +454,7 @@ async fn boot(
             body_bytes_max: 1 << 20,
             intake_retry_after_s: 2,
         },
-        observer: observer as Rc<dyn ankusa_engine::ingest::Observer>,
+        observer: observer as Rc<dyn ankusa_cores::ingest::Observer>,
         health_body: "{}",
         ready: Box::new(|| {
             Box::pin(async {

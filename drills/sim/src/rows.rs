@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_engine::commit::rows::{Batch, table};
+use ankusa_commit::rows::{Batch, table};
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::Holds;
 use ankusa_wal::{

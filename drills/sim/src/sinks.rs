@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ankusa_engine::delivery::dispatch::{
+use ankusa_delivery::dispatch::{
     Attempt, AttemptCause, AttemptOutcome, Plan, RetryPolicy, SinkHealth, SinkTable, Target,
 };
 use ankusa_wal::SinkName;
@@ -288,7 +288,7 @@ impl Target for ShardSink {
     fn deliver<'a>(
         &'a self,
         envelope: &'a [u8],
-        _replay: Option<ankusa_engine::delivery::ReplayId>,
+        _replay: Option<ankusa_delivery::ReplayId>,
     ) -> Attempt<'a> {
         Box::pin(self.sinks.attempt(self.shard, self.sink, envelope))
     }

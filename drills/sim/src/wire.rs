@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
-use ankusa_engine::dedupe::claims::{ClaimMessage, ClaimRouter};
+use ankusa_commit::claims::{ClaimMessage, ClaimRouter};
 use ankusa_wal::Host;
 use ankusa_wal::sim::{SimHost, SimRng, SimWorld};
 

@@ -138,7 +138,7 @@ mod tests {
     fn the_points_of_the_code_and_of_the_drill_are_the_same() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mut code = BTreeSet::new();
-        for part in ["wal/src", "engine/src", "recovery/src"] {
+        for part in ["wal/src", "engine", "recovery/src"] {
             in_code(&root.join(part), &mut code);
         }
         let drill: BTreeSet<String> = POINTS.iter().map(|p| p.name.to_owned()).collect();

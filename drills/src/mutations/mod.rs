@@ -230,7 +230,7 @@ const MUTATIONS: &[Mutation] = &[
     ),
     of(
         "offset_from_unconfirmed",
-        Test("commit::dual::tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log"),
+        Test("ack_tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log"),
         "starts replay after records that only the log has",
     ),
     of(
@@ -250,15 +250,13 @@ const MUTATIONS: &[Mutation] = &[
     ),
     of(
         "assume_failed_absent",
-        Test(
-            "commit::dual::tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery",
-        ),
+        Test("ack_tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery"),
         "assumes that a failed publish was not stored",
     ),
     of(
         "forget_published_early",
         Test(
-            "commit::dual::tests::ack::a_hook_published_before_its_groups_turn_is_carried_when_a_fence_overtakes_the_group",
+            "ack_tests::ack::a_hook_published_before_its_groups_turn_is_carried_when_a_fence_overtakes_the_group",
         ),
         "forgets published hooks of an unwritten group",
     ),
@@ -386,14 +384,12 @@ const MUTATIONS: &[Mutation] = &[
     ),
     of(
         "window_always_waits",
-        Test("delivery::dispatch::tests::catching_up::the_backlog_falls_soon_after_any_fault"),
+        Test("dispatch::tests::catching_up::the_backlog_falls_soon_after_any_fault"),
         "waits for a timeout before each step of the pacer's window",
     ),
     of(
         "window_keeps_early_steps",
-        Test(
-            "delivery::dispatch::tests::stalls::a_handler_that_its_load_stalls_gets_one_quick_recovery",
-        ),
+        Test("dispatch::tests::stalls::a_handler_that_its_load_stalls_gets_one_quick_recovery"),
         "grows the pacer's window quickly after every stall",
     ),
     of(
@@ -587,7 +583,7 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mut all = String::new();
         for part in crates {
-            sources(&root.join(part).join("src"), &mut all);
+            sources(&root.join(part), &mut all);
         }
         let asked = all.split("mutations::is(\"").skip(1);
         let asked = asked.filter_map(|rest| rest.split('"').next());

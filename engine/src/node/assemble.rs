@@ -5,30 +5,26 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
+use ankusa_config::{Config, cpus};
+use ankusa_cores::log::Intake;
+use ankusa_cores::shard::home::HomeKeeper;
+use ankusa_cores::{Backups, Event, Message, NodeState, Outside, ReloadNo};
+use ankusa_fleet::host_loss::Placement;
+use ankusa_fleet::host_loss::lost_periods::LostPeriods;
+use ankusa_operations::reload::requests::Requests;
+use ankusa_records::archive::Archive;
+use ankusa_records::history;
+use ankusa_runtime::executor as runtime;
+use ankusa_runtime::exit::Exit;
+use ankusa_runtime::logging::Log;
+use ankusa_runtime::mesh::Mesh;
+use ankusa_runtime::metrics::Registry;
+
 use super::beats::Beats;
 use super::port::IngestPort;
 use super::run_core::{self, Listener, Start};
 use super::systemd::Watchdog;
 use super::{Node, fail};
-use crate::commit::log::Intake;
-use crate::config::{Config, cpus};
-use crate::cores::backups::Backups;
-use crate::cores::message::{Event, Message};
-use crate::cores::node_state::NodeState;
-use crate::cores::outside::Outside;
-use crate::cores::reload::ReloadNo;
-use crate::fleet;
-use crate::host_loss::lost_periods::LostPeriods;
-use crate::host_loss::placement::Placement;
-use crate::operations::reload::requests::Requests;
-use crate::platform::exit::Exit;
-use crate::platform::logging::Log;
-use crate::platform::mesh::Mesh;
-use crate::platform::metrics::Registry;
-use crate::platform::runtime;
-use crate::records::archive::Archive;
-use crate::records::history;
-use crate::shard::home::HomeKeeper;
 
 pub(super) struct Resources<'a> {
     pub(super) config: Arc<Config>,
@@ -48,7 +44,7 @@ pub(super) struct Resources<'a> {
     /// A supervisor keeps the ingest socket for the next process.
     pub(super) is_socket_stored: bool,
     pub(super) health_body: &'static str,
-    pub(super) dedupe: Option<crate::dedupe::fleet::Fleet>,
+    pub(super) dedupe: Option<ankusa_fleet::dedupe::Fleet>,
     pub(super) log: Option<&'a Log>,
 }
 
@@ -57,7 +53,13 @@ fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
     // Without enough memory, these threads would fail first, with an error that names no limit.
     runtime::check_memory("a core")?;
     let (config, cores, state) = (&r.config, r.cpus.len(), &mut r.state);
-    let backups = Backups::start(&state.system, config, &r.home, &r.mesh, &r.registry)?;
+    let backups = ankusa_fleet::host_loss::backup::start(
+        &state.system,
+        config,
+        &r.home,
+        &r.mesh,
+        &r.registry,
+    )?;
     let archive = Archive::start(state, config, cores, &r.registry)
         .map_err(|error| format!("cannot start the archive: {error}"))?;
     let shards = usize::from(r.home.facts().shards);
@@ -85,7 +87,7 @@ fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
     (state.system.spawn("placement", inspect))
         .map_err(|error| format!("cannot start a thread: {error}"))?;
     state.services.insert(r.reloads.clone());
-    let parts = fleet::NodeParts {
+    let parts = ankusa_fleet::NodeParts {
         keeper: r.home.clone(),
         mesh: r.mesh.clone(),
         cores,
@@ -93,7 +95,7 @@ fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
         backups: backups.clone(),
         intake: r.intake.clone(),
     };
-    fleet::start(state, config, parts).map_err(|error| error.to_string())?;
+    ankusa_fleet::start(state, config, parts).map_err(|error| error.to_string())?;
     Ok((backups, archive))
 }
 
@@ -130,7 +132,7 @@ pub(super) fn run(mut r: Resources<'_>) -> Exit {
     // The port must close when the last core stops accepting.
     drop(listener);
     let node = Node {
-        body_bytes_held_max: crate::cores::body_bytes_held_max(&r.config, 1),
+        body_bytes_held_max: ankusa_cores::body_bytes_held_max(&r.config, 1),
         config: r.config,
         reload: ReloadNo::default(),
         mesh: r.mesh,

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::config::{Config, LogFormat, Origin, SinkKind};
+use ankusa_config::{Config, LogFormat, Origin, SinkKind};
 
 /// The startup line that states the durability guarantee of `disk` mode.
-pub fn durability_line(data_dir: &Path, backed_up_every_ms: Option<u64>) -> String {
+pub(super) fn durability_line(data_dir: &Path, backed_up_every_ms: Option<u64>) -> String {
     let loss = match backed_up_every_ms {
         Some(ms) => format!(
             "Losing the disk loses at most the hooks received since the last backup (every {})",
@@ -31,7 +31,7 @@ fn interval(ms: u64) -> String {
 }
 
 /// The facts on which the durability guarantee of `dual` mode depends.
-pub struct DualGuarantee<'a> {
+pub(super) struct DualGuarantee<'a> {
     /// The data directory.
     pub data_dir: &'a Path,
     /// The adapter's description of the intake log: the topic and its settings.
@@ -45,7 +45,7 @@ pub struct DualGuarantee<'a> {
 }
 
 /// The startup line that states the durability guarantee of `dual` mode.
-pub fn dual_line(guarantee: &DualGuarantee<'_>) -> String {
+pub(super) fn dual_line(guarantee: &DualGuarantee<'_>) -> String {
     let DualGuarantee {
         data_dir,
         log,
@@ -76,7 +76,11 @@ pub(super) fn bucket_line(config: &Config, log: &str) -> String {
 }
 
 /// The startup line that states the listening addresses.
-pub fn listening_line(config: &Config, ingest: SocketAddr, admin: Option<SocketAddr>) -> String {
+pub(super) fn listening_line(
+    config: &Config,
+    ingest: SocketAddr,
+    admin: Option<SocketAddr>,
+) -> String {
     let line = format!("listening: hooks on {}://{ingest}", scheme(config));
     match admin {
         Some(admin) => {
@@ -98,7 +102,11 @@ fn scheme(config: &Config) -> &'static str {
 /// In try-out mode, returns commands that send a hook, show its delivery and show its metric. Print them
 /// directly: a JSON log line would escape their quotes and make them unusable in a shell. Returns no commands
 /// with `log.format: json`.
-pub fn try_lines(config: &Config, ingest: SocketAddr, admin: Option<SocketAddr>) -> Vec<String> {
+pub(super) fn try_lines(
+    config: &Config,
+    ingest: SocketAddr,
+    admin: Option<SocketAddr>,
+) -> Vec<String> {
     let Some(source) = config.sources.first() else {
         return Vec::new();
     };
@@ -160,7 +168,7 @@ mod tests {
             let bare = line.replace("./", "");
             assert!(readme.contains(&format!("\n{bare}\n")), "{bare}");
         }
-        let config = crate::config::for_test(
+        let config = ankusa_config::testing::for_test(
             "sources: { a: { verify: { type: none }, sinks: [ { type: log } ] } }",
         );
         assert_eq!(try_lines(&config, ingest, None), Vec::<String>::new());

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// The time of each core's last heartbeat.
 #[derive(Clone)]
-pub struct Beats {
+pub(crate) struct Beats {
     start: Instant,
     /// Milliseconds since `start`. At ten writes a second, false sharing does not matter.
     last_ms: Arc<[AtomicU64]>,
@@ -16,7 +16,7 @@ pub struct Beats {
 
 impl Beats {
     /// Creates the table. No core has a heartbeat yet.
-    pub fn new(cores: usize) -> Beats {
+    pub(crate) fn new(cores: usize) -> Beats {
         Beats {
             start: Instant::now(),
             last_ms: (0..cores).map(|_| AtomicU64::new(0)).collect(),
@@ -24,13 +24,13 @@ impl Beats {
     }
 
     /// Records a heartbeat of `core`.
-    pub fn beat(&self, core: usize) {
+    pub(crate) fn beat(&self, core: usize) {
         let now_ms = self.start.elapsed().as_millis() as u64;
         self.last_ms[core].store(now_ms, Ordering::Relaxed);
     }
 
     /// Returns a core that has had no heartbeat for longer than `longest`.
-    pub fn stuck(&self, longest: Duration) -> Option<usize> {
+    pub(crate) fn stuck(&self, longest: Duration) -> Option<usize> {
         let now_ms = self.start.elapsed().as_millis() as u64;
         self.last_ms.iter().position(|last| {
             let since_ms = now_ms.saturating_sub(last.load(Ordering::Relaxed));

@@ -2,16 +2,16 @@
 //!
 //! Blocks, and runs on the main thread. Every error names the cause and the remedy.
 
+use ankusa_config::{Config, Cores, Origin, cpus};
+use ankusa_runtime::random;
+use ankusa_runtime::text::size;
 use ankusa_wal::data_dir::Home;
 use ankusa_wal::disk::preflight::directory_findings;
 
 use super::error::StartError;
-use crate::config::{Config, Cores, Origin, cpus};
-use crate::host_loss::backup::text::size;
-use crate::platform::random;
 
 /// The resources with which the cores start.
-pub struct Prepared {
+pub(crate) struct Prepared {
     /// The data directory, locked until the process exits.
     pub home: Home,
     /// The CPU of each core.
@@ -21,7 +21,7 @@ pub struct Prepared {
 /// Fits the default limits to the memory and the data volume, and logs them.
 pub(super) fn fit_to_host(config: &mut Config) {
     let short = Vec::from_iter(config.short_preset_bodies());
-    config.fit_memory(crate::config::memory::limit());
+    config.fit_memory(ankusa_config::memory::limit());
     config.fit_data_volume();
     if let Some(lowered) = config.lowered_defaults() {
         tracing::info!("defaults lowered to fit the memory and the data volume: {lowered}");
@@ -48,7 +48,7 @@ pub(super) fn fit_to_host(config: &mut Config) {
 ///
 /// # Errors
 /// Returns a message for the operator.
-pub fn prepare(config: &Config) -> Result<Prepared, String> {
+pub(crate) fn prepare(config: &Config) -> Result<Prepared, String> {
     check_and_open(config).map_err(|error| error.to_string())
 }
 
@@ -57,7 +57,7 @@ fn check_and_open(config: &Config) -> Result<Prepared, StartError> {
     let cpus = cpus(&config.node.cores, allowed)?;
     let shards = config.node.shards.unwrap_or(cpus.len() as u16);
     let mut home = Home::open(&config.node.data_dir, shards, random::fill)?;
-    super::tryout::update_marker(config).map_err(StartError::TryoutMarker)?;
+    ankusa_operations::tryout::update_marker(config).map_err(StartError::TryoutMarker)?;
     if !config.has_wal() {
         refuse_stored_data(&home)?;
         return Ok(Prepared { home, cpus });
@@ -137,8 +137,9 @@ fn cpus(cores: &Cores, allowed: Vec<usize>) -> Result<Vec<usize>, StartError> {
 
 #[cfg(test)]
 mod tests {
+    use ankusa_config::testing::for_test;
+
     use super::shards_note;
-    use crate::config::for_test;
 
     #[test]
     fn the_shards_of_a_large_host_get_a_note_unless_they_were_chosen() {

@@ -6,14 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_config::acme::Acme;
+use ankusa_config::{CertificateError, PemFiles, TlsConfig};
 use ankusa_net::tls::CurrentIdentity;
+use ankusa_records::uptime::Uptime;
+use ankusa_runtime::metrics::{Metric, Registry};
 
 use super::acme::{self, AcmeError, Renewal};
-use crate::config::TlsConfig;
-use crate::config::acme::Acme;
-use crate::config::certificate::{CertificateError, PemFiles};
-use crate::platform::metrics::{Metric, Registry};
-use crate::records::uptime::Uptime;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

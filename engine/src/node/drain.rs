@@ -4,9 +4,10 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ankusa_cores::Event;
+use ankusa_runtime::metrics::Metric;
+
 use super::{BACKUP_TIMEOUT, Node, SHUTDOWN_MARGIN, signals, systemd};
-use crate::cores::message::Event;
-use crate::platform::metrics::Metric;
 
 /// How long a node with a kept socket copies ahead. Providers wait for whatever remains.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
+use ankusa_cores::ask::NoAnswer;
+use ankusa_fleet::managed::TooManySinks;
 use ankusa_intake::AskError;
 use ankusa_recovery::Refusal;
 use ankusa_wal::data_dir::HomeError;
 use ankusa_wal::{OpenError, ShardId};
 
 use super::port::PortError;
-use crate::cores::ask::NoAnswer;
-use crate::fleet::managed::TooManySinks;
 
 /// Why startup failed. The message is for the operator.
 #[derive(Debug, thiserror::Error)]

@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use ankusa_config::fit::FILE_TRANSFER_BYTES;
+use ankusa_cores::{Backups, CopyMark, Core};
+use ankusa_records::quarantine::unprotected;
+use ankusa_ring::lock;
+use ankusa_runtime::states::BackupState;
+use ankusa_runtime::system::System;
+
 use super::Node;
-use crate::config::fit::memory::FILE_TRANSFER_BYTES;
-use crate::cores::Core;
-use crate::cores::backups::{Backups, CopyMark};
-use crate::platform::states::BackupState;
-use crate::platform::system::{System, lock};
-use crate::records::quarantine::unprotected;
 
 /// How long the rate is measured without traffic, which may have slowed the copy.
 const MEASURING_TIME: Duration = Duration::from_secs(4);

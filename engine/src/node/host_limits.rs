@@ -22,7 +22,7 @@ pub(super) fn with_remedy(message: &str) -> String {
     } else if is_cause(libc::EMFILE) {
         format!("{message}. {FILES}")
     } else if message.contains(&std::io::Error::from_raw_os_error(libc::EROFS).to_string()) {
-        format!("{message}. {}", crate::config::files::WRITABLE_PATHS)
+        format!("{message}. {}", ankusa_config::files::WRITABLE_PATHS)
     } else {
         message.into()
     }

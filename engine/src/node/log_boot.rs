@@ -10,22 +10,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_config::Config;
+use ankusa_cores::log::{Intake, Obstacle, Phase};
+use ankusa_cores::{Core, Message, ask};
+use ankusa_fleet::host_loss::recovery::{at_boot, log_reset};
+use ankusa_fleet::host_loss::takeover::{self, PrefixClient};
+use ankusa_fleet::startup;
 use ankusa_intake::{AskError, Asked, IntakeLog};
 use ankusa_recovery::Refusal;
+use ankusa_runtime::metrics::Metric;
 use ankusa_wal::Host;
 
 use super::error::StartError;
-use crate::commit::log::status::Obstacle;
-use crate::commit::log::{Intake, Phase};
-use crate::config::Config;
-use crate::cores::message::Message;
-use crate::cores::{Core, ask};
-use crate::fleet::startup;
-use crate::host_loss::recovery::log_reset;
-use crate::host_loss::recovery::mesh::at_boot;
-use crate::host_loss::takeover::{self, PrefixClient};
 use crate::node::banner::{DualGuarantee, dual_line};
-use crate::platform::metrics::Metric;
 
 /// Timeout for another core to open its shards or start its intake log client.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +34,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 ///
 /// # Cancel safety
 /// The future is dropped if the node is stopped before it serves. Records that were applied stay.
-pub async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
+pub(crate) async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
     if core.index == 0 {
         lead(core, intake)
             .await
@@ -50,7 +47,7 @@ pub async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
 /// Runs on core 0: checks that the node id is this store's, replays the log, and releases all cores.
 async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     refuse_foreign(core.facts.intake_node.as_deref(), &intake.node)?;
-    crate::host_loss::log_monitor::keep(core, intake);
+    ankusa_fleet::host_loss::log_monitor::keep(core, intake);
     startup::all_open(core).await;
     if let Some(log) = intake.adapter.bucket() {
         let facts = core.keeper.facts();
@@ -59,7 +56,7 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
         })
         .await;
         let (system, backups) = (core.node.system.clone(), core.backups.clone());
-        log.spawn(move |log| crate::host_loss::log_trim::run(&system, log, &backups));
+        log.spawn(move |log| ankusa_fleet::host_loss::log_trim::run(&system, log, &backups));
     }
     // A log in a bucket has one partition.
     let is_bucket = intake.adapter.bucket().is_some();
@@ -97,7 +94,15 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     intake.log.overlap.limit_offset(Some(0));
     let history = startup::with_cover(core, survey.history(&config, &facts));
     let began_us = core.host.mono_us();
-    let summary = match at_boot(core, intake, &core.keeper, history).await {
+    let summary = match at_boot(
+        core,
+        intake,
+        &core.keeper,
+        history,
+        super::open::open_additional_shard,
+    )
+    .await
+    {
         Ok(summary) => summary,
         Err(refusal) if needs_operator(&refusal) => {
             let why = survey.explain(&refusal, &intake.topic, &facts);
@@ -195,7 +200,7 @@ fn probe(core: &Rc<Core>) -> Duration {
 }
 
 /// Records why startup is waiting for the intake log, and logs the reason if it has changed.
-pub fn waits(intake: &Intake, why: &str) {
+pub(crate) fn waits(intake: &Intake, why: &str) {
     if intake.status.set_boot_reason(Some(why.to_owned())) {
         tracing::warn!("not ready: {why}");
     }

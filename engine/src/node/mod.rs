@@ -1,7 +1,5 @@
 //! Assembles and runs the process: startup checks, cores, signals and shutdown. The main thread only
 //! waits for events from the cores and for signals.
-//!
-//! May import: `admin` and the modules below it.
 
 mod acme;
 mod assemble;
@@ -12,14 +10,12 @@ mod certificate;
 mod drain;
 mod error;
 mod final_backup;
-pub(crate) mod hidden_store;
 mod host_limits;
 pub(crate) mod log_boot;
 mod open;
 mod port;
 mod process;
 mod reload;
-pub(crate) mod reload_socket;
 mod restore;
 mod retire;
 pub(crate) mod run_core;
@@ -29,7 +25,6 @@ mod signals;
 pub(crate) mod simulated;
 mod stop;
 mod systemd;
-pub(crate) mod tryout;
 mod undelivered;
 
 use std::collections::VecDeque;
@@ -40,36 +35,32 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
+use ankusa_admin::pull;
+use ankusa_config::{Config, Cores, LogFormat, LogLevel, cpus, descriptors};
+use ankusa_cores::log::{Intake, Phase};
+use ankusa_cores::shard::home::HomeKeeper;
+use ankusa_cores::{Backups, Event, Message, NodeState, Outside, ReloadNo};
+use ankusa_delivery::sinks::FileWriters;
+use ankusa_fleet::dedupe::{Fleet, FleetError};
+use ankusa_fleet::host_loss::lost_periods::{self, LostPeriods};
 use ankusa_net::client::TlsClient;
 use ankusa_net::dns::ResolverThreads;
+use ankusa_operations::reload::requests::Requests;
+use ankusa_records::archive::Archive;
+use ankusa_records::{history, uptime};
+use ankusa_runtime::executor as runtime;
+use ankusa_runtime::executor::Backend;
+use ankusa_runtime::exit::Exit;
+use ankusa_runtime::logging::{LineFormat, Log};
+use ankusa_runtime::mesh::Mesh;
+use ankusa_runtime::metrics::{Metric, MetricsConfig, Registry};
+use ankusa_runtime::system::System;
 use tracing::level_filters::LevelFilter;
 
 use self::assemble::Resources;
-use crate::commit::log::{Intake, Phase};
-use crate::config::{Config, Cores, LogFormat, LogLevel, cpus, descriptors};
-use crate::cores::backups::Backups;
-use crate::cores::node_state::NodeState;
-use crate::cores::reload::ReloadNo;
-use crate::dedupe::fleet::{Fleet, FleetError};
-use crate::delivery::sinks::FileWriters;
-use crate::fleet;
-use crate::host_loss::lost_periods::{self, LostPeriods};
-use crate::operations::reload::requests::Requests;
-use crate::platform::exit::Exit;
-use crate::platform::logging::{LineFormat, Log};
-use crate::platform::mesh::Mesh;
-use crate::platform::metrics::{Metric, MetricsConfig, Registry};
-use crate::platform::runtime::{self, Backend};
-use crate::platform::system::System;
-use crate::pull;
-use crate::records::archive::Archive;
-use crate::records::{history, uptime};
-use crate::shard::home::HomeKeeper;
-
 use self::beats::Beats;
 use self::port::IngestPort;
-use crate::cores::message::{Event, Message};
-use crate::cores::outside::Outside;
+use ankusa_runtime::eprintln;
 use systemd::Watchdog;
 
 /// Timeout for writing the last log lines at exit.
@@ -127,18 +118,20 @@ fn format(format: LogFormat) -> LineFormat {
 }
 
 fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::error::Error>> {
-    tryout::check(&config)?;
-    hidden_store::check(&config)?;
+    ankusa_operations::tryout::check(&config)?;
+    ankusa_operations::hidden_store::check(&config)?;
     boot::fit_to_host(&mut config);
     config.reset_catalog();
-    let env = crate::config::Env::process();
-    config.runtime.env_file = crate::config::env_edits::EnvFile::of(&env);
+    let env = ankusa_config::Env::process();
+    config.runtime.env_file = ankusa_config::env_edits::EnvFile::of(&env);
     config.read_credentials(&env);
     let (events, inbox) = channel();
     signals::watch(events.clone())
         .map_err(|error| format!("cannot install signal handlers: {error}"))?;
     let reloads = Requests::default();
-    if let Err(error) = reload_socket::listen(&config.origin, reloads.clone(), events.clone()) {
+    if let Err(error) =
+        ankusa_operations::reload::socket::listen(&config.origin, reloads.clone(), events.clone())
+    {
         tracing::warn!(
             "cannot open the socket for `ankusa reload --pid`; SIGHUP still works: {error}"
         );
@@ -149,14 +142,14 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
     let choice = config.probe_backend()?;
     tracing::info!("{choice}");
     let backend = choice.backend();
-    if let Some(notice) = crate::platform::build::notice() {
+    if let Some(notice) = ankusa_runtime::build::notice() {
         tracing::warn!("{notice}");
     }
     let health = serde_json::json!({"status": "ok", "instance": config.node.name});
     let health_body: &'static str = health.to_string().leak();
     // IMPORTANT: before any slow step, so that a liveness probe does not kill a restore or recovery.
     let (port, certificate) = IngestPort::open(&config, backend, health_body)?;
-    let was_empty = crate::host_loss::backup::restore::is_needed(&config);
+    let was_empty = ankusa_fleet::host_loss::backup::restore::is_needed(&config);
     if let std::ops::ControlFlow::Break(exit) = restore::before_open(&System::REAL, &config, &inbox)
     {
         return Ok(exit);
@@ -200,7 +193,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
     let backup_ms = backup.flatten().map(|(_, at_ms)| at_ms);
     uptime::start(&mut state, data_dir, backup_ms, port.restart_hold)
         .map_err(|error| format!("cannot start the uptime thread: {error}"))?;
-    crate::health::memory::start(&mut state, &config, &registry)
+    ankusa_records::health::memory::start(&mut state, &config, &registry)
         .map_err(|error| format!("cannot start the thread that watches the memory: {error}"))?;
     let admin_tls = certificate::watch_optional("admin.tls", config.sharing.admin_tls.as_ref());
     if let Some(identity) = admin_tls.map_err(|error| format!("admin.tls: {error}"))? {
@@ -231,7 +224,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         resolver,
         tls,
         files: FileWriters::default(),
-        sinks: Arc::new(crate::delivery::sinks::Registry::on(&spared)),
+        sinks: Arc::new(ankusa_delivery::sinks::Registry::on(&spared)),
     };
     if let Some(settings) = config.pull_port() {
         let open = || {
@@ -308,7 +301,7 @@ struct Node<'a> {
     inbox: Receiver<Event>,
     /// Events that arrived while the main thread was waiting for a different one.
     held: VecDeque<Event>,
-    trials: crate::operations::reload::trials::Trials,
+    trials: ankusa_operations::reload::trials::Trials,
     cores: usize,
     is_socket_stored: bool,
     registry: Arc<Registry>,
@@ -324,7 +317,7 @@ struct Node<'a> {
 }
 
 impl Node<'_> {
-    fn fleet(&self) -> Option<&Arc<fleet::Fleet>> {
+    fn fleet(&self) -> Option<&Arc<ankusa_fleet::Fleet>> {
         self.state.services.get()
     }
 
@@ -454,7 +447,7 @@ impl Node<'_> {
         self.state.system.recv_timeout(&self.inbox, timeout)
     }
 
-    fn call(&self, core: usize, call: impl FnOnce(&Rc<crate::cores::Core>) + Send + 'static) {
+    fn call(&self, core: usize, call: impl FnOnce(&Rc<ankusa_cores::Core>) + Send + 'static) {
         self.send(core, || Message::Call(Box::new(call)));
     }
 
@@ -499,7 +492,8 @@ impl Node<'_> {
         }
         self.last_backup(backup_timeout);
         uptime::get(&self.state).inspect(|uptime| uptime.save());
-        self.fleet().inspect(|fleet| fleet::registry::stop(fleet));
+        self.fleet()
+            .inspect(|fleet| ankusa_fleet::registry::stop(fleet));
         match self
             .fleet()
             .cloned()

@@ -6,17 +6,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ankusa_config::Config;
+use ankusa_cores::Core;
+use ankusa_cores::shard::{self, Shard, ShardParts};
+use ankusa_delivery::history::History;
+use ankusa_delivery::sinks::CoreSinks;
+use ankusa_runtime::disk::{self, NodeDisk};
 use ankusa_wal::data_dir::{StoreFacts, shard_dir};
+use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::HOOKS_ADMITTED_MAX;
 use ankusa_wal::{Host, OpenError, ShardId, StoreConfig, mutations};
 
 use super::error::StartError;
-use crate::config::Config;
-use crate::cores::Core;
-use crate::delivery::history::History;
-use crate::delivery::sinks::CoreSinks;
-use crate::platform::disk;
-use crate::shard::{self, Shard, ShardParts};
 
 /// Opens the shards whose number, modulo the number of cores, is this core's. The first is the home shard,
 /// which takes new hooks. The others only drain.
@@ -33,23 +34,20 @@ pub(super) async fn open_shards(
     Ok(lines)
 }
 
-impl Core {
-    /// Opens an additional shard on this core, after those opened at startup.
-    ///
-    /// # Errors
-    /// Returns a message for the operator.
-    pub async fn open_shard(
-        self: &Rc<Self>,
-        facts: &StoreFacts,
-        id: ShardId,
-    ) -> Result<(), String> {
-        let config = Arc::clone(&self.config.borrow());
-        let sinks = Rc::new(self.sinks_of(&config, &config.catalog().in_file)?);
-        let line = open_shard(self, facts, &sinks, id).await;
+/// Opens an additional shard on this core, after those opened at startup.
+pub(super) fn open_additional_shard(
+    core: Rc<Core>,
+    facts: StoreFacts,
+    id: ShardId,
+) -> LocalFuture<Result<(), String>> {
+    Box::pin(async move {
+        let config = Arc::clone(&core.config.borrow());
+        let sinks = Rc::new(core.sinks_of(&config, &config.catalog().in_file)?);
+        let line = open_shard(&core, &facts, &sinks, id).await;
         let line = line.map_err(|error| error.to_string())?;
-        tracing::info!(core = self.index, "{line}");
+        tracing::info!(core = core.index, "{line}");
         Ok(())
-    }
+    })
 }
 
 /// Opens a shard and returns a log line that describes it.
@@ -62,10 +60,12 @@ async fn open_shard(
     let config = Arc::clone(&core.config.borrow());
     let dir = shard_dir(&config.node.data_dir, id);
     let begun = Instant::now();
-    let disk = disk::open(&core.host, &dir).map_err(|source| StartError::ShardDir {
-        shard: id,
-        dir: dir.clone(),
-        source,
+    let disk = NodeDisk::of_shard(&core.node.system, &core.host, &dir).map_err(|source| {
+        StartError::ShardDir {
+            shard: id,
+            dir: dir.clone(),
+            source,
+        }
     })?;
     let log = core.log.borrow().clone();
     let (sinks, deliveries) = core.deliveries(&config, sinks, core.shards.borrow().is_empty());
@@ -92,7 +92,7 @@ async fn open_shard(
         source: Box::new(error),
     })?;
     shard.commit.set_upgrade(core.keeper.format_upgrade());
-    if disk::has_volatile_cache(facts) {
+    if disk::has_volatile_cache(&core.node.system, facts) {
         shard.commit.serialize_small_groups();
     }
     if core
@@ -130,7 +130,7 @@ async fn open_shard(
     core.share_limits(&shard);
     shard.dispatch.set_hasher(core.hasher.clone());
     let shard = Rc::new(shard);
-    crate::records::history::attach(core, &shard);
+    ankusa_records::history::attach(core, &shard);
     core.shards.borrow_mut().push(shard);
     Ok(line)
 }
@@ -220,7 +220,7 @@ mod tests {
             lsns: None,
             seqs: None,
         });
-        let disk = crate::config::for_test("http: { ip: 127.0.0.1 }");
+        let disk = ankusa_config::testing::for_test("http: { ip: 127.0.0.1 }");
         let message = advice(&damaged, &disk, ShardId(3));
         assert!(
             message.contains("`ankusa wal repair --shard 3`"),
@@ -230,7 +230,7 @@ mod tests {
             !message.contains("restore"),
             "no backup is configured: {message}"
         );
-        let dual = crate::config::for_test(
+        let dual = ankusa_config::testing::for_test(
             "wal: { type: dual }
 http: { ip: 127.0.0.1 }
 intake: { type: memory, node_id: n-1 }

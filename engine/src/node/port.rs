@@ -8,19 +8,18 @@ use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ankusa_config::{CertificateError, Config};
 use ankusa_net::server::{
     Handler, Head, HeadDecision, Limits, LimitsError, Refusal, Request, Response, Server,
     ServerGroup, Transport, TransportError,
 };
 use ankusa_net::{ListenError, ReservedPort, ensure_unclaimed, listen, reserve};
+use ankusa_runtime::executor::{Backend, SpawnError};
+use ankusa_runtime::{executor as runtime, log_limited};
 use ankusa_wal::data_dir::{Home, HomeError};
 
 use super::certificate::Certificate;
 use super::systemd;
-use crate::config::Config;
-use crate::config::certificate::CertificateError;
-use crate::log_limited;
-use crate::platform::runtime::{self, Backend, SpawnError};
 
 /// How long to wait for the kernel to release the ports of a node that was just killed.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -249,7 +248,7 @@ impl Handler for Starting {
             (b"GET" | b"HEAD", b"/ready") => {
                 Response::fixed(503, r#"{"store":"recovering"}"#).retry_after(1)
             }
-            _ => crate::ingest::starting(),
+            _ => ankusa_cores::ingest::starting(),
         })
     }
 
@@ -258,6 +257,6 @@ impl Handler for Starting {
     }
 
     fn refusal(&self, refusal: Refusal) -> Response {
-        crate::ingest::refusal(refusal)
+        ankusa_cores::ingest::refusal(refusal)
     }
 }

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use crate::config::memory::resident_bytes;
-use crate::platform::metrics::{Metric, Registry};
+use ankusa_config::memory::resident_bytes;
+use ankusa_runtime::metrics::{Metric, Registry};
 
 /// Sets the gauges of the process.
-pub fn sample(registry: &Registry) {
+pub(super) fn sample(registry: &Registry) {
     if let Some(bytes) = resident_bytes() {
         registry.node_set(Metric::ProcessResidentMemory, bytes);
     }

@@ -5,16 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_config::{Config, Env, Origin};
+use ankusa_cores::{Event, ReloadNo, Round};
+use ankusa_fleet::settings::pauses;
+use ankusa_operations::reload::requests::{Outcome, ReloadError, Report};
+use ankusa_operations::reload::{self, Next, trials};
+use ankusa_runtime::metrics::Metric;
 use ankusa_wal::TaskClass;
 
 use super::{Node, add_labels, level, systemd};
-use crate::config::{Config, Env, Origin};
-use crate::cores::message::Event;
-use crate::cores::reload::{ReloadNo, Round};
-use crate::fleet::settings::pauses;
-use crate::operations::reload::requests::{Outcome, ReloadError, Report};
-use crate::operations::reload::{self, Next, trials};
-use crate::platform::metrics::Metric;
 
 /// How long the cores may take to prepare a new configuration.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,7 +84,7 @@ impl Node<'_> {
             warnings.push(trial.warning(store));
         }
         let file = match &self.config.origin {
-            Origin::File(file) if crate::config::inline::is_named_by(file) => Some(file.clone()),
+            Origin::File(file) if ankusa_config::inline::is_named_by(file) => Some(file.clone()),
             Origin::File(file) => std::path::absolute(file).ok(),
             Origin::Tryout => None,
         };
@@ -186,7 +185,7 @@ impl Node<'_> {
         self.log
             .inspect(|log| log.set_level(level(config.log.level)));
         self.acme().inspect(|acme| acme.retry());
-        crate::health::memory::reload(&self.state, &config);
+        ankusa_records::health::memory::reload(&self.state, &config);
         self.backups.reload(&config);
         self.pull().inspect(|port| port.reload(&config));
         self.fleet().inspect(|fleet| fleet.reload(&config));

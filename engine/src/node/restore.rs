@@ -8,17 +8,17 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use ankusa_config::Config;
+use ankusa_cores::Event;
+use ankusa_fleet::host_loss::backup::restore::{self, Choice, Request};
+use ankusa_fleet::host_loss::backup::{Stores, Unavailable};
+use ankusa_fleet::host_loss::takeover::liveness;
+use ankusa_fleet::startup;
+use ankusa_runtime::exit::Exit;
+use ankusa_runtime::system::System;
+use ankusa_runtime::{FlagFile, text};
+
 use super::{fail, signals, systemd};
-use crate::config::Config;
-use crate::cores::message::Event;
-use crate::fleet::startup;
-use crate::host_loss::backup::restore::{self, Choice, Request};
-use crate::host_loss::backup::stores::{Stores, Unavailable};
-use crate::host_loss::backup::text;
-use crate::host_loss::takeover::liveness;
-use crate::platform::exit::Exit;
-use crate::platform::flag_file::FlagFile;
-use crate::platform::system::System;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use ankusa_cores::Event;
+use ankusa_fleet::{Fleet, retire};
+use ankusa_runtime::exit::Exit;
+
 use super::{Node, fail, signals, systemd};
-use crate::cores::message::Event;
-use crate::fleet::{Fleet, retire};
-use crate::platform::exit::Exit;
 
 impl Node<'_> {
     /// `is_interrupted` is set if a stop signal arrived while the cores were stopping.

@@ -8,51 +8,43 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
+use ankusa_admin::Admin;
+use ankusa_commit::claims::{ClaimRouter, ClaimStore};
+use ankusa_commit::dual::{CoreLog, CoreLogParts};
+use ankusa_config::Config;
+use ankusa_config::descriptors::Shares;
+use ankusa_cores::ask::Asks;
+use ankusa_cores::ingest::{Acceptor, DirectDelivery, Ingest, IngestParts};
+use ankusa_cores::log::{Intake, LazyPublisher};
+use ankusa_cores::shard::home::HomeKeeper;
+use ankusa_cores::shard::{CoreObserver, SWEEP};
+use ankusa_cores::{
+    Backups, Core, Direct, Event, Flag, Message, NodeState, Outside, Pins, Place, ReadyCache,
+    body_bytes_held_max,
+};
+use ankusa_fleet::dedupe::{Fleet, FleetClient};
+use ankusa_fleet::{managed, settings, startup};
 use ankusa_net::dns::Resolver;
 use ankusa_net::server::{Limits, Server};
+use ankusa_operations::reload;
+use ankusa_records::health::{lifecycle, readiness};
 use ankusa_recovery::boot::may_deliver;
+use ankusa_runtime::executor::{CoreHost, next_tick};
+use ankusa_runtime::hasher::Hasher;
+use ankusa_runtime::mesh::{Mesh, Port};
+use ankusa_runtime::metrics::Registry;
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::{Host, TaskClass, mutations};
 use futures_lite::FutureExt;
-
-use crate::admin::Admin;
-use crate::commit::dual::CoreLog;
-use crate::commit::dual::core_log::CoreLogParts;
-use crate::config::Config;
-use crate::config::descriptors::Shares;
-use crate::cores::backups::Backups;
-use crate::cores::node_state::NodeState;
-use crate::cores::pins::Pins;
-use crate::cores::ready::ReadyCache;
-use crate::cores::reload::Place;
-use crate::cores::{Core, Flag, body_bytes_held_max};
-use crate::dedupe::claims::{ClaimRouter, ClaimStore};
-use crate::dedupe::fleet::{Fleet, FleetClient};
-use crate::delivery::direct::Direct;
-use crate::fleet::{managed, settings, startup};
-use crate::health::lifecycle;
-use crate::ingest::{Acceptor, DirectDelivery, Ingest, IngestParts};
-use crate::operations::reload;
-use crate::platform::hasher::Hasher;
-use crate::platform::mesh::{Mesh, Port};
-use crate::platform::metrics::Registry;
-use crate::platform::runtime::{CoreHost, next_tick};
-use crate::shard::home::HomeKeeper;
 
 use super::beats::Beats;
 use super::error::StartError;
 use super::open::{all_claims, open_shards, restore_claims};
 use super::port::{self, IngestPort};
 use super::stop::shut_down;
-use crate::commit::log::{Intake, LazyPublisher};
-use crate::cores::ask::Asks;
-use crate::cores::message::{Event, Message};
-use crate::cores::outside::Outside;
-use crate::health::readiness;
-use crate::shard::observe::{CoreObserver, SWEEP};
 
 /// The inputs with which a core starts.
-pub struct Start {
+pub(crate) struct Start {
     /// The core's number.
     pub index: usize,
     /// The configuration.
@@ -83,7 +75,7 @@ pub struct Start {
 #[derive(Clone)]
 pub(super) struct Listener {
     port: Option<IngestPort>,
-    quarantine: Arc<crate::ingest::quarantine::QuarantineLimits>,
+    quarantine: Arc<ankusa_cores::ingest::QuarantineLimits>,
 }
 
 impl Listener {
@@ -126,7 +118,7 @@ async fn live(
     let fleet = fleet.map(|fleet| {
         let host = Rc::clone(&core.host) as Rc<dyn Host>;
         let client = FleetClient::start(fleet, host, Rc::clone(&core.observer.metrics));
-        core.desk.join_fleet(Rc::clone(&client));
+        core.desk.join_fleet(Rc::clone(&client) as _);
         client
     });
     let admin = match core.index {
@@ -268,13 +260,13 @@ async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>
         None => open_shards(&core, &start.facts, &sinks).await?,
     };
     mutations::point("boot.opened");
-    let watch = crate::records::quarantine::unprotected::watch(Rc::clone(&core));
+    let watch = ankusa_records::quarantine::unprotected::watch(Rc::clone(&core));
     host.start(TaskClass::Dispatch, watch);
     (managed::load_at_startup(&core).await)
         .map_err(|error| StartError::Message(error.to_string()))?;
     if core.index == 0 {
-        crate::fleet::overrides::load(&core);
-        crate::records::history::traces(&core).inspect(|traces| traces.start(&core));
+        ankusa_fleet::overrides::load(&core);
+        ankusa_records::history::traces(&core).inspect(|traces| traces.start(&core));
     }
     restore_claims(&core).await?;
     mutations::point("boot.claims_restored");
@@ -331,23 +323,23 @@ async fn begin(
         .ok_or(StartError::IngestTask)??;
     start_dispatch(core);
     for shard in core.shards.borrow().iter() {
-        let jobs = crate::jobs::redrive::runner::supervise(
+        let jobs = ankusa_records::jobs::redrive::runner::supervise(
             Rc::clone(core),
             Rc::clone(shard),
-            crate::operations::replayers::replayer,
+            ankusa_operations::replayers::replayer,
         );
         core.host.start(TaskClass::Dispatch, jobs);
     }
     lifecycle::start(core);
-    crate::health::gaps::start(core);
-    crate::operations::erasure::bytes::start(core);
+    ankusa_records::health::gaps::start(core);
+    ankusa_operations::erasure::bytes::start(core);
     core.host.start(
         TaskClass::Dispatch,
-        crate::host_loss::recent_losses::store(Rc::clone(core)),
+        ankusa_fleet::host_loss::recent_losses::store(Rc::clone(core)),
     );
     core.host.start(
         TaskClass::Dispatch,
-        crate::health::problems::drops::maintain(Rc::clone(core)),
+        ankusa_records::health::problems::drops::maintain(Rc::clone(core)),
     );
     if core.index == 0 && core.direct.is_none() {
         settings::pauses::follow_file(core, None);
@@ -381,7 +373,7 @@ async fn serve(
     for source in config.managed.all() {
         managed::number_sinks(&*home()?, &source)?;
     }
-    crate::records::counts::upkeep::start(core);
+    ankusa_records::counts::upkeep::start(core);
     // IMPORTANT: a hook may be acknowledged only when the numbers of its sinks are durable. Each group takes
     // only some of the queued records, so without this flush a hook could overtake them.
     while let Acceptor::Wal(commit) = &commit
@@ -406,33 +398,33 @@ async fn serve(
         core: core.index as u8,
         hash_key: start.facts.hash_key.0,
         limits: reload::ingest_limits(&config),
-        observer: Rc::clone(&core.observer) as Rc<dyn crate::ingest::Observer>,
+        observer: Rc::clone(&core.observer) as Rc<dyn ankusa_cores::ingest::Observer>,
         health_body: start.health_body,
         ready: Box::new(move || readiness::ask(&ready_core)),
         congested: Box::new(move || port.held_back() > 0),
-        services: crate::ingest::Services {
-            quarantine: crate::records::quarantine::start(core, Arc::clone(&listener.quarantine)),
+        services: ankusa_cores::ingest::Services {
+            quarantine: ankusa_records::quarantine::start(core, Arc::clone(&listener.quarantine)),
             route_log: home.map(|home| home.route_log(Rc::clone(metrics))),
             hashed_keys: home.map(|home| home.dispatch.hashed_keys()),
             hasher: core.hasher.clone(),
             body_scans: home.map(|home| Rc::clone(&home.body_scans)),
             throttle: home.map(|home| Rc::clone(home.dispatch.throttle())),
             replier: home.map(|home| Rc::new(home.dispatch.clone()) as _),
-            on_duplicate: home.map(|_| crate::operations::duplicates::listener(core)),
+            on_duplicate: home.map(|_| ankusa_operations::duplicates::listener(core)),
             arrivals: home.and_then(|home| home.arrivals()),
             metrics: Some(Rc::clone(metrics)),
             limiter: Some(core.limiter()),
             order: core.node.order().cloned(),
             recent_urls: Arc::clone(&core.node.recent_urls),
-            batch_memory: crate::routing::BatchMemory::new(
+            batch_memory: ankusa_routing::BatchMemory::new(
                 config.queue.max_bytes / core.port.cores() as u64,
             ),
-            batch_room: home.map(|_| crate::ingest::batch::Room {
+            batch_room: home.map(|_| ankusa_cores::ingest::Room {
                 shared: Arc::clone(&core.node.limits.large_batches),
                 log: core.intake.as_ref().map(|intake| Arc::clone(&intake.log)),
             }),
             request_deadline: Duration::from_millis(config.http.limits.request_deadline_ms),
-            gaps: crate::ingest::gaps::CoreGaps::of(&core.node.gaps),
+            gaps: ankusa_cores::ingest::CoreGaps::of(&core.node.gaps),
         },
     };
     let ingest = Rc::new(Ingest::new(parts));
@@ -476,6 +468,6 @@ async fn sweep(core: Rc<Core>, beats: Beats) {
         let now_s = (core.host.steady_ms() / 1000) as u32;
         core.desk.sweep(now_s, core.host.mono_us());
         core.port.flush();
-        core.observer.sample(&core, core.server.borrow().as_deref());
+        super::sample::sample(&core, core.server.borrow().as_deref());
     }
 }

@@ -1,79 +1,77 @@
 //! Copies the current state of a core into its gauges, once per sweep.
 
+use ankusa_cores::Core;
+use ankusa_cores::shard::{Shard, store_config};
+use ankusa_delivery::dispatch::SinkGauges;
 use ankusa_net::server::Gauges;
+use ankusa_runtime::metrics::Metric;
 use ankusa_wal::{Disk, Host, ShardId};
 
-use crate::cores::Core;
-use crate::delivery::dispatch::driver::SinkGauges;
-use crate::platform::metrics::Metric;
-use crate::shard::observe::CoreObserver;
-use crate::shard::{Shard, store_config};
-
-impl CoreObserver {
-    /// Writes the gauges of the core.
-    pub fn sample(&self, core: &Core, server: Option<&Gauges>) {
-        let m = &self.metrics;
-        let mut sums = Sums::default();
-        let mut deliveries = crate::delivery::dispatch::Gauges::default();
-        let mut sinks = SinkGauges::default();
-        for shard in core.shards.borrow().iter() {
-            sums.add(shard);
-            shard.commit.report_space();
-            deliveries.add(&shard.dispatch.gauges());
-            // Dispatch caches labels, and those of managed sinks do not exist before that.
-            if core.config.borrow().managed.is_loaded() {
-                sinks.add(&shard.dispatch, &shard.store.state());
-            }
+/// Writes the gauges of the core.
+pub(super) fn sample(core: &Core, server: Option<&Gauges>) {
+    let observer = &core.observer;
+    let m = &observer.metrics;
+    let mut sums = Sums::default();
+    let mut deliveries = ankusa_delivery::dispatch::Gauges::default();
+    let mut sinks = SinkGauges::default();
+    for shard in core.shards.borrow().iter() {
+        sums.add(shard);
+        shard.commit.report_space();
+        deliveries.add(&shard.dispatch.gauges());
+        // Dispatch caches labels, and those of managed sinks do not exist before that.
+        if core.config.borrow().managed.is_loaded() {
+            sinks.add(&shard.dispatch, &shard.store.state());
         }
-        deliveries.write(m);
-        sinks.write(m);
-        m.set(Metric::StoreHooks, sums.hooks);
-        m.set(Metric::StoreDeliveries, sums.deliveries);
-        m.set(Metric::StoreLiveBytes, sums.live_bytes);
-        m.set(Metric::StoreDeadBytes, sums.dead_bytes);
-        m.set(Metric::StoreOldestLiveSeq, sums.oldest_live.unwrap_or(0));
-        m.set(Metric::StoreDiskBytes, sums.disk_bytes);
-        m.set(Metric::StoreFreeBytes, sums.free_bytes);
-        let store = store_config(&core.config.borrow(), &core.facts, ShardId(0), 1);
-        m.set(Metric::StoreMinFreeBytes, store.min_free_bytes);
-        m.set(Metric::StoreSlots, sums.slots);
-        m.set(Metric::StoreSlotsSpare, sums.slots_spare);
-        m.set(Metric::StoreAppendedBytes, sums.appended_bytes);
-        m.set(Metric::StoreHookBytes, sums.hook_bytes);
-        m.set(Metric::StoreCheckpointBytes, sums.checkpoint_bytes);
-        m.set(Metric::StoreDedupeRowsDropped, sums.dedupe_rows_dropped);
-        m.set(Metric::WalFences, sums.fences);
-        m.set(Metric::WalReadFailures, sums.read_failures);
-        m.set(Metric::CommitQueue, sums.queue);
-        m.set(Metric::CommitQueueBytes, sums.queue_bytes);
-        m.set(Metric::CoreQueueDepth, sums.queue);
-        let (keys, _, evicted, _) = core.desk.counts();
-        m.set(Metric::DedupeKeys, keys as u64);
-        m.set(Metric::DedupeEvicted, evicted);
-        self.dedupe_window
-            .sample(&core.desk, &core.config.borrow(), core.host.wall_ms(), m);
-        if let Some(server) = server {
-            m.set(Metric::CoreConnections, server.connections_open.get());
-            m.set(Metric::IngestBodyBytes, server.body_bytes_held.get());
-            m.set(
-                Metric::IngestHandshakeFailures,
-                server.handshakes_failed.get(),
-            );
-            m.set(Metric::IngestEvicted, server.connections_evicted.get());
-            m.set(Metric::IngestAcceptFailures, server.accept_failures.get());
-        }
-        let dropped = crate::platform::logging::dropped_count();
-        m.registry().node_set(Metric::LogLinesDropped, dropped);
-        let (now_us, busy_us) = (core.host.mono_us(), core.host.busy().as_micros() as u64);
-        self.acks.borrow_mut().advance(now_us);
-        if self.stalls.beat(now_us) {
-            m.inc(Metric::CoreStalls);
-        }
-        let (then_us, then_busy_us) = self.last_busy_us.replace((now_us, busy_us));
-        let span_us = now_us.saturating_sub(then_us).max(1);
-        let share = busy_us.saturating_sub(then_busy_us) * 1000 / span_us;
-        m.set(Metric::CoreBusy, share.min(1000));
     }
+    deliveries.write(m);
+    sinks.write(m);
+    m.set(Metric::StoreHooks, sums.hooks);
+    m.set(Metric::StoreDeliveries, sums.deliveries);
+    m.set(Metric::StoreLiveBytes, sums.live_bytes);
+    m.set(Metric::StoreDeadBytes, sums.dead_bytes);
+    m.set(Metric::StoreOldestLiveSeq, sums.oldest_live.unwrap_or(0));
+    m.set(Metric::StoreDiskBytes, sums.disk_bytes);
+    m.set(Metric::StoreFreeBytes, sums.free_bytes);
+    let store = store_config(&core.config.borrow(), &core.facts, ShardId(0), 1);
+    m.set(Metric::StoreMinFreeBytes, store.min_free_bytes);
+    m.set(Metric::StoreSlots, sums.slots);
+    m.set(Metric::StoreSlotsSpare, sums.slots_spare);
+    m.set(Metric::StoreAppendedBytes, sums.appended_bytes);
+    m.set(Metric::StoreHookBytes, sums.hook_bytes);
+    m.set(Metric::StoreCheckpointBytes, sums.checkpoint_bytes);
+    m.set(Metric::StoreDedupeRowsDropped, sums.dedupe_rows_dropped);
+    m.set(Metric::WalFences, sums.fences);
+    m.set(Metric::WalReadFailures, sums.read_failures);
+    m.set(Metric::CommitQueue, sums.queue);
+    m.set(Metric::CommitQueueBytes, sums.queue_bytes);
+    m.set(Metric::CoreQueueDepth, sums.queue);
+    let (keys, _, evicted, _) = core.desk.counts();
+    m.set(Metric::DedupeKeys, keys as u64);
+    m.set(Metric::DedupeEvicted, evicted);
+    observer
+        .dedupe_window
+        .sample(&core.desk, &core.config.borrow(), core.host.wall_ms(), m);
+    if let Some(server) = server {
+        m.set(Metric::CoreConnections, server.connections_open.get());
+        m.set(Metric::IngestBodyBytes, server.body_bytes_held.get());
+        m.set(
+            Metric::IngestHandshakeFailures,
+            server.handshakes_failed.get(),
+        );
+        m.set(Metric::IngestEvicted, server.connections_evicted.get());
+        m.set(Metric::IngestAcceptFailures, server.accept_failures.get());
+    }
+    let dropped = ankusa_runtime::logging::dropped_count();
+    m.registry().node_set(Metric::LogLinesDropped, dropped);
+    let (now_us, busy_us) = (core.host.mono_us(), core.host.busy().as_micros() as u64);
+    observer.acks.borrow_mut().advance(now_us);
+    if observer.stalls.beat(now_us) {
+        m.inc(Metric::CoreStalls);
+    }
+    let (then_us, then_busy_us) = observer.last_busy_us.replace((now_us, busy_us));
+    let span_us = now_us.saturating_sub(then_us).max(1);
+    let share = busy_us.saturating_sub(then_busy_us) * 1000 / span_us;
+    m.set(Metric::CoreBusy, share.min(1000));
 }
 
 #[derive(Default)]

@@ -2,13 +2,12 @@
 
 use std::sync::mpsc::Sender;
 
+use ankusa_cores::Event;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::cores::message::Event;
-
 /// Starts the thread. It ends with the process.
-pub fn watch(events: Sender<Event>) -> std::io::Result<()> {
+pub(super) fn watch(events: Sender<Event>) -> std::io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     std::thread::Builder::new()
         .name("signals".into())
@@ -23,6 +22,6 @@ pub fn watch(events: Sender<Event>) -> std::io::Result<()> {
 }
 
 /// Whether this signal asks the node to stop.
-pub fn stops(signal: i32) -> bool {
+pub(super) fn stops(signal: i32) -> bool {
     signal == SIGTERM || signal == SIGINT
 }

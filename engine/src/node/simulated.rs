@@ -5,24 +5,21 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
+use ankusa_config::{Config, descriptors};
+use ankusa_cores::log::Intake;
+use ankusa_cores::shard::home::HomeKeeper;
+use ankusa_cores::{Event, Message, Network, NodeState, Outside};
+use ankusa_delivery::sinks::{Endpoints, FileWriters};
+use ankusa_fleet::host_loss::lost_periods::LostPeriods;
 use ankusa_net::dns::ResolverThreads;
+use ankusa_records::uptime;
+use ankusa_runtime::exit::Exit;
+use ankusa_runtime::mesh::Mesh;
+use ankusa_runtime::system::System;
 use ankusa_wal::data_dir::Home;
 
 use super::assemble::{self, Resources};
 use super::{fail, new_registry, restore, start_dedupe};
-use crate::commit::log::Intake;
-use crate::config::{Config, descriptors};
-use crate::cores::message::{Event, Message};
-use crate::cores::node_state::{Network, NodeState};
-use crate::cores::outside::Outside;
-use crate::delivery::sinks::FileWriters;
-use crate::delivery::sinks::simulated::Endpoints;
-use crate::host_loss::lost_periods::LostPeriods;
-use crate::platform::exit::Exit;
-use crate::platform::mesh::Mesh;
-use crate::platform::system::System;
-use crate::records::uptime;
-use crate::shard::home::HomeKeeper;
 
 /// What the simulation gives a process.
 pub(crate) struct Machine<N> {
@@ -40,7 +37,7 @@ pub(crate) fn serve(
     machine: Machine<impl Network + Endpoints + Copy + 'static>,
 ) -> Exit {
     let (system, cores) = (machine.system, machine.mesh.cores());
-    let was_empty = crate::host_loss::backup::restore::is_needed(&config);
+    let was_empty = ankusa_fleet::host_loss::backup::restore::is_needed(&config);
     if let ControlFlow::Break(exit) = restore::before_open(&system, &config, &machine.events.1) {
         return exit;
     }
@@ -64,7 +61,7 @@ pub(crate) fn serve(
         resolver: machine.resolver,
         tls: None,
         files: FileWriters::default(),
-        sinks: crate::delivery::sinks::Registry::with_endpoints(Box::new(machine.network)).into(),
+        sinks: ankusa_delivery::sinks::Registry::with_endpoints(Box::new(machine.network)).into(),
     };
     let (mut state, config) = (NodeState::new(system, &config, shards), Arc::new(config));
     state.was_empty = was_empty;
@@ -80,9 +77,12 @@ pub(crate) fn serve(
     // The limits are so low that batches fill, and that some bodies exceed them.
     state.hashing = Some(ankusa_sha256::Method::portable(512, 1024));
     state.network = Some(Box::new(machine.network));
-    if let Some(port) =
-        crate::pull::Port::simulated(&config, &outside, &state.system, Box::new(machine.network))
-    {
+    if let Some(port) = ankusa_admin::pull::Port::simulated(
+        &config,
+        &outside,
+        &state.system,
+        Box::new(machine.network),
+    ) {
         state.services.insert(port);
     }
     let exit = assemble::run(Resources {

@@ -10,13 +10,12 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ankusa_cores::Core;
+use ankusa_fleet::host_loss::{log_monitor, takeover};
 use ankusa_net::server::Server;
+use ankusa_records::{archive, history, uptime};
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
-
-use crate::cores::Core;
-use crate::host_loss::{log_monitor, takeover};
-use crate::records::{archive, history, uptime};
 
 /// How long an idle connection may take to send one more request, whose response then ends it. Closing
 /// it at once would fail a request in transit.
@@ -82,7 +81,7 @@ pub(super) async fn shut_down(
         let taken_us = core.host.mono_us().saturating_sub(began_us);
         grace.saturating_sub(Duration::from_micros(taken_us))
     };
-    let is_retiring = || crate::fleet::get(core).is_some_and(|fleet| fleet.is_retiring());
+    let is_retiring = || ankusa_fleet::get(core).is_some_and(|fleet| fleet.is_retiring());
     let is_socket_kept = is_socket_stored && !is_retiring();
     let mut last_work = Vec::new();
     if core.is_serving() {
@@ -121,14 +120,14 @@ pub(super) async fn shut_down(
             ));
         }
     }
-    crate::health::gaps::flush(core);
+    ankusa_records::health::gaps::flush(core);
     let are_tried = || last_work.iter_mut().all(|work| work.are_hooks_tried());
     wait_until(core, left().min(LAST_HOOKS_WAIT), are_tried).await;
     for shard in &shards {
         shard.dispatch.begin_stop();
     }
     for shard in &shards {
-        crate::health::gaps::copy::write(core, shard).await;
+        ankusa_records::health::gaps::copy::write(core, shard).await;
         if !shard.dispatch.stop(left()).await {
             faults.push(format!(
                 "shard {}: deliveries were still in progress",
@@ -163,7 +162,7 @@ pub(super) async fn shut_down(
                 shard.id
             ));
         }
-        crate::records::counts::upkeep::stop(core, &shard);
+        ankusa_records::counts::upkeep::stop(core, &shard);
         if let Err(error) = shard.store.close().await {
             faults.push(format!("shard {}: {error}", shard.id));
         }

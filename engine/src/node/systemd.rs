@@ -46,7 +46,7 @@ pub(super) fn release_socket() {
 }
 
 /// Reports that the node is serving.
-pub fn ready(status: &str) {
+pub(super) fn ready(status: &str) {
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
@@ -56,13 +56,13 @@ pub(super) fn status(text: &str) {
 }
 
 /// Asks the service manager to wait at least `within` for the current start or stop.
-pub fn extend_timeout(within: Duration) {
+pub(super) fn extend_timeout(within: Duration) {
     let micros = u32::try_from(within.as_micros()).unwrap_or(u32::MAX);
     notify(&[NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
 /// Reports that a reload has begun. [`ready`] reports its end.
-pub fn reloading() {
+pub(super) fn reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => notify(&[NotifyState::Reloading, now]),
         Err(error) => tracing::debug!(%error, "cannot notify systemd"),
@@ -70,19 +70,19 @@ pub fn reloading() {
 }
 
 /// Reports that the node is shutting down.
-pub fn stopping() {
+pub(super) fn stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
 /// Pings systemd's watchdog, if one is configured.
-pub struct Watchdog {
+pub(super) struct Watchdog {
     timeout: Option<Duration>,
     next: Instant,
 }
 
 impl Watchdog {
     /// Reads the watchdog timeout from the environment.
-    pub fn new() -> Watchdog {
+    pub(super) fn new() -> Watchdog {
         Watchdog {
             timeout: sd_notify::watchdog_enabled(),
             next: Instant::now(),
@@ -90,12 +90,12 @@ impl Watchdog {
     }
 
     /// How often [`Watchdog::ping_if_due`] should be called.
-    pub fn tick(&self) -> Duration {
+    pub(super) fn tick(&self) -> Duration {
         self.timeout.map_or(TICK, |p| (p / 4).min(TICK))
     }
 
     /// Sends a ping if one is due, unless a core is stalled.
-    pub fn ping_if_due(&mut self, beats: &Beats) {
+    pub(super) fn ping_if_due(&mut self, beats: &Beats) {
         let Some(timeout) = self.timeout else {
             return;
         };

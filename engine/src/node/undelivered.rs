@@ -3,15 +3,15 @@
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 
+use ankusa_commit::rows::table;
+use ankusa_config::Config;
+use ankusa_cores::Core;
+use ankusa_operations::reload::data_dir;
+use ankusa_records::jobs::backlog::{self, Backlog};
+use ankusa_records::quarantine::by_source::{self, Quarantined};
 use ankusa_wal::TaskClass;
 
 use super::Node;
-use crate::commit::rows::table;
-use crate::config::Config;
-use crate::cores::Core;
-use crate::jobs::backlog::{self, Backlog};
-use crate::operations::reload::data_dir;
-use crate::records::quarantine::by_source::{self, Quarantined};
 
 impl Node<'_> {
     /// Warnings for the backlogs of sinks, and the quarantined hooks of sources, that are not

@@ -71,7 +71,7 @@ impl World {
                 .await
                 .unwrap();
             // A node that the others have not listed yet reads the change from the settings log.
-            let has_source = |core: &Rc<crate::cores::Core>| {
+            let has_source = |core: &Rc<ankusa_cores::Core>| {
                 core.config
                     .borrow()
                     .managed

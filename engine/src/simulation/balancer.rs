@@ -1,11 +1,11 @@
 //! A balancer that polls `/ready`, and forwards requests whatever the answer is.
 
+use ankusa_records::health::readiness;
+use ankusa_runtime::gaps::{Cause, subtract};
 use ankusa_wal::{Host, TaskClass};
 
 use super::process::Process;
 use super::{World, world};
-use crate::health::readiness;
-use crate::platform::gaps::{Cause, subtract};
 
 const INTERVAL_MS: u64 = 500;
 /// A gap begins at the sample before the first 503. It can end one cached answer and one sample late.

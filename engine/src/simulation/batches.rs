@@ -5,7 +5,9 @@ use std::io::Write as _;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_config::Config;
 use ankusa_net::dns::ResolverThreads;
+use ankusa_routing::ORDINARY_ELEMENTS_MAX;
 use serde_json::{Value, json};
 
 use super::features::Choices;
@@ -14,8 +16,6 @@ use super::process::Process;
 use super::setup::{SECRET, http_sink};
 use super::tests::{on_executor, setting};
 use super::{World, provider};
-use crate::config::Config;
-use crate::routing::ORDINARY_ELEMENTS_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Origin {
@@ -131,7 +131,7 @@ impl Case {
             Limit::Record => file.replace("intake: {", "intake: { max_record_bytes: 300000, "),
         };
         // The simulation's usual segments are too small for any long element.
-        crate::config::for_test(&file)
+        ankusa_config::testing::for_test(&file)
     }
 }
 
@@ -155,7 +155,7 @@ async fn stored_events(process: Rc<Process>) -> BTreeSet<u64> {
             .unwrap()
             .to_vec();
         let body = ankusa_wal::Envelope::parse(&bytes).unwrap().body;
-        let value: Value = match crate::dedupe::is_gzip(body) {
+        let value: Value = match ankusa_routing::dedupe::is_gzip(body) {
             true => {
                 serde_json::from_reader(std::io::BufReader::new(flate2::read::GzDecoder::new(body)))
             }

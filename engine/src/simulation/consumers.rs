@@ -2,6 +2,7 @@
 
 pub(super) mod handlers;
 
+use ankusa_delivery::sinks::Endpoints;
 use ankusa_net::client::{CallError, Response};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Envelope, HookId};
@@ -11,7 +12,6 @@ use super::process::{Handle, Process};
 use super::provider::events_in;
 use super::setup::{DISCARD_AFTER_MS, SINK_SECRET, Sink, Source};
 use super::{World, world};
-use crate::delivery::sinks::simulated::Endpoints;
 
 /// What all consumers do at present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

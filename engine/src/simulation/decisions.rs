@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_config::Config;
 use ankusa_net::dns::ResolverThreads;
 use serde_json::json;
 
@@ -11,7 +12,6 @@ use super::setup::http_sink;
 use super::stored::Stage;
 use super::tests::{on_executor, setting};
 use super::{World, provider, world};
-use crate::config::Config;
 
 const EVENT: u64 = 0;
 const DECISION: u64 = 1;

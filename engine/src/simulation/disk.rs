@@ -9,28 +9,28 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_wal::disk::blocking::{BlockingBuf, BlockingDisk, BlockingFile};
+use ankusa_runtime::disk::{Operation, SimulatedDisk, SimulatedFile};
+use ankusa_runtime::executor::CoreHost;
+use ankusa_wal::disk::blocking::BlockingDisk;
 use ankusa_wal::disk::{BLOCK_BYTES, DirEntry, Space};
 use ankusa_wal::{Disk, Host};
 
-use super::{WORLD, world};
-use crate::platform::runtime::CoreHost;
+use super::world;
 
 /// The disk of a simulated node's shard.
 #[derive(Clone)]
-pub struct SimulatedDisk {
+struct Directory {
     files: BlockingDisk,
     host: Rc<CoreHost>,
     device: Rc<Device>,
 }
 
-/// An open file.
-#[derive(Clone)]
-pub struct SimulatedFile {
-    file: BlockingFile,
-    /// A second descriptor, which is absent if every write is synced.
-    undo: Option<Rc<File>>,
+struct OpenFile {
+    directory: Directory,
+    file: Rc<File>,
     inode: u64,
+    /// Whether every write is synced.
+    is_dsync: bool,
 }
 
 /// The device of one data directory. It outlives a process.
@@ -79,15 +79,13 @@ impl Device {
     }
 }
 
-pub(crate) fn open(host: &Rc<CoreHost>, dir: &Path) -> io::Result<SimulatedDisk> {
-    // Other unit tests have no world.
-    let device =
-        WORLD.with_borrow(|world| world.as_ref()?.devices.borrow().get(dir.parent()?).cloned());
-    Ok(SimulatedDisk {
+pub(super) fn open(host: &Rc<CoreHost>, dir: &Path) -> io::Result<Rc<dyn SimulatedDisk>> {
+    let device = world().devices.borrow().get(dir.parent().unwrap()).cloned();
+    Ok(Rc::new(Directory {
         device: device.unwrap_or_default(),
         files: BlockingDisk::open(dir)?,
         host: Rc::clone(host),
-    })
+    }))
 }
 
 /// The size of all files below `dir`.
@@ -100,19 +98,20 @@ pub(super) fn used_bytes(dir: &Path) -> u64 {
 }
 
 /// True for half of the stores.
-pub(crate) fn has_volatile_cache(store: &ankusa_wal::data_dir::StoreFacts) -> bool {
+pub(super) fn has_volatile_cache(store: &ankusa_wal::data_dir::StoreFacts) -> bool {
     store.uuid.0[15].is_multiple_of(2)
 }
 
-impl SimulatedDisk {
-    fn track(&self, name: &str, file: BlockingFile) -> io::Result<SimulatedFile> {
+impl Directory {
+    fn track(&self, name: &str, is_dsync: bool) -> io::Result<Rc<dyn SimulatedFile>> {
         let path = self.files.path().join(name);
-        let undo = File::options().read(true).write(true).open(path)?;
-        Ok(SimulatedFile {
-            file,
-            inode: undo.metadata()?.ino(),
-            undo: Some(Rc::new(undo)),
-        })
+        let file = File::options().read(true).write(true).open(path)?;
+        Ok(Rc::new(OpenFile {
+            directory: self.clone(),
+            inode: file.metadata()?.ino(),
+            file: Rc::new(file),
+            is_dsync,
+        }))
     }
 
     async fn wait(&self) -> &BlockingDisk {
@@ -124,108 +123,110 @@ impl SimulatedDisk {
     }
 }
 
-impl Disk for SimulatedDisk {
-    type File = SimulatedFile;
-    type Buf = BlockingBuf;
-
-    fn alloc(&self, bytes: usize) -> BlockingBuf {
-        self.files.alloc(bytes)
-    }
-
-    async fn list(&self) -> io::Result<Vec<DirEntry>> {
-        let mut entries = self.wait().await.list().await?;
-        entries.sort();
-        Ok(entries)
-    }
-
-    async fn open(&self, name: &str) -> io::Result<SimulatedFile> {
-        self.track(name, self.wait().await.open(name).await?)
-    }
-
-    async fn create(&self, name: &str) -> io::Result<SimulatedFile> {
-        self.track(name, self.wait().await.create(name).await?)
-    }
-
-    async fn len(&self, file: &SimulatedFile) -> io::Result<u64> {
-        self.files.len(&file.file).await
-    }
-
-    async fn write_at(
-        &self,
-        file: &SimulatedFile,
-        buf: Rc<BlockingBuf>,
-        pos: u64,
-    ) -> io::Result<usize> {
-        self.wait().await;
-        let device = &self.device;
-        device.check()?;
-        if let Some(undo) = &file.undo {
-            let mut previous = vec![0; (*buf).as_ref().len()];
-            undo.read_at(&mut previous, pos)?;
-            device.unsynced.borrow_mut().push(Unsynced {
-                number: device.writes.replace(device.writes.get() + 1),
-                file: Rc::clone(undo),
-                inode: file.inode,
-                pos,
-                previous,
-            });
-        }
-        self.files.write_at(&file.file, buf, pos).await
-    }
-
-    async fn read_at(
-        &self,
-        file: &SimulatedFile,
-        pos: u64,
-        bytes: usize,
-    ) -> io::Result<(BlockingBuf, usize)> {
-        self.wait().await.read_at(&file.file, pos, bytes).await
-    }
-
-    async fn sync_data(&self, file: &SimulatedFile) -> io::Result<()> {
-        let device = &self.device;
-        let completed = device.writes.get();
-        self.wait().await;
-        device
-            .check()
-            .inspect_err(|_| device.lose_writes(Some(file.inode)))?;
-        let mut unsynced = device.unsynced.borrow_mut();
-        unsynced.retain(|write| write.inode != file.inode || write.number >= completed);
-        Ok(())
-    }
-
-    async fn reopen_dsync(&self, name: &str) -> io::Result<SimulatedFile> {
-        let file = self.open(name).await?;
-        Ok(SimulatedFile { undo: None, ..file })
-    }
-
-    async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.wait().await.rename(from, to).await
-    }
-
-    async fn remove(&self, name: &str) -> io::Result<()> {
-        self.wait().await.remove(name).await
-    }
-
-    async fn sync_dir(&self) -> io::Result<()> {
-        self.wait().await;
-        self.device.check()
-    }
-
-    async fn hold(&self, name: &str, _bytes: u64) -> io::Result<()> {
-        self.wait().await.hold(name, 0).await
-    }
-
-    async fn space(&self) -> io::Result<Space> {
-        let capacity = self.device.capacity.get();
-        let free =
-            |bytes: u64| bytes.saturating_sub(used_bytes(self.files.path().parent().unwrap()));
-        Ok(Space {
-            free_bytes: capacity.map_or(1 << 40, free),
-            total_bytes: capacity.unwrap_or(1 << 41),
-            free_files: u64::MAX,
+impl SimulatedDisk for Directory {
+    fn list(&self) -> Operation<'_, Vec<DirEntry>> {
+        Box::pin(async {
+            let mut entries = self.wait().await.list().await?;
+            entries.sort();
+            Ok(entries)
         })
     }
 
-    async fn close(&self, _: SimulatedFile) {}
+    fn open<'a>(&'a self, name: &'a str) -> Operation<'a, Rc<dyn SimulatedFile>> {
+        Box::pin(async {
+            self.wait().await;
+            self.track(name, false)
+        })
+    }
+
+    fn create<'a>(&'a self, name: &'a str) -> Operation<'a, Rc<dyn SimulatedFile>> {
+        Box::pin(async {
+            self.wait().await.create(name).await?;
+            self.track(name, false)
+        })
+    }
+
+    fn reopen_dsync<'a>(&'a self, name: &'a str) -> Operation<'a, Rc<dyn SimulatedFile>> {
+        Box::pin(async {
+            self.wait().await;
+            self.track(name, true)
+        })
+    }
+
+    fn rename<'a>(&'a self, from: &'a str, to: &'a str) -> Operation<'a, ()> {
+        Box::pin(async { self.wait().await.rename(from, to).await })
+    }
+
+    fn remove<'a>(&'a self, name: &'a str) -> Operation<'a, ()> {
+        Box::pin(async { self.wait().await.remove(name).await })
+    }
+
+    fn sync_dir(&self) -> Operation<'_, ()> {
+        Box::pin(async {
+            self.wait().await;
+            self.device.check()
+        })
+    }
+
+    fn hold<'a>(&'a self, name: &'a str) -> Operation<'a, ()> {
+        Box::pin(async { self.wait().await.hold(name, 0).await })
+    }
+
+    fn space(&self) -> Space {
+        let capacity = self.device.capacity.get();
+        let free =
+            |bytes: u64| bytes.saturating_sub(used_bytes(self.files.path().parent().unwrap()));
+        Space {
+            free_bytes: capacity.map_or(1 << 40, free),
+            total_bytes: capacity.unwrap_or(1 << 41),
+            free_files: u64::MAX,
+        }
+    }
+}
+
+impl SimulatedFile for OpenFile {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn write_at<'a>(&'a self, bytes: &'a [u8], pos: u64) -> Operation<'a, usize> {
+        Box::pin(async move {
+            self.directory.wait().await;
+            let device = &self.directory.device;
+            device.check()?;
+            if !self.is_dsync {
+                let mut previous = vec![0; bytes.len()];
+                self.file.read_at(&mut previous, pos)?;
+                device.unsynced.borrow_mut().push(Unsynced {
+                    number: device.writes.replace(device.writes.get() + 1),
+                    file: Rc::clone(&self.file),
+                    inode: self.inode,
+                    pos,
+                    previous,
+                });
+            }
+            self.file.write_at(bytes, pos)
+        })
+    }
+
+    fn read_at<'a>(&'a self, bytes: &'a mut [u8], pos: u64) -> Operation<'a, usize> {
+        Box::pin(async move {
+            self.directory.wait().await;
+            self.file.read_at(bytes, pos)
+        })
+    }
+
+    fn sync_data(&self) -> Operation<'_, ()> {
+        Box::pin(async {
+            let device = &self.directory.device;
+            let completed = device.writes.get();
+            self.directory.wait().await;
+            device
+                .check()
+                .inspect_err(|_| device.lose_writes(Some(self.inode)))?;
+            let mut unsynced = device.unsynced.borrow_mut();
+            unsynced.retain(|write| write.inode != self.inode || write.number >= completed);
+            Ok(())
+        })
+    }
 }

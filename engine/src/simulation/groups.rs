@@ -6,13 +6,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use ankusa_config::Config;
 use ankusa_net::dns::ResolverThreads;
 use serde_json::{Value, json};
 
 use super::setup::{File, SKEWS_MS, Setup, http_sink, node_settings, to_yaml};
 use super::tests::{on_executor, setting};
 use super::{World, provider, world};
-use crate::config::Config;
 
 pub(super) const FILE: File = File {
     mode: super::setup::Mode::Drawn,

@@ -6,20 +6,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use super::log::SimulatedLog;
+use ankusa_commit::dual::NodeLog;
+use ankusa_config::{Config, Origin};
+use ankusa_cores::log::{Adapter, BucketLog, Intake, Topic, dual_settings};
+use ankusa_cores::{Core, Event, Message};
+use ankusa_runtime::exit::Exit;
+use ankusa_runtime::mesh::Mesh;
+use ankusa_runtime::system::System;
+
+use super::log::HostLog;
 use super::process::{Handle, Process};
 use super::setup::{File, SEGMENT_BYTES, to_yaml};
 use super::{World, world};
-use crate::commit::dual::{DualSettings, NodeLog};
-use crate::commit::log::bucket::BucketLog;
-use crate::commit::log::{Adapter, Intake, Topic};
-use crate::config::{Config, Origin};
-use crate::cores::Core;
-use crate::cores::message::{Event, Message};
 use crate::node::simulated::{Machine, serve};
-use crate::platform::exit::Exit;
-use crate::platform::mesh::Mesh;
-use crate::platform::system::System;
 
 /// A host's connection to something. Holds the time until which it is cut.
 #[derive(Default)]
@@ -104,7 +103,7 @@ impl Host {
 }
 
 pub(super) fn parse_text(text: &str) -> Config {
-    let mut config = crate::config::for_test(text);
+    let mut config = ankusa_config::testing::for_test(text);
     config.wal.segment_bytes = SEGMENT_BYTES;
     config
 }
@@ -208,9 +207,9 @@ impl World {
                         true => {
                             Adapter::Bucket(BucketLog::open(&system, &config, settings).unwrap())
                         }
-                        false => Adapter::Simulated(SimulatedLog(at)),
+                        false => Adapter::Simulated(Arc::new(HostLog(at))),
                     },
-                    log: NodeLog::new(DualSettings::of(&config).unwrap(), file.cores),
+                    log: NodeLog::new(dual_settings(&config).unwrap(), file.cores),
                     status: Default::default(),
                     node: settings.node_id.clone(),
                     topic: Topic::of(&config, settings),

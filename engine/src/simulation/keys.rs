@@ -73,7 +73,7 @@ fn every_source_and_sink_key_is_drawn_or_listed() {
             add_keys(&source.settings(&setup, file), "", &mut drawn);
         }
     }
-    let reference = crate::config::reference();
+    let reference = ankusa_config::reference();
     let keys = reference
         .lines()
         .filter_map(|line| line.strip_prefix("| `sources.<name>.")?.split('`').next());

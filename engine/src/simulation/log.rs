@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use ankusa_cores::log::SimulatedLog;
 use ankusa_intake::{
     Answer, AskError, Asked, Bounds, Chunk, Class, Confirm, Expected, Failure, From, IntakeLog,
     Outgoing, Publisher, Readiness, Replay, ReplayRequest, Replayed, SinksOf, Verified,
@@ -21,13 +22,13 @@ pub(super) struct Record {
 
 /// The log as the host with this index reaches it.
 #[derive(Clone, Copy)]
-pub struct SimulatedLog(pub(super) usize);
+pub(super) struct HostLog(pub(super) usize);
 
 /// A replay whose only chunk arrives after a delay.
 struct Reading(Option<Asked<Chunk>>);
 
 struct Producer {
-    log: SimulatedLog,
+    log: HostLog,
     node: String,
     attempts: Rc<Attempts>,
 }
@@ -41,15 +42,17 @@ struct Attempts {
     waker: RefCell<Option<Waker>>,
 }
 
-impl SimulatedLog {
-    pub(crate) fn publisher(self, node: &str) -> Rc<dyn Publisher> {
+impl SimulatedLog for HostLog {
+    fn publisher(&self, node: &str) -> Rc<dyn Publisher> {
         Rc::new(Producer {
-            log: self,
+            log: *self,
             node: node.into(),
             attempts: Rc::default(),
         })
     }
+}
 
+impl HostLog {
     fn is_cut(self) -> bool {
         world().hosts[self.0].log.is_cut()
     }
@@ -71,7 +74,7 @@ impl SimulatedLog {
     }
 }
 
-impl IntakeLog for SimulatedLog {
+impl IntakeLog for HostLog {
     fn verify(&self, _: Expected) -> Asked<Verified> {
         self.ask(|_| Verified {
             identity: "simulated".into(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_config::Config;
 use ankusa_net::dns::ResolverThreads;
 use serde_json::{Value, json};
 
@@ -12,7 +13,6 @@ use super::setup::http_sink;
 use super::stored::Stage;
 use super::tests::{on_executor, setting};
 use super::{World, hosts, provider, world};
-use crate::config::Config;
 
 const SINKS: [&str; 3] = ["plain", "blocking", "debounced"];
 

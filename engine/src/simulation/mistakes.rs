@@ -4,14 +4,14 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use ankusa_fleet::host_loss::DRAIN_THEN_RESTORE;
+use ankusa_operations::api::Verdict;
 use serde_json::{Value, json};
 
 use super::World;
 use super::consumers::Behavior;
 use super::process::Process;
 use super::setup::{File, Mode};
-use crate::admin::api::Verdict;
-use crate::host_loss::DRAIN_THEN_RESTORE;
 
 const TIMEOUT_MS: u64 = 30_000;
 

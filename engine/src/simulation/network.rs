@@ -3,6 +3,8 @@
 use std::io;
 use std::rc::Rc;
 
+use ankusa_admin::Admin;
+use ankusa_cores::Network;
 use ankusa_net::client::CallError;
 use ankusa_net::web::WebService;
 use ankusa_wal::host::LocalFuture;
@@ -12,8 +14,6 @@ use serde_json::Value;
 
 use super::process::{Handle, Process};
 use super::world;
-use crate::admin::Admin;
-use crate::cores::node_state::Network;
 
 impl Network for Handle {
     fn call(
@@ -50,7 +50,7 @@ impl Process {
         if request.headers().contains_key("x-amz-target") {
             return self.respond_to_pull(request).await;
         }
-        let is_admin_core = |core: &&Rc<crate::cores::Core>| core.index == 0 && core.is_open.get();
+        let is_admin_core = |core: &&Rc<ankusa_cores::Core>| core.index == 0 && core.is_open.get();
         let core = self.cores.borrow().iter().find(is_admin_core).cloned()?;
         let admin = Rc::clone(
             self.admin

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
+use ankusa_config::{Config, Origin};
 use ankusa_net::dns::ResolverThreads;
 use serde_json::{Value, json};
 
@@ -16,7 +17,6 @@ use super::setup::{File, SKEWS_MS, Setup, http_sink};
 use super::stored::Stage;
 use super::tests::{on_executor, setting};
 use super::{World, provider, world};
-use crate::config::{Config, Origin};
 
 pub(super) const SINK: &str = "in-order";
 const GROUPS: u64 = 3;
@@ -131,7 +131,7 @@ impl Site {
         let world = &self.world;
         world.start_with(0, file, self.config.clone());
         world.run_until("a backup", || {
-            let has_backup = |core: &Rc<crate::cores::Core>| core.backups.runs().2.number.is_some();
+            let has_backup = |core: &Rc<ankusa_cores::Core>| core.backups.runs().2.number.is_some();
             world
                 .serving()
                 .first()

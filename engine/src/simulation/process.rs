@@ -1,14 +1,24 @@
 //! One run of a node's process. Its cores are tasks of the scheduler, and its threads are coroutines.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::io;
+use std::path::Path;
 use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::mpsc::Sender;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
+use ankusa_admin::Admin;
+use ankusa_cores::{Core, Event};
+use ankusa_fleet::dedupe::SimulatedRedis;
 use ankusa_recovery::objects::BackupStore;
+use ankusa_runtime::disk::SimulatedDisk;
+use ankusa_runtime::executor::CoreHost;
+use ankusa_runtime::system::Simulator;
+use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::sim::SimHost;
 use ankusa_wal::{Host, TaskClass};
@@ -17,10 +27,6 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 use super::setup::File;
 use super::world;
-use crate::admin::Admin;
-use crate::cores::Core;
-use crate::cores::message::Event;
-use crate::platform::system::Simulator;
 
 const STACK_BYTES: usize = 2 << 20;
 
@@ -193,8 +199,18 @@ impl Simulator for Handle {
         self.process()
     }
 
-    fn redis(&self, command: redis::Cmd) -> LocalFuture<redis::RedisResult<redis::Value>> {
-        Box::pin(super::redis::query(self.process().host, command))
+    fn disk(&self, host: &Rc<CoreHost>, dir: &Path) -> io::Result<Rc<dyn SimulatedDisk>> {
+        super::disk::open(host, dir)
+    }
+
+    fn has_volatile_cache(&self, store: &StoreFacts) -> bool {
+        super::disk::has_volatile_cache(store)
+    }
+
+    fn redis(&self) -> Box<dyn Any> {
+        let host = self.process().host;
+        let query = move |command| Box::pin(super::redis::query(host, command)) as _;
+        Box::new(SimulatedRedis(Box::new(query)))
     }
 
     fn now(&self) -> Instant {

@@ -19,7 +19,7 @@ pub(super) const PADDING: &str = "~";
 
 /// Signs a request as GitHub and as Stripe, and passes it to the pipeline of a core.
 pub(super) fn post(
-    core: &crate::cores::Core,
+    core: &ankusa_cores::Core,
     source: &str,
     body: String,
 ) -> impl Future<Output = ankusa_net::server::Response> + use<> {
@@ -27,7 +27,7 @@ pub(super) fn post(
 }
 
 pub(super) fn post_bytes(
-    core: &crate::cores::Core,
+    core: &ankusa_cores::Core,
     source: &str,
     body: Vec<u8>,
 ) -> impl Future<Output = ankusa_net::server::Response> + use<> {

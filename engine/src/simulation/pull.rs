@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use ankusa_admin::pull::{self, Port};
+use ankusa_delivery::sinks::pull::signed;
 use ankusa_wal::Host;
 use base64::prelude::*;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::process::Process;
-use crate::pull::{self, Port};
 
 /// A leased message.
 pub(super) struct Pulled {
@@ -29,7 +30,7 @@ impl Process {
     }
 
     async fn call_queue(&self, action: &str, secret: &str, body: Value) -> Option<Value> {
-        let request = pull::signed(action, &body, secret, self.wall_ms());
+        let request = signed(action, &body, secret, self.wall_ms());
         let response = self.respond_to_pull(request).await?;
         if action == "DeleteMessage" && response.status() == 400 {
             super::world().violate(format!("a delete was refused: {:?}", response.body()));

@@ -6,6 +6,8 @@
 
 use std::rc::Rc;
 
+use ankusa_routing::ORDINARY_ELEMENTS_MAX;
+use ankusa_runtime::budget::Amount;
 use serde_json::Value;
 
 use super::World;
@@ -13,8 +15,6 @@ use super::ledger::{Attempt, Request};
 use super::process::Process;
 use super::setup::{CLAIM_TTL_MS, File, PUBLISH_TIMEOUT_MS};
 use super::stored::Stage;
-use crate::platform::budget::Amount;
-use crate::routing::ORDINARY_ELEMENTS_MAX;
 
 /// How long a node may refuse hooks after the last error of its disk.
 const DISK_RECOVERY_MS: u64 = 1_500;

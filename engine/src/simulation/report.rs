@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ankusa_operations::api::{Report, to_value};
+use ankusa_records::counts::Cause as Inexact;
 use serde_json::Value;
 
 use super::World;
@@ -12,8 +14,6 @@ use super::ledger::{Ack, Answer, Attempt};
 use super::process::Process;
 use super::setup::{Sink, Source};
 use super::stored::Stage;
-use crate::admin::api::{Report, to_value};
-use crate::records::counts::marks::Cause as Inexact;
 
 /// All hours, because the clocks differ.
 const PATH: &str = "/v1/report?since=0&until=4000000000000";

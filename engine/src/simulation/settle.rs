@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use ankusa_delivery::dispatch::LaneState;
 use serde_json::{Value, json};
 
 use super::World;
@@ -10,7 +11,6 @@ use super::consumers::Behavior;
 use super::ends::End;
 use super::setup::File;
 use super::stored::{Stage, Stored};
-use crate::delivery::dispatch::LaneState;
 
 /// How long each of the two phases may go without progress. A stopped node is watched every 60 heartbeats.
 const TIMEOUT_MS: u64 = 90 * super::HEARTBEAT_MS;

@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 
+use ankusa_runtime::FlagFile;
+
 use super::World;
 use super::process::Process;
 use super::setup::Mode;
-use crate::platform::flag_file::FlagFile;
 
 /// How much later than without the key a failed owner must be replaced.
 const DELAY_MS_MAX: u64 = 20_000;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use ankusa_recovery::backup::Folder;
 use ankusa_recovery::backup::folder::{Bucket, Condition, ReadFile, WriteFile};
 use ankusa_recovery::objects::{BackupStore, ListedRange, NameRange};
+use ankusa_runtime::system::Simulator;
 use bytes::Bytes;
 
 use super::bucket::WriteFault;
 use super::process::Handle;
 use super::world;
-use crate::platform::system::Simulator;
 
 const SLOW_BYTES_PER_S: u64 = 128 << 10;
 

@@ -2,16 +2,16 @@
 
 use std::rc::Rc;
 
+use ankusa_cores::shard::Shard;
+use ankusa_delivery::dispatch::retry::dead_code::MISMATCH;
+use ankusa_runtime::budget::Amount;
+use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{Envelope, HookId, Seq, SinkNo};
 
 use super::World;
 use super::process::Process;
 use super::provider::events_in;
-use crate::delivery::dispatch::dead_code::MISMATCH;
-use crate::platform::budget::Amount;
-use crate::platform::disk::NodeDisk;
-use crate::shard::Shard;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {

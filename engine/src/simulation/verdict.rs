@@ -1,5 +1,7 @@
 //! Compares the verdict of the fleet's report with the ledger, once the faults have ended.
 
+use ankusa_operations::api::{Report, Verdict, to_value};
+use ankusa_runtime::gaps::Cause;
 use ankusa_wal::Host;
 use serde_json::{Value, json};
 
@@ -8,8 +10,6 @@ use super::ends::End;
 use super::ledger::{Attempt, Request};
 use super::process::Process;
 use super::setup::Mode;
-use crate::admin::api::{Report, Verdict, to_value};
-use crate::platform::gaps::Cause;
 
 const DAY_MS: u64 = 86_400_000;
 /// How long the nodes may take to notice that a node is absent, and to rescue it.

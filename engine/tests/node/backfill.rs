@@ -448,9 +448,8 @@ fn a_run_starts_when_a_running_node_becomes_ready_again() {
 fn incomplete_settings_are_refused() {
     let valid = "wal: { type: disk }\nsources: { a: { provider: github, secret: s, sinks: [{ type: file, path: out }],
         backfill: { repository: o/r, hook_id: 1, token: t } } }";
-    let load = |file: &str| {
-        ankusa_engine::config::load_bytes(file.as_bytes(), "f".as_ref(), &Default::default())
-    };
+    let load =
+        |file: &str| ankusa_config::load_bytes(file.as_bytes(), "f".as_ref(), &Default::default());
     assert!(load(valid).is_ok());
     for (from, to, expected) in [
         (

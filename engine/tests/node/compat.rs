@@ -288,7 +288,7 @@ fn quarantine(node: &Node) {
 
 #[test]
 fn configuration_keys_are_translated_or_refused_with_a_hint() {
-    use ankusa_engine::config::{Env, load_bytes};
+    use ankusa_config::{Env, load_bytes};
     let load = |compat: &str, yaml: &str| {
         load_bytes(
             yaml.as_bytes(),
@@ -310,7 +310,7 @@ sources: { a: { verify: none, sinks: [ { type: nats, servers: 'n:1', subject: s,
         load("reference", ours).unwrap(),
     );
     assert_eq!(
-        ankusa_engine::config::Config::diff(&translated.config, &native.config),
+        ankusa_config::Config::diff(&translated.config, &native.config),
         Default::default()
     );
     assert_eq!(translated.warnings.len(), native.warnings.len() + 4);

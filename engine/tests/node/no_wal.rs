@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::sync::atomic::Ordering;
 
-use ankusa_engine::config::{self, Env};
+use ankusa_config::Env;
 use serde_json::json;
 
 use crate::harness::*;
@@ -105,7 +105,7 @@ sources:
   a: { verify: none, sinks: [{ type: log }] }
   b: { provider: github, secret: s, on_verify_failure: quarantine, sinks: [{ type: file, path: f, paused: true }] }
 ";
-    let error = config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default())
+    let error = ankusa_config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default())
         .unwrap_err()
         .to_string();
     for expected in [

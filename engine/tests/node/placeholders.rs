@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ankusa_engine::config::{Env, load_bytes};
+use ankusa_config::{Env, load_bytes};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};

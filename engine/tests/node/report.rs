@@ -133,7 +133,7 @@ fn every_end_is_counted_and_listed_and_survives_a_stop_and_a_crash() {
         "strict": { "refused": 1, "refused_unsigned": 1, "refused_stray": 1 },
     });
     let report = until_counts(&node, "hourly=true", &expected);
-    let doc = serde_json::from_slice(&fs::read("src/admin/openapi.json").unwrap()).unwrap();
+    let doc = serde_json::from_slice(&fs::read("admin/src/openapi.json").unwrap()).unwrap();
     agrees(
         &doc,
         &json!({ "$ref": "#/components/schemas/Report" }),

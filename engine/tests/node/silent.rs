@@ -138,7 +138,7 @@ fn node_under(sink: &Sink, ulimit: &str) -> Node {
 
 fn silent_clients(node: &Node, count: usize) -> Vec<TcpStream> {
     // The test process may have a low limit too.
-    ankusa_engine::config::descriptors::raise();
+    ankusa_config::descriptors::raise();
     (0..count).map(|_| connect(node.ingest)).collect()
 }
 

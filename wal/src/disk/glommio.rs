@@ -130,6 +130,14 @@ impl GlommioBuf {
         }
     }
 
+    /// A buffer of zeros, for a thread that has no executor.
+    pub fn zeroed(bytes: usize) -> GlommioBuf {
+        let bytes = bytes.next_multiple_of(BLOCK_BYTES).max(BLOCK_BYTES);
+        let mut buf = glommio::allocate_dma_buffer_global(bytes);
+        buf.as_bytes_mut().fill(0);
+        GlommioBuf::new(Inner::Own(Rc::new(buf)))
+    }
+
     fn own(bytes: usize, content: &[u8]) -> GlommioBuf {
         GlommioBuf::new(Inner::Own(Rc::new(filled(bytes, content))))
     }

@@ -5,8 +5,7 @@
 
 use std::net::SocketAddr;
 
-use ankusa_engine::config::cpus;
-use anyhow::{Result, anyhow, ensure};
+use ankusa_config::cpus;
 use serde_json::json;
 
 use crate::load::{LoadPlan, Scheme};
@@ -16,6 +15,7 @@ use crate::pipeline::features::{Feature, enable, enable_log_in_directory};
 use crate::pipeline::kafka::{Cluster, Topic};
 use crate::pipeline::nginx::Nginx;
 use crate::pipeline::rig::{self, PROVIDER_SECRET, Rig, Running, Setup, wait_for};
+use anyhow::{Result, anyhow, ensure};
 
 /// The limit on all connections together, below the number of local ports. So many waiting hooks fill an object
 /// of the intake log, which is then written at once.

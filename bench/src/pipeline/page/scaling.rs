@@ -74,7 +74,7 @@ pub(super) fn run(
     logs: &[Log<'_>],
     is_quick: bool,
 ) -> Result<Vec<Scaling>> {
-    let threads = ankusa_engine::config::cpus::allowed_by_thread();
+    let threads = ankusa_config::cpus::allowed_by_thread();
     let mut counts = Vec::from_iter(args.cores.iter().copied().map(usize::from));
     if counts.is_empty() {
         counts = default_counts(threads[0].len());

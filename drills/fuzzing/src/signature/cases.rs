@@ -1,7 +1,7 @@
 //! The signature schemes: the configuration, headers and signed content of each, based on the providers'
 //! documentation.
 
-use ankusa_engine::config::{
+use ankusa_config::{
     HmacHash, Secret, SignatureEncoding, SignatureParse, SignatureScheme, SignedPart, VerifyConfig,
 };
 use aws_lc_rs::{hmac, signature};

@@ -13,17 +13,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use ankusa_config::acme::Acme;
+use ankusa_config::{CertificateError, PemFiles, TlsConfig};
+use ankusa_fleet::Fleet;
 use ankusa_net::tls::CurrentIdentity;
+use ankusa_records::health::problems::{CertificateProblem, Code, Problem, Severity, Subject};
+use ankusa_ring::lock;
+use ankusa_runtime::advice::Advice;
+use ankusa_runtime::escape;
+use ankusa_runtime::system::System;
 use ankusa_wal::disk::flush;
 
-use crate::config::TlsConfig;
-use crate::config::acme::Acme;
-use crate::config::certificate::{CertificateError, PemFiles};
-use crate::fleet::Fleet;
-use crate::health::problems::{CertificateProblem, Code, Problem, Severity, Subject};
-use crate::platform::advice::Advice;
-use crate::platform::escape;
-use crate::platform::system::{System, lock};
 use schedule::{Schedule, renewal_s};
 use shared::{Proofs, Shared};
 
@@ -43,7 +43,7 @@ pub(super) enum AcmeError {
     #[error("cannot use {0}: {1}")]
     File(PathBuf, io::Error),
     #[error(transparent)]
-    Store(#[from] crate::platform::objects::StoreError),
+    Store(#[from] ankusa_runtime::objects::StoreError),
     #[error("http.acme.ca: {0}")]
     Trust(#[from] ankusa_net::client::PemError),
     #[error("cannot create a key: {0}")]

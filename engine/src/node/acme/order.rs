@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
+use ankusa_config::acme::Acme;
 use ankusa_net::tls::CurrentIdentity;
+use ankusa_runtime::http_client;
+use ankusa_runtime::system::System;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use instant_acme::{
@@ -20,9 +23,6 @@ use rustls::sign::CertifiedKey;
 
 use super::shared::{Proofs, Shared};
 use super::{AcmeError, write_private};
-use crate::config::acme::Acme;
-use crate::platform::http_client;
-use crate::platform::system::System;
 
 const ALPN: &[u8] = b"acme-tls/1";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_fleet::{Fleet, SHARED, Sealed, SealedError};
+use ankusa_runtime::objects::StoreError;
+use ankusa_runtime::system::System;
 use serde::{Deserialize, Serialize};
-
-use crate::fleet::Fleet;
-use crate::fleet::place::{SHARED, Sealed, SealedError};
-use crate::platform::objects::StoreError;
-use crate::platform::system::System;
 
 /// The time in which the other nodes read a changed order.
 const PROPAGATION: Duration = Duration::from_secs(3);
@@ -66,7 +64,7 @@ impl Shared {
             Ok(stored) => Ok(stored),
             Err(SealedError::Store(error)) => Err(error),
             Err(error) => {
-                crate::log_limited!(warn, Duration::from_secs(3600), "http.acme: {error}");
+                ankusa_runtime::log_limited!(warn, Duration::from_secs(3600), "http.acme: {error}");
                 Ok(None)
             }
         }

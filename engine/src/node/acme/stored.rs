@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use ankusa_config::PemFiles;
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_runtime::advice::Advice;
+
 use super::shared::Shared;
 use super::{AcmeError, Renewal, write_private};
-use crate::config::certificate::PemFiles;
-use crate::health::problems::{Code, Problem, Subject};
-use crate::platform::advice::Advice;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_DELAY: Duration = Duration::from_secs(5);

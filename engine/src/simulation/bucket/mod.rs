@@ -6,10 +6,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ankusa_cores::log::ROOT;
+
 use super::World;
 use super::process::Process;
 use super::refusals::LOG_RECOVERY_MS;
-use crate::commit::log::bucket::ROOT;
 
 /// What happens to one write of records.
 #[derive(Clone, Copy, Debug, PartialEq)]

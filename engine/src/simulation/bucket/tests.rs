@@ -4,20 +4,19 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_config::Config;
+use ankusa_cores::log::{Adapter, BucketLog, Pass, Phase};
 use ankusa_intake::{
     Answer, AskError, From, IntakeLog, Outgoing, Publisher, ReplayRequest, question,
 };
 use ankusa_net::dns::ResolverThreads;
 use ankusa_recovery::backup::Manifest;
+use ankusa_runtime::system::System;
 use ankusa_wal::Host;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::commit::log::bucket::{BucketLog, Pass};
-use crate::commit::log::{Adapter, Phase};
-use crate::config::Config;
-use crate::platform::system::System;
 use crate::simulation::groups::{Consumers, FILE};
 use crate::simulation::process::Handle;
 use crate::simulation::setup::{File, http_sink, node_settings, to_yaml};
@@ -421,7 +420,7 @@ fn a_retired_node_leaves_no_hook_in_the_log() {
 
 #[test]
 fn a_discarded_mismatch_fails_the_report_of_its_day_after_a_month_and_a_restore() {
-    use crate::health::problems::drops::{self, Cause, Dropped};
+    use ankusa_records::health::problems::drops::{self, Cause, Dropped};
     const DAY_MS: u64 = 86_400_000;
     with_nodes(1, "1s", |world, _| {
         let process = Handle(0).process();
@@ -501,7 +500,7 @@ fn the_final_backup_has_the_hooks_that_arrive_during_its_preparation() {
             process.has_sigterm.set(true);
             process
                 .events
-                .send(crate::cores::message::Event::Signal(libc::SIGTERM))
+                .send(ankusa_cores::Event::Signal(libc::SIGTERM))
                 .unwrap();
             world.run_until("an upload", || segments() > stored);
             world.freeze(0, |_| true);

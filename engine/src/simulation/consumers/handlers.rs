@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_config::providers::{Retries, facts};
 use ankusa_net::client::CallError;
 use ankusa_net::dns::ResolverThreads;
 
-use crate::config::providers::{Retries, facts};
 use crate::simulation::groups::FILE;
 use crate::simulation::setup::{SECRET, Setup, token};
 use crate::simulation::stored::Stage;
@@ -239,8 +239,8 @@ fn start_node(world: &World, row: Row) {
         .into_iter()
         .chain(options.split(' '));
     assert_eq!(
-        crate::cli::run(line.map(Into::into)),
-        crate::platform::exit::Exit::Ok
+        crate::run(line.map(Into::into)),
+        ankusa_runtime::exit::Exit::Ok
     );
     let text = std::fs::read_to_string(&file).unwrap();
     assert!(text.contains(row.edit[0]), "{text}");
@@ -255,14 +255,14 @@ fn start_node(world: &World, row: Row) {
     }
     std::fs::write(&file, text).unwrap();
     let secret = format!("{}_SECRET", row.provider.to_uppercase());
-    let env = crate::config::Env::of(&[
+    let env = ankusa_config::Env::of(&[
         (&secret, SECRET),
         ("ANKUSA_ADMIN_TOKEN", &token(None)),
         ("ANKUSA_NODE_CORES", "1"),
         ("ANKUSA_HISTORY_MAX_BYTES", "0"),
         ("ANKUSA_WAL_GROUP_MAX_BYTES", "64 KiB"),
     ]);
-    let mut config = crate::config::load(Some(&file), &env).unwrap().config;
+    let mut config = ankusa_config::load(Some(&file), &env).unwrap().config;
     // The upkeep of the archive and the history would take most of the time.
     config.archive.enabled = false;
     config.archive.store = None;

@@ -18,7 +18,7 @@ mod with_valkey;
 
 use std::process::Command;
 
-use ankusa_engine::config::{self, Env};
+use ankusa_config::Env;
 use base64::prelude::*;
 use serde_json::{Value, json};
 
@@ -184,7 +184,7 @@ fn invalid_settings_name_the_key() {
         (format!("type: pull, secret: '{}'", pull::SECRET), "pull.port"),
     ] {
         let yaml = format!("sources:\n{}", source("a", &[keys]));
-        let error = config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default())
+        let error = ankusa_config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default())
             .unwrap_err()
             .to_string();
         assert!(
@@ -199,7 +199,7 @@ fn invalid_settings_name_the_key() {
 fn sasl_extension_names_keep_their_letter_case() {
     let keys = "type: kafka, brokers: 'b:1', topic: t, sasl: { mechanism: oauthbearer, password: t, extensions: { logicalCluster: c } }";
     let yaml = format!("sources:\n{}", source("a", &[keys.into()]));
-    let loaded = config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default()).unwrap();
+    let loaded = ankusa_config::load_bytes(yaml.as_bytes(), "f".as_ref(), &Env::default()).unwrap();
     assert!(format!("{:?}", loaded.config.sources).contains("logicalCluster"));
 }
 

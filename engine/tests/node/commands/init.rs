@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use ankusa_engine::config::{Env, Loaded, load};
+use ankusa_config::{Env, Loaded, load};
 
 use super::*;
 
@@ -271,7 +271,7 @@ fn the_log_and_the_sink_get_the_login_and_the_bodies_fit_the_records() {
     }
     let file = dir.path().join("ankusa.yml");
     let config = load_as_told(&file, &text, "00112233445566778899aabbccddeeff").config;
-    assert_eq!(config.node.cores, ankusa_engine::config::Cores::Count(1));
+    assert_eq!(config.node.cores, ankusa_config::Cores::Count(1));
     let intake = config.intake.unwrap();
     assert!(intake.topic == "log" && intake.kafka.ssl.is_some() && intake.kafka.sasl.is_some());
     assert_eq!(

@@ -52,7 +52,7 @@ fn the_file_in_the_working_directory_is_read_unless_another_is_named() {
 
 #[test]
 fn the_tryout_opens_only_a_store_that_no_file_has_been_used_with() {
-    let installed = std::path::Path::new(ankusa_engine::config::DEFAULT_FILE);
+    let installed = std::path::Path::new(ankusa_config::DEFAULT_FILE);
     assert!(!installed.exists(), "this test would start {installed:?}");
     let mut node = Node::start(Sink::start(200).address);
     node.stop();

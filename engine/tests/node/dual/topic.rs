@@ -205,7 +205,7 @@ fn records_that_this_release_cannot_read_are_counted_and_said_at_a_boot() {
 #[cfg(feature = "kafka")]
 #[test]
 fn threads_of_the_logs_client_stay_off_the_cores() {
-    let allowed = ankusa_engine::config::cpus::allowed();
+    let allowed = ankusa_config::cpus::allowed();
     let [core, spared @ ..] = &allowed[..] else {
         return;
     };

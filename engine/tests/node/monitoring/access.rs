@@ -456,11 +456,8 @@ fn a_credential_that_would_grant_too_much_is_refused() {
         ),
     ] {
         let text = format!("admin: {{ {admin} }}");
-        let loaded = ankusa_engine::config::load_bytes(
-            text.as_bytes(),
-            "test".as_ref(),
-            &Default::default(),
-        );
+        let loaded =
+            ankusa_config::load_bytes(text.as_bytes(), "test".as_ref(), &Default::default());
         let error = loaded.unwrap_err().to_string();
         assert!(error.contains(message), "{admin}: {error}");
     }

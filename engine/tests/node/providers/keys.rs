@@ -1,6 +1,6 @@
 //! The dedupe key of each preset separates different events and stays the same for a retry.
 
-use ankusa_engine::syntax::Lookup;
+use ankusa_syntax::Lookup;
 
 use super::*;
 

@@ -20,8 +20,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use ankusa_engine::config::{ConfigError, Env, Loaded, load_bytes};
-use ankusa_engine::ingest::{Fetch, Screening, SourceTable};
+use ankusa_config::{ConfigError, Env, Loaded, load_bytes};
+use ankusa_cores::ingest::{Fetch, Screening, SourceTable};
 use ankusa_net::server::Request;
 use futures_lite::future::block_on;
 use serde_json::{Value, json};

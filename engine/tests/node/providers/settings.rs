@@ -2,7 +2,7 @@
 
 mod defaults;
 
-use ankusa_engine::config::DedupeKeyFrom;
+use ankusa_config::DedupeKeyFrom;
 
 use super::*;
 

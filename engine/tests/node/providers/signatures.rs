@@ -1,6 +1,6 @@
 //! Which requests verify, at the time at which the vectors were signed.
 
-use ankusa_engine::syntax::Lookup;
+use ankusa_syntax::Lookup;
 use aws_lc_rs::{digest, hmac};
 
 use super::*;

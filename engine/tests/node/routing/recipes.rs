@@ -70,8 +70,7 @@ fn text_that_looks_like_a_template_or_a_negation_gets_a_warning() {
     ] {
         let sink = format!("{{ type: file, path: out, {keys} }}");
         let file = format!("{ARCHIVE}sources:\n{}", source("", &[sink]));
-        let loaded =
-            ankusa_engine::config::load_bytes(file.as_bytes(), "f".as_ref(), &Default::default());
+        let loaded = ankusa_config::load_bytes(file.as_bytes(), "f".as_ref(), &Default::default());
         let lines = loaded.unwrap().warning_lines();
         assert!(
             lines.iter().any(|line| line.contains(expected)),

@@ -102,11 +102,9 @@ fn the_default_timeout_stays_below_both_deadlines() {
         ("ANKUSA_HTTP_LIMITS_REQUEST_DEADLINE_MS", "6000", 4000),
         ("ANKUSA_INTAKE_RECONCILE_DEADLINE_MS", "2001", 2000),
     ] {
-        let env = ankusa_engine::config::Env::of(&[
-            ("STRIPE_SECRET", "whsec_only-for-a-test"),
-            (name, value),
-        ]);
-        let loaded = ankusa_engine::config::load(Some(&site.node.file()), &env).unwrap();
+        let env =
+            ankusa_config::Env::of(&[("STRIPE_SECRET", "whsec_only-for-a-test"), (name, value)]);
+        let loaded = ankusa_config::load(Some(&site.node.file()), &env).unwrap();
         assert_eq!(loaded.config.intake.unwrap().publish_timeout_ms, expected);
     }
 }

@@ -1,0 +1,29 @@
+//! `POST /v1/fleet/duplicates`: another node has received duplicates of these hooks.
+
+use std::rc::Rc;
+
+use ankusa_cores::Core;
+use ankusa_net::types::Request;
+use ankusa_operations::api::Retried;
+use bytes::Bytes;
+
+use super::input::{self, invalid};
+use super::reply::{self, Refused, Reply};
+use super::routes::Route;
+
+pub(super) async fn retry(
+    core: &Rc<Core>,
+    request: &Request<Bytes>,
+    route: &Route,
+) -> Result<Reply, Refused> {
+    let content_type = request
+        .headers()
+        .get("content-type")
+        .map(|value| value.as_bytes());
+    let body = input::object(content_type, request.body(), route.body())?;
+    let ids = body.get("ids").and_then(super::purge::sorted_ids);
+    let mut ids = ids.ok_or_else(|| invalid("ids"))?;
+    ids.dedup();
+    let retried = ankusa_operations::duplicates::retry_here(core, ids.into()).await;
+    Ok(reply::ok(&Retried { retried }))
+}

@@ -1,0 +1,239 @@
+//! `POST /v1/erasures`: permanently erases hooks by id. `ankusa_records::erase` turns a selection into ids.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_cores::Core;
+use ankusa_operations::api::{DebouncedDelivery, Erasure, lossy};
+use ankusa_operations::erasure::{self, Incomplete};
+use ankusa_records::erase::{Debounced, debounced};
+use ankusa_records::history::{Purpose, Reach, Row, Trace};
+use ankusa_records::jobs::redrive::job::Selection;
+use ankusa_records::jobs::scan::dead_letters::received_ms;
+use ankusa_runtime::element_id;
+use ankusa_wal::{HookId, Host};
+use serde_json::{Map, Value, json};
+
+use super::access::Principal;
+use super::audit::{self, AuditedAction, Caller, Trail};
+use super::history::{compile, usual_reach};
+use super::invalid::invalid_because;
+use super::reply::{self, Refused, Reply};
+
+/// Each id is one write to the archive, and the audit record lists all of them.
+pub(super) const IDS_MAX: usize = 100;
+const ACTION: &str = "hook.erase";
+/// The newest audit rows in which a repeated erasure finds the tenants of its hooks.
+const REPEAT_ROWS: usize = 1000;
+/// Allows for the time between the receipt of a hook and the start of its burst.
+const BURST_DELAY_MS: u64 = 600_000;
+/// How long after its request an element that release 0.4.0 stored is looked for.
+const ELEMENT_DELAY_MS: u64 = 600_000;
+/// The time limit of one page of a search, and of all searches for such elements.
+const PAGE_TIME: Duration = Duration::from_secs(2);
+const ELEMENTS_TIME: Duration = Duration::from_secs(10);
+
+/// What is known of the hook with each id, or of one of its elements.
+type Found = BTreeMap<HookId, Trace>;
+
+impl From<Incomplete> for Refused {
+    fn from(error: Incomplete) -> Refused {
+        Refused::unavailable("erasure_incomplete")
+            .with("reason", format!("{error}; repeat the request"))
+    }
+}
+
+pub(super) async fn erase(
+    core: &Rc<Core>,
+    trail: &Trail,
+    caller: &Caller,
+    body: &Map<String, Value>,
+) -> Result<Reply, Refused> {
+    let invalid = || invalid_because("ids", format!("expected a list of 1 to {IDS_MAX} hook ids"));
+    let ids = body.get("ids").and_then(super::purge::sorted_ids);
+    let mut ids = ids.filter(|ids| ids.len() <= IDS_MAX).ok_or_else(invalid)?;
+    ids.dedup();
+    if let Some(key) = body.keys().find(|key| *key != "ids" && *key != "batches") {
+        return Err(invalid_because(key, "cannot be combined with ids"));
+    }
+    let has_batches = body.get("batches").map_or(Some(true), Value::as_bool);
+    let has_batches =
+        has_batches.ok_or_else(|| invalid_because("batches", "expected a boolean"))?;
+    let who = &caller.principal;
+    let mut found = Found::new();
+    let mut searched = find(core, &ids, who, Reach::Node, &mut found).await;
+    if searched.is_ok() && (who.is_limited() || has_batches) && core.archive.borrow().is_some() {
+        searched = find(core, &ids, who, Reach::Archive, &mut found).await;
+    }
+    // A failed search does not keep an admin of the node from erasing the named hooks.
+    if who.is_limited() {
+        searched.clone()?;
+    }
+    let mut response = Erasure::default();
+    if has_batches && ankusa_records::history::status(core).is_some() {
+        response.incomplete =
+            searched.is_err() || add_old_elements(core, &ids, who, &mut found).await != Ok(true);
+        ids.extend(found.keys());
+        ids.sort();
+        ids.dedup();
+    }
+    let owner = |(id, trace): (HookId, Trace)| Some((id, trace.tenant?));
+    let mut owners = BTreeMap::from_iter(found.into_iter().filter_map(owner));
+    if who.is_limited() && owners.len() < ids.len() {
+        add_erased(core, &ids, &mut owners).await?;
+    }
+    ids.retain(|id| who.sees_owner(owners.get(id).map(String::as_str)));
+    for ids in ids.chunks(IDS_MAX) {
+        let debounced = debounced(core, ids.into())
+            .await
+            .map_err(Incomplete::from)?;
+        let work = async { Ok(erasure::erase(core, ids.into()).await?) };
+        let audited = audit_rows(ids, &owners);
+        let erased = trail.run_all(core, caller, &audited, work).await?;
+        let removed = erased.stored.len() as u64;
+        tracing::info!(hooks = ids.len(), removed, "hooks were erased");
+        response.ids.extend(ids.iter().map(HookId::to_string));
+        response.removed += removed;
+        response.marked = erased.has_markers;
+        response.debounced.extend(debounced.iter().map(describe));
+    }
+    if !ids.is_empty() {
+        let deadline_ms = erasure::bytes::deadline_ms(&core.config.borrow());
+        response.cleared_by = Some(core.host.wall_ms() + deadline_ms);
+        response.expires_at = response.cleared_by;
+        response.kept_by = erasure::copies::kept_by(core);
+    }
+    Ok(reply::ok(&response))
+}
+
+/// One row for each tenant.
+fn audit_rows(ids: &[HookId], owners: &BTreeMap<HookId, String>) -> Vec<AuditedAction> {
+    let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
+    for id in ids {
+        let tenant = owners.get(id).cloned();
+        by_tenant.entry(tenant).or_default().push(id.to_string());
+    }
+    Vec::from_iter(by_tenant.into_iter().map(|(tenant, ids)| AuditedAction {
+        action: ACTION,
+        tenant,
+        resource: "hooks".into(),
+        before: None,
+        after: json!({ "ids": ids }),
+    }))
+}
+
+/// Searches for those of `ids` that are not in `found` yet.
+async fn find(
+    core: &Rc<Core>,
+    ids: &[HookId],
+    who: &Principal,
+    reach: Reach,
+    found: &mut Found,
+) -> Result<(), Refused> {
+    let mut before = Some(HookId([u8::MAX; 16]));
+    while before.is_some() && found.len() < ids.len() {
+        let missing = ids.iter().filter(|id| !found.contains_key(id));
+        let mut selection = Selection::of_ids(missing.copied().collect());
+        selection.with_elements = true;
+        let search = compile(core, selection, who, Purpose::Erase)?.with_reach(reach.clone());
+        let page = search.find(core, before, IDS_MAX, PAGE_TIME).await?;
+        for Row { trace, .. } in page.rows {
+            for &id in ids
+                .iter()
+                .filter(|id| element_id::covers(&[**id], trace.id))
+            {
+                found.insert(id, trace.clone());
+            }
+        }
+        before = page.next;
+    }
+    Ok(())
+}
+
+/// Adds the elements of requests that release 0.4.0 has split. Their ids are not derived from that of the
+/// request, so its erasure does not cover them. Returns whether the search was complete.
+async fn add_old_elements(
+    core: &Rc<Core>,
+    ids: &[HookId],
+    who: &Principal,
+    found: &mut Found,
+) -> Result<bool, Refused> {
+    let deadline = core.node.system.deadline(ELEMENTS_TIME);
+    let mut is_complete = true;
+    for &id in ids.iter().filter(|id| !element_id::is_derived(**id)) {
+        // A request from the quarantine may have been split later.
+        if found
+            .get(&id)
+            .is_some_and(|trace| trace.quarantined.is_none())
+        {
+            continue;
+        }
+        let selection = Selection {
+            batch: Some(id.to_string()),
+            since: Some(received_ms(&id.0)),
+            until: Some(received_ms(&id.0) + ELEMENT_DELAY_MS),
+            ..Selection::default()
+        };
+        let reach = usual_reach(core, &selection, Purpose::Erase);
+        let search = compile(core, selection, who, Purpose::Erase)?.with_reach(reach);
+        let mut before = Some(HookId([u8::MAX; 16]));
+        while before.is_some() && !deadline.has_passed() {
+            let page = search.find(core, before, IDS_MAX, PAGE_TIME).await?;
+            is_complete &= !page.has_gap();
+            before = page.next;
+            for Row { trace, .. } in page.rows {
+                if !element_id::covers(&[id], trace.id) {
+                    found.insert(id, trace.clone());
+                    found.insert(trace.id, trace);
+                }
+            }
+        }
+        is_complete &= before.is_none();
+    }
+    Ok(is_complete)
+}
+
+/// After an incomplete erasure, only its audit row may still have the tenant of a hook.
+async fn add_erased(
+    core: &Core,
+    ids: &[HookId],
+    owners: &mut BTreeMap<HookId, String>,
+) -> Result<(), Refused> {
+    let home = audit::home(core)?;
+    let rows = Vec::from_iter(
+        home.store
+            .state()
+            .meta()
+            .audit_before(u64::MAX)
+            .take(REPEAT_ROWS)
+            .cloned(),
+    );
+    for row in &rows {
+        let record = Value::Object(audit::view(row).record);
+        if let Some(tenant) = record["tenant"]
+            .as_str()
+            .filter(|_| record["action"] == ACTION)
+        {
+            let erased = super::purge::sorted_ids(&record["detail"]["ids"]).unwrap_or_default();
+            for id in erased
+                .into_iter()
+                .filter(|id| ids.binary_search(id).is_ok())
+            {
+                owners.entry(id).or_insert_with(|| tenant.into());
+            }
+        }
+        ankusa_routing::yield_if_due(&*core.host).await;
+    }
+    Ok(())
+}
+
+fn describe(delivery: &Debounced) -> DebouncedDelivery {
+    DebouncedDelivery {
+        id: delivery.id.to_string(),
+        tenant: lossy(&delivery.sink.tenant),
+        source: lossy(&delivery.sink.source),
+        sink: lossy(&delivery.sink.name),
+        since: received_ms(&delivery.id.0).saturating_sub(delivery.burst_ms_max + BURST_DELAY_MS),
+    }
+}

@@ -1,0 +1,89 @@
+//! Answers the requests of other nodes. They never cause further requests.
+
+use ankusa_config::access::Role;
+use ankusa_delivery::ReplayId;
+use ankusa_fleet::peers::{Claim, HEADER, Message};
+use ankusa_net::types::{HeaderValue, Request, StatusCode};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+
+use super::ask::into_parts;
+use crate::Admin;
+use crate::access::Principal;
+use crate::reply::{self, Refused, Reply};
+
+/// The only query key of a peer's request to start a replay job: the id of that job.
+pub(super) const JOB_KEY: &str = "job";
+
+/// `None` if the request is not from a peer.
+pub(crate) async fn respond(admin: &Admin, request: &Request<Bytes>) -> Option<Reply> {
+    let header = request.headers().get(HEADER)?.to_str().unwrap_or_default();
+    let message = Message {
+        method: request.method().as_str(),
+        target: request
+            .uri()
+            .path_and_query()
+            .map_or("", |target| target.as_str()),
+        body: request.body(),
+    };
+    let unauthorized = Refused::new(StatusCode::UNAUTHORIZED, "unauthorized");
+    let fleet = ankusa_fleet::shared(&admin.core);
+    let Some((fleet, (claim, is_new))) =
+        fleet.and_then(|f| Some((f, f.authenticate(header, message)?)))
+    else {
+        return Some(unauthorized.into());
+    };
+    let has_token = admin.core.config.borrow().admin.token.is_some();
+    let reply = match (
+        decode(&claim, has_token).filter(|_| is_new),
+        fleet.is_serving(),
+    ) {
+        (None, _) => Err(unauthorized),
+        (_, false) => Err(Refused::unavailable("starting")),
+        (Some(principal), _) => admin.respond_here(&trusted(request, principal)).await,
+    };
+    let (mut head, body) = into_parts(reply.unwrap_or_else(Reply::from)).await;
+    if let Ok(value) = HeaderValue::from_str(&fleet.sign_response(&claim, head.status, &body)) {
+        head.headers.insert(HEADER, value);
+    }
+    Some(Reply::from_parts(head, body.into()))
+}
+
+/// The text of [`Claim::principal`].
+pub(super) fn encode(principal: &Principal) -> String {
+    BASE64_STANDARD.encode(reply::encode(principal))
+}
+
+/// The caller on whose behalf a peer asks. A peer's own requests, and those of release 0.3.0, name none.
+fn decode(claim: &Claim, has_token: bool) -> Option<Principal> {
+    let Some(text) = &claim.principal else {
+        let role = if claim.is_admin {
+            Role::Admin
+        } else {
+            Role::Viewer
+        };
+        return Some(Principal::unlimited(
+            if has_token { "token" } else { "loopback" },
+            role,
+        ));
+    };
+    serde_json::from_slice(&BASE64_STANDARD.decode(text).ok()?).ok()
+}
+
+fn trusted(request: &Request<Bytes>, principal: Principal) -> Request<Bytes> {
+    let mut trusted = request.clone();
+    trusted.extensions_mut().insert(principal);
+    let job = request
+        .uri()
+        .query()
+        .and_then(|query| query.split_once('='));
+    if let Some(job) = job
+        .filter(|(key, _)| *key == JOB_KEY)
+        .and_then(|(_, id)| ReplayId::parse(id))
+    {
+        trusted.extensions_mut().insert(job);
+        *trusted.uri_mut() = request.uri().path().parse().unwrap_or_default();
+    }
+    trusted
+}

@@ -1,0 +1,156 @@
+//! Counts the backlog of each pull queue, logs the warnings, and applies `discard_after_ms`. Runs on every core.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ankusa_cores::Core;
+use ankusa_cores::shard::Shard;
+use ankusa_delivery::dispatch::LaneState;
+use ankusa_delivery::sinks::pull::{Queue, idle_time};
+use ankusa_records::health::problems::drops::{self, Cause, Dropped};
+use ankusa_records::health::problems::{Code, Problem};
+use ankusa_records::jobs::redrive::Wanted;
+use ankusa_records::jobs::scan::waiting;
+use ankusa_ring::lock;
+use ankusa_routing::yield_if_due;
+use ankusa_wal::{Disk, Host, SinkNo};
+
+use super::Port;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The hooks that one scan discards.
+const SCAN_ROWS_MAX: usize = 4096;
+
+/// Runs until the core stops.
+pub(super) async fn watch(core: Rc<Core>, port: Arc<Port>) {
+    let (host, mut logged) = (&*core.host, BTreeSet::new());
+    // Each check of the other nodes allows one scan.
+    let mut used_checks = BTreeMap::new();
+    while !core.is_stopping() {
+        let (config, shards) = (port.config(), core.shards.borrow().clone());
+        for queue in port.queues.all() {
+            for shard in &shards {
+                let Some(sink) = count(shard, &queue) else {
+                    continue;
+                };
+                let Some(age) = config
+                    .pull_sink(&queue.name)
+                    .and_then(|own| own.discard_after)
+                else {
+                    // A reload that sets the key must not discard without a warning.
+                    lock(&queue.usage).restart(port.queues.clock.now());
+                    continue;
+                };
+                let pass = Pass {
+                    port: &port,
+                    queue: &queue,
+                    shard,
+                    sink,
+                    age,
+                    began_at: port.queues.clock.now(),
+                };
+                if let Some(check) = pass.allowing_check()
+                    && used_checks.insert((shard.id, sink), check) != Some(check)
+                {
+                    pass.discard(&core).await;
+                }
+            }
+            yield_if_due(host).await;
+        }
+        if core.index == 0 {
+            let warnings = super::warnings(&core);
+            let key = |warning: &Problem| (warning.code, warning.subject.clone());
+            for new in warnings.iter().filter(|own| !logged.contains(&key(own))) {
+                tracing::warn!(code = new.code.word(), "{} {}", new.message, new.advice);
+            }
+            logged = warnings.iter().map(key).collect();
+        }
+        host.sleep(INTERVAL).await;
+    }
+}
+
+/// Records the queue's backlog in a shard. Returns the sink's number if there is a backlog.
+fn count<D: Disk>(shard: &Shard<D>, queue: &Queue) -> Option<SinkNo> {
+    let state = shard.store.state();
+    let sink = queue.name.number(&state)?;
+    let waiting = state.sink_counts(sink).waiting;
+    let (ready, leased) = shard.dispatch.sink_load(sink);
+    let mut usage = lock(&queue.usage);
+    usage.waiting.insert(shard.id.0, waiting);
+    usage
+        .delayed
+        .insert(shard.id.0, waiting.saturating_sub((ready + leased).into()));
+    (waiting > 0).then_some(sink)
+}
+
+/// One attempt to discard from a queue's backlog in a shard.
+struct Pass<'a, D: Disk> {
+    port: &'a Port,
+    queue: &'a Queue,
+    shard: &'a Rc<Shard<D>>,
+    sink: SinkNo,
+    /// `discard_after_ms`.
+    age: Duration,
+    began_at: Instant,
+}
+
+impl<D: Disk> Pass<'_, D> {
+    /// The time at which the queue was found idle on all nodes, if it still is on this one.
+    fn allowing_check(&self) -> Option<Instant> {
+        let state = self.shard.dispatch.sink_state(self.sink);
+        let is_running = matches!(state, LaneState::Live(lane) if !lane.paused);
+        let (idle_time, mut usage) = (idle_time(Some(self.age)), lock(&self.queue.usage));
+        let arrival_age = Duration::from_millis(self.queue.demand.take_arrival_age_ms());
+        if !is_running || arrival_age >= idle_time / 4 {
+            usage.restart(self.port.queues.clock.now());
+        }
+        usage.discard_check(idle_time, self.began_at)
+    }
+
+    /// Discards the oldest hooks that have reached the age.
+    async fn discard(&self, core: &Core) {
+        let name = &self.queue.name;
+        let wanted = Wanted {
+            tenant: Some(name.tenant.clone()),
+            source: Some(name.source.clone()),
+            sink: Some(name.sink.clone()),
+        };
+        let oldest = waiting::oldest(&*core.host, self.shard, &wanted, SCAN_ROWS_MAX).await;
+        let before_ms = core
+            .host
+            .expiry_ms()
+            .saturating_sub(self.age.as_millis() as u64);
+        let expired = Vec::from_iter(oldest.range(..(before_ms, 0)).map(|(_, row)| row.seq));
+        if expired.is_empty() || self.allowing_check().is_none() || core.is_stopping() {
+            return;
+        }
+        let hooks = self.shard.dispatch.discard(self.sink, &expired);
+        if hooks == 0 {
+            return;
+        }
+        if hooks == SCAN_ROWS_MAX || hooks < expired.len() {
+            lock(&self.queue.usage).request_check();
+        }
+        tracing::warn!(
+            code = Code::SinkDiscarding.word(),
+            tenant = name.tenant,
+            source = name.source,
+            sink = name.sink,
+            hooks,
+            "discarded hooks that no consumer pulled within discard_after_ms"
+        );
+        let times_ms = || oldest.keys().take(expired.len()).map(|(at_ms, _)| *at_ms);
+        let dropped = Dropped {
+            hooks: hooks as u64,
+            from_ms: times_ms().min().unwrap_or(0),
+            until_ms: times_ms().max().unwrap_or(before_ms),
+            at_ms: core.host.wall_ms(),
+        };
+        let row = [(Cause::Discarded(self.queue.name.clone()), dropped)].into();
+        while drops::record(self.shard, &row).await.is_err() && !core.is_stopping() {
+            core.host.sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

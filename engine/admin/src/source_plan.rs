@@ -1,0 +1,75 @@
+//! What a client needs to edit a managed source: the provider presets, and the effect of a change.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ankusa_config::managed::{ManagedSource, form};
+use ankusa_config::presets;
+use ankusa_cores::Core;
+use ankusa_fleet::managed::removed_backlogs;
+use ankusa_net::types::Request;
+use ankusa_operations::api::{Provider, ProviderParameter, Providers, SourceChange, SourcePlan};
+use ankusa_runtime::names::SourceId;
+use bytes::Bytes;
+
+use super::input::Query;
+use super::managed;
+use super::reply::{self, Refused, Reply};
+use super::routes::{Action, Route};
+
+/// `GET /v1/providers`.
+pub(super) fn providers(core: &Core) -> Reply {
+    let parameter = |(key, secret, description): (&str, bool, &str)| ProviderParameter {
+        key: key.into(),
+        secret,
+        description: description.into(),
+    };
+    let items = presets().into_iter().map(|preset| Provider {
+        name: preset.name.into(),
+        parameters: preset.parameters.into_iter().map(parameter).collect(),
+        has_event_type: preset.has_event_type,
+    });
+    reply::ok(&Providers {
+        items: items.collect(),
+        writable: core.config.borrow().managed.is_writable,
+        sink_keys: form::sink_keys(),
+    })
+}
+
+/// `POST /v1/tenants/{t}/sources/{s}/plan`: checks settings like a write, and stores nothing.
+pub(super) async fn plan(
+    core: &Rc<Core>,
+    request: &Request<Bytes>,
+    route: &Route,
+    names: &[&str],
+    query: &Query<'_>,
+) -> Result<Reply, Refused> {
+    if !core.is_serving() {
+        return Err(Refused::unavailable("starting"));
+    }
+    let config = Arc::clone(&core.config.borrow());
+    managed::check_writable(&config)?;
+    let tenant = names.first().copied().unwrap_or_default();
+    let (name, mut settings) = managed::read_body(request, route, names.get(1).copied())?;
+    managed::check_revision(&config, query, SourceId::new(tenant, &name))?;
+    managed::keep_secrets(&config, query, SourceId::new(tenant, &name), &mut settings)?;
+    let action = match config.managed.get(tenant, &name) {
+        Some(_) => Action::SourceReplace,
+        None => Action::SourceCreate,
+    };
+    let (change, mut warnings) = managed::plan(&config, action, tenant, name, &settings)?;
+    warnings.extend(managed::backlog_warnings(
+        removed_backlogs(core, &change).await?,
+    ));
+    let differences = ManagedSource::differences(change.old.as_deref(), &settings).into_iter();
+    let changes = differences.map(|found| SourceChange {
+        key: found.key,
+        from: found.from,
+        to: found.to,
+    });
+    Ok(reply::ok(&SourcePlan {
+        revision: change.old.as_ref().map(|old| old.revision),
+        changes: changes.collect(),
+        warnings,
+    }))
+}

@@ -1,0 +1,66 @@
+//! Reports an archive that competes with the WAL for the data volume.
+
+use ankusa_config::Config;
+use ankusa_cores::Core;
+use ankusa_records::archive::{Archive, DAY_MS, VolumeUsage};
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_runtime::text::{size, time};
+
+const MORE_SPACE: &str = "Move archive.store to another volume or a bucket, enlarge the volume, or lower archive.retention_days, which deletes older bodies.";
+/// Deleting a smaller archive would not help.
+const REPORTED_BYTES_MIN: u64 = 1 << 20;
+
+pub(super) fn usage(core: &Core) -> Option<VolumeUsage> {
+    core.service::<Archive>()?.volume_usage()
+}
+
+pub(super) fn problems(core: &Core, config: &Config, now_ms: u64) -> Vec<Problem> {
+    let both = usage(core).map(|usage| [filling(usage, config), evicted(usage, config, now_ms)]);
+    both.into_iter().flatten().flatten().collect()
+}
+
+/// From the time when the archive has taken half of the space that it can have.
+fn filling(usage: VolumeUsage, config: &Config) -> Option<Problem> {
+    if usage.archive_bytes < usage.room_bytes.max(REPORTED_BYTES_MIN) {
+        return None;
+    }
+    let (consequence, alternative) = match config.archive.evict_delivered {
+        true => (
+            "Its oldest delivered hooks are deleted to make room. Hooks that no sink received stay, and can fill the volume.",
+            "",
+        ),
+        false => (
+            "When the volume is full, hooks get 503.",
+            " Or set archive.evict_delivered and restart.",
+        ),
+    };
+    Some(Problem::warning(
+        Code::ArchiveFillsDisk,
+        Subject::Node,
+        format!(
+            "The archive takes {} of the data volume, and has room for {} more. {consequence}",
+            size(usage.archive_bytes),
+            size(usage.room_bytes)
+        ),
+        format!("{MORE_SPACE}{alternative}"),
+    ))
+}
+
+/// Until the deleted hooks would have expired anyway.
+fn evicted(usage: VolumeUsage, config: &Config, now_ms: u64) -> Option<Problem> {
+    let until_ms = usage
+        .evicted_until_ms
+        .filter(|_| config.archive.evict_delivered)?;
+    let days = config.archive.retention_days;
+    (days == 0 || now_ms.saturating_sub(until_ms) < days * DAY_MS).then(|| {
+        Problem::warning(
+            Code::ArchiveEvicted,
+            Subject::Node,
+            format!(
+                "Delivered hooks up to {} were deleted from the archive to free disk space, and cannot be resent.",
+                time(until_ms)
+            ),
+            MORE_SPACE,
+        )
+    })
+}

@@ -1,0 +1,200 @@
+//! The one list of checks, for every caller, the metrics and the notifications. A check reports all that
+//! it finds, for all tenants. The set hides what the caller may not see, and only a response is cut.
+
+use std::sync::Arc;
+
+use ankusa_config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
+use ankusa_operations::api::Status;
+use ankusa_records::health::problems::drops::{self, Cause, Dropped};
+use ankusa_records::health::problems::{CertificateProblem, Code, Listed, Problem, Set, Subject};
+use ankusa_records::health::traffic::Report;
+use ankusa_records::quarantine::by_source::Quarantined;
+use ankusa_ring::lock;
+use ankusa_routing::yield_if_due;
+use ankusa_runtime::metrics::Metric;
+use ankusa_wal::Host;
+
+use super::{
+    acknowledged, backfill, capacity, filters, fleet, history, host_loss, loss, mismatches,
+    problems, quarantine, restart, risk, traffic,
+};
+use crate::Admin;
+
+/// What the checks need from the cores, apart from the status view.
+#[derive(Default)]
+pub(super) struct Inputs {
+    pub(super) silent_cores: usize,
+    /// The cores whose silence is the only reason why the store counts as down.
+    pub(super) late_cores: usize,
+    /// The newest hook whose dedupe key was evicted.
+    pub(super) evicted: Option<ankusa_wal::HookId>,
+    pub(super) traffic: Report,
+    pub(super) drops: Vec<(Cause, Dropped)>,
+    pub(super) quarantined: Vec<Quarantined>,
+    /// The problems that each core finds in its own shards.
+    pub(super) of_cores: Vec<Problem>,
+}
+
+pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Listed> {
+    let (core, host, now_ms) = (&admin.core, &*admin.core.host, view.now);
+    let (config, registry) = (
+        Arc::clone(&core.config.borrow()),
+        core.observer.metrics.registry(),
+    );
+    let nodes = crate::fleet::nodes::cached(core);
+    let mut acknowledged = acknowledged::stored(core);
+    acknowledged.retain(|_, until_ms| *until_ms > now_ms);
+    let mut set = Set::new(view.tenants.clone(), acknowledged);
+
+    let acme = core.node.services.get::<CertificateProblem>();
+    set.extend(acme.and_then(|problem| lock(&problem.0).clone()));
+    set.extend(problems::find(
+        view,
+        problems::Unanswered {
+            status: inputs.silent_cores,
+            readiness: inputs.late_cores,
+        },
+        capacity::nearest_limit(
+            &config,
+            ankusa_records::health::memory::problem(core).is_some(),
+            |metric| registry.total(metric, 0),
+        ),
+        |metric| match metric {
+            // An automatic certificate can be short-lived, and has no files for the operator to replace.
+            Metric::IngestCertificateEnd if acme.is_some() => 0,
+            _ => registry.total(metric, 0),
+        },
+    ));
+    set.extend(restart::problem(view, &config));
+    set.extend(ankusa_records::uptime::get(&core.node).and_then(|uptime| uptime.clock_problem()));
+    set.extend(host_loss::problems(view));
+    set.extend(ankusa_fleet::host_loss::log_trim::problem(core));
+    set.extend(ankusa_operations::erasure::bytes::problem(core));
+    set.extend(admin.issuer.problem(&config));
+    set.extend(super::credentials::problems(&config, now_ms));
+    set.extend(history::problems(core));
+    set.extend(loss::problems(core, &nodes));
+    set.extend(fleet::problem(registry, now_ms));
+    // If memory limits the backlog, raising `wal.max_live_hooks` is no remedy.
+    set.extend(
+        ankusa_records::health::memory::problem(core).or_else(|| capacity::backlog(view, &config)),
+    );
+    set.extend(super::archive::problems(core, &config, now_ms));
+    set.extend(capacity::history(view, history::peak_bytes(core), &config));
+    set.extend(capacity::dedupe(inputs.evicted, &config, now_ms));
+    set.extend(
+        risk::placement(core)
+            .problems(&config)
+            .into_iter()
+            .map(|(_, problem)| problem),
+    );
+    if config.lacks_fleet_dedupe() {
+        set.report(Problem::warning(
+            Code::DedupePerNode,
+            Subject::Node,
+            NODE_DEDUPE,
+            NODE_DEDUPE_STEP,
+        ));
+    }
+
+    report_many(
+        host,
+        &mut set,
+        inputs.quarantined.iter().map(quarantine::problem),
+    )
+    .await;
+    let failing = inputs
+        .quarantined
+        .iter()
+        .filter_map(|count| quarantine::failing_source(count.names(), &inputs.traffic));
+    report_many(host, &mut set, failing).await;
+    let of_sinks = view
+        .sinks
+        .iter()
+        .flat_map(|sink| with_order_warning(&config, sink, problems::of_sink(view, sink)));
+    report_many(host, &mut set, of_sinks).await;
+    let forbidden = view
+        .sinks
+        .iter()
+        .filter_map(|sink| super::closed::of_sink(&config, sink));
+    report_many(host, &mut set, forbidden).await;
+    if config.pull_port().is_none() {
+        report_many(
+            host,
+            &mut set,
+            view.sinks.iter().filter_map(problems::without_pull_port),
+        )
+        .await;
+    }
+    set.extend(admin.watch.problems());
+    set.extend(mismatches::kept(&config, &view.sinks));
+    let dropped = drops::sum(inputs.drops)
+        .into_iter()
+        .filter_map(|row| super::drops::problem(&config, &nodes.node, row));
+    report_many(host, &mut set, dropped).await;
+    filters::check(host, &config, now_ms, &mut set).await;
+    set.extend(super::near_misses::problems(core, &config, now_ms).await);
+    report_many(host, &mut set, traffic::problems(&inputs.traffic)).await;
+    report_many(host, &mut set, inputs.of_cores).await;
+    report_many(host, &mut set, crate::pull::warnings(core)).await;
+    for worker in admin.backfills.workers() {
+        set.extend(backfill::problems(&worker, host));
+    }
+
+    set.extend(crate::fleet::problems::find(&nodes));
+    if let Some(fleet) = ankusa_fleet::get(core) {
+        set.extend(crate::fleet::problems::last_node(fleet));
+        set.extend(fleet.configuration.problems());
+        set.extend(ankusa_fleet::owner::problem(fleet));
+    }
+    set.extend(
+        core.intake
+            .as_deref()
+            .and_then(super::intake::missing_replicas),
+    );
+    // Last, because it leaves out the gaps that other problems show.
+    let of_gaps = super::missed::problems(admin, view, &inputs.traffic, &set).await;
+    report_many(host, &mut set, of_gaps).await;
+    let mut all = set.into_sorted();
+    if let Some(intake) = core.intake.as_deref().filter(|_| view.tenants.is_none()) {
+        super::intake::explain(intake, &mut all);
+    }
+    super::credentials::advise(&config, &mut all);
+    let mut tenants = all
+        .iter()
+        .filter_map(|own| own.problem.subject.owners().tenant);
+    if view.has_only_default_tenant() && tenants.all(|name| name == "default") {
+        for listed in &mut all {
+            listed.problem.advice.omit_default_tenant();
+        }
+    }
+    ankusa_records::health::problems::causes::link(
+        &mut all,
+        &super::circumstances::of(core, &config, view).await,
+    );
+    all
+}
+
+/// For a check that can find a problem in every source or sink.
+async fn report_many(host: &dyn Host, set: &mut Set, problems: impl IntoIterator<Item = Problem>) {
+    for problem in problems {
+        set.report(problem);
+        yield_if_due(host).await;
+    }
+}
+
+/// Adds to the advice to replay what that does to the order.
+fn with_order_warning(
+    config: &ankusa_config::Config,
+    sink: &ankusa_operations::api::SinkStatus,
+    mut problems: Vec<Problem>,
+) -> Vec<Problem> {
+    if let Some(problem) = problems
+        .iter_mut()
+        .find(|own| own.code == Code::DeadLetters)
+        && let Some(warning) = crate::replay_order::of_dead_letters(config, sink.names())
+    {
+        problem.advice = std::mem::take(&mut problem.advice).step(warning);
+    }
+    problems
+}

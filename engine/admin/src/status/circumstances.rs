@@ -1,0 +1,46 @@
+//! Collects what the problems of this node can have in common.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+
+use ankusa_config::{Config, SinkKind};
+use ankusa_cores::Core;
+use ankusa_fleet::configuration;
+use ankusa_operations::api::{SinkStatus, Status};
+use ankusa_records::health::problems::Subject;
+use ankusa_records::health::problems::causes::Circumstances;
+use ankusa_routing::yield_if_due;
+
+pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumstances {
+    let mut servers_down = BTreeMap::new();
+    for sink in &view.sinks {
+        servers_down
+            .extend(server_down(config, sink).map(|server| (Subject::sink(sink.names()), server)));
+        yield_if_due(&*core.host).await;
+    }
+    let kind = |key| config.store(key).as_ref().map(discriminant);
+    Circumstances {
+        has_bucket_log: config.has_bucket_log(),
+        has_one_store: kind("archive.store") == kind("backup.store"),
+        is_peer_behind: ankusa_fleet::shared(core)
+            .is_some_and(|fleet| configuration::is_peer_behind(fleet)),
+        servers_down,
+    }
+}
+
+fn server_down(config: &Config, sink: &SinkStatus) -> Option<String> {
+    sink.failure
+        .cause
+        .filter(|cause| cause.meaning().is_of_server)?;
+    match &config
+        .source(&sink.tenant, &sink.source)?
+        .sink(&sink.sink)?
+        .kind
+    {
+        SinkKind::Http(http) => Some(format!(
+            "{} {:?} {}",
+            sink.tenant, http.url.host, http.url.port
+        )),
+        _ => None,
+    }
+}

@@ -1,0 +1,27 @@
+//! Reports that Redis has recently lost dedupe keys.
+
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_runtime::advice::Advice;
+use ankusa_runtime::metrics::{Metric, Registry};
+
+/// How long a loss is reported.
+const WINDOW_S: u64 = 3600;
+
+pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
+    let reset_s = registry.total(Metric::DedupeFleetLastReset, 0);
+    let age_s = (now_ms / 1000).saturating_sub(reset_s);
+    (reset_s > 0 && age_s < WINDOW_S).then(|| {
+        Problem::warning(
+            Code::FleetKeysLost,
+            Subject::Node,
+            format!("Redis may have lost dedupe keys {age_s} seconds ago, in an eviction, restart, failover \
+             or flush. No hook is lost, but a retry at another node may be delivered again."),
+            Advice::new()
+                .run(
+                    "Read the cause in the node's log, and check Redis",
+                    "ankusa doctor",
+                )
+                .step("Redis needs enough maxmemory, maxmemory-policy noeviction and appendonly yes."),
+        )
+    })
+}

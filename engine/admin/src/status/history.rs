@@ -1,0 +1,66 @@
+//! Reports the history on disk, and the deletion of old archive objects.
+
+use ankusa_cores::Core;
+use ankusa_operations::api::HistoryStatus;
+use ankusa_records::archive::Archive;
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_records::history;
+
+pub(super) fn view(core: &Core) -> Option<HistoryStatus> {
+    history::status(core).map(|status| HistoryStatus {
+        disk_bytes: status.disk_bytes,
+        kept_since: status.since_ms,
+    })
+}
+
+pub(super) fn peak_bytes(core: &Core) -> u64 {
+    history::status(core).map_or(0, |status| status.peak_bytes)
+}
+
+pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
+    let status = history::status(core).unwrap_or_default();
+    let found = [
+        (
+            history::traces(core).and_then(|traces| traces.error()),
+            Code::TracesFailing,
+            "Traces are not exported",
+            "Check the collector and the OTEL_EXPORTER_OTLP variables. Hooks are not affected.",
+        ),
+        (
+            status.write_error,
+            Code::HistoryFailing,
+            "New events are not written to the history",
+            "Free disk space outside the data directory, or check its permissions. Hooks are still accepted and delivered.",
+        ),
+        (
+            history::indexes(core)
+                .iter()
+                .find_map(|index| index.error()),
+            Code::IndexFailing,
+            "The search index is not maintained",
+            "Check the disk and the memory, and that the node may write and delete in .index-v1 of archive.store. Searches are slower, but complete.",
+        ),
+        (
+            status.upload_error,
+            Code::HistoryNotArchived,
+            "The history is not copied to the archive",
+            "Check that archive.store is reachable and writable. The node keeps retrying.",
+        ),
+        (
+            (core.service::<Archive>()).and_then(|archive| archive.retention_error.get()),
+            Code::ArchiveRetentionFailing,
+            "Old objects are not deleted from the archive",
+            "Check that the node may list and delete objects in archive.store. The node keeps retrying.",
+        ),
+    ];
+    found
+        .into_iter()
+        .filter_map(|(error, code, message, next_step)| {
+            Some(Problem::warning(
+                code,
+                Subject::Node,
+                format!("{message}: {}.", error?),
+                next_step,
+            ))
+        })
+}

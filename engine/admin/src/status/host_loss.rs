@@ -1,0 +1,56 @@
+//! The parts of `status` about state that only backups protect: quarantined hooks and replay jobs.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use ankusa_cores::{Core, ask};
+use ankusa_operations::api::Status;
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_records::jobs::redrive::restored;
+use ankusa_records::quarantine::unprotected;
+
+use super::CORE_TIMEOUT;
+
+/// The findings of the cores that responded.
+#[derive(Default)]
+pub(super) struct Report {
+    not_backed_up: u64,
+    restored_replays: BTreeSet<String>,
+}
+
+impl Report {
+    pub(super) async fn gather(core: &Rc<Core>) -> Report {
+        let answers = ask::every_core(core, CORE_TIMEOUT, |core| {
+            Box::pin(async move {
+                let shards = core.shards.borrow();
+                let jobs = shards.iter().flat_map(|s| restored::jobs(&s.store.state()));
+                let ids: Vec<_> = jobs.map(|id| id.to_string()).collect();
+                (unprotected::count(&core), ids)
+            })
+        });
+        let mut report = Report::default();
+        for (not_backed_up, ids) in answers.await.into_iter().flatten() {
+            report.not_backed_up += not_backed_up;
+            report.restored_replays.extend(ids);
+        }
+        report
+    }
+
+    pub(super) fn add_to(self, view: &mut Status) {
+        // The gauge of all quarantined hooks can be a moment behind.
+        view.queue.quarantined = view.queue.quarantined.max(self.not_backed_up);
+        view.queue.quarantined_not_backed_up = self.not_backed_up;
+        view.restored_replays = self.restored_replays;
+    }
+}
+
+pub(super) fn problems(status: &Status) -> impl Iterator<Item = Problem> {
+    status.restored_replays.iter().map(|id| {
+        Problem::warning(
+            Code::ReplayRestored,
+            Subject::Replay(id.clone()),
+            restored::message(id),
+            restored::advice(id),
+        )
+    })
+}

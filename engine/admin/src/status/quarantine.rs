@@ -1,0 +1,53 @@
+//! Reports the quarantined hooks of each source. Pure.
+
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_records::health::traffic::Report;
+use ankusa_records::quarantine::by_source::Quarantined;
+use ankusa_runtime::advice::Advice;
+use ankusa_runtime::names::SourceId;
+
+use super::wrong_secret;
+
+pub(super) fn problem(count: &Quarantined) -> Problem {
+    let names = count.names();
+    let source_options = names.name_options();
+    Problem::warning(
+        Code::Quarantined,
+        Subject::source(names),
+        format!(
+            "Hooks of source {} in quarantine: {}.",
+            names.full_name(),
+            count.hooks
+        ),
+        Advice::new().run(
+            "List them",
+            format!("ankusa quarantine list {source_options}"),
+        ),
+    )
+}
+
+/// It has its own code, so that an acknowledgement of stray requests does not cover a wrong secret.
+pub(super) fn failing_source(names: SourceId<&str>, traffic: &Report) -> Option<Problem> {
+    let key = SourceId::owned(names.tenant, names.source);
+    let requests = traffic.quarantining.get(&key)?;
+    let source_options = names.name_options();
+    Some(Problem::error(
+        Code::SourceQuarantining,
+        Subject::source(names),
+        format!(
+            "Source {} accepts no hooks: its last {requests} failed verification and were quarantined. The provider got 202 and does not retry.",
+            names.full_name()
+        ),
+        // The reason can also be an old timestamp or a missing signature.
+        Advice::new()
+            .run(
+                "See the reason",
+                format!("ankusa quarantine list {source_options}"),
+            )
+            .then(wrong_secret::steps(names))
+            .run(
+                "Then release the hooks",
+                format!("ankusa quarantine release {source_options}"),
+            ),
+    ))
+}

@@ -1,0 +1,75 @@
+//! Limits what the sender of a request can put into a notification. Pure.
+
+use ankusa_records::health::problems::{Code, Listed, Problem, Scope, Subject};
+use ankusa_runtime::advice::Advice;
+
+const NOT_NOTIFIED: [Code; 3] = [
+    Code::HooksGap,
+    Code::DedupeKeyStopped,
+    Code::DedupeUrlChanges,
+];
+
+/// The problems as notifications report them. Anyone can choose a path, so one problem that quotes none stands
+/// for all unknown paths. `problems` has the most urgent first.
+pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Listed> {
+    let mut has_unknown_path = false;
+    problems.into_iter().filter_map(move |mut listed| {
+        let problem = &mut listed.problem;
+        if NOT_NOTIFIED.contains(&problem.code) {
+            return None;
+        }
+        if problem.code == Code::UnknownSource {
+            if std::mem::replace(&mut has_unknown_path, true) {
+                return None;
+            }
+            let cause = problem.cause.take();
+            *problem = Problem::new(
+                problem.severity,
+                problem.code,
+                Subject::Node,
+                "Hooks got 404 or 503, because this node knows no source with their path.",
+                Advice::new()
+                    .run("See the paths", "ankusa status")
+                    .step("If a provider uses one, correct its URL or add the source."),
+            );
+            problem.cause = cause;
+        } else if matches!(problem.code.scope(), Scope::Source | Scope::Sink) {
+            // Such a message can quote a hook's event type or key, which a chat must not make a mention or a link.
+            problem.message = problem.message.replace('@', "(at)").replace("://", "[:]//");
+        }
+        Some(listed)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use ankusa_records::health::problems::{Set, Severity};
+
+    use super::*;
+
+    #[test]
+    fn unknown_paths_are_one_problem_and_quoted_text_is_no_mention_or_link() {
+        let text = "@here https://a.example";
+        let path = |name: &str| Subject::Path(name.into());
+        let mut set = Set::new(None, [("unknown_source:/known".into(), 1)].into());
+        set.extend([
+            Problem::error(Code::UnknownSource, path("/known"), text, ""),
+            Problem::warning(Code::UnknownSource, path("/a"), text, ""),
+            Problem::warning(Code::UnknownSource, path(text), text, ""),
+            Problem::warning(Code::DedupeMismatch, Subject::Node, text, ""),
+            Problem::warning(Code::DedupeKeyStopped, Subject::Node, text, ""),
+            Problem::warning(Code::DedupeUrlChanges, Subject::Node, text, ""),
+        ]);
+        let told = Vec::from_iter(for_notification(set.into_sorted()));
+        let [paths, mismatch] = &told[..] else {
+            panic!("{told:?}");
+        };
+        assert_eq!(paths.problem.id(), "unknown_source");
+        assert_eq!(
+            (paths.problem.severity, paths.acknowledged_until),
+            (Severity::Warning, None)
+        );
+        assert!(!format!("{paths:?}").contains("here"));
+        assert_eq!(mismatch.problem.message, "(at)here https[:]//a.example");
+    }
+}

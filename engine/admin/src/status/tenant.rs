@@ -1,0 +1,39 @@
+//! The status for a caller that is limited to tenants. Members are copied by name, so one that is added
+//! to the node's status does not appear here. Pure.
+
+use ankusa_operations::api::{HistoryStatus, Queue, Status, StoreStatus};
+
+/// The sinks, refusals and quotas of `all` are already those of the caller's tenants, as is `quarantined`.
+pub(super) fn narrow(all: Status, quarantined: u64) -> Status {
+    Status {
+        instance: all.instance,
+        version: all.version,
+        tenants: all.tenants,
+        mode: all.mode,
+        now: all.now,
+        started_at: all.started_at,
+        ready: all.ready,
+        promise: all.promise,
+        refusals: all.refusals,
+        store: all.store.map(|store| StoreStatus {
+            state: store.state,
+            ..StoreStatus::default()
+        }),
+        history: all.history.map(|history| HistoryStatus {
+            kept_since: history.kept_since,
+            ..HistoryStatus::default()
+        }),
+        has_archive: all.has_archive,
+        queue: Queue {
+            waiting: all.queue.waiting,
+            in_flight: all.queue.in_flight,
+            dead: all.queue.dead,
+            quarantined,
+            ..Queue::default()
+        },
+        tenants_at_quota: all.tenants_at_quota,
+        sinks_total: all.sinks_total,
+        sinks: all.sinks,
+        ..Status::default()
+    }
+}

@@ -1,0 +1,83 @@
+//! Waits for the deliveries of a sink or a source that is about to be removed.
+
+use std::time::{Duration, Instant};
+
+use ankusa_operations::api::{Backlogs, WaitingDelivery};
+use ankusa_records::jobs::backlog::Backlog;
+use ankusa_records::jobs::scan::unfinished::RUNNING_MS;
+use serde_json::json;
+
+use super::filters::counted;
+use super::source_edit::{Found, has_code};
+use super::{Context, Failure, List};
+use crate::admin_client::CallError;
+
+/// The wait for a sink that is paused, failing or behind.
+const BEHIND_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wait for running deliveries.
+const RUNNING_TIMEOUT: Duration = Duration::from_millis(RUNNING_MS);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest list of `GET /v1/hooks`.
+const LISTED_MAX: usize = 1000;
+
+/// Fails unless the hooks from before the command get delivered. The sink must also keep up with the later
+/// ones, because only then does it get them after its removal.
+pub(super) fn wait_until_drained(
+    context: &Context<'_>,
+    found: &Found,
+    sink: Option<&str>,
+) -> Result<(), Failure> {
+    let arrivals_ms = |limit: usize| -> Result<Vec<u64>, CallError> {
+        let query =
+            json!({ "tenant": found.tenant, "source": found.name, "sink": sink, "limit": limit });
+        let oldest = context.call::<List<WaitingDelivery>>("GET", "/v1/hooks", &query)?;
+        Ok(oldest.items.iter().map(|own| own.received_at).collect())
+    };
+    if backlogs(context, found, sink)?.is_empty() {
+        return Ok(());
+    }
+    // This host's clock may differ from the node's.
+    let newest_ms = arrivals_ms(LISTED_MAX)?.pop().unwrap_or(0);
+    let started = Instant::now();
+    let mut kept_up = started;
+    loop {
+        let backlogs = backlogs(context, found, sink)?;
+        let keeps_up = backlogs.iter().all(|own| own.keeps_up);
+        if keeps_up && arrivals_ms(1)?.iter().all(|at_ms| *at_ms > newest_ms) {
+            return Ok(());
+        }
+        if keeps_up {
+            kept_up = Instant::now();
+        }
+        if kept_up.elapsed() > BEHIND_TIMEOUT || started.elapsed() > RUNNING_TIMEOUT {
+            let waiting = backlogs.iter().map(|own| own.waiting).sum();
+            return Err(Failure::Waiting(counted(waiting, "hook")));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// The selected sinks that have waiting hooks.
+fn backlogs(
+    context: &Context<'_>,
+    found: &Found,
+    sink: Option<&str>,
+) -> Result<Vec<Backlog>, Failure> {
+    let all = match context.get::<Backlogs>("/v1/backlog") {
+        Err(error) if has_code(&error, "wal_disabled") => return Ok(Vec::new()),
+        Err(CallError::Unreachable(..)) => {
+            return Err(Failure::Failed(
+                "the node is not running, so its waiting deliveries cannot be counted; start it, or add --dead-letter",
+            ));
+        }
+        result => result?.body.items.into_iter().map(|item| item.backlog),
+    };
+    let is_selected = |own: &Backlog| {
+        own.tenant == found.tenant
+            && own.source == found.name
+            && sink.is_none_or(|sink| own.sink == sink)
+    };
+    Ok(all
+        .filter(|own| is_selected(own) && own.waiting > 0)
+        .collect())
+}

@@ -1,0 +1,131 @@
+//! Reads where a source's dedupe key is found. Runs at boot, at a reload and offline.
+
+use ankusa_syntax::split_path;
+
+use super::{DedupeKeyFrom, SourceConfig, VerifyConfig};
+use crate::providers::about;
+use crate::text::{Rule, rule};
+use crate::values::Reader;
+
+/// How a source treats equal keys at different URLs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum UrlRule {
+    /// They are duplicates.
+    #[default]
+    Merge,
+    /// The second is a mismatch. For a sender whose signature can be reused with any URL, unless the key is known.
+    Compare,
+    /// Another sub-path makes another hook, and another query a mismatch.
+    SubPath,
+    /// They are different hooks.
+    Separate,
+}
+
+impl UrlRule {
+    pub fn read(source: &Reader<'_>) -> UrlRule {
+        let dedupe = source.at("dedupe");
+        let provider = source.text_opt("provider").unwrap_or_default();
+        match dedupe.has("per_url") {
+            true if dedupe.boolean("per_url") => UrlRule::Separate,
+            true => UrlRule::Merge,
+            false if about(&provider, "single_use_key").is_some() => UrlRule::Compare,
+            false => UrlRule::SubPath,
+        }
+    }
+}
+
+/// Reads `sources.<name>.dedupe`. Returns `None` after reporting a fault.
+pub(super) fn read(r: &Reader<'_>, has_split: bool) -> Option<DedupeKeyFrom> {
+    let except = r.texts("except").unwrap_or_default();
+    let key = read_one_of(
+        r,
+        &["preset", "header", "json", "form", "body", "parts"],
+        &except,
+    )?;
+    let is_unused = !except.is_empty() && !has_body_hash(&key) && !has_split;
+    super::scheme::forbid(
+        r,
+        "except",
+        is_unused,
+        "needs body: sha256 as the key or as a part",
+    );
+    super::scheme::forbid(r, "except", except.len() > 8, "has more than 8 paths");
+    Some(key)
+}
+
+/// A path of `except`: names, indexes and `*`, separated by dots.
+pub(crate) static EXCEPTED: Rule = rule("a path such as events.*.retry", "", |path| {
+    let is_name = |name: &str| !name.is_empty() && !name.contains(['\0', '[', '/', '$', '"', '\\']);
+    path.split('.').all(is_name).then_some(()).ok_or("")
+});
+
+fn has_body_hash(key: &DedupeKeyFrom) -> bool {
+    match key {
+        DedupeKeyFrom::Parts(parts) => parts.iter().any(has_body_hash),
+        key => matches!(key, DedupeKeyFrom::BodySha256 { .. }),
+    }
+}
+
+fn read_one_of(r: &Reader<'_>, kinds: &[&str], except: &[String]) -> Option<DedupeKeyFrom> {
+    let kind = super::routing::one_of(r, kinds)?;
+    Some(match kind {
+        "header" => DedupeKeyFrom::Header(r.text(kind).to_ascii_lowercase()),
+        "json" => DedupeKeyFrom::Json(split_path(&r.text(kind)).ok()?),
+        "form" => DedupeKeyFrom::Form(r.text(kind)),
+        "body" => DedupeKeyFrom::BodySha256 {
+            except: except.into(),
+        },
+        "parts" => {
+            let list = r.at(kind);
+            let part = |i| read_one_of(&list.item(i), &["header", "json", "form", "body"], except);
+            DedupeKeyFrom::Parts((0..list.len()).filter_map(part).collect())
+        }
+        _ => match r.text(kind).as_str() {
+            "adyen" => DedupeKeyFrom::Adyen,
+            "github" => DedupeKeyFrom::GitHub,
+            "shopify" => DedupeKeyFrom::Shopify,
+            "stripe" => DedupeKeyFrom::Stripe,
+            _ => DedupeKeyFrom::StandardWebhooks,
+        },
+    })
+}
+
+/// Reads `on_mismatch`. Stripe's retries differ in `pending_webhooks`, so its preset ignores them.
+pub(crate) fn ignores_mismatch(r: &Reader<'_>) -> bool {
+    let default = || match r.text_opt("preset").as_deref() {
+        Some("stripe") => "ignore".into(),
+        _ if r.has("except") => "ignore".into(),
+        _ => "warn".into(),
+    };
+    r.present() && r.text_or("on_mismatch", default) == "ignore"
+}
+
+/// Returns a warning if the key is a hash of a body that the signature does not cover.
+pub(crate) fn unsigned_body(source: &SourceConfig) -> Option<String> {
+    let has_hash = has_body_hash(&source.dedupe.as_ref()?.key);
+    (has_hash && source.verify.signs_only_fields()).then(|| {
+        "uses body: sha256, but the body is not signed as a whole, so a captured signature can be replayed with a changed body; use signed fields as the key".into()
+    })
+}
+
+/// Returns a warning if the dedupe preset and the verification belong to different providers.
+pub(crate) fn preset_mismatch(source: &SourceConfig) -> Option<String> {
+    let preset = match source.dedupe.as_ref()?.key {
+        DedupeKeyFrom::GitHub => "github",
+        DedupeKeyFrom::StandardWebhooks => "standard_webhooks",
+        DedupeKeyFrom::Shopify => "shopify",
+        DedupeKeyFrom::Stripe => "stripe",
+        _ => return None,
+    };
+    let expected = match source.verify {
+        VerifyConfig::GitHub { .. } => "github",
+        VerifyConfig::StandardWebhooks { .. } => "standard_webhooks",
+        VerifyConfig::Shopify { .. } => "shopify",
+        VerifyConfig::Stripe { .. } => "stripe",
+        VerifyConfig::Slack { .. } => "{ json: event_id }",
+        _ => return None,
+    };
+    (preset != expected).then(|| {
+        format!("the preset {preset} is for a different provider than verify.type; use `dedupe: {expected}`")
+    })
+}

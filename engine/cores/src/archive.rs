@@ -1,0 +1,68 @@
+//! A core's access to the threads that read and write the archive.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use ankusa_recovery::objects::BackupStore;
+use ankusa_ring::lock;
+use ankusa_runtime::Pool;
+
+/// The store in use. A reload replaces it when the S3 keys change.
+pub struct SharedStore {
+    store: Mutex<Arc<dyn BackupStore>>,
+    /// Shared by the writes that have begun since the last call of [`SharedStore::running_writes`].
+    writes: Mutex<Arc<()>>,
+    /// Why erased hooks could not be removed from its objects.
+    pub erasure_error: LastUploadError,
+}
+
+impl SharedStore {
+    pub fn new(store: Arc<dyn BackupStore>) -> Arc<SharedStore> {
+        Arc::new(SharedStore {
+            store: Mutex::new(store),
+            writes: Mutex::default(),
+            erasure_error: LastUploadError::default(),
+        })
+    }
+
+    pub fn get(&self) -> Arc<dyn BackupStore> {
+        Arc::clone(&lock(&self.store))
+    }
+
+    pub fn replace(&self, store: Arc<dyn BackupStore>) {
+        *lock(&self.store) = store;
+    }
+
+    /// Hold the result from the choice of an object's hooks until it is stored, so that an erasure can wait for it.
+    pub fn begin_write(&self) -> Arc<()> {
+        Arc::clone(&lock(&self.writes))
+    }
+
+    /// Has no strong reference once the writes that are running now have ended.
+    pub fn running_writes(&self) -> Weak<()> {
+        Arc::downgrade(&std::mem::take(&mut *lock(&self.writes)))
+    }
+}
+
+/// A store, and the threads that read it.
+#[derive(Clone)]
+pub struct ArchiveReaders {
+    pub pool: Pool,
+    pub store: Arc<SharedStore>,
+}
+
+/// The error of a writer's last upload, if it failed. The lock is never held during I/O.
+#[derive(Clone, Default)]
+pub struct LastUploadError(Arc<Mutex<Option<String>>>);
+
+impl LastUploadError {
+    pub fn get(&self) -> Option<String> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub fn set(&self, error: Option<String>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+}

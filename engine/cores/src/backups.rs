@@ -1,0 +1,445 @@
+//! The state of the node's backups, and the handle through which any thread requests one.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use ankusa_config::Config;
+use ankusa_ring::lock;
+use ankusa_runtime::states::BackupState;
+use ankusa_runtime::system::System;
+use ankusa_wal::{Seq, ShardId};
+
+use super::trim_limit::TrimLimit;
+
+/// The result of a backup run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LastRun {
+    /// The number of the run within this process.
+    pub run: u64,
+    /// When the run began, in milliseconds since 1970.
+    pub began_at_ms: u64,
+    /// When the run ended, in milliseconds since 1970.
+    pub ended_at_ms: u64,
+    /// The number of the backup, if one was completed.
+    pub number: Option<u64>,
+    /// Bytes sent.
+    pub bytes: u64,
+    /// Bytes of the whole backup.
+    pub bytes_whole: u64,
+    /// The error code and message, if the run failed.
+    pub error: Option<(&'static str, String)>,
+    /// Set if the run failed because of another writer of the prefix.
+    pub conflict: Option<Conflict>,
+}
+
+/// What a failed run has found in the node's prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// A backup that is ahead of this store, or of another store.
+    OtherHooks,
+    /// Another copy of this store writes there.
+    Shared,
+}
+
+/// A change that only a backup protects against the loss of the host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trigger {
+    /// A hook was quarantined. Anyone who knows the URL of a source can cause this.
+    Quarantine,
+    /// An admin action, or the end of a replay job.
+    Admin,
+}
+
+impl Trigger {
+    pub const ALL: [Trigger; 2] = [Trigger::Quarantine, Trigger::Admin];
+}
+
+/// The hooks of one shard that a backup includes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The first seq that it does not include.
+    pub next_seq: Seq,
+    /// When a backup of an earlier process was written. A store that was rolled back or restored
+    /// from an older backup can use its seqs again.
+    pub made_at_ms: Option<u64>,
+}
+
+impl Coverage {
+    pub fn includes(self, seq: Seq, received_at_ms: u64) -> bool {
+        seq < self.next_seq && self.made_at_ms.is_none_or(|at_ms| received_at_ms <= at_ms)
+    }
+}
+
+/// [`Shared::copied_bytes`] at some time.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyMark {
+    pub at: Instant,
+    pub bytes: u64,
+}
+
+/// A successful run.
+#[derive(Clone, Copy, Debug)]
+pub struct Completed {
+    pub run: u64,
+    /// The size of its backup, and [`Shared::copied_bytes`] at its end.
+    pub bytes_whole: u64,
+    pub copied_bytes: u64,
+}
+
+/// The state of one backup store, shared with its worker thread.
+#[derive(Debug, Default)]
+pub struct Shared {
+    pub max_age_ms: Option<u64>,
+    pub require_fresh: bool,
+    /// The destination of backups, for messages.
+    pub place: String,
+    /// When the newest backup began, milliseconds since 1970; 0 for none.
+    pub newest_ms: AtomicU64,
+    /// The name of this process in the owner file of the prefix.
+    pub writer: std::sync::OnceLock<String>,
+    pub newest_number: AtomicU64,
+    /// The numbers of runs that this process has begun and ended.
+    pub begun: AtomicU64,
+    pub ended: AtomicU64,
+    /// The store has nothing from before this run. 0 while it has backups of an earlier process.
+    pub oldest_run: AtomicU64,
+    /// The intake log in this store has no records below this position.
+    pub log_floor: AtomicU64,
+    pub trim_limit: Mutex<TrimLimit>,
+    /// The bytes that this process has read for uploads.
+    pub copied_bytes: AtomicU64,
+    /// `backup.bytes_per_s`.
+    pub bytes_per_s: AtomicU64,
+    /// The most files that a shard has been allowed to copy at once.
+    pub most_files: AtomicUsize,
+    /// The start of the running backup.
+    pub running: Mutex<Option<CopyMark>>,
+    /// The last backup that this process has completed.
+    pub completed: Mutex<Option<Completed>>,
+    /// The first run that includes everything for which a backup has been requested.
+    pub needed_run: AtomicU64,
+    /// When the shutdown lifted the rate limit.
+    pub hurried: std::sync::OnceLock<CopyMark>,
+    /// Makes the worker skip its pauses between pieces.
+    pub is_hurried: AtomicBool,
+    /// The node is stopping, and a later process can delete the expired backups.
+    pub expects_restart: Arc<AtomicBool>,
+    /// The previous owner of the prefix had this store's incarnation, as after every restart.
+    pub follows_own_incarnation: Arc<AtomicBool>,
+    /// Makes the worker abort the running backup.
+    pub is_given_up: AtomicBool,
+    pub last: Mutex<LastRun>,
+    /// Whether each [`Trigger`] has requested a backup that has not begun yet.
+    pub requested: [AtomicBool; Trigger::ALL.len()],
+    /// What the newest backup includes, by shard.
+    pub coverage: Mutex<Vec<Coverage>>,
+    /// The quarantined hooks that a backup includes, as last counted. Used only in the primary.
+    pub quarantined_in_backup: Mutex<BTreeMap<ShardId, u64>>,
+    /// A reloaded configuration that the worker has not applied yet.
+    pub reloaded: Mutex<Option<Arc<Config>>>,
+    /// The handle of the secondary store. Set only in the state of the primary.
+    pub secondary: Option<Backups>,
+}
+
+impl Shared {
+    /// Returns the number of the next run.
+    fn need_next_run(&self) -> u64 {
+        let run = self.begun.load(Ordering::SeqCst) + 1;
+        self.needed_run.fetch_max(run, Ordering::SeqCst);
+        run
+    }
+
+    fn hurry(&self, system: &System) {
+        self.hurried.get_or_init(|| self.mark(system));
+        self.is_hurried.store(true, Ordering::SeqCst);
+    }
+
+    pub fn mark(&self, system: &System) -> CopyMark {
+        CopyMark {
+            at: system.now(),
+            bytes: self.copied_bytes.load(Ordering::Relaxed),
+        }
+    }
+}
+
+pub enum BackupRequest {
+    /// The node has started to serve, so the first backup is due.
+    Begin,
+    /// Take a backup now.
+    Now,
+    /// Take a backup as soon as the rate limit of the trigger allows.
+    Early(Trigger),
+    /// Copy what the shards have so far, because the final backup follows soon.
+    PrepareLast(SyncSender<()>),
+    /// Take the final backup before shutdown.
+    Last(SyncSender<()>),
+}
+
+/// A handle to the node's backups. `place`, `now`, `runs` and `newest` refer to one store: the primary,
+/// unless this is the handle of the secondary. The other methods cover both.
+#[derive(Clone, Debug)]
+pub struct Backups {
+    pub shared: Arc<Shared>,
+    /// The worker's queue, or `None` if backups are disabled.
+    pub requests: Option<SyncSender<BackupRequest>>,
+}
+
+impl Backups {
+    /// A handle for a node without backups.
+    pub fn off() -> Backups {
+        Backups {
+            shared: Arc::default(),
+            requests: None,
+        }
+    }
+
+    /// Whether backups are enabled.
+    pub fn is_on(&self) -> bool {
+        self.requests.is_some()
+    }
+
+    /// The destination of backups, for messages.
+    pub fn place(&self) -> &str {
+        &self.shared.place
+    }
+
+    /// Starts the backup schedule. Call once, when the node begins to serve.
+    pub fn begin(&self) {
+        for store in self.stores() {
+            store.send(BackupRequest::Begin);
+        }
+    }
+
+    /// Makes the next backups use the credentials in `config`, and the running one its rate limit.
+    pub fn reload(&self, config: &Arc<Config>) {
+        for store in self.stores().filter(|store| store.is_on()) {
+            let limit = config.backup.bytes_per_s;
+            if store.shared.bytes_per_s.swap(limit, Ordering::Relaxed) != limit {
+                // Its mean rate no longer shows what limits it.
+                *lock(&store.shared.running) = None;
+            }
+            let reloaded = store.shared.reloaded.lock();
+            *reloaded.unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(config));
+        }
+    }
+
+    pub fn secondary(&self) -> Option<&Backups> {
+        self.shared.secondary.as_ref()
+    }
+
+    /// The handle of each store, primary first.
+    pub fn stores(&self) -> impl Iterator<Item = &Backups> {
+        std::iter::once(self).chain(self.secondary())
+    }
+
+    /// Requests a backup now. Returns the number of the run that will include every hook acknowledged before
+    /// this call, or `None` if backups are disabled or the worker's queue is full.
+    pub fn now(&self) -> Option<u64> {
+        let run = self.shared.need_next_run();
+        self.send(BackupRequest::Now).then_some(run)
+    }
+
+    /// Requests a backup in every store ahead of the schedule. Requests are merged and rate limited.
+    pub fn request_early(&self, trigger: Trigger) {
+        for store in self.stores().filter(|store| store.is_on()) {
+            store.shared.need_next_run();
+            let requested = &store.shared.requested[trigger as usize];
+            // A full queue holds other requests, and their backups cover this one.
+            if !requested.swap(true, Ordering::SeqCst) && !store.send(BackupRequest::Early(trigger))
+            {
+                requested.store(false, Ordering::SeqCst);
+            }
+        }
+    }
+
+    /// The number of backups that each store has begun, for [`Backups::outcome_since`].
+    pub fn begun(&self) -> Vec<u64> {
+        self.stores().map(|store| store.runs().0).collect()
+    }
+
+    /// The outcome of the backups that began after `begun`: success if any store has one, an error if
+    /// every store failed, and `None` until then.
+    pub fn outcome_since(&self, begun: &[u64]) -> Option<Result<(), String>> {
+        let runs = self.stores().map(|store| store.runs().2).zip(begun);
+        let ended = runs.filter(|(last, begun)| last.run > **begun);
+        let errors: Option<Vec<_>> = ended.map(|(last, _)| last.error).collect();
+        match errors {
+            None => Some(Ok(())),
+            Some(errors) if errors.len() < begun.len() => None,
+            Some(errors) => errors.into_iter().next().map(|(_, text)| Err(text)),
+        }
+    }
+
+    /// What the newest backup of each store includes of a shard.
+    pub fn coverage(&self, shard: ShardId) -> Vec<Coverage> {
+        let of_store = |store: &Backups| {
+            let shards = store.shared.coverage.lock();
+            let shards = shards.unwrap_or_else(PoisonError::into_inner);
+            shards.get(usize::from(shard.0)).copied()
+        };
+        self.stores().filter_map(of_store).collect()
+    }
+
+    fn send(&self, request: BackupRequest) -> bool {
+        let requests = self.requests.as_ref();
+        requests.is_some_and(|requests| requests.try_send(request).is_ok())
+    }
+
+    /// The readiness state of the newest backup in any store: `off`, `none` (no backup yet), `fresh`,
+    /// or `stale` (older than `backup.max_age_ms`).
+    pub fn word(&self, now_ms: u64) -> &'static str {
+        self.state(now_ms).word()
+    }
+
+    pub fn state(&self, now_ms: u64) -> BackupState {
+        let newest = self.stores().filter_map(Backups::newest);
+        let newest_ms = newest.map(|(_, at_ms)| at_ms).max().unwrap_or(0);
+        match (self.is_on(), newest_ms, self.shared.max_age_ms) {
+            (false, ..) => BackupState::Off,
+            (true, 0, _) => BackupState::NoneYet,
+            (true, at, Some(max)) if now_ms.saturating_sub(at) > max => BackupState::Stale,
+            _ => BackupState::Fresh,
+        }
+    }
+
+    /// Whether the state of the backups allows the node to be ready.
+    pub fn lets_serve(&self, now_ms: u64) -> bool {
+        !self.shared.require_fresh
+            || matches!(self.state(now_ms), BackupState::Off | BackupState::Fresh)
+    }
+
+    /// The numbers of runs begun and ended, and the result of the last run.
+    pub fn runs(&self) -> (u64, u64, LastRun) {
+        let shared = &self.shared;
+        let last = shared.last.lock().unwrap_or_else(PoisonError::into_inner);
+        (
+            shared.begun.load(Ordering::SeqCst),
+            shared.ended.load(Ordering::SeqCst),
+            last.clone(),
+        )
+    }
+
+    /// The number of the newest backup and when it began.
+    pub fn newest(&self) -> Option<(u64, u64)> {
+        let at_ms = self.shared.newest_ms.load(Ordering::SeqCst);
+        let number = self.shared.newest_number.load(Ordering::SeqCst);
+        (at_ms > 0).then_some((number, at_ms))
+    }
+
+    /// Takes the final backup of the closed shards in every store at once, and calls `tick` while it
+    /// waits. Returns true if at least one store completed the backup within `timeout`.
+    pub fn last(&self, timeout: Duration, tick: impl FnMut()) -> bool {
+        self.last_on(&System::REAL, timeout, || (), tick, |_, _| None)
+    }
+
+    /// Shortens the final backup by copying what the open shards have so far. The result tells whether
+    /// every store has finished.
+    pub fn copy_ahead(&self, system: &System) -> impl FnMut() -> bool + use<> {
+        let mut pending = Vec::from_iter(self.stores().filter_map(|store| {
+            store.shared.expects_restart.store(true, Ordering::SeqCst);
+            store.shared.hurry(system);
+            let (done, is_done) = sync_channel(1);
+            store
+                .send(BackupRequest::PrepareLast(done))
+                .then_some(is_done)
+        }));
+        move || {
+            pending.retain(|done| done.try_recv() == Err(TryRecvError::Empty));
+            pending.is_empty()
+        }
+    }
+
+    /// Like [`Backups::last`]. If backups are enabled, `meanwhile` runs during the backup. `gives_up`
+    /// gets a store and its mark at the start of this call, and ends the wait for that store by returning the
+    /// bytes that it lacks.
+    pub fn last_on(
+        &self,
+        system: &System,
+        timeout: Duration,
+        meanwhile: impl FnOnce(),
+        mut tick: impl FnMut(),
+        gives_up: impl Fn(&Backups, CopyMark) -> Option<u64>,
+    ) -> bool {
+        if !self.is_on() {
+            return true;
+        }
+        let end = system.now() + timeout;
+        let pending: Vec<_> = self
+            .stores()
+            .map(|store| (store.shared.mark(system), store.request_last(system)))
+            .collect();
+        meanwhile();
+        let mut has_succeeded = false;
+        for (store, (began, done)) in self.stores().zip(pending) {
+            let end = wait(system, &done, end, &mut tick, || gives_up(store, began));
+            store.shared.is_given_up.store(true, Ordering::SeqCst);
+            match end {
+                WaitEnd::Finished => {}
+                WaitEnd::TimedOut => {
+                    tracing::warn!("the final backup to {} timed out", store.place());
+                }
+                WaitEnd::GivenUp { lacking_bytes } => tracing::warn!(
+                    "gave up the final backup to {}, because at least {} MiB remained and could not be uploaded \
+                     in time; the intake log has those hooks, so a replacement recovers them",
+                    store.place(),
+                    lacking_bytes.div_ceil(1 << 20)
+                ),
+            }
+            let has_ended = matches!(end, WaitEnd::Finished);
+            has_succeeded |= has_ended && store.runs().2.error.is_none();
+        }
+        has_succeeded
+    }
+
+    fn request_last(&self, system: &System) -> Receiver<()> {
+        self.shared.hurry(system);
+        let (done, is_done) = sync_channel(1);
+        if !self.send(BackupRequest::Last(done.clone()))
+            && let Some(requests) = self.requests.clone()
+        {
+            // The queue of a stalled store is full. Waiting for it here would delay the other store.
+            let (own, mut request) = (system.clone(), BackupRequest::Last(done));
+            let _ = system.spawn("backup-last", move || {
+                while let Err(std::sync::mpsc::TrySendError::Full(back)) =
+                    requests.try_send(request)
+                {
+                    request = back;
+                    own.sleep(Duration::from_millis(10));
+                }
+            });
+        }
+        is_done
+    }
+}
+
+/// Why the wait for a final backup has ended.
+#[derive(Clone, Copy)]
+enum WaitEnd {
+    Finished,
+    TimedOut,
+    GivenUp { lacking_bytes: u64 },
+}
+
+fn wait(
+    system: &System,
+    done: &Receiver<()>,
+    end: Instant,
+    tick: &mut impl FnMut(),
+    gives_up: impl Fn() -> Option<u64>,
+) -> WaitEnd {
+    loop {
+        tick();
+        let left = system.until(end);
+        match system.recv_timeout(done, left.min(Duration::from_millis(100))) {
+            Ok(()) => return WaitEnd::Finished,
+            Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
+            Err(_) => return WaitEnd::TimedOut,
+        }
+        if let Some(lacking_bytes) = gives_up() {
+            return WaitEnd::GivenUp { lacking_bytes };
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! What one core has noticed for the node's record of gaps. `ankusa_records::health::gaps` collects it every second.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ankusa_runtime::gaps::{Cause, Gap, Gaps, Record};
+use ankusa_runtime::names::SourceId;
+
+/// The limit on each set of client addresses. Further clients count as strangers.
+pub const CLIENTS_MAX: usize = 4096;
+
+/// The clients of requests that were dropped at a limit, and of verified requests.
+#[derive(Default)]
+pub struct Clients {
+    /// With the time of the first dropped request.
+    pub dropped: BTreeMap<IpAddr, u64>,
+    pub verified: BTreeSet<IpAddr>,
+}
+
+#[derive(Default)]
+pub struct CoreGaps {
+    pub(super) node: Arc<Gaps>,
+    new: RefCell<Record>,
+    pub clients: RefCell<Clients>,
+}
+
+impl CoreGaps {
+    pub fn of(node: &Arc<Gaps>) -> CoreGaps {
+        CoreGaps {
+            node: Arc::clone(node),
+            ..CoreGaps::default()
+        }
+    }
+
+    pub(super) fn add(&self, source: &SourceId, gap: Gap) {
+        self.new.borrow_mut().add(Some(source.as_deref()), gap);
+    }
+
+    pub(super) fn dropped(&self, client: IpAddr, is_client_verified: bool, now_ms: u64) {
+        if is_client_verified {
+            return self
+                .new
+                .borrow_mut()
+                .add(None, Gap::of_request(Cause::Dropped, now_ms));
+        }
+        let dropped = &mut self.clients.borrow_mut().dropped;
+        if dropped.len() < CLIENTS_MAX {
+            dropped.entry(client.to_canonical()).or_insert(now_ms);
+        }
+        self.node.has_drops.store(true, Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn verified(&self, client: IpAddr) {
+        if self.node.has_drops.load(Relaxed) {
+            let verified = &mut self.clients.borrow_mut().verified;
+            if verified.len() < CLIENTS_MAX {
+                verified.insert(client.to_canonical());
+            }
+        }
+    }
+
+    /// Moves the new gaps into the node's record.
+    pub fn flush(&self) {
+        let new = self.new.take();
+        if new.has_news {
+            self.node.record().add_all(new);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Recognizes and answers the requests with which a provider validates an endpoint.
+//!
+//! Runs on a shard core, in the request's task.
+
+use ankusa_config::endpoint::{Condition, Handshake};
+use ankusa_config::{Secret, VerifyConfig};
+use ankusa_net::server::{Body, HeaderValue, Response};
+use ankusa_syntax::document;
+use ankusa_syntax::template::{Field, Part};
+use aws_lc_rs::hmac;
+
+use super::answers;
+use super::endpoint::Endpoint;
+use super::fields::Fields;
+use super::screen::Rejection;
+use super::verify::custom::match_token;
+
+/// A request with a larger body is never a handshake.
+pub(super) const BODY_BYTES_MAX: usize = 16 * 1024;
+
+/// The first handshake that the request matches.
+pub(super) fn find<'a>(handshakes: &'a [Handshake], fields: &Fields<'_>) -> Option<&'a Handshake> {
+    handshakes.iter().find(|handshake| {
+        fields.body.len() <= BODY_BYTES_MAX
+            && handshake.method.as_bytes() == fields.head.method()
+            && handshake
+                .when
+                .iter()
+                .all(|condition| evaluate(condition, fields) == Some(true))
+    })
+}
+
+/// `None` if the field cannot be read. The request is then treated as a hook rather than dropped.
+fn evaluate(condition: &Condition, fields: &Fields<'_>) -> Option<bool> {
+    let matches = match (&condition.field, &condition.value) {
+        (Field::Json(path), None) => document::find(fields.json().ok()?, path).is_some(),
+        (Field::Json(path), Some(value)) if value == "[]" => {
+            let found = document::find(fields.json().ok()?, path);
+            found.is_some_and(|found| found == "[]" || found.as_array().is_some_and(Vec::is_empty))
+        }
+        (field, None) => fields.get(field).ok()?.is_some(),
+        (field, Some(value)) => fields.get(field).ok()?.as_deref() == Some(value.as_bytes()),
+    };
+    Some(matches != condition.negated)
+}
+
+/// Checks the handshake's token, confirms the subscription if configured, and builds the response.
+/// `secret` is the one that verified the request.
+pub(super) async fn respond(
+    handshake: &Handshake,
+    endpoint: &Endpoint,
+    fields: &Fields<'_>,
+    secret: Option<&Secret>,
+) -> Result<Response, Rejection> {
+    if let Some((field, tokens)) = &handshake.token {
+        match_token(tokens, field, &fields.require(field)?)?;
+    }
+    if let (Some(field), VerifyConfig::Custom(verify)) =
+        (&handshake.confirm_from, &endpoint.config.verify)
+    {
+        endpoint
+            .certificates
+            .confirm(&fields.require(field)?, verify.certificate_urls())
+            .await?;
+    }
+    Ok(match build(handshake, fields, secret) {
+        Some(response) if handshake.method == "OPTIONS" => endpoint.with_allow(response),
+        Some(response) => response,
+        None => answers::invalid_handshake(),
+    })
+}
+
+/// `None` if a field is missing, or its value is not allowed in a header.
+fn build(handshake: &Handshake, fields: &Fields<'_>, secret: Option<&Secret>) -> Option<Response> {
+    let render = |parts: &[Part], content_type: &str| -> Option<String> {
+        let values = parts.iter().map(|part| match part {
+            Part::Literal(text) => Some(text.clone()),
+            Part::Field(field) => {
+                let value = fields.require(field).ok()?;
+                Some(escape(std::str::from_utf8(&value).ok()?, content_type))
+            }
+            Part::Hmac(field) => {
+                let key = hmac::Key::new(hmac::HMAC_SHA256, secret?.expose());
+                Some(hex::encode(hmac::sign(&key, &fields.require(field).ok()?)))
+            }
+            _ => None,
+        });
+        values.collect()
+    };
+    let body = render(
+        &handshake.body,
+        &handshake.content_type.to_ascii_lowercase(),
+    )?;
+    // The body echoes the sender's text, which a browser must not interpret as HTML.
+    let mut response = Response::new(handshake.status, Body::Bytes(body.into()))
+        .header("X-Content-Type-Options", HeaderValue::Static("nosniff"))
+        .owned_header(
+            http::header::CONTENT_TYPE,
+            handshake.content_type.parse().ok()?,
+        );
+    for (name, value) in &handshake.headers {
+        response = response.owned_header(name.parse().ok()?, render(value, "")?.parse().ok()?);
+    }
+    Some(response)
+}
+
+/// Escapes a value for use inside a JSON string, or in XML or HTML.
+fn escape(value: &str, content_type: &str) -> String {
+    if content_type.contains("json") {
+        let quoted = serde_json::Value::from(value).to_string();
+        quoted[1..quoted.len() - 1].to_owned()
+    } else if content_type.contains("xml") || content_type.contains("html") {
+        let replace = |text: String, c: char| text.replace(c, &format!("&#{};", c as u8));
+        "&<>\"'".chars().fold(value.to_owned(), replace)
+    } else {
+        value.to_owned()
+    }
+}

@@ -1,0 +1,340 @@
+//! A verified request during its commit. The request's task and the committer share it as one allocation.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+use ankusa_commit::claims::{Attached, CarriedClaim, Claim, ClaimStore, KeyHash};
+use ankusa_commit::dual::settle_carried;
+use ankusa_commit::group::{Item, LogHalf, StoredState, Verdict};
+use ankusa_net::server::{Head, Request};
+use ankusa_routing::Skipped;
+use ankusa_routing::dedupe::DedupeKey;
+use ankusa_syntax::{CREDENTIAL, DECISION_MARK, TEST_MARK, same_name};
+use ankusa_wal::format::mismatch;
+use ankusa_wal::hook::{Headers, HookDraft, HookExtra, Verification};
+use ankusa_wal::{HookId, Host, Seq, SinkNo, mutations};
+use smallvec::SmallVec;
+
+use super::element::Element;
+use super::headers::{HopByHop, is_kept};
+use super::sources::Source;
+use super::tags::Tags;
+
+/// An upper bound on the fixed part of a record, which excludes the head, the body and the names.
+const RECORD_FIXED_BYTES: usize = 256;
+
+/// A hook's dedupe key and its time to live.
+pub(crate) struct Dedupe {
+    /// The key.
+    pub key: DedupeKey,
+    /// The keyed hash of the key.
+    pub hash: KeyHash,
+    /// The time to live in seconds.
+    pub ttl_s: u32,
+    /// A checksum of the request's URL, if another URL makes a request with this key a mismatch.
+    pub(super) url: Option<u32>,
+}
+
+/// A hook between its claim and its response.
+pub(crate) struct IngestItem {
+    /// The hook's id.
+    pub id: HookId,
+    pub(super) request: Request,
+    pub(super) received_at_ms: u64,
+    pub(super) source: Rc<Source>,
+    pub(super) skipped: Skipped,
+    pub(super) kept: HeaderSet,
+    pub(super) tags: Option<Box<Tags>>,
+    pub(super) dedupe: Option<Dedupe>,
+    pub(super) verification: Verification,
+    pub(super) is_kept_in_outage: bool,
+    /// It comes from the quarantine.
+    pub(super) is_from_quarantine: bool,
+    pub(super) claim: Option<Claim>,
+    pub(super) claims: Rc<dyn ClaimStore>,
+    /// The intake log half of the shard's commit, in `dual` mode.
+    pub(super) log: Option<Rc<dyn LogHalf>>,
+    pub(super) host: Rc<dyn Host>,
+    pub(super) verdict: Cell<Option<Verdict>>,
+    /// Set together with the verdict of a committed hook.
+    pub(super) seq: Cell<Seq>,
+    pub(super) waker: RefCell<Option<Waker>>,
+}
+
+impl IngestItem {
+    /// Waits for the verdict that determines the response.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no effect: the commit continues and settles the claim.
+    pub(crate) async fn verdict(&self) -> Verdict {
+        poll_fn(|cx| match self.verdict.get() {
+            Some(verdict) => Poll::Ready(verdict),
+            None => {
+                let mut waker = self.waker.borrow_mut();
+                if !waker.as_ref().is_some_and(|w| w.will_wake(cx.waker())) {
+                    *waker = Some(cx.waker().clone());
+                }
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    pub(super) fn deciding_sink(&self) -> Option<&str> {
+        self.tags.as_ref().filter(|tags| tags.is_decision)?;
+        Some(&self.source.reply_rule()?.sink_name)
+    }
+
+    pub(super) fn is_mismatch(&self) -> bool {
+        self.tags
+            .as_ref()
+            .is_some_and(|tags| tags.mismatch_of.is_some())
+    }
+
+    fn now_s(&self) -> u32 {
+        (self.host.steady_ms() / 1000) as u32
+    }
+
+    fn expiry_s(&self, now_s: u32) -> u32 {
+        now_s.saturating_add(self.dedupe.as_ref().map_or(0, |d| d.ttl_s))
+    }
+
+    fn promote(&self, claim: Claim) {
+        let now_s = self.now_s();
+        self.claims.promote(claim, self.expiry_s(now_s), now_s);
+    }
+
+    /// Attaches the claim to its carried record, or promotes it if the record has been completed meanwhile.
+    fn hold(&self, claim: Claim, has_half: bool) {
+        let expiry_s = self.expiry_s(self.now_s());
+        let hold = match &self.log {
+            Some(log) => {
+                let held = CarriedClaim { claim, expiry_s };
+                settle_carried(log.as_ref(), self.id, held, has_half)
+            }
+            // Records are carried only if there is an intake log.
+            None => Attached::Held,
+        };
+        if mutations::is("release_on_half_failure") {
+            self.claims.release(claim);
+        } else if hold == Attached::Completed {
+            self.promote(claim);
+        }
+    }
+
+    fn respond(&self, verdict: Verdict) {
+        if self.verdict.get().is_none() {
+            self.verdict.set(Some(verdict));
+            if let (Some(test), Verdict::Committed) = (&self.source.test, verdict) {
+                test.first_id.get_or_init(|| self.id);
+            }
+            if let Some(waker) = self.waker.borrow_mut().take() {
+                waker.wake();
+            }
+        }
+    }
+}
+
+/// Some headers of a request, as one bit for each.
+#[derive(Clone, Copy)]
+pub(super) struct HeaderSet([u64; ankusa_net::server::head::HEADERS_MAX / 64]);
+
+impl HeaderSet {
+    /// The headers to store. Excludes the header that carries the source's secret. Also excludes the headers that
+    /// `Connection` lists, which could not be identified later because `Connection` is not stored.
+    pub(super) fn kept(request: &Request, source: &Source) -> HeaderSet {
+        let (head, mut set) = (request.head(), HeaderSet(Default::default()));
+        let (credential, hop_by_hop) = (
+            source.verifier.credential_header(),
+            HopByHop::of(head.headers()),
+        );
+        for (at, (name, _)) in head.headers().enumerate() {
+            let is_dropped = credential.is_some_and(|other| same_name(name, other.as_bytes()))
+                || hop_by_hop.names(name);
+            set.0[at / 64] |= u64::from(is_kept(name) && !is_dropped) << (at % 64);
+        }
+        set
+    }
+}
+
+/// The headers to store.
+pub(super) struct Kept<'a> {
+    head: Head<'a>,
+    set: HeaderSet,
+    source: &'a Source,
+    tags: Option<&'a Tags>,
+    deciding_sink: Option<&'a str>,
+}
+
+impl<'a> Kept<'a> {
+    pub(super) fn of(request: &'a Request, source: &'a Source) -> Kept<'a> {
+        Kept::new(request, source, HeaderSet::kept(request, source))
+    }
+
+    /// `set` is the result of [`HeaderSet::kept`].
+    pub(super) fn new(request: &'a Request, source: &'a Source, set: HeaderSet) -> Kept<'a> {
+        Kept {
+            head: request.head(),
+            set,
+            source,
+            tags: None,
+            deciding_sink: None,
+        }
+    }
+
+    /// Adds the headers of an element, and the mark of a mismatch.
+    pub(super) fn with(self, tags: Option<&'a Tags>) -> Kept<'a> {
+        Kept { tags, ..self }
+    }
+}
+
+impl Headers for Kept<'_> {
+    fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
+        if let Some(tags) = self.tags {
+            // Each mark must be the first header. A decision has no dedupe key, so no hook has both.
+            if let Some(name) = self.deciding_sink {
+                each(DECISION_MARK, name.as_bytes());
+            } else if let Some(original) = tags.mismatch_of
+                && !mutations::is("mismatch_is_delivered")
+            {
+                let mut text = [0; 36];
+                original.write_text(&mut text);
+                each(mismatch::MARK, &text);
+            }
+        }
+        for (at, (name, value)) in self.head.headers().enumerate() {
+            if self.set.0[at / 64] >> (at % 64) & 1 == 1 {
+                each(name, value);
+            } else if self.source.stores_credential(name) {
+                each(CREDENTIAL, &[name, b":", value].concat());
+            }
+        }
+        if self.source.test.is_some() {
+            each(TEST_MARK, b"true");
+        }
+        if let Some(element) = self.tags.and_then(|tags| tags.element.as_ref()) {
+            element.visit(each);
+        }
+    }
+}
+
+impl Item for IngestItem {
+    fn draft(&self, f: &mut dyn FnMut(&HookDraft<'_>)) {
+        let head = self.request.head();
+        let headers = Kept {
+            head,
+            set: self.kept,
+            source: &self.source,
+            tags: self.tags.as_deref(),
+            deciding_sink: self.deciding_sink(),
+        };
+        let kept: SmallVec<[SinkNo; 64]>;
+        let sinks = if self.skipped.is_empty() {
+            &self.source.sinks[..]
+        } else {
+            kept = self.skipped.keep(&self.source.sinks).copied().collect();
+            &kept[..]
+        };
+        f(&HookDraft {
+            id: self.id,
+            received_at_ms: self.received_at_ms,
+            tenant: &self.source.tenant,
+            source: &self.source.name,
+            method: head.method(),
+            target: &self.source.endpoint.stored_target(head.target()),
+            headers: &headers,
+            content_type: head.header("content-type").unwrap_or_default(),
+            body: &self.request.body,
+            dedupe_key: self.dedupe.as_ref().map(|d| d.key.as_bytes()),
+            dedupe_ttl_s: self.dedupe.as_ref().map_or(0, |d| d.ttl_s),
+            verification: self.verification,
+            client: self.request.peer,
+            extra: HookExtra {
+                sinks,
+                dedupe_hash: self.dedupe.as_ref().map(|d| d.hash.0),
+                archive: self.source.archive,
+                log: self.log.is_some() && self.wants_log(),
+            },
+        });
+    }
+
+    fn record_bytes(&self) -> usize {
+        // IMPORTANT: this must be an upper bound, or the hook may not fit the group that was sized for it. A
+        // header has at least three bytes of overhead in the head, and eight in the record.
+        let head = self.request.head_bytes().len();
+        let headers = self.request.head().headers().count();
+        let element = self.tags.as_ref().and_then(|tags| tags.element.as_ref());
+        let per_header = match self.source.stores_credentials {
+            true => 6 + CREDENTIAL.len(),
+            false => 5,
+        };
+        RECORD_FIXED_BYTES
+            + head
+            + per_header * headers
+            + self
+                .source
+                .test
+                .as_ref()
+                .map_or(0, |_| 12 + TEST_MARK.len())
+            + self
+                .deciding_sink()
+                .map_or(0, |name| 8 + DECISION_MARK.len() + name.len())
+            + usize::from(self.is_mismatch()) * (8 + mismatch::MARK.len() + 36)
+            + element.map_or(0, Element::record_bytes)
+            + self.request.body.len()
+            + self.source.tenant.len()
+            + self.source.name.len()
+            + 2 * self.source.sinks.len()
+            + self.dedupe.as_ref().map_or(0, |d| d.key.as_bytes().len())
+    }
+
+    fn wants_log(&self) -> bool {
+        // Also for a hook that every sink skips: its archive entry and dedupe key must survive the host.
+        self.source.archive || !self.source.sinks.is_empty()
+    }
+
+    fn is_kept_in_outage(&self) -> bool {
+        self.is_kept_in_outage
+    }
+
+    fn is_background(&self) -> bool {
+        self.is_from_quarantine
+    }
+
+    fn prefetch(&self) {
+        if let Some(claim) = &self.claim {
+            self.claims.prefetch(claim.key);
+        }
+    }
+
+    fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState) {
+        self.seq.set(seq);
+        if let Some(claim) = self.claim {
+            match stored {
+                StoredState::Complete => self.promote(claim),
+                StoredState::Nothing => self.claims.release(claim),
+                StoredState::Undone => {}
+                StoredState::Carried { local, log } => self.hold(claim, local || log),
+            }
+        }
+        self.respond(verdict);
+    }
+
+    fn renew(&self) {
+        if let Some(claim) = self.claim {
+            self.claims.renew(claim);
+        }
+    }
+
+    fn cut(&self) {
+        if let Some(claim) = self.claim {
+            self.claims.release(claim);
+        }
+    }
+
+    fn abandon(&self, verdict: Verdict) {
+        self.respond(verdict);
+    }
+}

@@ -1,0 +1,58 @@
+//! Handles a request on the ingest port: route, check the size, read the body, verify, claim the
+//! dedupe key, commit, respond.
+//!
+//! A request refused before the commit stores nothing. A success response is sent only after the
+//! commit is complete in every place that the mode promises. Each connection is one task on its core.
+
+mod acceptor;
+mod answers;
+pub(crate) mod arrivals;
+mod certificates;
+pub(crate) mod element;
+mod endpoint;
+mod fields;
+mod fingerprint;
+pub(crate) mod gaps;
+mod handshake;
+mod headers;
+mod item;
+pub(crate) mod limits;
+pub(crate) mod managed;
+mod marks;
+mod mint;
+mod pipeline;
+pub(crate) mod quarantine;
+mod refusals;
+pub(crate) mod routes;
+mod screen;
+mod sources;
+pub(crate) mod tags;
+pub(crate) mod test_hook;
+pub(crate) mod traffic;
+mod urls;
+pub(crate) mod verify;
+
+pub use acceptor::{Acceptor, DirectDelivery};
+pub use answers::{refusal, starting};
+pub(crate) use certificates::DOWNLOAD_BYTES_MAX;
+pub use certificates::Fetch;
+pub use element::{Element, StoredBatch, content_type};
+pub use gaps::{CLIENTS_MAX, Clients, CoreGaps};
+pub use headers::is_kept;
+pub use managed::Binding;
+pub use pipeline::Services;
+pub(crate) use pipeline::batch;
+pub use pipeline::batch::Room;
+pub use pipeline::counts::{
+    ACKNOWLEDGED, DUPLICATES, EXPIRED_STRAY, MINUTE_MS, REFUSAL_MINUTES, REFUSED, REFUSED_KEPT,
+    REFUSED_STRAY, Sender, Unverified,
+};
+pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness};
+pub use quarantine::{
+    Entry, NotReleased, Quarantine, QuarantineLimits, Released, Usage, UsageBySource,
+};
+pub use screen::Screening;
+pub use sources::{Route, Source, SourceTable};
+pub use test_hook::separate_key;
+pub use traffic::{ConnectFailures, Counts, Delta, UnservedCounts};
+pub use verify::{KeySet, Reason, Verified, Verifier, bearer_claims, has_value, reason_labels};

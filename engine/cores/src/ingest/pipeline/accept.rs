@@ -1,0 +1,391 @@
+//! Deduplicates and commits one hook: a verified request, or a hook from quarantine.
+//!
+//! [`Ingest::prepare`] finds the dedupe key. [`Ingest::submit`] claims it and queues the hook, and
+//! [`Ingest::await_commit`] waits for the result. A batch takes the same steps for many elements at a time.
+//!
+//! Invariant: every claim that is granted here ends exactly once, by being promoted or freed. Until the hook is queued,
+//! this file must free the claim on each failure. After that, the [`IngestItem`] is responsible for it, even if the
+//! request's task is dropped. A claim that stayed pending would make every retry of the event wait and get 503.
+//!
+//! A test hook from the admin API has its own copy of the source, in which `test` is set. A tenant's *quota* limits its
+//! backlog of undelivered hooks. `routing::Decision` is the result of the source's filters, and is unrelated to a
+//! decision whose sender waits for the consumer's answer.
+//!
+//! Runs on the request's core.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use ankusa_commit::claims::{Claim, Claimed, FleetAnswer, FleetKey, FreeOnDrop};
+use ankusa_commit::group::Verdict;
+use ankusa_config::OnFleetDown;
+use ankusa_net::server::{Request, Response};
+use ankusa_routing::Decision;
+use ankusa_runtime::budget::Lease;
+use ankusa_runtime::metrics::IngestOutcome as Outcome;
+use ankusa_wal::hook::Verification;
+use ankusa_wal::{Disk, HookId, Seq};
+use futures_util::FutureExt as _;
+
+use super::Ingest;
+use super::prepare::Prepared;
+use crate::ingest::answers;
+use crate::ingest::element::Element;
+use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
+use crate::ingest::limits::Limited;
+use crate::ingest::sources::Source;
+use crate::ingest::tags::Tags;
+
+/// A request that is to be stored as a hook, or one element of a request that `split` has divided.
+pub(in crate::ingest) struct NewHook {
+    pub(in crate::ingest) request: Request,
+    pub(in crate::ingest) source: Rc<Source>,
+    pub(in crate::ingest) id: HookId,
+    /// Releasing a hook from quarantine can be interrupted and repeated. Such a hook, and each of its elements, must
+    /// therefore get the same ID each time.
+    pub(in crate::ingest) is_from_quarantine: bool,
+    pub(in crate::ingest) received_at_ms: u64,
+    pub(in crate::ingest) verification: Verification,
+    /// The start of the request's deadline.
+    pub(in crate::ingest) started_us: u64,
+    /// What only some hooks have: a `group_by` group, a place in a split request, or a mark.
+    pub(in crate::ingest) tags: Option<Box<Tags>>,
+    /// Set if the request is refused, but `on_intake_down: keep` has stored all of it.
+    pub(in crate::ingest) was_kept: bool,
+}
+
+impl NewHook {
+    /// Takes a request from a provider.
+    #[inline]
+    pub(super) fn received(
+        request: &mut Request,
+        source: &Rc<Source>,
+        id: HookId,
+        received_at_ms: u64,
+        verification: Verification,
+        started_us: u64,
+    ) -> NewHook {
+        NewHook {
+            request: request.take(),
+            source: Rc::clone(source),
+            id,
+            is_from_quarantine: false,
+            received_at_ms,
+            verification,
+            started_us,
+            tags: None,
+            was_kept: false,
+        }
+    }
+
+    /// Whether to store this hook while the intake log is down.
+    ///
+    /// The provider then gets 503. Some never retry, so `on_intake_down: keep` stores their hooks anyway. It excludes:
+    ///
+    /// - a hook that failed verification, because anyone could have sent it;
+    /// - a test hook or one from quarantine, because the operator can repeat it;
+    /// - a decision, because its sender has stopped waiting by the time it could be delivered.
+    pub(super) fn is_kept_in_outage(&self) -> bool {
+        self.source.endpoint.config.keeps_in_outage
+            && self.verification != Verification::Flagged
+            && !self.is_from_quarantine
+            && self.source.test.is_none()
+            && !self.is_decision()
+    }
+
+    /// Whether the hook is stored without a dedupe key. A hook that failed verification gets none, or a forged request
+    /// could make the genuine one a duplicate. Nor does a decision, because its sender needs the consumer's answer
+    /// again when it repeats the request.
+    pub(super) fn is_keyless(&self) -> bool {
+        self.verification == Verification::Flagged || self.is_decision()
+    }
+
+    /// Whether the sender acts on the consumer's answer, as for a card authorization.
+    pub(super) fn is_decision(&self) -> bool {
+        self.tags.as_ref().is_some_and(|tags| tags.is_decision)
+    }
+
+    pub(super) fn is_mismatch(&self) -> bool {
+        self.tags
+            .as_ref()
+            .is_some_and(|tags| tags.mismatch_of.is_some())
+    }
+
+    /// For the element of a request that is a single object: the body of that request. An earlier release may have
+    /// stored the event under a key of this body, so `previous_key` looks up those keys too.
+    pub(super) fn single(&self) -> Option<&bytes::Bytes> {
+        self.tags.as_ref()?.single.as_ref()
+    }
+
+    /// The names of the hook's tenant and source, and its claim on `dedupe`.
+    pub(super) fn wanted_claim(&self, dedupe: &Dedupe) -> ([&[u8]; 2], Claim) {
+        let claim = Claim {
+            key: dedupe.hash,
+            id: self.id,
+        };
+        ([&self.source.tenant, &self.source.name], claim)
+    }
+
+    pub(in crate::ingest) fn element(&self) -> Option<&Element> {
+        self.tags.as_ref()?.element.as_ref()
+    }
+}
+
+/// A hook whose commit has begun. The commit continues if this is dropped.
+pub(super) struct Submitted {
+    pub(super) item: Rc<IngestItem>,
+    pub(super) decision: Option<Decision>,
+    pub(super) queued_us: u64,
+    /// Without a WAL, the hook counts against its tenant's quota until the request ends.
+    pub(super) _reservation: Option<Lease>,
+}
+
+/// Why a request has not become a new committed hook.
+#[derive(Clone, Copy)]
+pub(in crate::ingest) enum NotStored {
+    /// This hook has the same dedupe key. The request is acknowledged.
+    Duplicate(HookId),
+    Unavailable(Outcome),
+    /// The request gets 503, but under `on_intake_down: keep` the node has the hook and will complete its commit.
+    Kept(Outcome),
+    Limited(Limited),
+}
+
+impl<D: Disk> Ingest<D> {
+    /// Commits a hook, and returns its outcome and response. Moves the request and the tags out of `hook`.
+    pub(in crate::ingest) async fn accept(
+        &self,
+        hook: &mut NewHook,
+    ) -> (Option<Outcome>, Response) {
+        let prepared = self.prepare(hook).await;
+        let committed = match self.submit(hook, prepared).await {
+            Ok(submitted) => self.await_commit(submitted).await,
+            Err(not_stored) => Err(not_stored),
+        };
+        match committed {
+            Ok(id) => (Some(Outcome::Committed), answers::accepted(id)),
+            Err(not_stored) => self.answer(hook, not_stored),
+        }
+    }
+
+    pub(super) fn answer(
+        &self,
+        hook: &mut NewHook,
+        not_stored: NotStored,
+    ) -> (Option<Outcome>, Response) {
+        hook.was_kept = matches!(not_stored, NotStored::Kept(_));
+        match not_stored {
+            NotStored::Duplicate(original) => {
+                (Some(Outcome::Duplicate), answers::duplicate(original))
+            }
+            NotStored::Unavailable(outcome) | NotStored::Kept(outcome) => self.unavailable(outcome),
+            NotStored::Limited(limited) => (Some(Outcome::RateLimited), answers::limited(limited)),
+        }
+    }
+
+    /// Claims the hook's dedupe key and queues the hook for its commit. Moves the request and the tags out of `hook`.
+    pub(super) async fn submit(
+        &self,
+        hook: &mut NewHook,
+        prepared: Prepared,
+    ) -> Result<Submitted, NotStored> {
+        let Prepared {
+            kept,
+            decision,
+            mut dedupe,
+            may_have_legacy_key,
+        } = prepared;
+        let mut claim = None;
+        if let Some(dedupe) = &mut dedupe {
+            let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
+            claim = Some(match claimed.await {
+                Ok(claim) => claim,
+                // Boxed, so that its state does not enlarge the future of every other request.
+                Err(NotStored::Duplicate(original))
+                    if let Some(mismatch) = self.mismatch_with(hook, dedupe, original, None) =>
+                {
+                    Box::pin(self.claim_as_mismatch(hook, dedupe, mismatch, decision.as_ref()))
+                        .await?
+                }
+                Err(why) => return Err(self.without_claim(hook, why)),
+            });
+            self.remember_url(hook, dedupe);
+        }
+        if may_have_legacy_key && !hook.is_mismatch() {
+            let guard = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
+            // Boxed, so that its state does not enlarge the future of every other request.
+            Box::pin(self.check_legacy_keys(hook, claim.map(|claim| claim.key))).await?;
+            std::mem::forget(guard);
+        }
+        let item = self.build_item(hook, kept, decision.as_ref(), dedupe, claim);
+        let queued_us = self.host.mono_us();
+        // The tenant's quota is checked here, after the claim, so that a duplicate is acknowledged even at the quota.
+        let queued = self.enqueue(&item, hook.started_us);
+        // Nothing was written, so free the key.
+        if let Some(claim) = item.claim.filter(|_| queued.is_err()) {
+            self.claims.release(claim);
+        }
+        Ok(Submitted {
+            item,
+            decision,
+            queued_us,
+            _reservation: queued?,
+        })
+    }
+
+    /// The result for a hook whose key could not be claimed.
+    pub(super) fn without_claim(&self, hook: &NewHook, why: NotStored) -> NotStored {
+        match why {
+            NotStored::Duplicate(original) => self.duplicate(hook, original),
+            // The key belongs to a carried hook, so the node has this event already.
+            NotStored::Unavailable(Outcome::IntakePending) if hook.is_kept_in_outage() => {
+                NotStored::Kept(Outcome::IntakePending)
+            }
+            other => other,
+        }
+    }
+
+    /// Moves the request into the item that this task shares with the commit. Once it is queued, the item promotes or
+    /// frees the claim.
+    #[inline]
+    pub(super) fn build_item(
+        &self,
+        hook: &mut NewHook,
+        kept: HeaderSet,
+        decision: Option<&Decision>,
+        dedupe: Option<Dedupe>,
+        claim: Option<Claim>,
+    ) -> Rc<IngestItem> {
+        Rc::new(IngestItem {
+            id: hook.id,
+            kept,
+            request: hook.request.take(),
+            received_at_ms: hook.received_at_ms,
+            source: Rc::clone(&hook.source),
+            is_kept_in_outage: hook.is_kept_in_outage(),
+            is_from_quarantine: hook.is_from_quarantine,
+            tags: hook.tags.take(),
+            skipped: decision.map(Decision::skipped).unwrap_or_default(),
+            dedupe,
+            verification: hook.verification,
+            claim,
+            claims: Rc::clone(&self.claims),
+            log: self.commit.log().cloned(),
+            host: Rc::clone(&self.host),
+            verdict: Cell::new(None),
+            seq: Cell::new(Seq(0)),
+            waker: RefCell::new(None),
+        })
+    }
+
+    /// Waits for the commit. If it succeeds, records the hook in the metrics, the report's counts and the history.
+    pub(super) async fn await_commit(&self, submitted: Submitted) -> Result<HookId, NotStored> {
+        let (item, decision) = (&submitted.item, &submitted.decision);
+        match item.verdict().await {
+            Verdict::Committed => {
+                let micros = self.host.mono_us().saturating_sub(submitted.queued_us);
+                self.observer.committed(micros);
+                self.count_acknowledged(item);
+                if let Some((decision, log)) =
+                    decision.as_ref().zip(self.services.route_log.as_ref())
+                {
+                    log.committed(item, decision);
+                }
+                if !self.try_accepted(item, decision.as_ref().and_then(Decision::event), micros) {
+                    // Boxed, so that its state does not enlarge the future of every other request.
+                    Box::pin(self.accepted(item, micros)).await;
+                }
+                Ok(item.id)
+            }
+            Verdict::Overload => Err(NotStored::Unavailable(Outcome::Overload)),
+            Verdict::StoreUnavailable => Err(NotStored::Unavailable(Outcome::StoreUnavailable)),
+            Verdict::IntakeUnavailable if item.is_kept_in_outage => {
+                Err(NotStored::Kept(Outcome::IntakeUnavailable))
+            }
+            Verdict::IntakeUnavailable => Err(NotStored::Unavailable(Outcome::IntakeUnavailable)),
+        }
+    }
+
+    /// Claims a key on this node, and then, with fleet dedupe, in Redis.
+    pub(super) async fn claim(
+        &self,
+        source: &Source,
+        dedupe: &Dedupe,
+        id: HookId,
+        started_us: u64,
+    ) -> Result<Claim, NotStored> {
+        if (self.congested)() {
+            return Err(NotStored::Unavailable(Outcome::Overload));
+        }
+        let now_s = self.now_s();
+        let wanted = Claim {
+            key: dedupe.hash,
+            id,
+        };
+        let names = [&source.tenant[..], &source.name[..]];
+        let claimed = match self.claims.try_claim(names, wanted, now_s) {
+            Some(claimed) => claimed,
+            None => self.claims.claim(names, wanted, now_s, started_us).await,
+        };
+        let claim = self.granted(claimed)?;
+        match self.claim_in_fleet(source, dedupe, claim) {
+            Some(answer) => answer.await,
+            None => Ok(claim),
+        }
+    }
+
+    /// The time by which dedupe keys expire.
+    pub(super) fn now_s(&self) -> u32 {
+        (self.host.steady_ms() / 1000) as u32
+    }
+
+    #[inline]
+    pub(super) fn granted(&self, claimed: Claimed) -> Result<Claim, NotStored> {
+        match claimed {
+            Claimed::Granted(claim) => Ok(claim),
+            Claimed::Duplicate(original) => Err(NotStored::Duplicate(original)),
+            Claimed::Carried => {
+                self.observer.refused("pending_dedupe");
+                Err(NotStored::Unavailable(Outcome::IntakePending))
+            }
+            Claimed::Pending => Err(NotStored::Unavailable(Outcome::DedupePending)),
+            Claimed::Crowded | Claimed::TimedOut => Err(NotStored::Unavailable(Outcome::Overload)),
+        }
+    }
+
+    /// Makes a claim in Redis that this node has granted. `None` without fleet dedupe. The claim is freed unless the
+    /// future completes with it.
+    #[inline]
+    pub(super) fn claim_in_fleet<'a>(
+        &'a self,
+        source: &'a Source,
+        dedupe: &'a Dedupe,
+        claim: Claim,
+    ) -> Option<impl Future<Output = Result<Claim, NotStored>> + 'a> {
+        let key = FleetKey {
+            tenant: &source.tenant,
+            source: &source.name,
+            key: dedupe.key.as_bytes(),
+            falls_back: source.on_fleet_down == OnFleetDown::Node,
+        };
+        let answer = self.claims.claim_fleet(claim, key)?;
+        Some(answer.map(move |answer| match answer {
+            FleetAnswer::Granted => Ok(claim),
+            FleetAnswer::Duplicate(original) => Err(NotStored::Duplicate(original)),
+            FleetAnswer::Pending => Err(NotStored::Unavailable(Outcome::DedupePending)),
+            FleetAnswer::Unavailable => Err(NotStored::Unavailable(Outcome::DedupeUnavailable)),
+        }))
+    }
+
+    /// Answers `hook` as a duplicate of `original`.
+    fn duplicate(&self, hook: &NewHook, original: HookId) -> NotStored {
+        let NewHook { ref source, id, .. } = *hook;
+        self.count_duplicate(source, id);
+        if source.endpoint.config.retries_on_duplicate
+            && let Some(retry) = &self.services.on_duplicate
+        {
+            retry(original);
+        }
+        NotStored::Duplicate(original)
+    }
+}

@@ -1,0 +1,132 @@
+//! Queues a hook for its commit, within the limits of its tenant and of the node. A tenant's *quota* limits its
+//! *backlog*, the hooks that are not delivered yet. A *reservation* counts a hook in that backlog while the store does
+//! not. The node limits its commit queue, its live hooks and, in `dual` mode, the hooks that lack a copy.
+//!
+//! A *batch* is a request that `split` has divided into *elements*, each of which becomes a hook. The limits are
+//! checked for the first element that is not a duplicate, and that result holds for all of them. An admitted batch can
+//! therefore exceed its tenant's quota, and its other elements wait for room in the node's queues. Otherwise each retry
+//! of a batch that is larger than a limit would store the same part of it.
+//!
+//! Runs on the core that received the request.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_commit::group::{Item, NotTaken};
+use ankusa_runtime::budget::{Amount, Lease};
+use ankusa_runtime::metrics::IngestOutcome as Outcome;
+use ankusa_wal::Disk;
+
+use super::Ingest;
+use super::accept::NotStored;
+use crate::ingest::item::IngestItem;
+
+/// How long an element of an admitted batch waits for room.
+const ROOM_TIMEOUT_US: u64 = 5_000_000;
+const ROOM_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Whether the limits have admitted a batch. Its elements share this.
+pub(super) struct Admission {
+    /// The number of elements and their approximate size.
+    size: Amount,
+    result: Cell<Option<Result<(), NotStored>>>,
+    /// Counts the elements that are not queued yet in the tenant's backlog.
+    rest: RefCell<Option<Lease>>,
+}
+
+impl Admission {
+    pub(super) fn new(size: Amount) -> Admission {
+        Admission {
+            size,
+            result: Cell::new(None),
+            rest: RefCell::new(None),
+        }
+    }
+}
+
+/// The result of queuing a hook. Without a WAL, it has a reservation that counts the hook against its tenant's quota
+/// until the caller drops it. With a WAL, the commit keeps the reservation.
+type Queued = Result<Option<Lease>, NotStored>;
+
+impl<D: Disk> Ingest<D> {
+    pub(super) fn enqueue(&self, item: &Rc<IngestItem>, started_us: u64) -> Queued {
+        let reservation = self.check(|l| l.reserve(&item.source, item.request.peer.ip(), &**item));
+        let reservation = reservation.map_err(NotStored::Limited)?;
+        match self
+            .commit
+            .submit(Rc::clone(item) as Rc<dyn Item>, started_us)
+        {
+            Ok(()) => Ok(self.hold_until_stored(reservation)),
+            Err(refused) => Err(self.not_taken(refused)),
+        }
+    }
+
+    pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
+        let since_us = self.host.mono_us();
+        let Some(decided) = batch.result.get() else {
+            let wal = self.commit.wal();
+            let has_room = wal.is_none_or(|wal| wal.has_room(batch.size.count));
+            let queued = match has_room {
+                true => self.enqueue(item, since_us),
+                false => Err(NotStored::Unavailable(Outcome::StoreFull)),
+            };
+            batch
+                .result
+                .set(Some(queued.as_ref().map(|_| ()).map_err(|why| *why)));
+            if queued.is_ok() {
+                batch
+                    .rest
+                    .replace(self.exceed_quota(item, || batch.size.minus(amount_of(item))));
+            }
+            return queued;
+        };
+        decided?;
+        let mut now_us = since_us;
+        while let Err(refused) = self.commit.submit(Rc::clone(item) as Rc<dyn Item>, now_us) {
+            if now_us - since_us >= ROOM_TIMEOUT_US {
+                return Err(self.not_taken(refused));
+            }
+            self.host.sleep(ROOM_INTERVAL).await;
+            now_us = self.host.mono_us();
+        }
+        let reservation = self.exceed_quota(item, || amount_of(item));
+        if let Some(rest) = batch.rest.borrow_mut().as_mut() {
+            rest.give(amount_of(item));
+        }
+        Ok(self.hold_until_stored(reservation))
+    }
+
+    /// Adds to the tenant's backlog regardless of its quota.
+    fn exceed_quota(&self, item: &IngestItem, amount: impl FnOnce() -> Amount) -> Option<Lease> {
+        let mut lease = self.services.limiter.as_ref()?.backlog(&item.source)?;
+        lease.set(amount());
+        Some(lease)
+    }
+
+    fn hold_until_stored(&self, reservation: Option<Lease>) -> Option<Lease> {
+        let Some(commit) = self.commit.wal() else {
+            return reservation;
+        };
+        commit.hold_until_stored(reservation?);
+        None
+    }
+
+    fn not_taken(&self, refused: NotTaken) -> NotStored {
+        let NotTaken::Intake(reason) = refused else {
+            // Another request may have taken the last place for a live hook since this one was admitted.
+            let is_full = self.commit.wal().is_some_and(|wal| !wal.has_room(1));
+            return NotStored::Unavailable(if is_full {
+                Outcome::StoreFull
+            } else {
+                Outcome::Overload
+            });
+        };
+        self.observer.refused(reason.word());
+        NotStored::Unavailable(Outcome::IntakeUnavailable)
+    }
+}
+
+fn amount_of(item: &IngestItem) -> Amount {
+    Amount::new(1, item.record_bytes() as u64)
+}

@@ -1,0 +1,239 @@
+//! Applies `split` and `group_by` to a verified request.
+//!
+//! A *batch* is a request that `split` divides into *elements*. Each element is an ordinary hook, and the response is
+//! 2xx only if all of them are committed or duplicates. The limits [admit](super::admission) a batch whole, but a fault
+//! can leave a part of it stored.
+//!
+//! [`divide`] decides whether a batch is split, [`claim`] claims the keys of its elements, and [`commit`] waits for them.
+//!
+//! Runs on the core that received the request.
+
+mod claim;
+mod commit;
+mod divide;
+mod pace;
+mod room;
+mod whole_key;
+
+use ankusa_net::server::{Request, Response};
+use ankusa_wal::hook::Headers;
+use ankusa_wal::{Disk, HookId};
+use bytes::Bytes;
+
+use self::commit::{Template, WINDOW};
+pub(in crate::ingest) use self::divide::{Divided, Hold, NotDivided, Origin, Whole};
+use self::pace::Pace;
+pub use self::room::Room;
+pub(crate) use self::room::Shared;
+use ankusa_config::split::Split;
+use ankusa_ring::lock;
+use ankusa_routing::SplitError;
+use ankusa_runtime::budget::Amount;
+use ankusa_runtime::metrics::{IngestOutcome as Outcome, Metric};
+use ankusa_syntax::{CREDENTIAL, describes_body};
+
+use super::Ingest;
+use super::accept::NewHook;
+use crate::ingest::item::{HeaderSet, Kept};
+use crate::ingest::sources::Source;
+use crate::ingest::{element, routes};
+
+impl<D: Disk> Ingest<D> {
+    /// Splits `hook` and commits its elements. The ID of `hook` becomes that of the batch. A request that cannot be
+    /// split is committed whole. Leaves out the elements for whose ID `is_wanted` is false. A release from quarantine
+    /// uses that to skip the elements that are erased or already stored.
+    pub(in crate::ingest) async fn accept_batch(
+        &self,
+        hook: &mut NewHook,
+        rule: &Split,
+        is_wanted: &mut dyn FnMut(HookId) -> bool,
+    ) -> (Option<Outcome>, Response) {
+        let content_type = element::content_type(content_type(hook), rule);
+        let Some(head) = element_head(&hook.request, &hook.source, content_type) else {
+            return self.accept_whole(hook, &SplitError::LargeHead).await;
+        };
+        let origin = match hook.is_from_quarantine {
+            true => Origin::Quarantine,
+            false => Origin::Request {
+                started_us: hook.started_us,
+                is_kept_in_outage: hook.is_kept_in_outage(),
+            },
+        };
+        let whole = Whole {
+            origin,
+            source: &hook.source,
+            rule,
+            verification: hook.verification,
+            content_encoding: hook.request.head().header("content-encoding"),
+            has_event_in_head: hook.request.head().method() != b"POST"
+                || hook.source.endpoint.query_as_body(&hook.request).is_some(),
+            body: &hook.request.body,
+            head_bytes: head.head_bytes().len(),
+        };
+        let mut whole_key = None;
+        let claim_whole_key = async || {
+            let claimed = self.claim_whole_key(hook).await;
+            whole_key = claimed.map_err(NotDivided::Answered)?;
+            Ok(())
+        };
+        let Divided { pieces, size, hold } = match self.divide(&whole, claim_whole_key).await {
+            Ok(divided) => divided,
+            Err(NotDivided::Answered(not_stored)) => return self.answer(hook, not_stored),
+            Err(NotDivided::Whole(error)) => {
+                // The hook claims this key itself.
+                drop(whole_key);
+                // The wait for the turn must not use up the time of the commit.
+                hook.started_us = self.host.mono_us();
+                return self.accept_whole(hook, &error).await;
+            }
+        };
+        let template = Template::new(hook, rule, head, &pieces, whole_key.is_some());
+        let mut next_window = self.windows(&hold, size, origin);
+        let tally = self
+            .commit_batch(template, pieces, size, is_wanted, &mut next_window)
+            .await;
+        if let Some(whole_key) = whole_key
+            && tally.has_stored_all()
+            && !hook.source.endpoint.config.retries_on_duplicate
+        {
+            whole_key.promote(self.now_s());
+        }
+        self.answer_batch(hook, tally)
+    }
+
+    /// Returns a function that gives the size of the next window, from the number of submitted elements.
+    fn windows(&self, hold: &Hold, size: Amount, origin: Origin) -> impl FnMut(usize) -> usize {
+        let room = self.services.batch_room.as_ref();
+        let allowed_us = self.allowed_us();
+        let mut paced = room
+            .filter(|_| matches!(hold, Hold::Large { .. }))
+            .map(|room| {
+                let now_us = self.host.mono_us();
+                let end_us = now_us + self.left_us(origin).unwrap_or(allowed_us);
+                (
+                    &room.shared,
+                    Pace::new(size, room.shared.windows, now_us..end_us),
+                )
+            });
+        move |submitted| {
+            let Some((shared, pace)) = &mut paced else {
+                return WINDOW;
+            };
+            let now_us = self.host.mono_us();
+            lock(&shared.estimate).note(pace, submitted, allowed_us, now_us);
+            pace.next_window(submitted, now_us)
+        }
+    }
+
+    /// Commits a request as one hook, because `error` has kept it from being split. `status` shows the error.
+    async fn accept_whole(
+        &self,
+        hook: &mut NewHook,
+        error: &SplitError,
+    ) -> (Option<Outcome>, Response) {
+        self.count(Metric::BatchesUnsplit, 1);
+        let (outcome, response) = self.accept(hook).await;
+        // After `IntakeUnavailable`, the hook may be on the disk, and is then delivered despite the 503.
+        let may_be_stored = matches!(
+            outcome,
+            Some(Outcome::Committed | Outcome::IntakeUnavailable)
+        );
+        if may_be_stored {
+            self.report_whole(hook.id, &hook.source, error);
+        }
+        (outcome, response)
+    }
+
+    /// Lets `status` say why the batch `id` is whole, unless that is no fault.
+    pub(in crate::ingest) fn report_whole(&self, id: HookId, source: &Source, error: &SplitError) {
+        if !matches!(
+            error,
+            SplitError::Empty | SplitError::OnlyContext | SplitError::Flagged
+        ) {
+            source
+                .counts
+                .unsplit
+                .add_example(self.host.wall_ms(), error.of_hook(id));
+        }
+    }
+
+    /// Finds the hook's `group_by` group, and applies the source's filters. Some bits of the group's hash go into the
+    /// hook's ID, so that the dispatcher, which schedules the deliveries, can serve the groups in turn without reading
+    /// their hooks.
+    pub(super) async fn group_and_filter(
+        &self,
+        hook: &mut NewHook,
+        kept: HeaderSet,
+    ) -> Option<ankusa_routing::Decision> {
+        // Without a WAL, the code that delivers the hook applies the filters, because it has its own list of sinks.
+        let has_filters = hook.source.filters.is_some() && self.commit.wal().is_some();
+        let config = hook.source.endpoint.config.routing.as_ref();
+        let config = config.filter(|config| has_filters || config.group_by.is_some())?;
+        let turns = &self.request_turns;
+        let route = routes::route(&*self.host, turns, config, has_filters, hook, kept).await;
+        if config.group_by.is_some() {
+            let tags = hook.tags.get_or_insert_default();
+            match route.group.transpose() {
+                Ok(group) => tags.group = group.unwrap_or_default(),
+                Err(error) => {
+                    self.count(Metric::GroupMissing, 1);
+                    hook.source
+                        .counts
+                        .ungrouped
+                        .add(self.host.wall_ms(), &error);
+                }
+            }
+            if !hook.is_from_quarantine {
+                hook.id = tags.group.mark(hook.id);
+            }
+        }
+        // Save what was found in the body under the hook's ID, so that the archive need not parse it again. A hook from
+        // quarantine keeps its ID although a new `split` can give it another body, so its entry could describe other
+        // bytes.
+        if let Some((scans, found)) = self.services.body_scans.as_ref().zip(route.found)
+            && hook.source.archive
+            && !hook.is_from_quarantine
+        {
+            scans.insert(hook.id, config, found);
+        }
+        route.decision
+    }
+
+    fn count(&self, metric: Metric, by: u64) {
+        if let Some(metrics) = &self.services.metrics {
+            metrics.add_at(metric, 0, by);
+        }
+    }
+}
+
+fn content_type(hook: &NewHook) -> &[u8] {
+    let head = hook.request.head();
+    head.header("content-type").unwrap_or_default()
+}
+
+/// A request without a body, with those headers of `request` that also hold for an element. It leaves out the headers
+/// that describe the whole body, such as its signature.
+fn element_head(request: &Request, source: &Source, content_type: &[u8]) -> Option<Request> {
+    let signatures = source.endpoint.config.verify.signature_headers();
+    let mut head = [
+        request.head().method(),
+        b" ",
+        request.head().target(),
+        b" HTTP/1.1\r\nhost: batch\r\ncontent-type: ",
+        content_type,
+        b"\r\n",
+    ]
+    .concat();
+    Kept::of(request, source).visit(&mut |name, value| {
+        // The value of a stored credential is the original header, as `NAME:VALUE`.
+        if name == CREDENTIAL {
+            head.extend([value, b"\r\n"].concat());
+        } else if !describes_body(name, &signatures) {
+            head.extend([name, b":", value, b"\r\n"].concat());
+        }
+    });
+    head.extend(b"\r\n");
+    // The parser's offsets have 16 bits.
+    u16::try_from(head.len()).ok()?;
+    Request::of(head.into(), Bytes::new(), request.peer)
+}

@@ -1,0 +1,214 @@
+//! Keeps a *mismatch*: a request that has the dedupe key of another hook, but another body or URL.
+//!
+//! The node cannot tell a different event from a retry with a counter, or from a forged body under a captured
+//! signature. It therefore neither discards nor delivers the request. It commits it with a mark, for which the store
+//! makes it a dead letter, and with a key of its own, so that its retries are duplicates and no consumer skips it.
+//!
+//! Runs on the request's core.
+
+use std::time::Duration;
+
+use ankusa_commit::claims::Claim;
+use ankusa_routing::dedupe::{DedupeKey, KeyPlan};
+use ankusa_routing::{Decision, yield_if_due};
+use ankusa_runtime::budget::Amount;
+use ankusa_runtime::metrics::IngestOutcome as Outcome;
+use ankusa_syntax::{Lookup, TEST_AGENT, TEST_FIELD};
+use ankusa_wal::{Disk, HookId, mutations};
+
+use super::Ingest;
+use super::accept::{NewHook, NotStored};
+use crate::ingest::element::bodies_differ;
+use crate::ingest::item::Dedupe;
+use crate::ingest::urls::Url;
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How a request differs from the hook that has its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Difference {
+    Body,
+    Url,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Mismatch {
+    /// The hook that has the request's first key.
+    pub(super) original: HookId,
+    pub(super) difference: Difference,
+}
+
+impl NewHook {
+    /// Whether `ankusa send` has made up the body. Two such bodies differ in their time.
+    fn is_generated_test(&self) -> bool {
+        self.request.head().header("user-agent") == Some(TEST_AGENT.as_bytes())
+            && memchr::memmem::find(&self.request.body, TEST_FIELD.as_bytes()).is_some()
+    }
+
+    /// Whether a request with this body and a known key is kept.
+    pub(super) fn compares_bodies(&self) -> bool {
+        !self.source.endpoint.config.ignores_mismatch
+            && !self.is_generated_test()
+            && !mutations::is("mismatch_is_discarded")
+    }
+}
+
+impl<D: Disk> Ingest<D> {
+    /// Notes the URL of a hook that has got its key.
+    #[inline]
+    pub(super) fn remember_url(&self, hook: &NewHook, dedupe: &Dedupe) {
+        if let Some(url) = dedupe.url {
+            (self.services.recent_urls).insert(hook.source.name_hash, hook.id, url);
+        }
+    }
+
+    /// How `hook` is known to differ from `holder`, which has the key `dedupe`. `None` if it is a duplicate. `earlier`
+    /// is set if that key is already the key of a mismatch.
+    pub(super) fn mismatch_with(
+        &self,
+        hook: &NewHook,
+        dedupe: &Dedupe,
+        holder: HookId,
+        earlier: Option<Mismatch>,
+    ) -> Option<Mismatch> {
+        let difference = match earlier.map(|earlier| earlier.difference) {
+            None if bodies_differ(&hook.source, holder, hook.id) && hook.compares_bodies() => {
+                Difference::Body
+            }
+            // A body that was kept before can still arrive for another URL.
+            None | Some(Difference::Body) if self.has_other_url(hook, dedupe, holder) => {
+                Difference::Url
+            }
+            _ => return None,
+        };
+        Some(Mismatch {
+            original: earlier.map_or(holder, |earlier| earlier.original),
+            difference,
+        })
+    }
+
+    pub(super) fn has_other_url(&self, hook: &NewHook, dedupe: &Dedupe, original: HookId) -> bool {
+        let first = || (self.services.recent_urls).get(hook.source.name_hash, original);
+        dedupe.url.is_some_and(|own| first().is_some_and(|first| first != own))
+            // The query of such a request is compared as its body.
+            && hook.source.endpoint.query_as_body(&hook.request).is_none()
+            && !mutations::is("copy_for_other_url_is_discarded")
+    }
+
+    /// Replaces `dedupe` with the mismatch's own key, claims that, and marks the hook.
+    pub(super) async fn claim_as_mismatch(
+        &self,
+        hook: &mut NewHook,
+        dedupe: &mut Dedupe,
+        mut mismatch: Mismatch,
+        decision: Option<&Decision>,
+    ) -> Result<Claim, NotStored> {
+        let claim = loop {
+            self.rekey(hook, dedupe, mismatch.difference).await;
+            let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
+            match claimed.await {
+                Ok(claim) => break claim,
+                Err(NotStored::Duplicate(first))
+                    if let Some(next) = self.mismatch_with(hook, dedupe, first, Some(mismatch)) =>
+                {
+                    mismatch = next;
+                }
+                Err(why) => return Err(self.without_claim(hook, why)),
+            }
+        };
+        self.mark_mismatch(hook, dedupe, mismatch, decision)
+            .inspect_err(|_| self.claims.release(claim))?;
+        Ok(claim)
+    }
+
+    /// Counts a mismatch that has got its own key, and marks its hook. Fails if the node has no room for it.
+    pub(super) fn mark_mismatch(
+        &self,
+        hook: &mut NewHook,
+        dedupe: &Dedupe,
+        mismatch: Mismatch,
+        decision: Option<&Decision>,
+    ) -> Result<(), NotStored> {
+        self.observer.mismatched(hook.source.index);
+        let has_room = self.has_room_for_mismatch(hook);
+        log(hook, &dedupe.key, mismatch, has_room);
+        let counts = &hook.source.counts.keys;
+        if !has_room {
+            (counts.refused_mismatches).add_example(self.host.wall_ms(), mismatch.original);
+            return Err(NotStored::Unavailable(Outcome::StoreFull));
+        }
+        let is_skipped = |sink| decision.is_some_and(|decision| decision.skips(sink));
+        if (0..hook.source.sinks.len()).all(is_skipped) {
+            (counts.unwanted_mismatches).add_example(self.host.wall_ms(), hook.id);
+        }
+        hook.tags.get_or_insert_default().mismatch_of = Some(mismatch.original);
+        Ok(())
+    }
+
+    /// Replaces `dedupe` with the key of a mismatch.
+    pub(super) async fn rekey(&self, hook: &NewHook, dedupe: &mut Dedupe, difference: Difference) {
+        let key = self.key_of_mismatch(hook, &dedupe.key, difference).await;
+        dedupe.hash = self.hash_of(&hook.source, &key);
+        dedupe.key = key;
+    }
+
+    async fn key_of_mismatch(
+        &self,
+        hook: &NewHook,
+        key: &DedupeKey,
+        difference: Difference,
+    ) -> DedupeKey {
+        let (source, request, host) = (&hook.source, &hook.request, &*self.host);
+        if difference == Difference::Url {
+            return key.of_mismatch(Url::of(source, request.head().target()).hash().as_bytes());
+        }
+        if let Some((element, rule)) = hook.element().zip(source.split())
+            && let Some(hash) = element.hash(rule, host).await
+        {
+            return key.of_mismatch(hash.as_bytes());
+        }
+        let query = source.endpoint.query_as_body(request);
+        let body = query.as_deref().unwrap_or(&request.body);
+        let plan = KeyPlan::BodySha256;
+        // An empty body has no hash.
+        let hash = plan
+            .extract(|_| Lookup::Absent, body, || yield_if_due(host))
+            .await;
+        key.of_mismatch(hash.as_ref().map_or(b"empty", DedupeKey::as_bytes))
+    }
+
+    /// Mismatches stay until an operator acts, and a sender whose retries all differ never stops adding them. They may
+    /// therefore use only half of the store and of their tenant's quota. Without a WAL, none can be kept.
+    fn has_room_for_mismatch(&self, hook: &NewHook) -> bool {
+        let size = Amount::new(1, hook.request.body.len() as u64);
+        let limiter = self.services.limiter.as_ref();
+        let backlog = limiter.and_then(|limiter| limiter.backlog(&hook.source));
+        self.commit
+            .wal()
+            .is_some_and(|wal| wal.stays_half_empty(size))
+            && backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(size))
+    }
+}
+
+fn log(hook: &NewHook, key: &DedupeKey, mismatch: Mismatch, is_kept: bool) {
+    let (part, remedy) = match mismatch.difference {
+        Difference::Body => (
+            "body",
+            "change the source's dedupe key, or set dedupe.on_mismatch: ignore",
+        ),
+        Difference::Url => ("URL", "set the source's dedupe.per_url"),
+    };
+    let fate = match is_kept {
+        true => "is kept as a dead letter",
+        false => "gets 503, because the node has no room to keep it as a dead letter",
+    };
+    ankusa_runtime::log_limited!(
+        warn,
+        LOG_INTERVAL,
+        tenant = %hook.source.tenant.escape_ascii(),
+        source = %hook.source.name.escape_ascii(),
+        key = %String::from_utf8_lossy(key.as_bytes()),
+        original = %mismatch.original,
+        "a request with a known dedupe key and another {part} {fate}; {remedy}"
+    );
+}

@@ -1,0 +1,30 @@
+//! The group of a new hook, and its place in a batch.
+
+use ankusa_routing::GroupKey;
+
+use super::element::Element;
+
+/// Only the hooks of a source with `split` or `group_by` have this, and decisions and mismatches.
+#[derive(Default)]
+pub(super) struct Tags {
+    pub(super) group: GroupKey,
+    pub(super) is_decision: bool,
+    /// For a mismatch, the hook that had its dedupe key.
+    pub(super) mismatch_of: Option<ankusa_wal::HookId>,
+    pub(super) element: Option<Element>,
+    /// Set in place of `element` for the invalid lines of a batch.
+    pub(super) rest: Option<Box<Element>>,
+    /// The body of a request that is a single object. Release 0.4.0 stored it whole, under its hash.
+    pub(super) single: Option<bytes::Bytes>,
+}
+
+impl Tags {
+    pub(super) fn of(element: Element) -> Tags {
+        let mut tags = Tags::default();
+        match element.flaw() {
+            Some(_) => tags.rest = Some(Box::new(element)),
+            None => tags.element = Some(element),
+        }
+        tags
+    }
+}

@@ -1,0 +1,375 @@
+//! The objects of one node's log, below `intake=log/NODE/`. Blocking.
+//!
+//! | Name | Content |
+//! |---|---|
+//! | `records/POSITION` | The records from this position on, or a marker |
+//! | `state/id` | The random identity of the log |
+//! | `state/floor-POSITION` | The highest of these is the first position that is kept |
+//! | `state/pin-INCARNATION` | A store of this incarnation reads the log and may have no backup yet |
+//! | `state/write-check` | Tests conditional writes |
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use ankusa_intake::{AskError, Bounds};
+use ankusa_recovery::objects::BackupStore;
+use ankusa_runtime::objects::{Objects, StoreError};
+use ankusa_runtime::system::System;
+use ankusa_wal::mutations;
+use bytes::Bytes;
+
+use super::format::{HEADER_BYTES, Invalid, Keys, MARKER_BYTES, RECORDS_MAX};
+
+/// `=` is not valid in a node name.
+pub const ROOT: &str = "intake=log";
+/// The start of every identity.
+pub(super) const IDENTITY: &str = "bucket-";
+/// More than a full object and the largest record.
+const OBJECT_BYTES_MAX: u64 = 256 << 20;
+const PARALLEL_DELETES: usize = 8;
+/// The content of a floor that is not inside an object. A listing shows its size, which differs from
+/// that of the floors of release 0.5.0.
+const ALIGNED: &[u8] = b"aligned\n";
+
+#[derive(Clone)]
+pub struct Prefix {
+    pub(super) system: System,
+    pub(super) store: Arc<dyn BackupStore>,
+    pub(super) keys: Arc<Keys>,
+    pub(super) node: String,
+}
+
+/// From where a trim lists. With soft delete, which no response reveals, a listing pays for the deleted objects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pass {
+    FromFloor,
+    Full,
+}
+
+pub(super) fn path(position: u64) -> String {
+    format!("records/{position:020}")
+}
+
+/// The limit leaves room to add to a position.
+fn number(digits: &str) -> Option<u64> {
+    digits
+        .parse()
+        .ok()
+        .filter(|number| digits.len() == 20 && *number < u64::MAX / 2)
+}
+
+pub(super) fn failed(error: StoreError) -> AskError {
+    match error.is_denied() {
+        true => AskError::Denied(error.to_string()),
+        false => AskError::Unreachable(error.to_string()),
+    }
+}
+
+pub(super) fn no_thread(error: io::Error) -> AskError {
+    AskError::Unreachable(format!("cannot start a thread: {error}"))
+}
+
+impl Prefix {
+    pub(super) fn objects(&self) -> Objects {
+        Objects(self.store.folder(&format!("{ROOT}/{}", self.node)))
+    }
+
+    fn io<T>(&self, doing: &'static str, path: &str, result: io::Result<T>) -> Result<T, AskError> {
+        result.map_err(|error| failed(self.objects().failed(doing, path)(error)))
+    }
+
+    pub fn describe(&self) -> String {
+        self.objects().0.describe()
+    }
+
+    pub(super) fn random(&self) -> [u8; 16] {
+        let mut bytes = [0; 16];
+        self.system.fill_random(&mut bytes);
+        bytes
+    }
+
+    /// A directory that is not mounted must not be taken for an empty log.
+    pub fn check_mounted(&self) -> Result<(), AskError> {
+        self.objects().check_mounted(None).map_err(|error| {
+            AskError::Unreachable(format!(
+                "{error}. To start a new log instead, create the missing directory"
+            ))
+        })
+    }
+
+    /// Creates the directories of a store durably. An earlier process may have ended before its syncs.
+    pub(super) fn make_dirs(&self, may_create_root: bool) -> Result<(), AskError> {
+        if !may_create_root {
+            self.check_mounted()?;
+        }
+        let (top, own) = (self.store.folder(""), format!("{ROOT}/{}", self.node));
+        let (records, state) = (format!("{own}/records"), format!("{own}/state"));
+        let dirs: [&str; 5] = ["", ROOT, &own, &records, &state];
+        self.io(
+            "create",
+            "",
+            dirs.iter().try_for_each(|dir| top.make_dir(dir)),
+        )?;
+        self.io(
+            "sync",
+            "",
+            dirs[..3].iter().try_for_each(|dir| top.sync_dir(dir)),
+        )
+    }
+
+    /// Creates an object durably. Returns false if the name has other content.
+    pub(super) fn create(&self, path: &str, bytes: &[u8]) -> Result<bool, AskError> {
+        self.objects().create(path, bytes).map_err(failed)
+    }
+
+    /// Fails if the store lets a writer replace an object.
+    pub fn check_conditional_writes(&self) -> Result<(), AskError> {
+        let create = || self.create("state/write-check", &self.random());
+        if create()? && create()? && !mutations::is("bucket_writes_not_checked") {
+            return Err(AskError::Denied(format!(
+                "{} does not support conditional writes: it ignores If-None-Match, so one node could overwrite the hooks of another. Upgrade the store, or use another one",
+                self.store.describe()
+            )));
+        }
+        Ok(())
+    }
+
+    /// The identity of the log, if it has one.
+    pub fn identity(&self) -> Result<Option<String>, AskError> {
+        self.check_mounted()?;
+        Ok(self
+            .read("state/id", 16)?
+            .map(|id| format!("{IDENTITY}{}", hex::encode(id))))
+    }
+
+    pub(super) fn create_identity(&self) -> Result<String, AskError> {
+        self.create("state/id", &self.random())?;
+        self.identity()?.ok_or(AskError::Busy)
+    }
+
+    /// Reads the start of an object with one request.
+    pub(super) fn read(&self, path: &str, length: usize) -> Result<Option<Vec<u8>>, AskError> {
+        let (mut bytes, file) = (vec![0; length], self.objects().0.open(path));
+        match file.and_then(|mut file| file.read_at(0, &mut bytes)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => bytes.truncate(self.io("read", path, read)?),
+        }
+        Ok(Some(bytes))
+    }
+
+    /// Fails for an object that is intact, and that this node could read with another key or release.
+    fn check_readable<T>(&self, position: u64, read: &Result<T, Invalid>) -> Result<(), AskError> {
+        let why = match read {
+            Err(Invalid::UnknownKey) => {
+                "is signed with a key that is not in backup.signing_key. Add that key to the list"
+            }
+            Err(Invalid::Newer) => "needs a newer release",
+            _ => return Ok(()),
+        };
+        Err(AskError::Denied(format!(
+            "{} {why}",
+            self.objects().describe(&path(position))
+        )))
+    }
+
+    /// The verified records of a listed object.
+    pub(super) fn load(
+        &self,
+        (position, size): (u64, u64),
+    ) -> Result<Result<Bytes, Invalid>, AskError> {
+        let bytes = self.read(&path(position), size.min(OBJECT_BYTES_MAX) as usize)?;
+        let body = bytes
+            .map(Bytes::from)
+            .ok_or(Invalid::Missing)
+            .and_then(|bytes| {
+                self.keys
+                    .verify(&self.node, position, &bytes)
+                    .map(|body| bytes.slice_ref(body))
+            });
+        self.check_readable(position, &body).map(|()| body)
+    }
+
+    fn files(&self, dir: &str) -> Result<Vec<(String, u64)>, AskError> {
+        let files = self.io("list", dir, self.objects().0.list_series(dir))?;
+        self.check_mounted().map(|()| files)
+    }
+
+    pub(super) fn keeps_versions(&self) -> bool {
+        self.store.keeps_versions()
+    }
+
+    /// The position and the size of each object whose name is at least `first`, in order. In a bucket
+    /// with versioning, a listing slows down with every deleted object that it crosses.
+    pub(super) fn list(&self, first: u64) -> Result<Vec<(u64, u64)>, AskError> {
+        let dir = format!("{ROOT}/{}/records", self.node);
+        let files = match first.checked_sub(1) {
+            Some(previous) => self.store.list_after(&dir, &format!("{previous:020}")),
+            None => self.objects().0.list("records"),
+        };
+        let files = self.io("list", "records", files)?.into_iter();
+        self.check_mounted()?;
+        let mut listed =
+            Vec::from_iter(files.filter_map(|(name, size)| Some((number(&name)?, size))));
+        listed.sort_unstable();
+        Ok(listed)
+    }
+
+    fn numbers(&self, kind: &str) -> Result<Vec<u64>, AskError> {
+        let files = self.files("state")?.into_iter();
+        let mut numbers =
+            Vec::from_iter(files.filter_map(|(name, _)| number(name.strip_prefix(kind)?)));
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    pub(super) fn floor(&self) -> Result<u64, AskError> {
+        Ok(self.numbers("floor-")?.pop().unwrap_or(0))
+    }
+
+    /// For each floor, the lowest possible name of an object with records from that floor on. Sorted.
+    fn first_names(&self) -> Result<Vec<u64>, AskError> {
+        let first_name = |(name, size): (String, u64)| {
+            let floor = number(name.strip_prefix("floor-")?)?;
+            Some(match size == ALIGNED.len() as u64 {
+                true => floor,
+                false => floor.saturating_sub(RECORDS_MAX as u64),
+            })
+        };
+        let mut names = Vec::from_iter(self.files("state")?.into_iter().filter_map(first_name));
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// No object with a lower name has a record that is kept.
+    pub(super) fn first_name(&self) -> Result<u64, AskError> {
+        Ok(self.first_names()?.pop().unwrap_or(0))
+    }
+
+    /// Includes the objects that an interrupted trim has left: the oldest floor stays until they are deleted. Only
+    /// a full pass also finds a late write below that floor.
+    fn list_for_trim(&self, is_full: bool) -> Result<Vec<(u64, u64)>, AskError> {
+        // This can time out if the bucket once had versioning.
+        if is_full && let Ok(listed) = self.list(0) {
+            return Ok(listed);
+        }
+        self.list(self.first_names()?.first().copied().unwrap_or(0))
+    }
+
+    pub fn pins(&self) -> Result<Vec<u64>, AskError> {
+        self.numbers("pin-")
+    }
+
+    pub(super) fn pin(&self, incarnation: u32) -> Result<(), AskError> {
+        self.create(&format!("state/pin-{incarnation:020}"), b"\n")
+            .map(drop)
+    }
+
+    pub fn unpin(&self, incarnation: u64) -> Result<(), AskError> {
+        self.remove(&format!("state/pin-{incarnation:020}"))
+    }
+
+    /// Not synced: the next trim deletes a file that returns.
+    fn remove(&self, path: &str) -> Result<(), AskError> {
+        self.removed(path, self.objects().0.remove(path))
+    }
+
+    fn removed(&self, path: &str, result: io::Result<()>) -> Result<(), AskError> {
+        match result {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => self.io("delete", path, removed),
+        }
+    }
+
+    /// The head is above every record that was confirmed before this call.
+    pub fn bounds(&self) -> Result<Bounds, AskError> {
+        self.bounds_of(&self.list(self.first_name()?)?)
+    }
+
+    fn bounds_of(&self, listed: &[(u64, u64)]) -> Result<Bounds, AskError> {
+        let mut end = 0;
+        if let Some(&(last, _)) = listed.last() {
+            let header = self
+                .read(&path(last), HEADER_BYTES)?
+                .ok_or(Invalid::Missing);
+            let count = header.and_then(|header| Ok(self.keys.header(&header)?.0));
+            self.check_readable(last, &count)?;
+            end = last
+                + match count {
+                    Ok(count) => count,
+                    Err(Invalid::Missing) => 0,
+                    // No position of a damaged object may be used again.
+                    Err(_) => RECORDS_MAX as u64,
+                };
+        }
+        // IMPORTANT: read last, so that it covers whatever a trim has deleted meanwhile.
+        let earliest = self.floor()?;
+        Ok(Bounds {
+            earliest,
+            head: end.max(earliest),
+        })
+    }
+
+    /// Raises the floor to the start of the object that has `floor`, and then deletes the objects below it.
+    ///
+    /// IMPORTANT: markers stay. A writer that has missed its successor must collide with that one's
+    /// marker, or it would confirm hooks under a deleted name, which nobody reads.
+    pub fn trim(&self, floor: u64, pass: Pass) -> Result<(), AskError> {
+        let is_full = !self.objects().is_bucket() || (pass == Pass::Full && !self.keeps_versions());
+        let listed = self.list_for_trim(is_full)?;
+        let bounds = self.bounds_of(&listed)?;
+        let boundaries = listed
+            .iter()
+            .map(|(position, _)| *position)
+            .chain([bounds.head]);
+        let floor = boundaries
+            .filter(|position| *position <= floor)
+            .max()
+            .unwrap_or(0);
+        if floor > bounds.earliest && !mutations::is("bucket_trim_without_floor") {
+            if bounds.earliest == 0 && !is_full {
+                self.create(&format!("state/floor-{:020}", 0), ALIGNED)?;
+            }
+            // False means a conflict with a write that may still fail.
+            if !self.create(&format!("state/floor-{floor:020}"), ALIGNED)? {
+                return Err(AskError::Busy);
+            }
+        }
+        let ends = listed
+            .iter()
+            .skip(1)
+            .map(|(next, _)| *next)
+            .chain([bounds.head]);
+        let old = listed.iter().zip(ends).filter(|((position, size), end)| {
+            *position < floor
+                && *end <= floor
+                && (*size != MARKER_BYTES || mutations::is("bucket_trims_markers"))
+        });
+        let mut paths = Vec::from_iter(old.map(|((position, _), _)| path(*position)));
+        if !self.objects().is_bucket() {
+            // The temporary files of a killed writer.
+            let is_old = |name: &str| {
+                name.strip_prefix('.')
+                    .and_then(|name| number(name.get(..20)?))
+                    .is_some_and(|at| at < floor)
+            };
+            let files = self
+                .files("records")?
+                .into_iter()
+                .filter(|(name, _)| is_old(name));
+            paths.extend(files.map(|(name, _)| format!("records/{name}")));
+        }
+        let parts = Vec::from_iter(paths.chunks(paths.len().div_ceil(PARALLEL_DELETES).max(1)));
+        let removed = self.system.map_in_parallel(&parts, |part| {
+            part.iter().try_for_each(|path| self.remove(path))
+        });
+        removed
+            .map_err(no_thread)?
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+        // Two stay, so that a concurrent listing finds one.
+        let old_floors = self.numbers("floor-")?.into_iter().rev().skip(2).rev();
+        old_floors
+            .map(|old| format!("state/floor-{old:020}"))
+            .try_for_each(|path| self.removed(&path, self.objects().0.remove_oldest(&path)))
+    }
+}

@@ -1,0 +1,267 @@
+//! Appends the records of all cores, one object at a time. The thread exists only while there is work.
+//!
+//! A writer may create the name that follows its own last object. In every other case, such as after a
+//! collision or a write with an unknown outcome, it first creates a marker at the head.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ankusa_commit::dual::UNCOUNTED_FAILURE;
+use ankusa_intake::queue::{Appender, Queued};
+use ankusa_intake::record::probe_headers;
+use ankusa_intake::{Answering, AskError, Asked, Class, Failure};
+use ankusa_runtime::system::Size;
+use ankusa_wal::mutations;
+
+use super::format::{Body, RECORDS_MAX};
+use super::prefix::Prefix;
+use super::signers::{Batch, Draft};
+use super::{BucketLog, State};
+
+/// The time between the starts of two writes, unless an object is full. It limits the cost of requests.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// An object of this size is full, and is signed while earlier ones are written.
+const FULL_BYTES: Size<usize> = Size {
+    real: 8 << 20,
+    small: 1 << 10,
+};
+/// The usual size of a record without its value.
+const OVERHEAD_BYTES: usize = 192;
+/// How often one batch is tried while another process takes the names.
+const ATTEMPTS: u32 = 4;
+/// The size from which uploading a record twice delays other hooks.
+const LARGE_BYTES: usize = 1 << 20;
+
+/// An upload that takes this long leaves the hooks behind it little of their publish timeout.
+const SLOW: Duration = Duration::from_millis(500);
+/// How long such an upload explains refused hooks.
+const SATURATED_FOR: Duration = Duration::from_secs(600);
+
+const FAILURE: Failure = Failure {
+    class: Class::Unavailable,
+    reason: "an error of backup.store",
+};
+
+/// A batch that a signer is working on.
+struct Signing {
+    positions: u64,
+    /// More records were waiting than it could take.
+    is_full: bool,
+    batch: Asked<Batch>,
+}
+
+impl Appender for BucketLog {
+    fn append(&self, records: Vec<Queued>) {
+        self.enqueue(|state| state.queue.extend(records));
+    }
+}
+
+impl BucketLog {
+    pub(super) fn enqueue(&self, add: impl FnOnce(&mut State)) {
+        let mut state = self.state();
+        add(&mut state);
+        if !std::mem::replace(&mut state.is_writing, true) {
+            state.runs += 1;
+            drop(state);
+            self.spawn(|log| {
+                let mut ahead = VecDeque::new();
+                while log.write_next(&mut ahead) {}
+            });
+        }
+    }
+
+    /// Gives the signers the next batch, and further ones if they are full.
+    fn sign_ahead(&self, ahead: &mut VecDeque<Signing>) {
+        let signers = &self.client.signers;
+        while ahead.len() < signers.batches_max() {
+            let mut state = self.state();
+            let mut bytes = 0;
+            let fitting = state.queue.iter().take(RECORDS_MAX).take_while(|record| {
+                let fits = bytes < self.client.system.size(FULL_BYTES);
+                bytes += usize::from(fits) * (record.value().len() + OVERHEAD_BYTES);
+                fits
+            });
+            let count = fitting.count();
+            let is_full = count < state.queue.len();
+            // Without a known position, the log is failing or starting, and nothing can be signed.
+            let is_due = ahead.is_empty() || (is_full && state.next.is_some());
+            if count == 0 || !is_due {
+                return;
+            }
+            let records = Vec::from_iter(state.queue.drain(..count));
+            let earlier: u64 = ahead.iter().map(|signing| signing.positions).sum();
+            let position = state.next.map(|next| next + earlier);
+            drop(state);
+            ahead.push_back(Signing {
+                positions: count as u64,
+                is_full,
+                batch: signers.sign(self.prefix(), records, bytes, position),
+            });
+        }
+    }
+
+    /// Writes one object. Returns false if there was nothing to write.
+    fn write_next(&self, ahead: &mut VecDeque<Signing>) -> bool {
+        let system = &self.client.system;
+        self.sign_ahead(ahead);
+        let mut state = self.state();
+        if ahead.is_empty() && !state.queue.is_empty() {
+            return true;
+        }
+        let probes = std::mem::take(&mut state.probes);
+        if ahead.is_empty() && probes.is_empty() {
+            state.is_writing = false;
+            return false;
+        }
+        drop(state);
+        let next_at = system.now() + INTERVAL;
+        let is_full = ahead.front().is_some_and(|signing| signing.is_full);
+        let Batch { records, mut draft } = match ahead.pop_front() {
+            Some(signing) => system
+                .wait_for(signing.batch)
+                .expect("a signer answers every job"),
+            None => self.probe(),
+        };
+        let prefix = self.prefix();
+        let started = system.now();
+        let first = self.write(&prefix, &mut draft);
+        let took = system.now().duration_since(started);
+        let bytes: usize = records.iter().map(|record| record.value().len()).sum();
+        if first.is_err() {
+            self.state().saturated = None;
+        } else if is_full || (took >= SLOW && bytes >= LARGE_BYTES) {
+            self.state().saturated = Some((
+                system.now(),
+                bytes as u64 * 1000 / (took.as_millis() as u64).max(1),
+            ));
+        }
+        self.answer(&records, probes, &first);
+        draft.discard_file(&prefix);
+        if first.is_err() || !(is_full || records.is_empty()) {
+            system.sleep(system.until(next_at));
+        }
+        true
+    }
+
+    /// The bytes per second of the upload, if it has recently limited the node.
+    pub fn saturated_rate(&self) -> Option<u64> {
+        let (at, rate) = self.state().saturated?;
+        (self.client.system.now() < at + SATURATED_FOR).then_some(rate)
+    }
+
+    fn probe(&self) -> Batch {
+        let mut body = Body::with_capacity(0);
+        body.add(b"", probe_headers(self.node.as_bytes()).into_iter());
+        Batch {
+            records: Vec::new(),
+            draft: Draft::unsigned(body),
+        }
+    }
+
+    fn answer(
+        &self,
+        records: &[Queued],
+        probes: Vec<Answering<u64>>,
+        first: &Result<Option<u64>, AskError>,
+    ) {
+        let mut state = self.state();
+        let error = match first {
+            Ok(Some(_)) => None,
+            Ok(None) => Some("another node with this intake.node_id writes to the log".into()),
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(error) = error.as_ref().filter(|_| state.write_error.is_none()) {
+            tracing::warn!("{error}");
+        }
+        state.write_error = error;
+        if first.is_ok() {
+            state.note_read(None);
+        }
+        let head = state.bounds.unwrap_or_default().head;
+        drop(state);
+        if let Ok(Some(position)) = first {
+            Queued::answer(records, Ok(*position));
+            self.cancel_repeats(records);
+        } else {
+            let (counted, others) = records.split_at(records.len().min(1));
+            Queued::answer(counted, Err(FAILURE));
+            Queued::answer(others, Err(UNCOUNTED_FAILURE));
+        }
+        // After a collision the head comes from a listing. A busy writer must not keep its replacement
+        // from starting.
+        probes
+            .into_iter()
+            .for_each(|probe| probe.answer(first.clone().map(|_| head)));
+    }
+
+    /// A record whose upload outlasts the publish timeout is queued again meanwhile. Its late
+    /// confirmation completes the hook, and a hook that it does not complete is published once more.
+    fn cancel_repeats(&self, written: &[Queued]) {
+        for large in written
+            .iter()
+            .filter(|record| record.value().len() >= LARGE_BYTES)
+        {
+            let mut state = self.state();
+            let (repeats, others): (Vec<_>, Vec<_>) = state
+                .queue
+                .drain(..)
+                .partition(|queued| queued.headers().eq(large.headers()));
+            state.queue = others.into();
+            drop(state);
+            Queued::answer(&repeats, Err(UNCOUNTED_FAILURE));
+        }
+    }
+
+    /// Returns the position of the first record, or `None` if another writer took every name.
+    fn write(&self, prefix: &Prefix, draft: &mut Draft) -> Result<Option<u64>, AskError> {
+        for attempt in 0..ATTEMPTS {
+            if attempt > 1 {
+                prefix
+                    .system
+                    .sleep(INTERVAL * u32::from(prefix.random()[0]) / 256);
+            }
+            let next = self.state().next.take();
+            let is_head_listed = std::mem::take(&mut self.state().is_head_listed);
+            let next = match next {
+                None => self.join(prefix, is_head_listed)?,
+                next => next,
+            };
+            if let Some(position) = next
+                && self.put(prefix, position, draft)?
+            {
+                self.state().next = Some(position + u64::from(draft.body.positions()));
+                return Ok(Some(position));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Creates a marker at the head. Returns the position after it, unless the head has moved.
+    fn join(&self, prefix: &Prefix, is_head_listed: bool) -> Result<Option<u64>, AskError> {
+        self.check_once(prefix)?;
+        let listed = self.state().bounds.filter(|_| is_head_listed);
+        let found = listed.map_or_else(|| prefix.bounds(), Ok)?;
+        let head = self.state().learn(found).head;
+        if mutations::is("bucket_writes_no_marker") {
+            return Ok(Some(head));
+        }
+        // IMPORTANT: the name may be free only because a trim has deleted it since the listing.
+        let is_joined = self.put(prefix, head, &mut Draft::unsigned(Body::with_capacity(0)))?
+            && (prefix.floor()? <= head || mutations::is("bucket_writer_ignores_floor"));
+        Ok(is_joined.then_some(head + 1))
+    }
+
+    /// Creates one object. The client of a bucket resends a request that makes no progress.
+    fn put(&self, prefix: &Prefix, position: u64, draft: &mut Draft) -> Result<bool, AskError> {
+        let is_created = match draft.create(prefix, position) {
+            Err(_) if mutations::is("bucket_timeout_confirms") => true,
+            created => created? || mutations::is("bucket_collision_confirms"),
+        };
+        if is_created {
+            let mut state = self.state();
+            let head = &mut state.bounds.get_or_insert_default().head;
+            *head = (*head).max(position + u64::from(draft.body.positions()));
+        }
+        Ok(is_created)
+    }
+}

@@ -1,0 +1,67 @@
+//! Keeps a trim of the intake log from passing a position to which the shards rewind. A backup of the rewound offsets
+//! could otherwise not be restored. Pure.
+
+#[derive(Debug, Default)]
+pub struct TrimLimit {
+    /// The floor of the running trim, or 0.
+    trimming: u64,
+    rewinds: usize,
+    /// The lowest rewound position that no backup may show yet.
+    held: Option<u64>,
+    /// The first backup run that began after the last rewind.
+    covering_run: u64,
+}
+
+impl TrimLimit {
+    /// Returns the position to rewind to.
+    pub fn begin_rewind(&mut self, position: u64) -> u64 {
+        let position = position.max(self.trimming);
+        self.rewinds += 1;
+        self.held = Some(self.held.map_or(position, |held| held.min(position)));
+        position
+    }
+
+    /// Call it when the offsets are durable. `begun` counts the backup runs so far.
+    pub fn end_rewind(&mut self, begun: u64) {
+        assert!(self.rewinds > 0);
+        self.rewinds -= 1;
+        self.covering_run = begun + 1;
+    }
+
+    /// Returns the floor to trim to. `floor` is what the backups up to `run` need.
+    pub fn begin_trim(&mut self, floor: u64, run: u64) -> u64 {
+        if self.rewinds == 0 && run >= self.covering_run {
+            self.held = None;
+        }
+        self.trimming = self.held.map_or(floor, |held| held.min(floor));
+        self.trimming
+    }
+
+    pub fn end_trim(&mut self) {
+        self.trimming = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rewind_holds_the_log_until_a_later_backup() {
+        let mut limit = TrimLimit::default();
+        assert_eq!(limit.begin_rewind(9), 9);
+        assert_eq!(limit.begin_trim(17, 7), 9);
+        limit.end_rewind(8);
+        assert_eq!(limit.begin_trim(17, 8), 9);
+        assert_eq!(limit.begin_trim(17, 9), 17);
+    }
+
+    #[test]
+    fn a_rewind_stops_at_the_floor_of_a_running_trim() {
+        let mut limit = TrimLimit::default();
+        limit.begin_trim(17, 1);
+        assert_eq!(limit.begin_rewind(9), 17);
+        limit.end_trim();
+        assert_eq!(limit.begin_rewind(9), 9);
+    }
+}

@@ -1,0 +1,287 @@
+//! The thread that stores the node's configuration in its prefix, unless the store has a newer one.
+//!
+//! The data directory records the number of the configuration that it last ran with. That file is in no
+//! backup, so a restored node has only its content to show that it is current.
+
+pub mod record;
+
+use std::fs;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ankusa_config::Config;
+use ankusa_cores::{Hold, RetentionHold};
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_recovery::backup::owner;
+use ankusa_ring::lock;
+use ankusa_runtime::FlagFile;
+use ankusa_runtime::advice::Advice;
+use ankusa_runtime::gaps::Missing;
+use ankusa_runtime::objects::StoreError;
+use ankusa_runtime::system::Signal;
+
+use self::record::{OBJECT, RELEASE, Record, is_shared};
+use super::Fleet;
+use super::place::{Place, SealedError};
+
+pub const NUMBER_FILE: &str = "configuration-number";
+const TICK: Duration = Duration::from_secs(1);
+/// Finds an object that was deleted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+const DIFFERENCES_SHOWN_MAX: usize = 50;
+
+#[derive(Default)]
+pub struct Service {
+    retention: Arc<RetentionHold>,
+    /// The number of this node's stored configuration if that is shared, for its heartbeats.
+    pub(super) shared_number: AtomicU64,
+    outdated: Mutex<Option<Problem>>,
+    failure: Mutex<Option<Problem>>,
+    pub(super) wake: Signal,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum UpdateError {
+    #[error(transparent)]
+    Object(#[from] SealedError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("this node does not own its prefix in backup.store")]
+    NotOwner,
+    #[error("cannot write {NUMBER_FILE} in the data directory: {0}")]
+    Number(#[from] std::io::Error),
+}
+
+impl Service {
+    pub(super) fn new(retention: Arc<RetentionHold>) -> Service {
+        Service {
+            retention,
+            ..Service::default()
+        }
+    }
+
+    pub fn problems(&self) -> impl Iterator<Item = Problem> {
+        [&self.outdated, &self.failure]
+            .into_iter()
+            .filter_map(|problem| lock(problem).clone())
+    }
+
+    fn set_outdated(&self, hold: Hold, cause: String, remedy: Advice) {
+        self.retention.set(hold);
+        let message = format!(
+            "{cause}. Meanwhile the longer retention applies, and this node's configuration is not stored."
+        );
+        let advice = remedy.run(
+            "Only if this node's configuration is the right one, keep it with this command on its host, which discards the stored one and applies this node's retentions",
+            "ankusa config keep",
+        );
+        let problem = Problem::warning(
+            Code::ConfigurationOutdated,
+            Subject::Node,
+            message.clone(),
+            advice,
+        );
+        if lock(&self.outdated).replace(problem).is_none() {
+            tracing::warn!("{message}");
+        }
+    }
+
+    fn set_behind(&self, stored: &Record, mut differences: Vec<String>) {
+        if differences.len() > DIFFERENCES_SHOWN_MAX {
+            let more = differences.drain(DIFFERENCES_SHOWN_MAX..).count();
+            differences.push(format!("and {more} more"));
+        }
+        let remedy = match stored.snapshot.bundle {
+            Some(_) => Advice::new().run(
+                "On this node's host, pull the stored configuration. The command lists what it replaces, and keeps a copy",
+                "sudo ankusa config pull",
+            ),
+            None => Advice::new().run(
+                "Correct the file and its secrets, and reload",
+                "ankusa reload",
+            ),
+        };
+        let cause = format!(
+            "This node differs from {stored}: {}",
+            differences.join("; ")
+        );
+        self.set_outdated(Hold::Days(stored.snapshot.held_days()), cause, remedy);
+    }
+}
+
+/// Runs until the process ends.
+pub(super) fn run(fleet: &Fleet) {
+    let service = &fleet.configuration;
+    let mut retry_delay = RETRY_DELAY_MIN;
+    fleet.wait_until_serving();
+    loop {
+        let config = fleet.config();
+        let peers = peer_numbers(fleet);
+        let is_kept = || FlagFile::KeepConfiguration.is_set(&config.node.data_dir);
+        let was_kept = is_kept();
+        let result = update(fleet, &config, was_kept);
+        if was_kept && result.is_ok() {
+            FlagFile::KeepConfiguration.take(&config.node.data_dir);
+        }
+        let is_reported = retry_delay == RETRY_DELAY_MAX && config.stores_configuration();
+        *lock(&service.failure) = result.as_ref().err().filter(|_| is_reported).map(|error| {
+            Problem::warning(
+                Code::ConfigurationNotStored,
+                Subject::Node,
+                format!("A replacement may get an outdated configuration, because this one cannot be stored: {error}."),
+                Advice::check("backup.store"),
+            )
+        });
+        if result.is_err() {
+            service.wake.wait(&fleet.system, retry_delay);
+            retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+            continue;
+        }
+        retry_delay = RETRY_DELAY_MIN;
+        let due = fleet.system.deadline(CHECK_INTERVAL);
+        loop {
+            service.wake.wait(&fleet.system, TICK);
+            if due.has_passed()
+                || is_kept()
+                || !Arc::ptr_eq(&config, &fleet.config())
+                || peers != peer_numbers(fleet)
+            {
+                break;
+            }
+        }
+    }
+}
+
+/// The other nodes that share their configuration, and its numbers.
+fn peer_numbers(fleet: &Fleet) -> Vec<(String, u64)> {
+    let view = fleet.registry.view();
+    let others = view.iter().filter(|(id, _)| **id != fleet.id);
+    others
+        .filter_map(|(id, node)| Some((id.clone(), node.heartbeat.as_ref()?.configuration?)))
+        .collect()
+}
+
+/// Whether a running node lacks this one's shared configuration, and therefore reports that itself.
+pub fn is_peer_behind(fleet: &Fleet) -> bool {
+    let own = fleet.configuration.shared_number.load(Ordering::SeqCst);
+    let live = fleet.live_nodes();
+    peer_numbers(fleet)
+        .iter()
+        .any(|(id, number)| *number < own && live.contains(id))
+}
+
+/// Compares the node with the stored configurations, and stores its own unless it is behind. With `is_kept`, the
+/// operator has decided that it is not.
+fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateError> {
+    let service = &fleet.configuration;
+    let place = fleet.place();
+    let snapshot = config.snapshot();
+    let number_file = config.node.data_dir.join(NUMBER_FILE);
+    let known = fs::read_to_string(&number_file)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0);
+    fleet.check_store(&place)?;
+    let stored = match place.read_sealed::<Record>(&fleet.id, OBJECT) {
+        Err(SealedError::Invalid(..)) if known > 0 || is_kept => None,
+        Err(error @ SealedError::Invalid(..)) => {
+            let cause =
+                format!("This node cannot compare its configuration with the stored one: {error}");
+            service.set_outdated(
+                Hold::Everything,
+                cause,
+                "Check backup.signing_key and the release.".into(),
+            );
+            return Ok(());
+        }
+        stored => stored?,
+    };
+    let own = stored.as_ref().map(|stored| &stored.value);
+    let shared = match is_shared(snapshot) {
+        true => Record::newest_shared(&place, &other_nodes(&place)?)?,
+        false => None,
+    };
+    let unknown = record::unknown(known, own, shared.as_ref()).filter(|_| !is_kept);
+    let differences = unknown
+        .map(|newer| snapshot.differences(&newer.snapshot))
+        .unwrap_or_default();
+    note_missing(fleet, snapshot, unknown);
+    if let Some(newer) = unknown.filter(|_| !differences.is_empty()) {
+        service.set_behind(newer, differences);
+        return Ok(());
+    }
+    // A retention that a reload has raised may be in effect only after a restart.
+    service.retention.set(Hold::Days(snapshot.held_days()));
+    lock(&service.outdated).take();
+    // With this file, a replacement would not find the hooks.
+    if !config.runtime.pending_restart.unsafe_keys.is_empty() {
+        return Ok(());
+    }
+    let number = record::next_number(snapshot, known, own, shared.as_ref());
+    let is_stored = stored.is_some_and(|stored| {
+        let own = &stored.value;
+        stored.has_current_key
+            && own.number == number
+            && own.snapshot == *snapshot
+            && own.release == RELEASE
+    });
+    if !is_stored {
+        store(fleet, &place, config, number)?;
+    }
+    if number != known {
+        fs::write(number_file, number.to_string())?;
+    }
+    service.shared_number.store(
+        if is_shared(snapshot) { number } else { 0 },
+        Ordering::SeqCst,
+    );
+    Ok(())
+}
+
+/// Tells the record of gaps which sources and sinks only the `newer` configuration has.
+fn note_missing(fleet: &Fleet, own: &ankusa_config::snapshot::Snapshot, newer: Option<&Record>) {
+    let mut missing = Missing::default();
+    if let Some(newer) = newer {
+        missing = own.missing(&newer.snapshot);
+        missing.were_in_use = newer.node == *fleet.id;
+        for name in &missing.sources {
+            fleet
+                .gaps
+                .record()
+                .note_existence(name.clone(), newer.at_ms);
+        }
+    }
+    *lock(&fleet.gaps.missing) = missing;
+}
+
+fn other_nodes(place: &Place) -> Result<Vec<String>, StoreError> {
+    let mut nodes = place
+        .prefixes()
+        .map_err(place.objects("").failed("list", ""))?;
+    nodes.retain(|node| node != place.node());
+    Ok(nodes)
+}
+
+fn store(fleet: &Fleet, place: &Place, config: &Config, number: u64) -> Result<(), UpdateError> {
+    let owner = owner::read(&*place.folder(0, &fleet.id)).ok().flatten();
+    if owner.is_none_or(|owner| Some(&owner.writer) != fleet.node.backups.shared.writer.get()) {
+        return Err(UpdateError::NotOwner);
+    }
+    let record = Record {
+        node: fleet.id.clone(),
+        number,
+        at_ms: fleet.system.wall_ms(),
+        release: RELEASE.into(),
+        address: config.admin.ip,
+        snapshot: config.snapshot().clone(),
+    };
+    place.write_sealed(&fleet.id, OBJECT, &record)?;
+    tracing::info!(
+        with_secrets = config.stores_configuration(),
+        "recorded configuration {number} in backup.store"
+    );
+    Ok(())
+}

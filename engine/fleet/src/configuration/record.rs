@@ -1,0 +1,242 @@
+//! The object `configuration` in a node's prefix, and the comparison of a node with it.
+
+use std::net::IpAddr;
+
+use ankusa_config::snapshot::Snapshot;
+use ankusa_runtime::text::time;
+use serde::{Deserialize, Serialize};
+
+use crate::place::{Place, SealedError};
+
+pub(super) const OBJECT: &str = "configuration";
+/// The file that `ankusa config share` adds. The nodes that have it follow each other's configuration.
+pub const FLEET_CERTIFICATE: &str = "ankusa.fleet-certificate";
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Record {
+    pub node: String,
+    /// Counts the changes. A node that follows the change of another keeps its number.
+    pub number: u64,
+    pub(super) at_ms: u64,
+    pub(super) release: String,
+    /// `admin.ip`.
+    pub address: IpAddr,
+    pub snapshot: Snapshot,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum FindError {
+    #[error("cannot list {0}: {1}")]
+    List(String, std::io::Error),
+    #[error(transparent)]
+    Object(#[from] SealedError),
+    #[error("{0} has no node. Check the bucket and the prefix, which is that of --dual")]
+    NoNodes(String),
+    #[error("the store has the nodes {0}. Choose one of them with --node-id")]
+    Choose(String),
+    #[error(
+        "node {0} has not stored its configuration. Run `ankusa config push` on its host, or copy its files"
+    )]
+    NotStored(String),
+    #[error(
+        "no node in the store shares its configuration. Run `sudo ankusa config share --address IP` on the first host"
+    )]
+    NotShared,
+    #[error(
+        "the configuration is from release {0}, and this is release {RELEASE}. Install the newer release"
+    )]
+    Newer(String),
+}
+
+pub fn is_shared(snapshot: &Snapshot) -> bool {
+    snapshot
+        .bundle
+        .as_ref()
+        .is_some_and(|bundle| bundle.files.contains_key(FLEET_CERTIFICATE))
+}
+
+impl std::fmt::Display for Record {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "configuration {}, which node {} stored at {}",
+            self.number,
+            self.node,
+            time(self.at_ms)
+        )
+    }
+}
+
+impl Record {
+    /// The ID decides between two changes that were made at the same time.
+    fn rank(&self) -> (u64, &str) {
+        (self.number, &self.node)
+    }
+
+    /// Blocking.
+    pub fn read(place: &Place, node: &str) -> Result<Option<Record>, SealedError> {
+        Ok(place.read_sealed(node, OBJECT)?.map(|sealed| sealed.value))
+    }
+
+    /// The newest shared configuration of `nodes`. Blocking.
+    pub(super) fn newest_shared<'a>(
+        place: &Place,
+        nodes: impl IntoIterator<Item = &'a String>,
+    ) -> Result<Option<Record>, SealedError> {
+        let mut records = Vec::new();
+        for node in nodes {
+            match Record::read(place, node) {
+                // It belongs to another installation, or to a node that left before the key was changed.
+                Err(error) if error.is_unknown_key() => {}
+                record => records.extend(record?.filter(|record| is_shared(&record.snapshot))),
+            }
+        }
+        Ok(records.into_iter().max_by(|a, b| a.rank().cmp(&b.rank())))
+    }
+
+    /// The configuration for a replacement of `node`, or for an additional host. Blocking.
+    pub fn find(place: &Place, node: Option<&str>) -> Result<Record, FindError> {
+        let record = match node {
+            Some(node) => {
+                match Record::read(place, node)?.filter(|own| own.snapshot.bundle.is_some()) {
+                    Some(own) if is_shared(&own.snapshot) => {
+                        Record::newest_shared(place, &nodes(place)?)?.unwrap_or(own)
+                    }
+                    own => own.ok_or_else(|| FindError::NotStored(node.into()))?,
+                }
+            }
+            None => {
+                let nodes = nodes(place)?;
+                let wrong_key = || {
+                    nodes
+                        .iter()
+                        .find_map(|node| Record::read(place, node).err())
+                };
+                Record::newest_shared(place, &nodes)?
+                    .ok_or_else(|| wrong_key().map_or(FindError::NotShared, FindError::Object))?
+            }
+        };
+        match is_newer(&record.release) {
+            true => Err(FindError::Newer(record.release)),
+            false => Ok(record),
+        }
+    }
+}
+
+/// The IDs that have a prefix in the store. Never empty. Blocking.
+pub fn nodes(place: &Place) -> Result<Vec<String>, FindError> {
+    let store = place.stores.describe();
+    let mut nodes = Vec::new();
+    for prefix in place
+        .prefixes()
+        .map_err(|error| FindError::List(store.clone(), error))?
+    {
+        let owner = place
+            .objects(&prefix)
+            .get(ankusa_recovery::backup::layout::OWNER);
+        nodes.extend(owner.map_err(SealedError::from)?.map(|_| prefix));
+    }
+    match nodes.is_empty() {
+        true => Err(FindError::NoNodes(store)),
+        false => Ok(nodes),
+    }
+}
+
+fn is_newer(release: &str) -> bool {
+    let numbers =
+        |text: &str| Vec::from_iter(text.split('.').take(2).map(|part| part.parse::<u64>().ok()));
+    numbers(release) > numbers(RELEASE)
+}
+
+/// The newest stored configuration, if this data directory has never run with it. `known` is the number that
+/// it has last run with, and `shared` the newest of the other nodes.
+pub(super) fn unknown<'a>(
+    known: u64,
+    own: Option<&'a Record>,
+    shared: Option<&'a Record>,
+) -> Option<&'a Record> {
+    let is_ahead = |other: &&Record| {
+        own.is_none_or(|own| {
+            other.rank() > own.rank() && !own.snapshot.differences(&other.snapshot).is_empty()
+        })
+    };
+    shared
+        .filter(is_ahead)
+        .or(own.filter(|own| own.number > known))
+}
+
+/// The number under which a node that is not behind stores `snapshot`.
+pub(super) fn next_number(
+    snapshot: &Snapshot,
+    known: u64,
+    own: Option<&Record>,
+    shared: Option<&Record>,
+) -> u64 {
+    match own
+        .into_iter()
+        .chain(shared)
+        .max_by_key(|record| record.rank())
+    {
+        Some(newest) if newest.snapshot == *snapshot => newest.number,
+        newest => newest.map_or(0, |newest| newest.number).max(known) + 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(node: &str, number: u64, days: u64) -> Record {
+        let mut snapshot = Snapshot::default();
+        snapshot.retention_days.insert("days".into(), days);
+        Record {
+            node: node.into(),
+            number,
+            at_ms: 0,
+            release: RELEASE.into(),
+            address: [127, 0, 0, 1].into(),
+            snapshot,
+        }
+    }
+
+    #[test]
+    fn of_two_differing_nodes_exactly_one_is_behind() {
+        let behind = |known, own, shared| unknown(known, own, shared).map(Record::rank);
+        let first = record("a", 2, 7);
+        let [follower, simultaneous, older] =
+            [record("b", 2, 7), record("b", 2, 8), record("b", 1, 8)];
+        assert_eq!(behind(0, Some(&first), None), Some((2, "a")));
+        assert_eq!(behind(0, None, Some(&first)), Some((2, "a")));
+        assert_eq!(behind(2, Some(&first), Some(&follower)), None);
+        assert_eq!(behind(2, Some(&first), Some(&simultaneous)), Some((2, "b")));
+        assert_eq!(behind(2, Some(&simultaneous), Some(&first)), None);
+        assert_eq!(behind(2, Some(&first), Some(&older)), None);
+        assert_eq!(behind(1, Some(&older), Some(&first)), Some((2, "a")));
+    }
+
+    #[test]
+    fn a_copy_from_a_newer_release_is_refused() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        std::fs::create_dir(dir.path().join("a"))?;
+        let yaml = format!(
+            "backup: {{ signing_key: a-key-of-some-length, store: {{ type: local, root: {:?} }} }}",
+            dir.path()
+        );
+        let place = Place::open(
+            &Default::default(),
+            &ankusa_config::testing::for_test(&yaml),
+        )?;
+        let mut stored = record("a", 1, 7);
+        stored.snapshot.bundle = Some(Default::default());
+        for (release, is_refused) in [(RELEASE, false), ("0.6.0", false), ("10.0.0", true)] {
+            stored.release = release.into();
+            place.write_sealed("a", OBJECT, &stored)?;
+            assert_eq!(
+                matches!(Record::find(&place, Some("a")), Err(FindError::Newer(_))),
+                is_refused
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,153 @@
+//! Keeps the Redis keys of lost hooks from turning a provider's resend into a duplicate.
+//!
+//! A node that may have lost hooks publishes the period in which they were received. A key whose
+//! hook ID is from that period counts as absent. The ends of a period come from two clocks and have
+//! a margin, so hooks that are committed after the loss can fall into it too. A node that knows the
+//! period therefore writes a *confirmation* for such a hook, and its key stays valid. The lost node
+//! itself writes none if it still runs.
+//!
+//! | key | value |
+//! |---|---|
+//! | `<namespace>:lost` | the periods, each as `<period id>:<from>:<to>`, separated by spaces |
+//! | `<namespace>:confirmed:<hook id>` | the IDs of the periods that were known at the hook's commit |
+//! | `<namespace>:node:<name>` | the UUID of the node's store |
+//!
+//! No command names more than one of these keys, so they need not share a cluster slot.
+
+mod periods;
+mod registration;
+
+use std::cell::{OnceCell, RefCell};
+
+use ankusa_wal::HookId;
+use futures_util::future::try_join_all;
+use redis::RedisResult;
+
+pub(crate) use periods::{Period, Periods, Successor, wall_ms};
+pub(crate) use registration::{RecordComparison, Registration};
+
+use ankusa_runtime::system::System;
+
+use super::connection::Connection;
+
+/// Sets `KEYS[1]` to `ARGV[2]` if it holds `ARGV[1]`. An empty string stands for no value.
+const COMPARE_AND_SET: &str = "if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end \
+    if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2]) end \
+    return 1";
+
+/// This process's copy of the lost periods. It is written back whenever Redis lacks one of them.
+pub(super) struct LostKeys {
+    system: System,
+    namespace: String,
+    periods: RefCell<Periods>,
+    /// The periods that this node's store has recorded.
+    own: Periods,
+    /// The name of this node.
+    node: OnceCell<String>,
+    /// The periods that were known when this process first reached Redis.
+    first_ids: OnceCell<Vec<u32>>,
+}
+
+impl LostKeys {
+    pub(super) fn new(system: &System, namespace: &str, periods: Periods) -> LostKeys {
+        LostKeys {
+            system: system.clone(),
+            namespace: namespace.into(),
+            own: periods.clone(),
+            periods: RefCell::new(periods),
+            node: OnceCell::new(),
+            first_ids: OnceCell::new(),
+        }
+    }
+
+    /// Merges the periods of this process and of Redis, and stores the result in both.
+    pub(super) async fn synchronize(&self, connection: &Connection) -> RedisResult<()> {
+        loop {
+            let stored = self.read(connection).await?;
+            let merged = self.periods.borrow().encode();
+            if stored == merged.as_bytes() {
+                return Ok(());
+            }
+            let mut command = redis::cmd("EVAL");
+            command.arg(COMPARE_AND_SET).arg(1).arg(self.list_key());
+            if connection.query(command.arg(stored).arg(merged)).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns, for each hook that holds a key, whether it may be lost.
+    ///
+    /// The periods are read again, because a resend can follow their publication at once.
+    pub(super) async fn are_lost(
+        &self,
+        connection: &Connection,
+        holders: &[HookId],
+    ) -> RedisResult<Vec<bool>> {
+        self.read(connection).await?;
+        let is_lost = async |id: HookId| {
+            if !self.periods.borrow().cover(id) {
+                return Ok(false);
+            }
+            let confirmation = get(connection, self.confirmation_key(id)).await?;
+            let confirmation = String::from_utf8_lossy(&confirmation);
+            Ok(self.periods.borrow().is_lost(id, &confirmation))
+        };
+        try_join_all(holders.iter().map(|id| is_lost(*id))).await
+    }
+
+    /// Confirms those of the newly committed hooks whose IDs are in a period. Each has a TTL in
+    /// milliseconds.
+    pub(super) async fn confirm(
+        &self,
+        connection: &Connection,
+        hooks: impl Iterator<Item = (HookId, u64)>,
+    ) -> RedisResult<()> {
+        let writes = hooks
+            .filter(|(id, _)| !self.is_given_up(*id))
+            .filter_map(|(id, ttl_ms)| {
+                let confirmation = self.periods.borrow().confirmation(id)?;
+                let mut set = redis::cmd("SET");
+                set.arg(self.confirmation_key(id)).arg(confirmation);
+                set.arg("PX").arg(ttl_ms);
+                Some(async move { connection.query::<()>(&set).await })
+            });
+        try_join_all(writes).await.map(drop)
+    }
+
+    /// Whether a hook is in the period of a restore or rescue of this node that happened while this process ran,
+    /// or of a rival's restore. The hook may then be lost with this host, and no further period would be published.
+    fn is_given_up(&self, id: HookId) -> bool {
+        let (Some(node), Some(first_ids)) = (self.node.get(), self.first_ids.get()) else {
+            return false;
+        };
+        self.periods.borrow().covering(id).any(|period| {
+            (period.is_of(node) && !first_ids.contains(&period.id))
+                || self.own.has_rival_in(period, node)
+        })
+    }
+
+    /// Adds the periods in Redis to those of this process, and returns the value that was read.
+    async fn read(&self, connection: &Connection) -> RedisResult<Vec<u8>> {
+        let stored = get(connection, self.list_key()).await?;
+        let text = String::from_utf8_lossy(&stored).into_owned();
+        let mut periods = self.periods.borrow_mut();
+        periods.merge(Periods::decode(&text), self.system.expiry_ms());
+        self.first_ids
+            .get_or_init(|| periods.0.iter().map(|period| period.id).collect());
+        Ok(stored)
+    }
+
+    fn list_key(&self) -> String {
+        format!("{}:lost", self.namespace)
+    }
+
+    fn confirmation_key(&self, id: HookId) -> String {
+        format!("{}:confirmed:{id}", self.namespace)
+    }
+}
+
+async fn get(connection: &Connection, key: String) -> RedisResult<Vec<u8>> {
+    let value: Option<Vec<u8>> = connection.query(redis::cmd("GET").arg(key)).await?;
+    Ok(value.unwrap_or_default())
+}

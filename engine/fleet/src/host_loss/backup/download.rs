@@ -1,0 +1,17 @@
+//! Decides how many files of a backup are read at once.
+
+use ankusa_config::{Config, memory};
+use ankusa_recovery::objects::BackupStore;
+use ankusa_runtime::system::System;
+
+pub(super) fn threads(system: &System, config: &Config, store: &dyn BackupStore) -> usize {
+    if store.folder("").as_bucket().is_none() {
+        return 1;
+    }
+    let mut config = config.clone();
+    // Only `serve` has looked at its memory limit.
+    if config.memory_limit().is_none() && system.simulator().is_none() {
+        config.fit_memory(memory::limit());
+    }
+    config.parallel_files()
+}

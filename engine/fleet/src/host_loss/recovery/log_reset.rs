@@ -1,0 +1,51 @@
+//! Takes a backup after the intake log was recreated or lost records. Older backups hold positions
+//! of the previous log, so a replacement host could not start from them. Runs on core 0.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_cores::log::Intake;
+use ankusa_cores::{Core, ask};
+use ankusa_wal::{Host, TaskClass};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Starts the task.
+pub fn start(core: &Rc<Core>, intake: &Arc<Intake>) {
+    core.host.start(
+        TaskClass::Dispatch,
+        run(Rc::clone(core), Arc::clone(intake)),
+    );
+}
+
+async fn run(core: Rc<Core>, intake: Arc<Intake>) {
+    // The log identity is stored some time after the epoch changes, and the backup needs both.
+    let mut backed_up = (0, core.keeper.facts().intake_log);
+    loop {
+        core.host.sleep(CHECK_INTERVAL).await;
+        let current = (intake.log.epoch(), core.keeper.facts().intake_log);
+        if current != backed_up
+            && are_offsets_reset(&core, current.0).await
+            && core.backups.now().is_some()
+        {
+            if let Some(secondary) = core.backups.secondary() {
+                secondary.now();
+            }
+            tracing::info!("taking a backup because the intake log was recreated or lost records");
+            backed_up = current;
+        }
+    }
+}
+
+/// Whether every shard has durably dropped its offset from before `epoch`.
+pub(crate) async fn are_offsets_reset(core: &Rc<Core>, epoch: u64) -> bool {
+    let answers = ask::every_core(core, ask::TIMEOUT, move |core| {
+        Box::pin(async move {
+            let shards = core.shards.borrow();
+            let mut logs = shards.iter().filter_map(|shard| shard.log());
+            logs.all(|log| log.is_in(epoch))
+        })
+    });
+    answers.await.iter().all(|answer| *answer == Ok(true))
+}

@@ -1,0 +1,75 @@
+//! Handles two live processes that use one `intake.node_id`.
+//!
+//! The owner of the node's prefix in the primary backup store is the survivor. The other process
+//! stops acking and leaves a note there with the log position of its hooks ([`ownership`]). The
+//! survivor reads the log while it serves ([`watch`]) and stores the hooks it lacks ([`adopt`]).
+//!
+//! An unavailable backup store never stops acks. The tasks run on core 0.
+
+mod adopt;
+mod advice;
+pub mod liveness;
+mod ownership;
+mod prefix;
+mod verdict;
+mod watch;
+
+pub use ownership::stop_acking;
+pub use prefix::{PrefixClient, Survey};
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_cores::Core;
+use ankusa_cores::log::Intake;
+use ankusa_wal::{Host, TaskClass};
+use futures_lite::FutureExt;
+
+use watch::Watch;
+
+/// Interval at which the tasks check whether work is due.
+const TICK: Duration = Duration::from_millis(50);
+
+/// How long the log is read after the last sign of another process. This covers the time that
+/// process needs to notice the takeover and finish its commits.
+const OVERLAP_US: u64 = 15_000_000;
+
+/// How long a clean stop waits for the log to be read.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Starts the tasks once the boot has read the log below `position`.
+pub fn start(
+    core: &Rc<Core>,
+    intake: &Arc<Intake>,
+    prefix: PrefixClient,
+    survey: &Survey,
+    position: u64,
+) {
+    let watch = Rc::new(Watch::new(core, intake, position));
+    // The previous owner may still be running.
+    let is_takeover = !survey.is_unused();
+    if is_takeover {
+        watch.extend();
+    }
+    intake
+        .log
+        .overlap
+        .limit_offset(is_takeover.then_some(position));
+    let check = ownership::run(Rc::clone(&watch), prefix, position, is_takeover);
+    core.host.start(TaskClass::Dispatch, check);
+    core.host
+        .start(TaskClass::Dispatch, async move { watch.run().await });
+}
+
+/// Waits until the offset may advance to the head of the log, so that a clean stop leaves nothing
+/// to replay.
+pub async fn wait_until_read(intake: &Intake, host: &dyn Host) {
+    let (overlap, head) = (&intake.log.overlap, intake.log.head());
+    let read = async {
+        while Some(overlap.offset_limit()) < head && !overlap.is_superseded() {
+            host.sleep(TICK).await;
+        }
+    };
+    read.or(host.sleep(STOP_TIMEOUT)).await;
+}

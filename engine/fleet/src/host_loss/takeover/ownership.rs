@@ -1,0 +1,216 @@
+//! Checks that this process owns its backup prefix, and steps down when it does not.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_cores::log::{Intake, Obstacle, Phase};
+use ankusa_cores::{Conflict, Core};
+use ankusa_runtime::FlagFile;
+use ankusa_runtime::metrics::Metric;
+use ankusa_wal::Host;
+
+use super::prefix::{Note, PrefixClient, PrefixError, Survey};
+use super::verdict::{Superseded, judge};
+use super::watch::Watch;
+use super::{OVERLAP_US, adopt};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Interval between listings of the prefix, which cost more than reads in an object store.
+const NOTE_INTERVAL_US: u64 = 10_000_000;
+
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+struct Ownership {
+    watch: Rc<Watch>,
+    prefix: PrefixClient,
+    was_owner: bool,
+    /// Whether the new owner of the prefix reads the same intake log.
+    shares_log: bool,
+    /// Two heads of the log seen while this process was the owner, oldest first. A survivor may
+    /// lack the hooks from the first one on. It lags because two claims of the prefix can race.
+    heads: [u64; 2],
+    /// The log epoch of `heads`.
+    epoch: u64,
+    heads_due_us: u64,
+    notes_due_us: u64,
+    /// A note that was acted on, and the backup run that makes it unnecessary.
+    handled: Option<(String, u64)>,
+}
+
+/// Refuses new hooks, makes the node unready, and logs the reason every minute. Never returns.
+pub async fn stop_acking(core: &Core, intake: &Intake, reason: Superseded, shares_log: bool) {
+    let store = match core.backups.secondary() {
+        Some(secondary) if reason == Superseded::InSecondary => secondary,
+        _ => &core.backups,
+    };
+    // Quarantined hooks are in no intake log.
+    let is_in_log = shares_log && !core.config.borrow().may_quarantine();
+    let message = reason.message(&intake.node, store.place(), shares_log, is_in_log);
+    let message = core.config.borrow().in_commands(&message);
+    intake.log.overlap.set_superseded();
+    intake.log.overlap.limit_offset(Some(0));
+    core.observer
+        .metrics
+        .registry()
+        .node_set(Metric::IntakeSuperseded, 1);
+    intake
+        .status
+        .set_obstacle(Some(Obstacle::Other), Some(message.clone()));
+    intake.status.set_phase(Phase::Refused);
+    loop {
+        tracing::error!("not ready: {message}");
+        core.host.sleep(LOG_INTERVAL).await;
+    }
+}
+
+/// Runs until the process ends. The first hook of this process is at or above `position`.
+pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, is_takeover: bool) {
+    let (core, intake) = (Rc::clone(&watch.core), Arc::clone(&watch.intake));
+    let mut ownership = Ownership {
+        watch,
+        prefix,
+        was_owner: false,
+        shares_log: false,
+        heads: [position; 2],
+        epoch: intake.log.epoch(),
+        heads_due_us: 0,
+        notes_due_us: 0,
+        handled: None,
+    };
+    let reason = loop {
+        if is_takeover && !ownership.was_owner {
+            // The previous owner does not stop before this process has taken the prefix.
+            ownership.watch.extend();
+        }
+        match ownership.check().await {
+            Ok(Some(reason)) => break reason,
+            Ok(None) => {}
+            Err(_) if has_lost_secondary(&core) => break Superseded::InSecondary,
+            // The backup worker reports an unavailable store.
+            Err(error) => tracing::debug!(%error, "cannot check the owner of the backup prefix"),
+        }
+        core.host.sleep(CHECK_INTERVAL).await;
+    };
+    // The survivor's hooks may be below this store's offset, in case this store is started again.
+    let rewind = adopt::rewind(&core, ownership.heads[0]);
+    let hand_over = futures_lite::future::zip(rewind, ownership.leave_note());
+    futures_lite::future::zip(
+        stop_acking(&core, &intake, reason, ownership.shares_log),
+        hand_over,
+    )
+    .await;
+}
+
+/// Whether the last backup found another copy of this store in the secondary. A replacement that was
+/// restored while the primary is unavailable shows only there.
+fn has_lost_secondary(core: &Core) -> bool {
+    core.backups
+        .secondary()
+        .is_some_and(|store| store.runs().2.conflict == Some(Conflict::Shared))
+}
+
+impl Ownership {
+    async fn check(&mut self) -> Result<Option<Superseded>, PrefixError> {
+        let (core, log) = (&self.watch.core, &self.watch.intake.log);
+        if std::mem::replace(&mut self.epoch, log.epoch()) != self.epoch {
+            self.heads = [0; 2];
+        }
+        let Some(writer) = core.backups.shared.writer.get() else {
+            return Ok(None);
+        };
+        // IMPORTANT: both are sampled before the owner is read, or a stale owner could look new.
+        let (head, (.., last)) = (log.head(), core.backups.runs());
+        self.was_owner |= last.number.is_some() || last.conflict == Some(Conflict::Shared);
+        let (config, own) = (Arc::clone(&core.config.borrow()), writer.clone());
+        let dir = config.node.data_dir.clone();
+        let is_first = self.notes_due_us == 0;
+        let survey = self.prefix.call(&*core.host, &config, move |folder, key| {
+            // A store that serves has been restored, or moved to another prefix, since it was superseded.
+            if is_first {
+                FlagFile::Superseded.take(&dir);
+            }
+            Survey::read(folder, key, Some(&own))
+        });
+        let survey = survey.await?;
+        if !survey.is_owned_by(writer) {
+            let store = core.keeper.facts();
+            self.shares_log = survey.shares_log(&store);
+            return Ok(survey
+                .owner
+                .and_then(|owner| judge(&store, &owner, survey.has_backups, self.was_owner)));
+        }
+        self.was_owner = true;
+        let now_us = core.host.mono_us();
+        if let Some(head) = head.filter(|_| now_us >= self.heads_due_us) {
+            self.heads = [self.heads[1], head.0];
+            self.heads_due_us = now_us + OVERLAP_US;
+        }
+        self.handle_note().await?;
+        Ok(None)
+    }
+
+    /// Rewinds to the position of a note. The note is deleted once a backup holds the result.
+    async fn handle_note(&mut self) -> Result<(), PrefixError> {
+        let core = &self.watch.core;
+        let (host, config) = (&*core.host, Arc::clone(&core.config.borrow()));
+        let (.., last) = core.backups.runs();
+        if let Some((name, _)) = self
+            .handled
+            .take_if(|(_, run)| last.run >= *run && last.number.is_some())
+        {
+            self.prefix
+                .call(host, &config, move |folder, _| Ok(folder.remove(&name)?))
+                .await?;
+        }
+        if self.handled.is_some() || host.mono_us() < self.notes_due_us {
+            return Ok(());
+        }
+        self.notes_due_us = host.mono_us() + NOTE_INTERVAL_US;
+        if let Some(note) = self
+            .prefix
+            .call(host, &config, |folder, _| Note::first(folder))
+            .await?
+        {
+            tracing::warn!(
+                position = note.position,
+                "another node with this intake.node_id has stopped acking; reading the intake log for its hooks"
+            );
+            self.watch.read_again_from(note.position).await;
+            self.handled = core.backups.now().map(|run| (note.name, run));
+        }
+        Ok(())
+    }
+
+    async fn leave_note(&self) {
+        let core = &self.watch.core;
+        let (position, random) = (self.heads[0], core.host.random());
+        loop {
+            let config = Arc::clone(&core.config.borrow());
+            let flagged_dir = config
+                .waits_for_owner()
+                .then(|| config.node.data_dir.clone());
+            let written = self.prefix.call(&*core.host, &config, move |folder, _| {
+                if let Some(Err(error)) = flagged_dir.map(|dir| FlagFile::Superseded.set(&dir)) {
+                    tracing::warn!(%error, "cannot mark the data directory as superseded");
+                }
+                Note::write(folder, position, random)
+            });
+            let Err(error) = written.await else {
+                tracing::info!(
+                    position,
+                    "asked the other node to recover this node's hooks"
+                );
+                return;
+            };
+            tracing::error!(
+                "cannot ask the other node to recover this node's hooks: {error}. Retrying. If this \
+                 persists, stop the other node and run `ankusa recover --from earliest` there"
+            );
+            core.host
+                .sleep(Duration::from_micros(NOTE_INTERVAL_US))
+                .await;
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! What lets a node survive the loss of its host ([`host_loss`]), and what nodes share: [`dedupe`] keys in Redis, and
+//! in the primary backup store their [`settings`], the [`registry`] of nodes, their erasures and the [`rescue`] of a
+//! node's hooks. [`peers`] carries admin requests between nodes.
+//!
+//! Only [`dedupe`] is on a hook's path. Requests to the store block, so they run on the fleet's own threads, which reach
+//! the cores through the mesh. An unavailable store or peer stops neither ingest nor delivery.
+//! `docs/internals/fleet.md` describes the objects.
+
+#![warn(unreachable_pub, clippy::print_stderr)]
+#![allow(missing_docs)]
+
+#[cfg(test)]
+mod ack_tests;
+pub mod configuration;
+pub mod counts;
+pub mod dedupe;
+mod erasures;
+pub mod host_loss;
+pub mod inspect;
+mod keys;
+pub mod managed;
+pub mod overrides;
+pub mod owner;
+pub mod peers;
+mod place;
+pub mod registry;
+pub mod rescue;
+pub mod retire;
+pub mod settings;
+mod source_cipher;
+pub mod startup;
+
+pub use erasures::ErasuresError;
+pub use place::{SHARED, Sealed, SealedError, is_node_id};
+pub use source_cipher::Unreadable;
+
+use std::rc::Rc;
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{Host, TaskClass};
+use futures_lite::FutureExt;
+
+pub use self::place::Place;
+use ankusa_config::Config;
+use ankusa_config::sharing::Sharing;
+use ankusa_cores::log::Intake;
+use ankusa_cores::shard::home::HomeKeeper;
+use ankusa_cores::{Backups, Core, Message, NodeState};
+use ankusa_records::history::Writers;
+use ankusa_records::uptime::{self, Uptime};
+use ankusa_ring::lock;
+use ankusa_runtime::mesh::Mesh;
+use ankusa_runtime::system::{Deadline, System};
+use ankusa_runtime::{Pool, objects};
+
+use crate::host_loss::backup::stores::SetupError;
+
+/// The limit on admin requests that wait for the store.
+const REQUESTS_MAX: usize = 8;
+
+/// Why the fleet's threads cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Store(#[from] SetupError),
+    #[error("admin.tls.ca: {0}")]
+    Trust(#[from] peers::TrustError),
+    #[error("cannot start a fleet thread: {0}")]
+    Thread(#[from] std::io::Error),
+}
+
+/// A thread of the fleet or a core did not answer in time.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the request timed out; check that backup.store answers")]
+pub struct Timeout;
+
+/// The parts of the node that the fleet uses.
+pub struct NodeParts {
+    pub keeper: HomeKeeper,
+    pub mesh: Mesh<Message>,
+    pub cores: usize,
+    pub headroom: Arc<ankusa_runtime::budget::Headroom>,
+    pub backups: Backups,
+    pub intake: Option<Arc<Intake>>,
+}
+
+/// The fleet state of a node that has backups, whether or not `fleet.shared` is set.
+pub struct Fleet {
+    /// This node's id.
+    pub id: String,
+    pub is_shared: bool,
+    system: System,
+    is_unannounced: Arc<std::sync::atomic::AtomicBool>,
+    /// A random id of this process.
+    process: String,
+    started_ms: u64,
+    uptime: Option<Arc<Uptime>>,
+    gaps: Arc<ankusa_runtime::gaps::Gaps>,
+    /// The store had no backup at the start, so this node may replace one with another ID.
+    is_new: bool,
+    node: NodeParts,
+    current: Mutex<(Arc<Config>, Arc<Place>)>,
+    pub settings: Option<settings::Service>,
+    pub configuration: configuration::Service,
+    /// Until then, another host with this ID counts as waiting.
+    replacement_waits: Mutex<Option<Deadline>>,
+    pub registry: registry::Registry,
+    pub erasures: erasures::Service,
+    pub rescues: rescue::Service,
+    pub peers: peers::Peers,
+    startup: startup::Gate,
+    retirement: retire::Progress,
+    /// Runs the admin requests that need the store.
+    requests: Pool,
+}
+
+/// The node's fleet state. `None` if it has no backups.
+pub fn get(core: &Core) -> Option<&Arc<Fleet>> {
+    core.service()
+}
+
+/// The node's fleet state if `fleet.shared` is set.
+pub fn shared(core: &Core) -> Option<&Arc<Fleet>> {
+    get(core).filter(|fleet| fleet.is_shared)
+}
+
+/// See [`Fleet::is_leader`]. A node without backups is its own leader.
+pub fn is_leader(core: &Core) -> bool {
+    get(core).is_none_or(|fleet| fleet.is_leader())
+}
+
+/// Whose objects in the archive this node searches. The first live node covers the absent.
+pub fn history_writers(core: &Core) -> Writers {
+    match shared(core).map(|fleet| (fleet.live_nodes(), fleet)) {
+        Some((live, fleet)) if live.first() == Some(&fleet.id) => {
+            Writers::AllExcept(live[1..].into())
+        }
+        _ => Writers::Only(core.config.borrow().store_prefix()),
+    }
+}
+
+/// Starts the threads and adds the fleet to `state`, if the node has backups. The threads are idle until
+/// [`startup::pass`].
+pub fn start(
+    state: &mut NodeState,
+    config: &Arc<Config>,
+    node: NodeParts,
+) -> Result<(), StartError> {
+    if !config.backup.enabled || !config.has_wal() {
+        return Ok(());
+    }
+    let system = &state.system;
+    let (place, is_shared) = (Place::open(system, config)?, config.sharing.is_shared);
+    let (service, settings) = (is_shared || config.intake.is_some())
+        .then(settings::Service::new)
+        .unzip();
+    let is_unannounced = Arc::clone(&state.is_unannounced);
+    is_unannounced.store(
+        is_shared && node.intake.is_some(),
+        std::sync::atomic::Ordering::SeqCst,
+    );
+    let fleet = Arc::new(Fleet {
+        is_unannounced,
+        id: place.node().into(),
+        is_shared,
+        system: system.clone(),
+        process: keys::random_id(),
+        started_ms: system.wall_ms(),
+        gaps: Arc::clone(&state.gaps),
+        uptime: uptime::get(state).cloned(),
+        is_new: node.keeper.facts().backed_up_to.is_none(),
+        node,
+        current: Mutex::new((Arc::clone(config), Arc::new(place))),
+        settings: service,
+        replacement_waits: Mutex::default(),
+        configuration: configuration::Service::new(Arc::clone(&state.retention)),
+        registry: registry::Registry::default(),
+        erasures: erasures::Service::new(Arc::clone(&state.erased)),
+        rescues: rescue::Service::default(),
+        peers: peers::Peers::new(config, system.now())?,
+        startup: startup::Gate::new(config, system.wall_ms()),
+        retirement: retire::Progress::default(),
+        requests: Pool::start(system, "fleet-requests", 1, REQUESTS_MAX)?,
+    });
+    fleet.spawn("fleet-config", configuration::run)?;
+    fleet.spawn("fleet-owner", owner::run)?;
+    fleet.spawn("fleet-erasures", erasures::run)?;
+    fleet.spawn("fleet-rescue", rescue::run)?;
+    fleet.spawn("fleet-search", registry::search::run)?;
+    if let Some(inbox) = settings {
+        fleet.spawn("fleet-settings", move |fleet| settings::run(fleet, &inbox))?;
+    }
+    if is_shared {
+        fleet.spawn("fleet-heartbeat", registry::run)?;
+    }
+    state.services.insert(fleet);
+    Ok(())
+}
+
+impl Fleet {
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        work: impl FnOnce(&Fleet) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let fleet = Arc::clone(self);
+        self.system.spawn(name, move || work(&fleet))
+    }
+
+    /// Whether this node runs the jobs that only one node should run: no live and ready node has a lower
+    /// id, or `fleet.shared` is not set. For a short time, two ready nodes can both be the leader.
+    fn is_leader(&self) -> bool {
+        let view = self.registry.view();
+        let mut lower = view.iter().take_while(|(id, _)| **id < self.id);
+        !self.is_shared || !lower.any(|(_, node)| node.can_lead())
+    }
+
+    fn config(&self) -> Arc<Config> {
+        Arc::clone(&lock(&self.current).0)
+    }
+
+    fn sharing(&self) -> Sharing {
+        self.config().sharing.clone()
+    }
+
+    pub fn place(&self) -> Arc<Place> {
+        Arc::clone(&lock(&self.current).1)
+    }
+
+    /// Applies a reloaded configuration, including new credentials for the stores.
+    pub fn reload(&self, config: &Arc<Config>) {
+        let mut place = self.place();
+        if !config.has_backup_stores_of(&self.config()) {
+            match Place::open(&self.system, config) {
+                Ok(opened) => place = Arc::new(opened),
+                Err(error) => tracing::error!("{error}. The previous credentials stay in use"),
+            }
+        }
+        *lock(&self.current) = (Arc::clone(config), place);
+        self.erasures.wake();
+        self.configuration.wake.set();
+    }
+
+    /// Fails if the store is a directory that is missing, or that has lost this node's backups.
+    fn check_store(&self, place: &Place) -> Result<(), objects::StoreError> {
+        let own = place.objects(place.node());
+        let has_backups = self.node.backups.newest().is_some()
+            || self.node.keeper.facts().backed_up_to == Some(own.0.describe());
+        own.check_mounted(has_backups.then_some(ankusa_recovery::backup::layout::OWNER))
+    }
+
+    /// Whether another process has taken over this node's id.
+    fn is_superseded(&self) -> bool {
+        (self.node.intake.as_ref()).is_some_and(|intake| intake.log.overlap.is_superseded())
+    }
+
+    /// Runs `work` on core 0 and blocks until it ends. After a timeout it still runs.
+    fn on_core<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce(Rc<Core>) -> LocalFuture<T> + Send + 'static,
+    ) -> Result<T, Timeout> {
+        self.on_core_at(0, timeout, work)
+    }
+
+    fn on_core_at<T: Send + 'static>(
+        &self,
+        index: usize,
+        timeout: Duration,
+        work: impl FnOnce(Rc<Core>) -> LocalFuture<T> + Send + 'static,
+    ) -> Result<T, Timeout> {
+        let (reply, result) = sync_channel(1);
+        let message = Message::Call(Box::new(move |core: &Rc<Core>| {
+            let work = work(Rc::clone(core));
+            let task = async move { drop(reply.try_send(work.await)) };
+            core.host.start(TaskClass::Dispatch, task);
+        }));
+        self.node.mesh.send_blocking(&self.system, index, message);
+        (self.system.recv_timeout(&result, timeout)).map_err(|_| Timeout)
+    }
+
+    /// Runs blocking `work` for a core. Work that has started continues after a timeout.
+    pub async fn off_core<T: Send + 'static>(
+        self: &Arc<Self>,
+        host: &dyn Host,
+        timeout: Duration,
+        work: impl FnOnce(&Fleet) -> T + Send + 'static,
+    ) -> Result<T, Timeout> {
+        let fleet = Arc::clone(self);
+        let result = self.requests.run(host, timeout, move || work(&fleet));
+        result.await.map_err(|_| Timeout)
+    }
+}
+
+/// Waits for `work` up to `timeout`, and then drops it.
+pub async fn within<T>(
+    host: &dyn Host,
+    timeout: Duration,
+    work: impl Future<Output = T>,
+) -> Result<T, Timeout> {
+    let late = async {
+        host.sleep(timeout).await;
+        Err(Timeout)
+    };
+    async { Ok(work.await) }.or(late).await
+}

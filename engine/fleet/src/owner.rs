@@ -1,0 +1,48 @@
+//! The thread that tells a starting node with the same ID that this one accepts hooks.
+
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_records::health::readiness;
+use ankusa_ring::lock;
+
+use super::Fleet;
+use crate::host_loss::takeover::liveness::{self, ANSWER_INTERVAL, SILENCE};
+
+/// Runs until the process ends.
+pub(super) fn run(fleet: &Fleet) {
+    fleet.wait_until_serving();
+    let mut answered = Vec::new();
+    let is_ready = || {
+        let check = fleet.on_core(ANSWER_INTERVAL, |core| {
+            Box::pin(async move { readiness::whole(&core).await.is_ready })
+        });
+        check.unwrap_or(false)
+    };
+    loop {
+        let config = fleet.config();
+        // A replacement from the stored configuration always asks.
+        if config.waits_for_owner() || config.stores_configuration() {
+            match liveness::answer(&fleet.place().stores, &mut answered, is_ready) {
+                Ok(true) => *lock(&fleet.replacement_waits) = Some(fleet.system.deadline(SILENCE)),
+                Ok(false) => {}
+                // The backups report an unavailable store.
+                Err(error) => tracing::debug!(%error, "cannot answer a starting node"),
+            }
+        }
+        fleet.system.sleep(ANSWER_INTERVAL);
+    }
+}
+
+pub fn problem(fleet: &Fleet) -> Option<Problem> {
+    lock(&fleet.replacement_waits)
+        .as_ref()
+        .filter(|until| !until.has_passed())?;
+    Some(Problem::warning(
+        Code::ReplacementWaiting,
+        Subject::Node,
+        format!(
+            "Another host waits to become node {}. If this one is down for {SILENCE:?}, as in a reboot, the other takes over, and this one then refuses all hooks.",
+            fleet.id
+        ),
+        "Unless you are moving the traffic there, stop and disable the service on the other host. Its log says owner_running.",
+    ))
+}

@@ -1,0 +1,49 @@
+//! The work of a node, apart from hooks, that a rescue does not take over.
+
+use ankusa_config::Config;
+use ankusa_cores::Core;
+use ankusa_records::health::lifecycle;
+use ankusa_records::jobs::redrive;
+use ankusa_wal::State;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Unfinished {
+    lifecycle_events: u64,
+    /// The ids of the replay jobs that have not ended.
+    replays: Vec<String>,
+}
+
+impl Unfinished {
+    /// `state` is that of shard 0, where the jobs run that read the archive or the history.
+    pub fn of(config: &Config, state: &State) -> Unfinished {
+        let jobs = redrive::parts(state).filter(|(_, part)| !part.state.is_ended());
+        Unfinished {
+            lifecycle_events: lifecycle::pending(config, state),
+            replays: jobs.map(|(_, part)| part.id.to_string()).collect(),
+        }
+    }
+
+    /// Runs on core 0.
+    pub fn of_core(core: &Core) -> Unfinished {
+        let home = core.home();
+        (home.map(|home| Unfinished::of(&core.config.borrow(), &home.store.state())))
+            .unwrap_or_default()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Unfinished::default()
+    }
+
+    /// What the operator must do about each kind of work.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let (events, replays) = (self.lifecycle_events, self.replays.join(", "));
+        let events = (events > 0).then(|| {
+            format!("{events} lifecycle events were not delivered, so their consumer must read the sources again")
+        });
+        let replays = (!replays.is_empty())
+            .then(|| format!("replay {replays} had not finished, and must be started again"));
+        events.into_iter().chain(replays)
+    }
+}

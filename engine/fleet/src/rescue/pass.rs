@@ -1,0 +1,464 @@
+//! One pass of a rescue: reads the other node's hooks and hands them to the [`Writer`]. Blocking.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ankusa_config::Config;
+use ankusa_config::fit::HOOK_BYTES;
+use ankusa_cores::log::Intake;
+use ankusa_delivery::dispatch::NO_SOURCE;
+use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed};
+use ankusa_recovery::CurrentSources;
+use ankusa_recovery::apply::{is_present, why_unreadable};
+use ankusa_runtime::budget::HOOKS_MIN;
+use ankusa_runtime::system::System;
+use ankusa_runtime::text::time;
+use ankusa_wal::format::mismatch;
+use ankusa_wal::state::{Holds, RowState};
+use ankusa_wal::{Envelope, Seq, TableId, mutations};
+
+use super::held::Held;
+use super::record::{self, BackupFacts, LogFacts, Missing, Range, Record, Step};
+use super::scratch::{self, BackupShard, Scratch};
+use super::store::Copy;
+use super::writer::Writer;
+use super::{Lease, RescueError};
+use crate::counts::RescuedCounts;
+use crate::erasures::ErasuresError;
+use crate::host_loss::lost_periods::{self, Loss};
+use crate::host_loss::recovery::current_sources::ConfiguredSources;
+use crate::place::Backup;
+use crate::registry::{Heartbeat, Unfinished};
+
+const CHUNK_RECORDS: usize = 500;
+const CHUNK_BYTES: usize = 1 << 20;
+/// The limit on the shards of a store.
+const SHARDS_MAX: u16 = 1024;
+
+/// Runs the pass to its end. If a backup turns out to be damaged, the one before it is used.
+pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
+    let (fleet, mut rejected, mut faults) = (lease.fleet, Vec::new(), Vec::new());
+    match fleet.load_erasures_of(&lease.id) {
+        Err(ErasuresError::Store(error)) => return Err(error.into()),
+        Err(error) => tracing::warn!(node = lease.id, "the rescue may copy erased hooks: {error}"),
+        Ok(()) => {}
+    }
+    loop {
+        let (place, view) = (fleet.place(), fleet.registry.refresh(fleet, false)?);
+        let node = view.get(&lease.id).cloned().unwrap_or_default();
+        let found = (place.backups(&lease.id, &rejected)).map_err(RescueError::Backups)?;
+        let (backup, record) = (found.newest, &mut lease.record);
+        let mut facts = backup.as_ref().map(BackupFacts::of);
+        // The heartbeat is ahead of the backups if the node has just moved to `dual` mode.
+        let may_have_log =
+            node.intake_log().is_some() || facts.as_ref().is_none_or(|facts| facts.is_dual);
+        record.lacks_log = match node.intake_log() {
+            Some(log) => fleet.intake_log().as_ref() != Some(log),
+            None if fleet.node.intake.is_some() => false,
+            None => facts.as_ref().map_or(node.beat == 0, |facts| facts.is_dual),
+        };
+        // A node that has started again accepts hooks before its next backup is complete.
+        if let Some(facts) = facts
+            .as_mut()
+            .filter(|facts| !facts.is_dual || record.lacks_log)
+        {
+            facts.is_final &= !node.heartbeat.as_ref().is_some_and(was_running);
+        }
+        let unusable = Vec::from_iter(found.invalid.iter().chain(&faults));
+        if let Some(facts) = facts.as_mut().filter(|facts| facts.is_dual) {
+            facts.is_final &= unusable.is_empty();
+        }
+        let intake = fleet.node.intake.as_deref().filter(|_| may_have_log);
+        let log = intake.map(|intake| log_facts(&fleet.system, intake, &lease.id, facts.as_ref()));
+        let is_continued = record.cursor.next.is_some() && record.backups == found.numbers;
+        record.plan(facts.as_ref(), log.transpose()?.as_ref());
+        if !is_continued {
+            (record.heartbeat, record.backups) = (node.beat, found.numbers);
+        }
+        let heartbeat = node.heartbeat.unwrap_or_default();
+        // The log replaces a newer backup, except for quarantined hooks and those of a run in `disk` mode.
+        let is_in_log = record.faults.is_empty()
+            && !record.lacks_log
+            && facts.as_ref().is_some_and(|facts| facts.is_dual)
+            && match heartbeat.at_ms {
+                0 => !fleet.config().may_quarantine(),
+                _ => heartbeat.partition.is_some() && heartbeat.quarantined == 0,
+            };
+        for why in unusable {
+            let fault = format!("a newer backup cannot be used: {why}");
+            match is_in_log {
+                true => tracing::warn!(node = lease.id, "{fault}; the intake log has its hooks"),
+                false => record.add_fault(Missing::SinceBackup, fault),
+            }
+        }
+        let if_restarted =
+            add_quarantine_loss(record, &heartbeat, backup.as_ref(), &fleet.config());
+        let is_later = (backup.as_ref()).is_none_or(|b| b.manifest.began_at_ms < heartbeat.at_ms);
+        let unfinished = heartbeat.unfinished.filter(|_| is_later);
+        match (
+            copy_all(lease, backup.as_ref(), intake, unfinished, if_restarted),
+            &backup,
+        ) {
+            (Err(RescueError::Unusable(why)), Some(backup)) => {
+                let (store, number) = (backup.store, backup.manifest.number);
+                // The node may have deleted this backup after making a newer one.
+                let numbers = (place.backup_numbers(&lease.id)).map_err(RescueError::Backups)?;
+                if numbers == lease.record.backups {
+                    rejected.push((store, number));
+                    faults.push(format!("backup {number}: {why}"));
+                }
+            }
+            (result, _) => return result,
+        }
+    }
+}
+
+fn was_running(heartbeat: &Heartbeat) -> bool {
+    heartbeat.at_ms > 0 && !heartbeat.is_stopped
+}
+
+/// Quarantined hooks are not in the intake log, so those after the backup are lost. A heartbeat counts
+/// only the ones before it.
+///
+/// The backup of a clean stop has them all, unless the node has run again. Release 0.3.0 may then have
+/// sent no heartbeat; returns the warning for that case.
+fn add_quarantine_loss(
+    record: &mut Record,
+    heartbeat: &Heartbeat,
+    backup: Option<&Backup>,
+    config: &Config,
+) -> Option<String> {
+    if mutations::is("rescue_hides_quarantine") {
+        return None;
+    }
+    let backup_ms = backup.map(|backup| backup.manifest.began_at_ms);
+    let since = backup_ms.map_or_else(|| "at any time".into(), |ms| format!("since {}", time(ms)));
+    let may_quarantine = heartbeat
+        .may_quarantine
+        .unwrap_or_else(|| config.may_quarantine());
+    let count = heartbeat.quarantined_not_backed_up;
+    record.quarantined_at_ms = record
+        .quarantined_at_ms
+        .max((count > 0).then_some(heartbeat.at_ms));
+    let warning = (may_quarantine || count > 0).then(|| {
+        format!("if any hooks were quarantined {since}, they are lost, and their provider must resend the genuine ones")
+    });
+    if backup.is_some_and(Backup::is_final) && !was_running(heartbeat) {
+        return warning;
+    }
+    let was_counted = |b: &Backup| {
+        heartbeat.follows_backup(
+            b.manifest.began_at_ms,
+            (b.store == 0).then_some(b.manifest.number),
+        )
+    };
+    if count > 0 && backup.is_none_or(was_counted) {
+        record.add_fault(
+            Missing::QuarantinedSinceBackup,
+            format!("at least {count} hooks that were quarantined {since} were in no backup"),
+        );
+    } else if let Some(warning) = warning {
+        record.add_warning(Some(Missing::QuarantinedSinceBackup), warning);
+    }
+    None
+}
+
+fn log_facts(
+    system: &System,
+    intake: &Intake,
+    node: &str,
+    backup: Option<&BackupFacts>,
+) -> Result<LogFacts, AskError> {
+    let adapter = intake.adapter.of_node(node);
+    let log = adapter.log();
+    let verified = system.wait_for(log.verify(intake.topic.expected))?;
+    let bounds = |partition| {
+        let earliest = system.wait_for(log.bounds(partition))?.earliest;
+        // A broker can report a head below records that it has confirmed.
+        let head = system.wait_for(log.confirmed_head(partition))?;
+        Ok((partition, Bounds { earliest, head }))
+    };
+    let partitions = record::partitions(backup, &verified.identity, verified.partitions);
+    Ok(LogFacts {
+        bounds: (partitions.into_iter().map(bounds)).collect::<Result<_, AskError>>()?,
+        identity: verified.identity,
+    })
+}
+
+/// `unfinished` is from a heartbeat that is newer than the backup. `if_restarted` is the warning to add if
+/// the log has a hook that the backup lacks.
+fn copy_all(
+    lease: &mut Lease<'_>,
+    backup: Option<&Backup>,
+    intake: Option<&Intake>,
+    mut unfinished: Option<Unfinished>,
+    mut if_restarted: Option<String>,
+) -> Result<(), RescueError> {
+    let (fleet, cursor) = (lease.fleet, lease.record.cursor.clone());
+    let (config, from) = (fleet.config(), cursor.next.unwrap_or_default());
+    let reserve = config.hook_reserve_bytes(fleet.node.keeper.facts().shards.into());
+    let mut scratch = Scratch::create(&config, reserve)?;
+    scratch.headroom = Arc::clone(&fleet.node.headroom);
+    let mut loss = Loss {
+        backup_ms: backup.map(|backup| backup.manifest.began_at_ms),
+        oldest_quarantined: None,
+    };
+    let backup = backup.filter(|_| !cursor.skips_backup);
+    scratch.take(backup.map_or(0, |backup| scratch::bytes_needed(&backup.manifest)))?;
+    // The index of one shard of the backup is in memory at a time.
+    let shards = backup.iter().flat_map(|backup| &backup.manifest.shards);
+    if let Some(hooks @ HOOKS_MIN..) = shards.map(|shard| shard.hooks).max() {
+        fleet
+            .node
+            .headroom
+            .check_memory(hooks.saturating_mul(HOOK_BYTES))?;
+    }
+    // The log is read first, because its retention continues while the copying is paced or paused.
+    let mut total = backup.map_or(lease.record.copied, |backup| backup.manifest.hooks());
+    for (intake, range) in intake
+        .iter()
+        .flat_map(|i| cursor.ranges.iter().map(move |r| (i, r)))
+    {
+        let adapter = intake.adapter.of_node(&lease.id);
+        total += spool(lease, adapter.log(), *range, from, &mut scratch)?;
+    }
+    lease.record.total = total.max(lease.record.copied);
+    lease.save()?;
+    let entries = backup.iter().flat_map(|backup| &backup.manifest.shards);
+    let shards = entries.clone().map(|entry| entry.shard);
+    let shards: BTreeSet<u16> = shards.chain(scratch.shards()).collect();
+    let id = lease.id.clone();
+    let mut writer = Writer::new(lease, scratch, Held::read(fleet)?);
+    for shard in shards.into_iter().filter(|shard| *shard >= from.shard) {
+        let mut stored = None;
+        let mut counts = RescuedCounts::new(fleet, &id, shard, &cursor.ranges, cursor.skips_backup);
+        if let Some((backup, entry)) = backup.zip(entries.clone().find(|e| e.shard == shard)) {
+            let folder = fleet.place().folder(backup.store, &id);
+            let loaded = writer
+                .scratch
+                .load(&config, &*folder, &backup.manifest, entry)?;
+            writer.note_losses(shard, &loaded.state);
+            if shard == 0 {
+                unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
+            }
+            counts.set_backup(backup, &loaded.state);
+            if !mutations::is("release_mints_element_ids") {
+                loss.add_quarantine(&loaded.state);
+            }
+            stored = Some(loaded);
+        }
+        let damaged = match &mut stored {
+            Some(stored) => copy_backup(&mut writer, stored, shard, from)?,
+            None => Vec::new(),
+        };
+        let mut router = Router::of(fleet.config());
+        for read in writer
+            .scratch
+            .records(shard)
+            .map_err(RescueError::Scratch)?
+        {
+            let (partition, record) = read.map_err(RescueError::Scratch)?;
+            if (stored.as_ref()).is_some_and(|s| is_present(&s.state, &record, &damaged)) {
+                continue;
+            }
+            writer.note_later_hook();
+            if let Some(warning) = if_restarted.take() {
+                writer.add_warning(Some(Missing::QuarantinedSinceBackup), warning);
+            }
+            if !Arc::ptr_eq(&router.config, &fleet.config()) {
+                router = Router::of(fleet.config());
+            }
+            if let Some(copy) = router.copy(&record) {
+                counts.add_record(
+                    &copy.envelope,
+                    copy.deliveries.iter().map(|(sink, ..)| &**sink),
+                );
+                if step(partition, &record) >= from {
+                    writer.add(step(partition, &record), copy)?;
+                }
+            }
+        }
+        counts.save();
+    }
+    for warning in unfinished.iter().flat_map(Unfinished::warnings) {
+        writer.add_warning(None, warning);
+    }
+    let published = match writer.has_faults() {
+        // Otherwise Redis would make all nodes drop the events that the providers send again.
+        true => lost_periods::publish_of_peer(&fleet.system, &config, &id, loss),
+        false => Ok(()),
+    };
+    // Without Redis, the hooks are still delivered. The next pass continues after them.
+    writer.save_copies()?;
+    published?;
+    writer.finish()
+}
+
+fn step(partition: u32, record: &Replayed) -> Step {
+    Step {
+        shard: record.shard,
+        partition: Some(partition),
+        at: record.position,
+    }
+}
+
+/// Calls `each` with the chunks of a range, until it returns false.
+pub(super) fn read_range(
+    system: &System,
+    log: &dyn IntakeLog,
+    node: &str,
+    range: Range,
+    mut each: impl FnMut(ankusa_intake::Chunk) -> Result<bool, RescueError>,
+) -> Result<(), RescueError> {
+    if range.from >= range.below {
+        return Ok(());
+    }
+    let mut replay = log.replay(ReplayRequest {
+        node: node.into(),
+        partition: range.partition,
+        from: From::Position(range.from),
+        below: Some(range.below),
+        chunk_records: CHUNK_RECORDS,
+        chunk_bytes: CHUNK_BYTES,
+        is_urgent: true,
+    });
+    let mut read_below = range.from;
+    while let Some(chunk) = system.wait_for(replay.next()).transpose()? {
+        read_below = read_below.max(chunk.read_below);
+        if !each(chunk)? {
+            return Ok(());
+        }
+    }
+    if read_below < range.below {
+        let why = format!("the read ended at position {read_below} of {}", range.below);
+        return Err(AskError::Unreachable(why).into());
+    }
+    Ok(())
+}
+
+/// Saves the records of a range from the shard of `from` on, and returns the number of all.
+fn spool(
+    lease: &mut Lease<'_>,
+    log: &dyn IntakeLog,
+    range: Range,
+    from: Step,
+    scratch: &mut Scratch,
+) -> Result<u64, RescueError> {
+    let (mut count, partition, record) = (0, range.partition, &mut lease.record);
+    read_range(&lease.fleet.system, log, &lease.id, range, |chunk| {
+        let mut unreadable = chunk.malformed;
+        let newer = chunk.newer.iter();
+        unreadable.extend(newer.map(|newer| (newer.position, "it needs a newer release")));
+        for hook in &chunk.records {
+            let shard = (hook.shard >= SHARDS_MAX).then_some("shard");
+            match why_unreadable(hook).or(shard) {
+                Some(why) => unreadable.push((hook.position, why)),
+                None if hook.shard >= from.shard => scratch.add(partition, hook)?,
+                None => {}
+            }
+        }
+        for (position, why) in unreadable {
+            record.add_fault(Missing::SinceBackup, format!(
+                "the record at position {position} of partition {partition} cannot be read ({why})"
+            ));
+        }
+        count += chunk.records.len() as u64;
+        Ok(true)
+    })?;
+    Ok(count)
+}
+
+/// Copies the live hooks of a shard. Returns the seqs of those that are damaged.
+fn copy_backup(
+    writer: &mut Writer<'_, '_>,
+    stored: &mut BackupShard,
+    shard: u16,
+    from: Step,
+) -> Result<Vec<Seq>, RescueError> {
+    let step = |seq: Seq| Step {
+        shard,
+        partition: None,
+        at: seq.0,
+    };
+    let mut seqs = stored.live_seqs();
+    seqs.retain(|seq| step(*seq) >= from);
+    let mut damaged = Vec::new();
+    for seq in seqs {
+        let envelope = stored.read(seq).map_err(RescueError::Scratch)?;
+        match envelope.and_then(|envelope| from_backup(&stored.state, seq, envelope)) {
+            Some(copy) => writer.add(step(seq), copy)?,
+            None => {
+                writer.add_fault(
+                    Missing::AnyAge,
+                    format!("seq {seq} of shard {shard} is damaged in the backup"),
+                );
+                damaged.push(seq);
+            }
+        }
+    }
+    Ok(damaged)
+}
+
+pub(super) fn from_backup(state: &ankusa_wal::State, seq: Seq, envelope: Vec<u8>) -> Option<Copy> {
+    let (slot, id) = (state.slot_of_seq(seq)?, Envelope::parse(&envelope).ok()?.id);
+    let (holds, mut deliveries) = (state.hook(slot)?.holds, Vec::new());
+    for row in state.rows(slot).map(|row| state.row(row)) {
+        if row.state != RowState::Finished {
+            deliveries.push((
+                state.names().get(row.sink)?.name.clone(),
+                row.attempts,
+                row.state,
+            ));
+        }
+    }
+    let entry = state.table(TableId::QUARANTINE).get(&id.0);
+    Some(Copy {
+        envelope,
+        deliveries,
+        needs_archive: holds.has(Holds::ARCHIVE),
+        quarantine: entry
+            .filter(|_| holds.has(Holds::QUARANTINE))
+            .map(Vec::from),
+    })
+}
+
+/// Chooses the sinks of a log record in the same way as a recovery.
+struct Router {
+    config: Arc<Config>,
+    sources: ConfiguredSources,
+}
+
+impl Router {
+    fn of(config: Arc<Config>) -> Router {
+        let sources =
+            ConfiguredSources::new(&config, [0; 16], scratch::thread_host(), Box::new(|_| {}));
+        Router { config, sources }
+    }
+
+    fn copy(&self, record: &Replayed) -> Option<Copy> {
+        let (envelope, wanted) = (&record.value[..], record.sinks.names());
+        let hook = Envelope::parse(envelope).ok()?;
+        let source = self.sources.source(hook.tenant, hook.source);
+        let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");
+        let mut sinks = source.map_or_else(|| vec![NO_SOURCE.into()], |source| source.sinks);
+        if let Some(filter) = self.sources.sink_filter(hook.tenant, hook.source) {
+            let skipped = filter(&hook);
+            sinks.retain(|sink| !skipped.contains(sink));
+        }
+        for name in wanted.filter(|_| is_known).map(Box::from) {
+            if !sinks.contains(&name) {
+                sinks.push(name);
+            }
+        }
+        let state = match hook.is_mismatch() {
+            true => mismatch::first_state(hook.received_at_ms),
+            false => RowState::Due { due_ms: 0 },
+        };
+        Some(Copy {
+            envelope: envelope.to_vec(),
+            deliveries: sinks.into_iter().map(|sink| (sink, 0, state)).collect(),
+            needs_archive: self.config.archive.enabled,
+            quarantine: None,
+        })
+    }
+}

@@ -1,0 +1,297 @@
+//! Hands copies to the cores at a limited rate, and advances the stored cursor once a backup of this
+//! node has them. Blocking.
+//!
+//! A hook that the limit of its tenant or of the quarantine keeps out is *deferred* to the end, so that
+//! it delays no other tenant. The cursor does not pass a deferred hook.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ankusa_runtime::states::PeerState;
+
+use super::held::Held;
+use super::record::{Missing, Stage, Step};
+use super::scratch::Scratch;
+use super::store::{self, Copy, Limit, Written};
+use super::{Lease, RescueError};
+use crate::host_loss::{lost_periods, recent_losses};
+
+/// A group of copies is small, so that it delays a group of new hooks only briefly.
+const GROUP_HOOKS: usize = 8;
+const GROUP_BYTES: usize = 128 << 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the progress is backed up and stored, in heartbeats.
+const SAVE_HEARTBEATS: u32 = 3;
+
+#[derive(Clone, Copy, PartialEq)]
+struct Progress {
+    next: Step,
+    copied: u64,
+}
+
+pub(super) struct Writer<'a, 'f> {
+    lease: &'a mut Lease<'f>,
+    pub(super) scratch: Scratch,
+    held: Held,
+    group: Vec<Copy>,
+    /// Each copy's envelope is at the given place of `scratch`.
+    deferred: BTreeMap<Limit, VecDeque<(Copy, Range<u64>)>>,
+    /// The limit at which deferred hooks are waiting.
+    blocked: Option<Limit>,
+    /// Includes the hooks after a deferred one.
+    copied: u64,
+    /// Includes the hooks in `group`.
+    queued: Progress,
+    /// What is durable on this node.
+    stored: Progress,
+    /// The run of a requested backup, and what that backup will have.
+    backup: Option<(u64, Progress)>,
+    backup_at: Instant,
+    write_at: Instant,
+    core: usize,
+}
+
+impl<'a, 'f> Writer<'a, 'f> {
+    pub(super) fn new(lease: &'a mut Lease<'f>, scratch: Scratch, held: Held) -> Self {
+        let now = lease.fleet.system.now();
+        let progress = Progress {
+            next: lease.record.cursor.next.unwrap_or_default(),
+            copied: lease.record.copied,
+        };
+        Writer {
+            backup_at: now + lease.fleet.sharing().heartbeat * SAVE_HEARTBEATS,
+            lease,
+            scratch,
+            held,
+            group: Vec::new(),
+            deferred: BTreeMap::new(),
+            blocked: None,
+            copied: progress.copied,
+            queued: progress,
+            stored: progress,
+            backup: None,
+            write_at: now,
+            core: 0,
+        }
+    }
+
+    pub(super) fn add_fault(&mut self, missing: Missing, fault: String) {
+        self.lease.record.add_fault(missing, fault);
+    }
+
+    pub(super) fn add_warning(&mut self, missing: Option<Missing>, warning: String) {
+        self.lease.record.add_warning(missing, warning);
+    }
+
+    /// Records what a shard of the backup says about losses.
+    pub(super) fn note_losses(&mut self, shard: u16, state: &ankusa_wal::State) {
+        let record = &mut self.lease.record;
+        record.quarantined_at_ms = record
+            .quarantined_at_ms
+            .max(lost_periods::newest_quarantined_ms(state));
+        if shard == 0 {
+            record.earlier_losses = recent_losses::stored(state);
+        }
+    }
+
+    pub(super) fn has_faults(&self) -> bool {
+        !self.lease.record.faults.is_empty()
+    }
+
+    pub(super) fn add(&mut self, step: Step, mut copy: Copy) -> Result<(), RescueError> {
+        if copy.is_empty() {
+            return Ok(());
+        }
+        // IMPORTANT: the hook still counts as copied, because this node's own copy may be in no backup.
+        self.held.subtract_from(&mut copy);
+        if self.is_full(&self.group, copy.envelope.len()) {
+            self.flush()?;
+        }
+        match copy
+            .limit()
+            .filter(|limit| self.deferred.contains_key(limit))
+        {
+            Some(limit) => self.defer(limit, copy)?,
+            None => self.group.push(copy),
+        }
+        self.queued = Progress {
+            next: Step {
+                at: step.at + 1,
+                ..step
+            },
+            copied: self.queued.copied + 1,
+        };
+        Ok(())
+    }
+
+    fn is_full(&self, group: &[Copy], next_bytes: usize) -> bool {
+        let per_second = self.lease.fleet.config().sharing.rescue_per_second;
+        let bytes: usize = group.iter().map(|copy| copy.envelope.len()).sum();
+        let is_large = !group.is_empty() && bytes + next_bytes > GROUP_BYTES;
+        is_large || group.len() >= GROUP_HOOKS.min(per_second.div_ceil(10) as usize)
+    }
+
+    fn defer(&mut self, limit: Limit, mut copy: Copy) -> Result<(), RescueError> {
+        let place = self.scratch.defer(&std::mem::take(&mut copy.envelope))?;
+        self.deferred
+            .entry(limit)
+            .or_default()
+            .push_back((copy, place));
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), RescueError> {
+        let copies: Arc<[Copy]> = std::mem::take(&mut self.group).into();
+        for at in self.write(&copies)? {
+            let limit = copies[at].limit().unwrap_or(Limit::Node);
+            self.defer(limit, copies[at].clone())?;
+        }
+        if self.deferred.is_empty() {
+            self.stored = self.queued;
+        }
+        Ok(())
+    }
+
+    /// Writes a group, and returns the indexes of the copies to defer. An error of the store only pauses
+    /// the rescue, so that no work is repeated.
+    fn write(&mut self, copies: &Arc<[Copy]>) -> Result<Vec<usize>, RescueError> {
+        let (fleet, mut done, mut deferred) = (self.lease.fleet, 0, Vec::new());
+        while done < copies.len() {
+            fleet.system.sleep(fleet.system.until(self.write_at));
+            let (began, copies) = (self.lease.fleet.system.now(), Arc::clone(copies));
+            self.core = (self.core + 1) % fleet.node.cores;
+            let written = fleet.on_core_at(self.core, Duration::MAX, move |core| {
+                Box::pin(store::write(core, copies, done))
+            });
+            let (written, cause) = match written? {
+                Ok(written) => (written, RescueError::Limit(Limit::Node)),
+                Err(error) => (Written::default(), error),
+            };
+            let count = written.stored + written.deferred.len();
+            (done, self.copied) = (done + count, self.copied + written.stored as u64);
+            deferred.extend(written.deferred);
+            let per_second = fleet.sharing().rescue_per_second as u32;
+            let pace = Duration::from_secs(written.stored as u64) / per_second;
+            self.write_at = began + if count > 0 { pace } else { POLL_INTERVAL };
+            self.poll((count == 0).then(|| cause.to_string()))?;
+        }
+        Ok(deferred)
+    }
+
+    /// Tries one group for each limit that has deferred hooks.
+    fn retry_deferred(&mut self) -> Result<(), RescueError> {
+        let (copied, mut blocked) = (self.copied, None);
+        for (limit, mut queue) in std::mem::take(&mut self.deferred) {
+            let mut group = Vec::new();
+            for (copy, place) in &queue {
+                if self.is_full(&group, (place.end - place.start) as usize) {
+                    break;
+                }
+                let envelope = self.scratch.read_deferred(place)?;
+                group.push(Copy {
+                    envelope,
+                    ..copy.clone()
+                });
+            }
+            // The copies have one limit, so those after a deferred one are deferred too.
+            let stored = group.len() - self.write(&group.into())?.len();
+            queue.drain(..stored);
+            if stored == 0 {
+                blocked.get_or_insert_with(|| limit.clone());
+            }
+            if !queue.is_empty() {
+                self.deferred.insert(limit, queue);
+            }
+        }
+        self.blocked = blocked;
+        if self.copied == copied {
+            self.lease.fleet.system.sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Requests a backup when one is due, and stores the progress that a finished one has.
+    fn poll(&mut self, mut paused: Option<String>) -> Result<(), RescueError> {
+        let (fleet, now) = (self.lease.fleet, self.lease.fleet.system.now());
+        let (view, last) = (fleet.registry.view(), fleet.node.backups.runs().2);
+        if let Some(node) = view.get(&self.lease.id) {
+            if node.rescue_number > self.lease.number {
+                return Err(RescueError::LeaseLost);
+            }
+            let record = &self.lease.record;
+            if record.is_automatic
+                && node.beat > record.heartbeat
+                && node.state() == PeerState::Live
+            {
+                return Err(RescueError::Returned);
+            }
+        }
+        let mut is_changed = false;
+        if let Some((_, progress)) = self.backup.take_if(|(run, _)| last.run >= *run)
+            && last.error.is_none()
+        {
+            let record = &mut self.lease.record;
+            (record.cursor.next, record.copied) = (Some(progress.next), progress.copied);
+            record.saved_in = super::own_backup(fleet, fleet.node.backups.newest());
+            is_changed = true;
+        }
+        paused = paused.or(self
+            .blocked
+            .clone()
+            .map(|limit| RescueError::Limit(limit).to_string()));
+        if let Some((_, error)) = last.error {
+            paused = paused.or(Some(format!("this node's backup fails: {error}")));
+        }
+        if now >= self.backup_at {
+            self.backup_at = now + fleet.sharing().heartbeat * SAVE_HEARTBEATS;
+            is_changed |= paused != self.lease.record.paused;
+            if self.backup.is_none() && !self.is_saved() {
+                self.backup = fleet.node.backups.now().map(|run| (run, self.stored));
+            }
+        }
+        (fleet.rescues).report(&self.lease.id, self.copied, paused.clone());
+        if is_changed {
+            self.lease.record.paused = paused;
+            match self.lease.save() {
+                Err(RescueError::Store(error)) => tracing::debug!(%error, "cannot save a rescue"),
+                saved => saved?,
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_later_hook(&mut self) {
+        self.lease.record.has_later_hooks = true;
+    }
+
+    fn is_saved(&self) -> bool {
+        self.lease.record.copied == self.stored.copied
+    }
+
+    /// Waits until a backup has every copy.
+    pub(super) fn save_copies(&mut self) -> Result<(), RescueError> {
+        self.flush()?;
+        while !self.deferred.is_empty() {
+            self.retry_deferred()?;
+        }
+        self.stored = self.queued;
+        (self.backup, self.backup_at) = (None, self.lease.fleet.system.now());
+        while !self.is_saved() {
+            self.poll(None)?;
+            self.lease.fleet.system.sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Marks the rescue complete.
+    pub(super) fn finish(self) -> Result<(), RescueError> {
+        assert!(self.group.is_empty() && self.is_saved());
+        let record = &mut self.lease.record;
+        (record.stage, record.cursor.next, record.paused) = (Stage::Complete, None, None);
+        record.total = record.copied;
+        record.completed_at_ms = Some(self.lease.fleet.system.wall_ms());
+        self.lease.save()
+    }
+}

@@ -1,0 +1,238 @@
+//! Managed sources, rate limit overrides and sink pauses.
+//!
+//! A node serves from its own copy in shard 0 ([`local`]). In `dual` mode or with `fleet.shared`, a
+//! change first goes into a [`log`] in the backup store, and one thread keeps the copy equal to that
+//! log ([`replica`]).
+
+mod local;
+mod log;
+pub mod pauses;
+mod replica;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+pub use replica::Proposal;
+pub(super) use worker::run;
+
+use std::rc::Rc;
+use std::sync::Mutex;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+use ankusa_commit::rows::{Batch, RowError, table};
+use ankusa_config::Config;
+use ankusa_cores::Core;
+use ankusa_cores::ask::NoAnswer;
+use ankusa_intake::question;
+use ankusa_ring::lock;
+use ankusa_runtime::objects::StoreError;
+use ankusa_runtime::with_polling;
+use ankusa_wal::data_dir::{StoreFacts, StoreOrigin};
+use ankusa_wal::{State, TaskClass};
+
+use self::replica::Position;
+use self::worker::{Request, Task};
+use super::keys::Invalid;
+use super::place::{Place, SHARED};
+use super::{Timeout, within};
+use crate::managed::TooManySinks;
+
+/// The prefixes of the keys. They are followed by `tenant/source`, `tenant` or `tenant/source/sink`.
+pub(crate) const SOURCE: &str = "source/";
+pub(crate) const LIMIT: &str = "limit/";
+const PAUSE: &str = "pause/";
+/// Marks a pause that a tenant's credential cannot end.
+const PAUSE_LOCK: &str = "pause-lock/";
+/// A pause that is in effect on this node and is not in the log yet.
+const PENDING_PAUSE: &str = "pending-pause/";
+
+/// How long a request waits for the log. One that has not begun by then is dropped.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUESTS_MAX: usize = 256;
+
+/// Reads the fleet's log without applying it.
+pub(super) fn verify(place: &Place) -> Result<(), SettingsError> {
+    log::Log::default().read(&log::Remote {
+        objects: place.objects(SHARED),
+        keys: &place.keys,
+        node: place.node(),
+        is_shared: true,
+        may_upload: &|| false,
+    })
+}
+
+/// Why settings were not read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Timeout(#[from] Timeout),
+    #[error("{0} cannot be used: {1}")]
+    Invalid(String, Invalid),
+    #[error(
+        "the settings log has forked: its entry {0} differs from the one that this node applied"
+    )]
+    Fork(u64),
+    #[error("{0} is missing, and so are this node's backups; check that the directory is mounted")]
+    Missing(String),
+    #[error("another node has changed this source meanwhile; read it and try again")]
+    Concurrent,
+    #[error("this release cannot apply the setting {0}: {1}")]
+    Unusable(String, String),
+    #[error(transparent)]
+    Sinks(#[from] TooManySinks),
+    #[error(transparent)]
+    Wal(#[from] RowError),
+    #[error(transparent)]
+    Core(#[from] NoAnswer),
+}
+
+/// What kind of fault keeps the node from following the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Unavailable,
+    Invalid,
+    Fork,
+}
+
+/// The state of this node's copy, as of the last attempt to read the log.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// Whether this process has read the log to its end.
+    pub was_read: bool,
+    /// The last entry that is in effect.
+    pub number: u64,
+    pub fault: Option<(Fault, String)>,
+    pub conflicts: Vec<String>,
+}
+
+/// The handle of the thread that follows the log.
+pub struct Service {
+    requests: SyncSender<Request>,
+    report: Mutex<Report>,
+}
+
+/// How current the node's copy is when the process starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Freshness {
+    /// It has every change up to the node's last run.
+    Own,
+    /// It is from a backup, or the store is new.
+    Unverified,
+    /// The node is new and must not serve without the fleet's settings.
+    Absent,
+}
+
+impl Service {
+    pub(super) fn new() -> (Service, Receiver<Request>) {
+        let (requests, inbox) = sync_channel(REQUESTS_MAX);
+        let report = Mutex::default();
+        (Service { requests, report }, inbox)
+    }
+
+    pub fn report(&self) -> Report {
+        lock(&self.report).clone()
+    }
+
+    async fn ask(&self, core: &Core, task: Task) -> Result<u64, SettingsError> {
+        let (reply, asked) = question();
+        let request = Request {
+            task,
+            deadline: core.node.system.now() + TIMEOUT,
+            reply,
+        };
+        self.requests.try_send(request).map_err(|_| Timeout)?;
+        with_polling(&*core.host, asked)
+            .await
+            .map_err(|_| Timeout)?
+    }
+
+    /// Applies the log up to its current end, and returns the number of that entry.
+    pub async fn sync(&self, core: &Core) -> Result<u64, SettingsError> {
+        within(&*core.host, TIMEOUT, self.ask(core, Task::Sync)).await?
+    }
+
+    /// Ends a fork: imports this node's settings into the log that the store has.
+    pub async fn rejoin(&self, core: &Core) -> Result<u64, SettingsError> {
+        within(&*core.host, TIMEOUT, self.ask(core, Task::Rejoin)).await?
+    }
+}
+
+fn service(core: &Core) -> Option<&Service> {
+    super::get(core)?.settings.as_ref()
+}
+
+/// Makes changes durable in the log, if the node has one, and then on this node together with `batch`.
+/// There is no timeout. Runs on core 0.
+///
+/// # Cancel safety
+/// Must not be dropped: the store would have a change that is not in effect.
+pub async fn commit(
+    core: &Rc<Core>,
+    proposal: Proposal,
+    batch: Batch,
+) -> Result<(), SettingsError> {
+    if let Some(service) = service(core) {
+        let task = Task::Commit(proposal, batch);
+        return service.ask(core, task).await.map(drop);
+    }
+    let mut rows: Vec<_> = (proposal.changes.into_iter())
+        .map(|(key, value)| (key, value.map(|value| value.to_string().into_bytes())))
+        .collect();
+    // The node has had a log. If it gets one again, it must import this change.
+    if let Ok(home) = core.home()
+        && position(&home.store.state()).is_some()
+    {
+        rows.push((replica::HEAD.into(), None));
+    }
+    local::write(core, rows, batch).await
+}
+
+/// Runs a change in a task of its own, which continues after a timeout or a cancellation.
+pub async fn detached(
+    core: &Rc<Core>,
+    change: impl AsyncFnOnce(Rc<Core>) -> Result<(), SettingsError> + 'static,
+) -> Result<(), SettingsError> {
+    let (done, result) = futures_channel::oneshot::channel();
+    let own = Rc::clone(core);
+    let task = async move { drop(done.send(change(own).await)) };
+    core.host.start(TaskClass::Dispatch, task);
+    match within(&*core.host, TIMEOUT, result).await {
+        Ok(Ok(result)) => result,
+        // Without a log, only the disk can be slow.
+        _ if service(core).is_none() => Err(RowError::Unavailable.into()),
+        _ => Err(Timeout.into()),
+    }
+}
+
+fn position(state: &State) -> Option<Position> {
+    Position::read(|key| Some(state.table(table::SETTINGS).get(key.as_bytes())?.into()))
+}
+
+/// Judges the copy in `state`, the state of shard 0.
+pub(super) fn freshness(state: &State, facts: &StoreFacts, is_shared: bool) -> Freshness {
+    let is_new = facts.origin == StoreOrigin::Fresh && facts.backed_up_to.is_none();
+    match position(state).filter(|position| position.is_shared == is_shared) {
+        Some(position) if position.incarnation == facts.incarnation => Freshness::Own,
+        None if is_new && is_shared => Freshness::Absent,
+        None if !is_new && facts.origin != StoreOrigin::Restored => Freshness::Own,
+        _ => Freshness::Unverified,
+    }
+}
+
+/// Adds the log's managed sources to the catalog of a stopped node, whose shard 0 has `state`. If a
+/// restored node cannot read the log, its managed sources count as unknown. Writes nothing. Blocking.
+pub fn load_offline(config: &Config, facts: &StoreFacts, state: &State) {
+    let is_shared = config.sharing.is_shared;
+    if let Err(error) = worker::read_sources(config, local::read(config, state))
+        && freshness(state, facts, is_shared) != Freshness::Own
+    {
+        tracing::warn!(
+            "cannot read the settings log, so recovered hooks of managed sources become dead \
+             letters until the node has read it: {error}"
+        );
+        config.managed.pauses().set_held(true);
+    }
+}

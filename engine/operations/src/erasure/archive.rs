@@ -1,0 +1,216 @@
+//! Removes the content of erased hooks from the archive's objects. Runs on core 0, and on the archive's reader threads.
+//!
+//! An erasure has a row in shard 0 for each hour of its hooks, so the work continues after a crash or a restore. The key
+//! is the hour, the time of the erasure and a random number. The value is the period of the hooks.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_commit::rows::Batch;
+use ankusa_commit::rows::table::ERASURES;
+use ankusa_cores::Core;
+use ankusa_cores::shard::Shard;
+use ankusa_records::archive::erase::{self, Rewrite};
+use ankusa_records::archive::{ALWAYS, Archive, ArchiveError, HOUR_MS, Listing, Period, readers};
+use ankusa_records::jobs::scan::dead_letters::received_ms;
+use ankusa_runtime::Backoff;
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::executor::next_tick;
+use ankusa_wal::{HookId, Host};
+
+use super::bytes::NO_TIMEOUT;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const WRITE_POLL: Duration = Duration::from_millis(50);
+const RETRY: Backoff = Backoff {
+    first_ms: 1000,
+    max_ms: 600_000,
+};
+/// The limit on the rows of one hour that a pass completes.
+const ROWS_MAX: usize = 4096;
+
+struct Row {
+    key: Vec<u8>,
+    hour: u64,
+    erased_ms: u64,
+    period: Period,
+}
+
+fn encode(numbers: &[u64]) -> Vec<u8> {
+    numbers
+        .iter()
+        .flat_map(|number| number.to_be_bytes())
+        .collect()
+}
+
+fn decode<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
+    let numbers: [[u8; 8]; N] = bytes.as_chunks::<8>().0.try_into().ok()?;
+    Some(numbers.map(u64::from_be_bytes))
+}
+
+impl Row {
+    /// `None` for the other rows of the table, whose keys are shorter.
+    fn read((key, value): (&[u8], &[u8])) -> Option<Row> {
+        let ([hour, erased_ms, _], [first_ms, last_ms]) = (decode(key)?, decode(value)?);
+        Some(Row {
+            key: key.into(),
+            hour,
+            erased_ms,
+            period: first_ms..=last_ms,
+        })
+    }
+}
+
+/// Adds the rows for the sorted `ids`, if the node has an archive.
+pub(super) fn request(core: &Core, ids: &[HookId], batch: &mut Batch) {
+    if core.config.borrow().archive.store.is_none() {
+        return;
+    }
+    let hour_of = |id: &HookId| received_ms(&id.0) / HOUR_MS;
+    for ids in ids.chunk_by(|a, b| hour_of(a) == hour_of(b)) {
+        let key = [hour_of(&ids[0]), core.host.wall_ms(), core.host.random()];
+        let period = [ids[0], ids[ids.len() - 1]].map(|id| received_ms(&id.0));
+        batch.put(ERASURES, encode(&key), encode(&period));
+    }
+}
+
+/// The time of the oldest erasure whose hooks may still be in the archive.
+pub(super) fn oldest_ms(core: &Core, home: &Shard<NodeDisk>) -> Option<u64> {
+    core.config.borrow().archive.store.as_ref()?;
+    let state = home.store.state();
+    let rows = state.table(ERASURES).iter().filter_map(Row::read);
+    rows.map(|row| row.erased_ms).min()
+}
+
+fn set_error(core: &Core, error: Option<String>) {
+    if let Some(readers) = &*core.archive.borrow() {
+        readers.store.erasure_error.set(error);
+    }
+}
+
+/// Why the archive may still have erased hooks, as the end of a sentence.
+pub(super) fn delay(core: &Core) -> String {
+    let readers = core.archive.borrow();
+    match readers
+        .as_ref()
+        .and_then(|own| own.store.erasure_error.get())
+    {
+        Some(error) => format!("the archive is not rewritten: {error}"),
+        None => "the archive is still being rewritten".into(),
+    }
+}
+
+/// The rows of the first hour from `from` on that has any.
+fn next_rows(home: &Shard<NodeDisk>, from: u64) -> Vec<Row> {
+    let (state, start) = (home.store.state(), from.to_be_bytes());
+    let mut rows = state
+        .table(ERASURES)
+        .after(Some(&start[..]))
+        .filter_map(Row::read)
+        .peekable();
+    let hour = rows.peek().map(|row| row.hour);
+    rows.take_while(|row| Some(row.hour) == hour)
+        .take(ROWS_MAX)
+        .collect()
+}
+
+pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
+    // By hour: the failures in a row, and the time of the next try. One such hour does not delay the others.
+    let mut failed = BTreeMap::<u64, (u32, u64)>::new();
+    let now_ms = || core.host.mono_us() / 1000;
+    while !core.is_stopping() {
+        next_tick(&*core.host, POLL_INTERVAL).await;
+        let mut from = 0;
+        while let rows = next_rows(&home, from)
+            && let Some(hour) = rows.first().map(|row| row.hour)
+            && !core.is_stopping()
+        {
+            from = hour + 1;
+            let (failures, due_ms) = failed.get(&hour).copied().unwrap_or_default();
+            if now_ms() < due_ms {
+                continue;
+            }
+            if let Err(error) = clear(&core, hour, &rows).await {
+                ankusa_runtime::log_limited!(warn, Duration::from_secs(60), %error, "cannot remove erased hooks from the archive; this is retried");
+                set_error(&core, Some(error.to_string()));
+                failed.insert(
+                    hour,
+                    (failures + 1, now_ms() + RETRY.delay_ms(failures + 1)),
+                );
+                continue;
+            }
+            failed.remove(&hour);
+            let mut batch = Batch::default();
+            for row in rows {
+                batch.delete(ERASURES, row.key);
+            }
+            // After a failure, the next round repeats the work.
+            if home.commit.write_rows(batch).await.is_ok() && next_rows(&home, 0).is_empty() {
+                set_error(&core, None);
+                tracing::info!("erased hooks are removed from the archive");
+            }
+        }
+    }
+}
+
+/// Rewrites the objects of the rows' periods until a pass finds nothing to remove.
+async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<(), ArchiveError> {
+    let readers = core
+        .archive
+        .borrow()
+        .clone()
+        .ok_or(ArchiveError::Disabled)?;
+    let archive = core.node.services.get::<Archive>();
+    let index = archive
+        .and_then(|own| own.index.clone())
+        .ok_or(ArchiveError::Disabled)?;
+    loop {
+        // An upload or an eviction that has already chosen its hooks can still store an erased one.
+        let writes = readers.store.running_writes();
+        while writes.strong_count() > 0 {
+            core.host.sleep(WRITE_POLL).await;
+        }
+        let list = readers::read(core, NO_TIMEOUT, move |store| Ok(Listing::of(store, hour)?));
+        let listing = list.await?;
+        let marked = Arc::new(listing.erased());
+        let (mut has_changed, mut failure) = (false, None);
+        for entry in listing.objects("", &ALWAYS) {
+            let overlaps = |row: &Row| {
+                entry.first_ms <= *row.period.end() && entry.last_ms >= *row.period.start()
+            };
+            if !rows.iter().any(overlaps) {
+                continue;
+            }
+            let (marked, erased) = (Arc::clone(&marked), Arc::clone(&core.node.erased));
+            let (writer, index) = (core.config.borrow().store_prefix(), Arc::clone(&index));
+            let rewrite = readers::read(core, NO_TIMEOUT, move |store| {
+                let rewrite = erase::rewrite(
+                    store,
+                    entry.clone(),
+                    &marked,
+                    |id| erased.contains(id),
+                    &writer,
+                )?;
+                if rewrite == Rewrite::TooLarge {
+                    let is_erased = |id| marked.contains(&id) || erased.contains(id);
+                    erase::replace(store, &index, &entry, is_erased, &writer)?;
+                }
+                Ok(rewrite)
+            });
+            match rewrite.await {
+                Ok(rewrite) => has_changed |= rewrite != Rewrite::Needless,
+                // An eviction may have moved its hooks to an object that the listing lacks.
+                Err(ArchiveError::Store(error)) if error.kind() == ErrorKind::NotFound => {
+                    has_changed = true
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        if !has_changed || failure.is_some() {
+            return failure.map_or(Ok(()), Err);
+        }
+    }
+}

@@ -1,0 +1,397 @@
+//! Removes the bytes of erased hooks from the WAL, and follows them until the backups and the intake log in
+//! `backup.store` have dropped them too. Runs on core 0.
+//!
+//! Each erasure has a row in shard 0 until then, so the work continues after a crash or a restore.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ankusa_commit::rows::table::ERASURES;
+use ankusa_commit::rows::{Batch, RowError};
+use ankusa_config::Config;
+use ankusa_cores::shard::Shard;
+use ankusa_cores::{Core, ask};
+use ankusa_fleet::rescue;
+use ankusa_records::erase;
+use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_ring::lock;
+use ankusa_runtime::budget::{Headroom, Shortage};
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::executor::next_tick;
+use ankusa_runtime::metrics::Metric;
+use ankusa_runtime::text::time;
+use ankusa_runtime::{Backoff, element_id};
+use ankusa_wal::store::{Scrub, ScrubError, ScrubSpace};
+use ankusa_wal::{HookId, Host, TaskClass, mutations};
+
+/// The part of the deadline that is for the WAL.
+const WAL_MS: u64 = 600_000;
+/// The time by which a pass that waits for further erasures is planned to end.
+const PLANNED_MS: u64 = 480_000;
+/// One command erases in many requests. A pass waits for a gap between them, but only for a limited time.
+const COMMAND_GAP_MS: u64 = 500;
+const COMMAND_MS_MAX: u64 = 60_000;
+/// The rate of relocation.
+const BYTES_PER_SECOND: u64 = 16 << 20;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
+const RETRY: Backoff = Backoff {
+    first_ms: 500,
+    max_ms: 30_000,
+};
+/// The limit on the rows that one step changes.
+const ROWS_MAX: usize = 4096;
+/// The key of the row with a checksum of all IDs that the other rows cover, or have covered.
+const LIST_KEY: &[u8] = b"list";
+
+/// The time of an erasure in the upper half, and a random number.
+type Key = u128;
+
+/// Where the backups and the log were when the WAL had lost the bytes.
+struct Positions {
+    /// The runs that each backup store had begun.
+    backup_runs: Vec<u64>,
+    log_head: u64,
+}
+
+/// The last pass over the WAL, on the monotonic clock.
+#[derive(Clone, Copy)]
+struct Pass {
+    ended_ms: u64,
+    took_ms: u64,
+}
+
+impl Pass {
+    /// Whether the next pass still waits, so that further erasures can share it. A pass can rewrite the whole
+    /// backlog, which the backups then upload again. The oldest erasure has waited for `waited_ms`.
+    fn delays_next(self, now_ms: u64, waited_ms: u64, backlog_bytes: u64) -> bool {
+        let rewrite_ms = backlog_bytes / BYTES_PER_SECOND * 1000;
+        let follows_closely = now_ms.saturating_sub(waited_ms) < self.ended_ms + WAL_MS;
+        let has_time = waited_ms + 3 * rewrite_ms.max(self.took_ms) < PLANNED_MS;
+        rewrite_ms > 0 && follows_closely && has_time
+    }
+}
+
+/// Borrows the space for one shard's pass from the node.
+struct Loan<'a> {
+    headroom: &'a Headroom,
+    shard: &'a Shard<NodeDisk>,
+    /// Why more space was last refused.
+    shortage: Cell<Shortage>,
+}
+
+impl ScrubSpace for Loan<'_> {
+    fn request(&self, held: u64, more: u64) -> bool {
+        self.shard.commit.report_space();
+        let lent = self.headroom.lend(self.shard.id, held, more);
+        lent.map_err(|shortage| self.shortage.set(shortage)).is_ok()
+            || mutations::is("erasure_ignores_reserve")
+    }
+}
+
+/// How long after an erasure the WAL, the archive, the backups and the log in `backup.store` may have its bytes.
+pub fn deadline_ms(config: &Config) -> u64 {
+    let backup = &config.backup;
+    match backup.enabled {
+        true => WAL_MS + (backup.keep + 2) * backup.interval_ms,
+        false => WAL_MS,
+    }
+}
+
+fn checksum(ids: &[HookId]) -> [u8; 16] {
+    let ids = ids.iter().map(|id| u128::from_le_bytes(id.0));
+    ids.fold(0, u128::wrapping_add).to_le_bytes()
+}
+
+/// The value of a row until the WAL is overwritten. It differs in every process.
+fn process_mark(home: &Shard<NodeDisk>) -> [u8; 8] {
+    home.report.next_seq.0.to_le_bytes()
+}
+
+/// The oldest erasures whose row has a selected value.
+fn pending(home: &Shard<NodeDisk>, selects: impl Fn(&[u8]) -> bool) -> Vec<Key> {
+    let state = home.store.state();
+    let rows = state
+        .table(ERASURES)
+        .iter()
+        .filter(|(_, value)| selects(value));
+    let keys = rows.filter_map(|(key, _)| key.try_into().ok().map(Key::from_be_bytes));
+    keys.take(ROWS_MAX).collect()
+}
+
+/// Durably requests the removal of all erased hooks that the node knows of. Only the sorted `new` ones are looked for
+/// in the archive.
+pub(super) async fn request(core: &Core, new: &[HookId]) -> Result<(), RowError> {
+    assert_eq!(core.index, 0, "the rows are in shard 0");
+    let home = core.home().map_err(|_| RowError::Unavailable)?;
+    let key = Key::from(core.host.wall_ms()) << 64 | Key::from(core.host.random());
+    let mut batch = Batch::default();
+    batch.put(ERASURES, key.to_be_bytes(), process_mark(&home));
+    batch.put(ERASURES, LIST_KEY, checksum(&core.node.erased.all()));
+    super::archive::request(core, new, &mut batch);
+    let written = ankusa_fleet::within(&*core.host, TIMEOUT, home.commit.write_rows(batch)).await;
+    written.map_err(|_| RowError::Unavailable)?.map(drop)
+}
+
+/// Starts the task. Call it after the replay of the intake log, which can store erased hooks again.
+pub fn start(core: &Rc<Core>) {
+    if let (0, Ok(home)) = (core.index, core.home()) {
+        if core.config.borrow().archive.store.is_some() {
+            let archive = super::archive::run(Rc::clone(core), Rc::clone(&home));
+            core.host.start(TaskClass::Maintenance, archive);
+        }
+        core.host
+            .start(TaskClass::Maintenance, run(Rc::clone(core), home));
+    }
+}
+
+fn is_erasing(core: &Core) -> bool {
+    Arc::strong_count(&core.node.running_erasures) > 1
+}
+
+async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
+    let mut requested = Arc::<[HookId]>::default();
+    let mut last = None;
+    let mut positions = BTreeMap::new();
+    while !core.is_stopping() {
+        // The backup store can list erasures that this store has missed.
+        let ids = core.node.erased.all();
+        let is_covered =
+            || home.store.state().table(ERASURES).get(LIST_KEY) == Some(&checksum(&ids)[..]);
+        let new = || {
+            let is_new = |id: &HookId| requested.binary_search(id).is_err();
+            Vec::from_iter(ids.iter().copied().filter(is_new))
+        };
+        if ids.len() > requested.len()
+            && !is_erasing(&core)
+            && (is_covered() || request(&core, &new()).await.is_ok())
+        {
+            requested = ids;
+        }
+        overwrite_wal(&core, &home, &mut last).await;
+        complete(&core, &home, &mut positions).await;
+        next_tick(&*core.host, POLL_INTERVAL).await;
+    }
+}
+
+async fn overwrite_wal(core: &Rc<Core>, home: &Shard<NodeDisk>, last: &mut Option<Pass>) {
+    let keys = pending(home, |value| !value.is_empty());
+    let Some((oldest, newest)) = keys.first().zip(keys.last()) else {
+        return;
+    };
+    let began_ms = core.host.mono_us() / 1000;
+    let age_ms = |key: &Key| core.host.wall_ms().abs_diff((key >> 64) as u64);
+    let waited_ms = age_ms(oldest);
+    if (is_erasing(core) || age_ms(newest) < COMMAND_GAP_MS) && waited_ms < COMMAND_MS_MAX {
+        return;
+    }
+    let backlog_bytes = core
+        .observer
+        .metrics
+        .registry()
+        .total(Metric::StoreLiveBytes, 0);
+    if last.is_some_and(|last| last.delays_next(began_ms, waited_ms, backlog_bytes)) {
+        return;
+    }
+    set_cause(core, "the WAL is still being rewritten");
+    // The IDs of an earlier process may be unknown, so every segment is rewritten.
+    let is_resumed = keys != pending(home, |value| value == process_mark(home));
+    let ids = core.node.erased.all();
+    let answers = ask::every_core(core, NO_TIMEOUT, move |core| {
+        let work = overwrite_shards(Rc::clone(&core), Arc::clone(&ids), is_resumed);
+        Box::pin(async move { core.host.within(TaskClass::Maintenance, work).await })
+    });
+    if answers.await.iter().all(|answer| *answer == Ok(Some(()))) {
+        let ended_ms = core.host.mono_us() / 1000;
+        *last = Some(Pass {
+            ended_ms,
+            took_ms: ended_ms - began_ms,
+        });
+        let mut batch = Batch::default();
+        for key in keys {
+            batch.put(ERASURES, key.to_be_bytes(), b"");
+        }
+        // After a failure, the next round repeats the work.
+        let _ = home.commit.write_rows(batch).await;
+    }
+}
+
+/// Retries until it succeeds.
+async fn overwrite_shards(core: Rc<Core>, ids: Arc<[HookId]>, is_resumed: bool) {
+    // A batch that was split by a release or a replay has also been stored whole.
+    let is_erased = |id: HookId| {
+        is_resumed || element_id::covers(&ids, id) || element_id::has_element_of(&ids, id)
+    };
+    let shards = core.shards.borrow().clone();
+    for shard in shards {
+        let mut failures = 0;
+        let mut pause = |cause: &str| {
+            set_cause(&core, format!("shard {}: {cause}", shard.id));
+            failures += 1;
+            core.host
+                .sleep(Duration::from_millis(RETRY.delay_ms(failures)))
+        };
+        while !erase::copies(&*core.host, &shard, Some(&ids[..]))
+            .await
+            .is_empty()
+        {
+            pause("an erased hook waits for the intake log, or its erasure must be repeated").await;
+        }
+        let mut scrub = Scrub::new(shard.store.clone());
+        let loan = Loan {
+            headroom: core.node.headroom(),
+            shard: &shard,
+            shortage: Cell::new(Shortage::Disk),
+        };
+        while let Err(error) = scrub.run(&is_erased, &loan).await {
+            if let ScrubError::Paused = error {
+                let shortage = loan.shortage.get();
+                ankusa_runtime::log_limited!(
+                    warn,
+                    Duration::from_secs(60),
+                    "an erasure is paused: {shortage}"
+                );
+                set_cause(&core, shortage.to_string());
+                core.host.sleep(POLL_INTERVAL).await;
+            } else {
+                pause(&error.to_string()).await;
+            }
+        }
+        // Without a new record, the next backup could reuse one that lists the old segments.
+        while !shard.commit.probe(TIMEOUT).await {
+            pause("the store does not accept writes").await;
+        }
+    }
+}
+
+/// Deletes the rows of the erasures whose bytes have left the backups and the logs.
+async fn complete(core: &Core, home: &Shard<NodeDisk>, positions: &mut BTreeMap<Key, Positions>) {
+    let mut done = pending(home, <[u8]>::is_empty);
+    done.retain(|key| {
+        let at = positions
+            .entry(*key)
+            .or_insert_with(|| Positions::now(core));
+        at.kept_by(core)
+            .map(|cause| set_cause(core, cause))
+            .is_none()
+    });
+    if done.is_empty() {
+        return;
+    }
+    if let Some(fleet) = ankusa_fleet::shared(core) {
+        let found = fleet
+            .off_core(&*core.host, TIMEOUT, rescue::absent_logs::find)
+            .await;
+        if let Some(cause) = found.unwrap_or_else(|timeout| Some(timeout.to_string())) {
+            set_cause(core, cause);
+            return core.host.sleep(Duration::from_millis(RETRY.max_ms)).await;
+        }
+    }
+    let mut batch = Batch::default();
+    for key in done {
+        batch.delete(ERASURES, key.to_be_bytes());
+        positions.remove(&key);
+    }
+    if home.commit.write_rows(batch).await.is_ok() && pending(home, |_| true).is_empty() {
+        tracing::info!("the bytes of erased hooks are removed");
+    }
+}
+
+impl Positions {
+    fn now(core: &Core) -> Positions {
+        let intake = core
+            .intake
+            .as_ref()
+            .filter(|intake| intake.adapter.bucket().is_some());
+        Positions {
+            backup_runs: core.backups.begun(),
+            log_head: intake
+                .and_then(|intake| intake.log.head())
+                .map_or(0, |head| head.0),
+        }
+    }
+
+    /// What still has data from before these positions.
+    fn kept_by(&self, core: &Core) -> Option<String> {
+        for (store, begun) in core.backups.stores().zip(&self.backup_runs) {
+            if store.is_on() && store.shared.oldest_run.load(Ordering::SeqCst) <= *begun {
+                return Some(format!(
+                    "older backups in {} are not replaced and deleted",
+                    store.place()
+                ));
+            }
+        }
+        let floor = core.backups.shared.log_floor.load(Ordering::SeqCst);
+        (floor < self.log_head).then(|| "the intake log is not trimmed".into())
+    }
+}
+
+fn set_cause(core: &Core, cause: impl Into<String>) {
+    *lock(&core.node.erasure_delay) = Some(cause.into());
+}
+
+/// The warning of `status` after a missed deadline.
+pub fn problem(core: &Core) -> Option<Problem> {
+    let home = core.home().ok()?;
+    let of_wal = pending(&home, |_| true)
+        .first()
+        .map(|key| (key >> 64) as u64);
+    let of_archive = super::archive::oldest_ms(core, &home);
+    let erased_ms = of_wal.into_iter().chain(of_archive).min()?;
+    let due_ms = erased_ms + deadline_ms(&core.config.borrow());
+    let cause = match of_archive == Some(erased_ms) && of_wal != of_archive {
+        true => super::archive::delay(core),
+        false => lock(&core.node.erasure_delay).clone()?,
+    };
+    (core.host.wall_ms() > due_ms).then(|| {
+        Problem::warning(
+            Code::ErasureOverdue,
+            Subject::Node,
+            format!(
+                "The bytes of erased hooks were due to be removed by {}, but {cause}.",
+                time(due_ms)
+            ),
+            "Correct the cause. The node keeps trying.",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn erasures_share_a_costly_pass_only_while_the_deadline_allows() {
+        let last = Pass {
+            ended_ms: 0,
+            took_ms: 20_000,
+        };
+        for (erased_s, now_s, backlog_mib, is_delayed) in [
+            (300, 601, 400, true),
+            (300, 705, 400, false),
+            (600, 600, 400, false),
+            (1, 1, 15, false),
+            (1, 1, 3000, false),
+        ] {
+            let delays =
+                last.delays_next(now_s * 1000, (now_s - erased_s) * 1000, backlog_mib << 20);
+            assert_eq!(delays, is_delayed, "{erased_s} {now_s} {backlog_mib}");
+        }
+    }
+
+    #[test]
+    fn the_request_of_an_erased_element_is_recognized() {
+        let request = HookId([0x7f; 16]);
+        let erased = [element_id::derive(request, 1, 3, 9)];
+        assert!(element_id::has_element_of(&erased, request));
+        assert!(!element_id::has_element_of(
+            &erased,
+            element_id::derive(request, 2, 3, 9)
+        ));
+    }
+}

@@ -1,0 +1,42 @@
+//! Erases hooks: records their IDs in the backup store, removes them, and clears their bytes.
+
+mod archive;
+pub mod bytes;
+pub mod copies;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_cores::Core;
+use ankusa_fleet::{ErasuresError, Fleet};
+use ankusa_records::erase::{self, EraseError, Erased};
+use ankusa_wal::HookId;
+
+const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// An erasure is incomplete and must be repeated.
+#[derive(Debug, thiserror::Error)]
+pub enum Incomplete {
+    #[error("cannot record the erasure in the backup store: {0}")]
+    Record(#[from] ErasuresError),
+    #[error(transparent)]
+    Local(#[from] EraseError),
+}
+
+/// Erases the sorted `ids` on this node. They are recorded first, so that no rescue stores a new copy.
+pub async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, Incomplete> {
+    let _running = Arc::clone(&core.node.running_erasures);
+    let mut recorded = Ok(());
+    if let Some(fleet) = ankusa_fleet::get(core) {
+        let ids = Arc::clone(&ids);
+        let record = move |fleet: &Fleet| fleet.record_erasure(&ids);
+        let result = fleet.off_core(&*core.host, RECORD_TIMEOUT, record).await;
+        recorded = result.unwrap_or_else(|timeout| Err(timeout.into()));
+    }
+    // This step does not depend on the backup store, so that store's failure is returned last.
+    core.node.erased.extend(&ids);
+    let erased = erase::erase(core, Arc::clone(&ids)).await?;
+    bytes::request(core, &ids).await.map_err(EraseError::from)?;
+    Ok(recorded.map(|()| erased)?)
+}

@@ -1,0 +1,114 @@
+//! Connects each kind of job to its implementation, and counts what a job would do.
+
+use std::error::Error;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ankusa_cores::Core;
+use ankusa_cores::shard::Shard;
+use ankusa_fleet::within;
+use ankusa_records::archive::Redrive;
+use ankusa_records::history::Resend;
+use ankusa_records::jobs::Tally;
+use ankusa_records::jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
+use ankusa_records::jobs::redrive::runner::Handles;
+use ankusa_records::jobs::redrive::{DeadLetters, Redirect, STEP_HOOKS_MAX};
+use ankusa_records::jobs::revive::{Reviver, Sources};
+use ankusa_records::quarantine::Release;
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_wal::Host;
+
+/// The implementation of a kind that keeps a cursor, or `None` if it is not configured.
+pub fn replayer(
+    core: &Rc<Core>,
+    shard: &Rc<Shard<NodeDisk>>,
+    selection: &Selection,
+) -> Option<Rc<dyn Replayer>> {
+    let (core, shard) = (Rc::clone(core), Rc::clone(shard));
+    match selection.kind {
+        Kind::Quarantine => Some(Rc::new(Release { core, shard })),
+        Kind::Archive => Some(Rc::new(Redrive::new(core, shard)?)),
+        Kind::Events => {
+            let writers = ankusa_fleet::history_writers(&core);
+            Some(Rc::new(Resend::new(core, shard, selection, writers)?))
+        }
+        Kind::Dlq => Some(Rc::new(Redirect::new(core, shard))),
+    }
+}
+
+/// When a count stops waiting for the archive. The admin API waits 10 seconds for the core.
+const ARCHIVE_WAIT_US: u64 = 9_000_000;
+
+/// The result of a dry run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Count {
+    pub matched: u64,
+    pub skipped: u64,
+    pub decisions: Tally,
+    pub is_complete: bool,
+}
+
+/// Counts what a job would move and skip in a shard, until the monotonic time `deadline_us`.
+pub async fn count(
+    core: &Rc<Core>,
+    shard: &Rc<Shard<NodeDisk>>,
+    selection: Selection,
+    deadline_us: u64,
+) -> Result<Count, Box<dyn Error>> {
+    let (host, kind, selection) = (&core.host, selection.kind, Rc::new(selection));
+    let started_at_ms = start_time(&shard.store.state(), kind, host.wall_ms());
+    let replayer = match selection.stores_cursor() {
+        true => replayer(core, shard, &selection),
+        false => {
+            let reviver = Reviver::new(Rc::clone(host) as Rc<dyn Host>, source_exists(core));
+            let mut own = DeadLetters::new(Handles::of(shard), Some(reviver));
+            own.core = Some((Rc::clone(core), Rc::clone(shard)));
+            Some(Rc::new(own) as _)
+        }
+    };
+    let replayer = replayer.ok_or_else(|| format!("the {} is not configured", kind.word()))?;
+    let (mut cursor, mut has_gap) = (Vec::new(), false);
+    let mut count = Count {
+        is_complete: !kind.runs_on(shard.id.0),
+        ..Count::default()
+    };
+    // Reading hooks must not keep the count of a large backlog from finishing.
+    let reads_until_us = host.mono_us().midpoint(deadline_us);
+    let archive_until_us = host.mono_us() + ARCHIVE_WAIT_US;
+    while !count.is_complete && host.mono_us() < deadline_us {
+        let page = Page {
+            selection: Rc::clone(&selection),
+            started_at_ms,
+            cursor,
+            limit: STEP_HOOKS_MAX,
+            dry_run: true,
+            replay: None,
+            counts_decisions: host.mono_us() < reads_until_us,
+        };
+        let step = Rc::clone(&replayer).step(page);
+        // Over a slow link, one step can take longer than the whole count may.
+        let step = if kind.stores_copies() {
+            let left = Duration::from_micros(archive_until_us.saturating_sub(host.mono_us()));
+            match within(&**host, left, step).await {
+                Ok(step) => step?,
+                Err(_) => break,
+            }
+        } else {
+            step.await?
+        };
+        has_gap |= step.has_gap;
+        count.matched += step.moved;
+        count.skipped += step.skipped;
+        count.decisions += step.decisions;
+        (cursor, count.is_complete) = (step.cursor, step.is_end);
+        host.yield_now().await;
+    }
+    count.is_complete &= !has_gap;
+    Ok(count)
+}
+
+/// Tells whether a source is configured, without its sinks.
+fn source_exists(core: &Core) -> Sources {
+    let sources = core.ingest.borrow().as_ref().map(|ingest| ingest.sources());
+    Rc::new(move |tenant, name| sources.as_ref()?.find(tenant, name).map(|_| Vec::new()))
+}

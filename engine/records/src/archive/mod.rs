@@ -1,0 +1,169 @@
+//! The archive: every accepted hook, in compressed objects in a directory or bucket.
+//!
+//! A hook is committed with an archive hold, which keeps it in the WAL. On each core, a [`Feeder`]
+//! copies held hooks to the `writer` threads, and releases a hold only after its object is stored.
+//! The hold is the only durable state, so a crash or restore can archive a hook twice but cannot
+//! skip one. `docs/internals/history-format.md` specifies the object format.
+
+pub(crate) mod batch;
+mod blank;
+mod core_task;
+pub(crate) mod coverage;
+mod encoder;
+pub mod erase;
+mod evict;
+mod feeder;
+mod interval;
+pub(crate) mod layout;
+pub(crate) mod line;
+pub(crate) mod object;
+mod ranges;
+pub(crate) mod read_ahead;
+pub mod readers;
+mod redrive;
+pub(crate) mod retention;
+pub mod search;
+#[cfg(test)]
+pub(super) mod tests;
+mod uploader;
+pub(crate) mod volume;
+mod walk;
+mod writer;
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use ankusa_recovery::objects::Traffic;
+
+pub use self::core_task::wait_until_flushed;
+use self::encoder::Queue;
+pub use self::feeder::{Batch, Feeder, Outlet};
+pub use self::redrive::Redrive;
+pub(crate) use self::redrive::{PAGE_BYTES, Target, has_unarchived, period_of};
+use ankusa_config::Config;
+use ankusa_cores::{ArchiveReaders, LastUploadError, NodeState, SharedStore};
+use ankusa_runtime::metrics::Registry;
+pub use layout::{ALWAYS, DAY_MS, HOUR_MS, Listing, Period};
+pub use line::Text;
+pub use volume::VolumeUsage;
+
+use self::uploader::Uploaders;
+use self::writer::{GROUP_CORES, Group, Writer};
+use crate::history::Place;
+use crate::index::Index;
+
+/// The archive cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    #[error("archive.store is not set")]
+    Disabled,
+    #[error("too many archive reads are waiting")]
+    Busy,
+    #[error("the archive read timed out")]
+    Timeout,
+    #[error("cannot read the archive: {0}")]
+    Store(#[from] io::Error),
+    #[error("archive object {path} cannot be decoded: {cause}")]
+    Damaged { path: String, cause: String },
+}
+
+impl ArchiveError {
+    /// Whether the object must be restored before it can be read. A search skips and reports it.
+    pub(crate) fn is_cold(&self) -> bool {
+        matches!(self, ArchiveError::Store(error) if ankusa_recovery::objects::is_in_cold_storage(error))
+    }
+}
+
+/// The archive threads of a node. Without `archive.store` there are none.
+#[derive(Clone, Default)]
+pub struct Archive {
+    store: Option<Arc<SharedStore>>,
+    pub index: Option<Arc<Index>>,
+    readers: Option<ArchiveReaders>,
+    /// One for each core.
+    writers: Vec<Writer>,
+    /// Why the last deletion of old objects failed.
+    pub retention_error: LastUploadError,
+    volume: Arc<Mutex<Option<volume::VolumeUsage>>>,
+}
+
+impl Archive {
+    /// Starts the threads. Sends no request, so a store that is down does not delay startup.
+    pub fn start(
+        node: &NodeState,
+        config: &Arc<Config>,
+        cores: usize,
+        registry: &Arc<Registry>,
+    ) -> io::Result<Archive> {
+        let system = &node.system;
+        let settings = &config.archive;
+        if settings.store.is_none() {
+            return Ok(Archive::default());
+        }
+        let store = match system.simulator() {
+            Some(simulator) => simulator.archive_store(),
+            None => config.open_store("archive.store", Traffic::Background)?,
+        };
+        let store = SharedStore::new(store.into());
+        let retention_error = LastUploadError::default();
+        if let days @ 1.. = settings.retention_days {
+            let hold = Arc::clone(&node.retention);
+            let node = (!config.sharing.is_shared).then(|| config.store_prefix());
+            retention::start(
+                system,
+                Arc::clone(&store),
+                config.parallel_requests(),
+                move || hold.days(ankusa_config::snapshot::ARCHIVE_RETENTION, days),
+                node,
+                Arc::clone(registry),
+                retention_error.clone(),
+            )?;
+        }
+        let index = Index::new(system, Place::Archive, &store, config, node.headroom());
+        if settings.enabled {
+            index.start()?;
+        }
+        let mut writers = Vec::new();
+        while writers.len() < cores {
+            let uploaders =
+                Uploaders::start(node, &config.store_prefix(), &store, &index, registry)?;
+            let encoders = (0..GROUP_CORES.min(cores - writers.len())).map(|_| {
+                let uploaders = uploaders.clone();
+                let output = Box::new(move |object, receipts| uploaders.send(object, receipts));
+                Queue::start(system, settings, &index, output)
+            });
+            let group = Group {
+                encoders: encoders.collect::<io::Result<_>>()?,
+                uploaders,
+                headroom: Arc::clone(node.headroom()),
+                object_bytes: settings.roll_bytes as u64,
+            };
+            writers.extend(group.into_writers());
+        }
+        Ok(Archive {
+            writers,
+            readers: Some(readers::start(system, "archive-read", &store)?),
+            store: Some(store),
+            index: Some(index),
+            retention_error,
+            volume: Arc::default(),
+        })
+    }
+
+    pub fn store(&self) -> Option<Arc<SharedStore>> {
+        self.store.clone()
+    }
+
+    /// Applies new S3 keys, and the settings of the sources. Blocking.
+    pub fn reload(&self, old: &Config, config: &Arc<Config>) {
+        self.index.iter().for_each(|index| index.reload(config));
+        if let Some(shared) = &self.store
+            && old.credentials("archive.store") != config.credentials("archive.store")
+        {
+            match config.open_store("archive.store", Traffic::Background) {
+                Ok(store) => shared.replace(store.into()),
+                Err(error) => tracing::error!(%error, "archive.store: the old keys stay in use"),
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Watches an archive that is on the data volume: measures it, and evicts hooks when space is low.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::{fs, io};
+
+use ankusa_config::Config;
+use ankusa_config::fit::free_bytes;
+use ankusa_cores::NodeState;
+use ankusa_ring::lock;
+use ankusa_runtime::metrics::{Metric, Registry};
+
+use super::evict::Evictor;
+use super::{Archive, layout};
+use crate::history::History;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// After a measurement, and after a pass that freed nothing, the thread waits this many times as long.
+const MEASURE_PAUSES: u32 = 1000;
+const EVICTION_PAUSES: u32 = 10;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Holds [`VolumeUsage::evicted_until_ms`] in decimal, so that `status` has it after a restart.
+const EVICTED_FILE: &str = ".evicted-until";
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct VolumeUsage {
+    pub archive_bytes: u64,
+    /// The free space above what the WAL and the history need.
+    pub room_bytes: u64,
+    /// No hook that was received later has been evicted.
+    pub evicted_until_ms: Option<u64>,
+}
+
+impl Archive {
+    /// `None` unless the archive is on the data volume.
+    pub fn volume_usage(&self) -> Option<VolumeUsage> {
+        *lock(&self.volume)
+    }
+
+    /// Starts the thread for an archive in a directory.
+    pub fn watch_volume(
+        &self,
+        state: &NodeState,
+        config: &Arc<Config>,
+        shards: usize,
+        history: Option<Arc<History>>,
+        registry: &Arc<Registry>,
+    ) -> io::Result<()> {
+        let (Some(root), Some(store), Some(index)) = (
+            config.store_identity("archive.store").map(|own| own.root),
+            self.store(),
+            self.index.clone(),
+        ) else {
+            return Ok(());
+        };
+        let system = &state.system;
+        // The free space of the real disk must not affect a seed.
+        if system.simulator().is_some() {
+            return Ok(());
+        }
+        let data_dir = config.node.data_dir.clone();
+        // One more object and segment must fit before the history is short of space.
+        let segment_bytes = config.wal.segment_bytes;
+        let margin = segment_bytes + config.archive.roll_bytes as u64;
+        let reserve = config.wal_reserve_bytes(shards) + margin;
+        let headroom = Arc::clone(state.headroom());
+        // In the data directory, other names are earlier ones of this node, such as a container's host names.
+        let owns_all = config.sharing.is_shared || root.starts_with(&data_dir);
+        let writer = (!owns_all).then(|| format!("{:.64}", config.store_prefix()));
+        let history = history.filter(|_| config.archive.evict_delivered);
+        let mut evictor =
+            history.map(|history| Evictor::new(store.get(), Arc::clone(&index), history, writer));
+        let shared = Arc::clone(&self.volume);
+        let registry = Arc::clone(registry);
+        let clock = system.clone();
+        system.spawn("archive-volume", move || {
+            // On this thread, because a network file system can hang.
+            if device(&root) != device(&data_dir) {
+                return;
+            }
+            index.is_on_data_volume.store(true, Ordering::Relaxed);
+            // No hook is evicted for space that an erasure has borrowed.
+            let room = || {
+                headroom
+                    .usable(free_bytes(&data_dir).unwrap_or(u64::MAX))
+                    .saturating_add(headroom.returning_bytes().min(margin))
+                    .saturating_sub(reserve)
+            };
+            let stored = fs::read_to_string(root.join(EVICTED_FILE)).ok();
+            let mut usage = VolumeUsage {
+                evicted_until_ms: stored.and_then(|text| text.parse().ok()),
+                ..VolumeUsage::default()
+            };
+            let mut saved_ms = usage.evicted_until_ms;
+            let mut measure_at = clock.now();
+            loop {
+                let mut pause = INTERVAL;
+                if let Some(evictor) = evictor.as_mut().filter(|_| room() == 0) {
+                    let started = clock.now();
+                    let evicted = evictor.pass(clock.wall_ms(), segment_bytes, &|| room() == 0);
+                    registry.node_add_series(Metric::ArchiveEvicted, 0, evicted.hooks);
+                    usage.evicted_until_ms = usage.evicted_until_ms.max(evicted.until_ms);
+                    if evicted.hooks == 0 {
+                        pause = pause
+                            .max((clock.now() - started) * EVICTION_PAUSES)
+                            .min(PAUSE_MAX);
+                    }
+                }
+                if let Some(ms) = usage.evicted_until_ms.filter(|ms| saved_ms != Some(*ms))
+                    && layout::put(&*store.get(), EVICTED_FILE, ms.to_string().as_bytes()).is_ok()
+                {
+                    saved_ms = Some(ms);
+                }
+                let started = clock.now();
+                // A large change of the free space ends the wait.
+                if started >= measure_at
+                    || room().abs_diff(usage.room_bytes) > usage.archive_bytes / 8
+                {
+                    usage.archive_bytes = disk_bytes(&root);
+                    usage.room_bytes = room();
+                    registry.node_set_series(Metric::ArchiveDiskBytes, 0, usage.archive_bytes);
+                    measure_at = started + (clock.now() - started) * MEASURE_PAUSES;
+                }
+                *lock(&shared) = Some(usage);
+                clock.sleep(pause);
+            }
+        })
+    }
+}
+
+/// The device of a directory, or of its nearest parent that exists.
+fn device(dir: &Path) -> Option<u64> {
+    let dir = std::path::absolute(dir).ok()?;
+    dir.ancestors()
+        .find_map(|path| Some(path.metadata().ok()?.dev()))
+}
+
+/// The space that the files below `dir` take. Links are not followed.
+fn disk_bytes(dir: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(file) if file.is_dir() => disk_bytes(&entry.path()),
+        Ok(file) => file.blocks() * 512,
+        Err(_) => 0,
+    };
+    fs::read_dir(dir).map_or(0, |entries| entries.flatten().map(size).sum())
+}

@@ -1,0 +1,144 @@
+//! Keeps the node's record of gaps current: collects the refusals of all cores, follows unreadiness, and notes
+//! new sources. Runs on core 0.
+
+pub mod copy;
+mod dropped;
+pub mod settled;
+mod unready;
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ankusa_config::Config;
+use ankusa_cores::{Core, ask};
+use ankusa_runtime::gaps::{Cause, Gap, Record};
+use ankusa_runtime::metrics::Metric;
+use ankusa_wal::{Host, TaskClass};
+
+use self::dropped::Dropped;
+use self::unready::{Sample, Unready};
+use super::readiness;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Short enough to show whether requests still arrive.
+const UNREADY_INTERVAL: Duration = Duration::from_millis(200);
+
+pub fn start(core: &Rc<Core>) {
+    if core.index == 0 {
+        core.host.start(TaskClass::Dispatch, run(Rc::clone(core)));
+    }
+}
+
+/// Moves the refusals of this core into the node's record.
+pub fn flush(core: &Core) {
+    if let Some(ingest) = core.ingest.borrow().as_ref() {
+        ingest.end_challenges(core.is_stopping());
+        ingest.services.gaps.flush();
+    }
+}
+
+fn is_draining_alone(core: &Core) -> bool {
+    core.ready.reports_drain() && !core.node.gaps.has_successor.load(Relaxed)
+}
+
+/// Notes that `/ready` answers with 503, after which a balancer may withhold requests. The time before the node
+/// serves belongs to the gap of its start.
+pub(crate) fn note_unready(core: &Core, has_fault: bool) {
+    let gaps = &core.node.gaps;
+    let is_draining = is_draining_alone(core);
+    gaps.was_unready.fetch_or(has_fault || is_draining, Relaxed);
+    // The process may end before the next sample.
+    if is_draining && !gaps.is_unready.load(Relaxed) {
+        let now_ms = core.host.wall_ms();
+        gaps.record()
+            .unready
+            .get_or_insert(Gap::new(Cause::Unready, now_ms..now_ms + 1));
+    }
+}
+
+/// Whether a fault of the disk, the intake log or Redis can make the node refuse verified requests now.
+pub fn has_fault(core: &Core) -> bool {
+    !readiness::is_undisturbed(core)
+        || core
+            .observer
+            .metrics
+            .registry()
+            .total(Metric::DedupeFleetDown, 0)
+            > 0
+}
+
+/// Notes the sources that the file has gained since the last call. The node must have begun to serve.
+pub fn note_sources(record: &mut Record, config: &Config, now_ms: u64) {
+    let Some(seen_ms) = record.sources_seen_ms else {
+        return;
+    };
+    record.sources_seen_ms = Some(now_ms);
+    for source in &config.catalog().in_file {
+        // In a fleet, the provider may have been sending to a source of another node.
+        if record.note_existence(source.name.clone(), seen_ms) && !config.sharing.is_shared {
+            record.forget_test_events(source.id());
+        }
+    }
+}
+
+async fn run(core: Rc<Core>) {
+    let gaps = &core.node.gaps;
+    let mut unready = Unready::new(core.host.wall_ms());
+    let mut dropped = Dropped::default();
+    loop {
+        core.host
+            .sleep(if unready.is_open() {
+                UNREADY_INTERVAL
+            } else {
+                INTERVAL
+            })
+            .await;
+        if gaps.record().sources_seen_ms.is_none() && !core.is_stopping() {
+            continue;
+        }
+        let answers = ask::every_core(&core, readiness::timeout(&core), |core| {
+            flush(&core);
+            let ingest = core.ingest.borrow();
+            let clients = ingest.as_ref().map(|own| own.services.gaps.clients.take());
+            Box::pin(std::future::ready((
+                readiness::is_undisturbed(&core),
+                clients,
+            )))
+        })
+        .await;
+        if core.is_stopping() {
+            return;
+        }
+        let sample = Sample {
+            at_ms: core.host.wall_ms(),
+            was_reported: gaps.was_unready.swap(false, Relaxed),
+            is_disturbed: is_draining_alone(&core)
+                || !answers.iter().all(|answer| matches!(answer, Ok((true, _)))),
+            requests: verified_requests(&core),
+        };
+        let mut record = gaps.record();
+        unready.observe(sample, &mut record);
+        gaps.is_unready.store(unready.is_open(), Relaxed);
+        let clients = answers
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, clients)| clients);
+        dropped.observe(clients.collect(), sample.at_ms, &mut record);
+        gaps.has_drops.store(!dropped.is_empty(), Relaxed);
+        note_sources(&mut record, &core.config.borrow(), sample.at_ms);
+    }
+}
+
+/// The requests that have reached a commit. If one was not kept, it has its own gap.
+fn verified_requests(core: &Core) -> u64 {
+    use ankusa_runtime::metrics::IngestOutcome::{
+        Committed, Duplicate, IntakePending, IntakeUnavailable,
+    };
+    let registry = core.observer.metrics.registry();
+    let outcomes = [Committed, Duplicate, IntakePending, IntakeUnavailable];
+    outcomes
+        .into_iter()
+        .map(|outcome| registry.total_requests(outcome))
+        .sum()
+}

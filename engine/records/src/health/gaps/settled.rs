@@ -1,0 +1,157 @@
+//! The periods whose gaps an operator has dealt with. They are settings, so they are in the backups, reach all nodes
+//! of a fleet, and also apply to a node that has left. Runs on core 0.
+
+use std::ops::Range;
+
+use ankusa_commit::rows::table;
+use ankusa_cores::Core;
+use ankusa_runtime::gaps::{Cause, Gap};
+use ankusa_runtime::names::SourceId;
+use ankusa_wal::State;
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+const PREFIX: &str = "settled/";
+/// A further settlement of a source replaces its oldest.
+const SETTLEMENTS_MAX: usize = 200;
+/// The expired rows that one request deletes.
+const EXPIRED_MAX: usize = 200;
+
+/// A key, and its new value or `None` to delete it.
+type Change = (String, Option<Value>);
+
+#[derive(Serialize, Deserialize)]
+pub struct Settlement {
+    /// Release 0.9.0 reads only these three members, and applies them to every cause.
+    pub from_ms: u64,
+    pub until_ms: u64,
+    /// Set if it applies to only one node of a fleet.
+    pub node: Option<String>,
+    /// What it covers. `None` if release 0.9.0 has written it.
+    #[serde(default)]
+    pub covers: Option<Vec<Cover>>,
+}
+
+/// The gaps that a settlement covers. A member that is `None` excludes no gap.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Cover {
+    pub from_ms: u64,
+    pub until_ms: u64,
+    pub node: Option<String>,
+    pub cause: Option<Cause>,
+    /// The highest stamp of the gaps that were listed.
+    pub stamp: Option<u64>,
+}
+
+impl Cover {
+    fn applies_to(&self, gap: &Gap) -> bool {
+        // A gap that has grown since keeps its settled part.
+        let was_listed = |stamp| gap.stamp.0 <= stamp || gap.until_ms > self.until_ms;
+        self.cause.is_none_or(|cause| cause == gap.cause) && self.stamp.is_none_or(was_listed)
+    }
+}
+
+/// The periods in which `covers` settle `gap`.
+pub fn periods(covers: &[Cover], gap: &Gap) -> Vec<Range<u64>> {
+    let own = covers.iter().filter(|cover| cover.applies_to(gap));
+    own.map(|cover| cover.from_ms..cover.until_ms).collect()
+}
+
+impl Settlement {
+    /// `is_shared` is false if all settlements are this node's own, whatever its name was.
+    fn covers_on(self, node: &str, is_shared: bool) -> Vec<Cover> {
+        let is_own = |id: &Option<String>| id.as_ref().is_none_or(|id| id == node);
+        match self.covers {
+            Some(mut covers) => {
+                covers.retain(|cover| !is_shared || is_own(&cover.node));
+                covers
+            }
+            None => Vec::from_iter(is_own(&self.node).then(|| Cover {
+                from_ms: self.from_ms,
+                until_ms: self.until_ms,
+                ..Cover::default()
+            })),
+        }
+    }
+}
+
+fn prefix_of(names: &SourceId) -> String {
+    format!("{PREFIX}{}/{}/", names.tenant, names.source)
+}
+
+fn rows<'a>(state: &'a State, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+    let rows = state.table(table::SETTINGS).after(Some(prefix.as_bytes()));
+    rows.take_while(|(key, _)| key.starts_with(prefix.as_bytes()))
+        .filter_map(|(key, value)| Some((str::from_utf8(key).ok()?, value)))
+}
+
+/// What is settled for a source on the node with this ID.
+pub fn covers(core: &Core, names: &SourceId, node: &str) -> Vec<Cover> {
+    let Ok(home) = core.home() else {
+        return Vec::new();
+    };
+    let is_shared = core.config.borrow().sharing.is_shared;
+    let state = home.store.state();
+    rows(&state, &prefix_of(names))
+        .filter_map(|(_, value)| serde_json::from_slice::<Settlement>(value).ok())
+        .flat_map(|own| own.covers_on(node, is_shared))
+        .collect()
+}
+
+/// The changes that add a settlement. Its key depends on all of its content, so two nodes cannot write conflicting values.
+pub fn add(state: &State, names: &SourceId, new: &Settlement) -> Vec<Change> {
+    let prefix = prefix_of(names);
+    let node = new.node.as_deref().unwrap_or_default();
+    let hash = digest(&SHA256, json!(new.covers).to_string().as_bytes());
+    let hash = hex::encode(&hash.as_ref()[..8]);
+    let key = format!("{prefix}{:015}-{}-{node}-{hash}", new.until_ms, new.from_ms);
+    let others = || rows(state, &prefix).filter(|(own, _)| *own != key);
+    let oldest = others().take((others().count() + 1).saturating_sub(SETTLEMENTS_MAX));
+    let mut changes = Vec::from_iter(oldest.map(|(key, _)| (key.to_owned(), None)));
+    changes.push((key, Some(json!(new))));
+    changes
+}
+
+/// The changes that delete settlements from before `cutoff_ms`.
+pub fn expire(state: &State, cutoff_ms: u64) -> Vec<Change> {
+    let cutoff = format!("{cutoff_ms:015}");
+    let expired =
+        rows(state, PREFIX).filter(|(key, _)| key.rsplit('/').next() < Some(cutoff.as_str()));
+    expired
+        .take(EXPIRED_MAX)
+        .map(|(key, _)| (key.to_owned(), None))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ankusa_runtime::gaps::Record;
+
+    use super::*;
+
+    fn settles(row: &str, node: &str, gap: &Gap) -> serde_json::Result<bool> {
+        let covers = serde_json::from_str::<Settlement>(row)?.covers_on(node, true);
+        Ok(!periods(&covers, gap).is_empty())
+    }
+
+    #[test]
+    fn a_settlement_covers_only_its_node_and_cause_and_nothing_recorded_later()
+    -> serde_json::Result<()> {
+        const OLD: &str = r#"{"from_ms":0,"until_ms":9000,"node":null}"#;
+        const NEW: &str = r#"{"from_ms":0,"until_ms":9000,"node":null,
+            "covers":[{"from_ms":0,"until_ms":9000,"node":"a","cause":"stop","stamp":9000}]}"#;
+        let mut record = Record::default();
+        record.add(None, Gap::new(Cause::Crash, 10..20));
+        record.add(None, Gap::new(Cause::Stop, 8000..9000));
+        // The clock has gone back.
+        record.add(None, Gap::new(Cause::Stop, 50..60));
+        let stored: Record = serde_json::from_value(json!(record))?;
+        for (gap, expected) in stored.of_node().zip([false, false, true]) {
+            assert_eq!(settles(NEW, "a", &gap)?, expected, "{gap:?}");
+            assert!(!settles(NEW, "b", &gap)?);
+            assert!(settles(OLD, "b", &gap)?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,447 @@
+//! The replay kind `events`: resends the hooks that a search finds, newest first, or oldest first if one of
+//! the sinks is `ordered`.
+//!
+//! A hook's dead letters are retried, and its other sinks get nothing. A hook that is still waiting is
+//! skipped. Any other accepted hook is stored again, from the store or the archive. Runs on shard 0, and
+//! its cursor is the id of the last hook that it has handled, followed by one more byte if it runs oldest first.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::error::Error;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_cores::shard::Shard;
+use ankusa_cores::{Core, ask};
+use ankusa_delivery::ReplayId;
+use ankusa_delivery::dispatch::LaneState;
+use ankusa_delivery::dispatch::retry::dead_code::MISMATCH;
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::state::RowState;
+use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, SinkNo};
+
+use super::resend_order::LastCopies;
+use super::resend_stream::{BODIES_BYTES_MAX, READ_TIME, Stream, objects_for};
+use super::search::{Purpose, Reach, Row, Search};
+use super::{HistoryError, Writers};
+use crate::archive::read_ahead::Objects;
+use crate::archive::{PAGE_BYTES, Target};
+use crate::jobs::decisions::{Finder, Tally};
+use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
+use crate::jobs::redrive::split::Splitter;
+use crate::jobs::scan::dead_letters::received_ms;
+
+/// The most hooks in one step.
+const STEP_HOOKS: usize = 256;
+const CORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A job reports that it waits for an earlier hook after this time.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
+const ORDER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The state of one job between its steps.
+pub struct Resend {
+    core: Rc<Core>,
+    search: Search,
+    target: Target,
+    shard: Rc<Shard<NodeDisk>>,
+    /// For a job that runs oldest first, the hooks that remain, newest first.
+    remaining: Cell<Option<Vec<HookId>>>,
+    copies: RefCell<LastCopies>,
+    /// `None` after a step that has failed.
+    stream: Cell<Option<Stream>>,
+    objects: Arc<Objects>,
+    /// The search has met something that it could not examine.
+    has_gap: Cell<bool>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("waiting for the delivery of hook {0}, which precedes a dead letter of its group")]
+struct WaitsForCopy(HookId);
+
+type Rows = (Vec<Row>, Option<HookId>);
+
+enum Action {
+    Retry,
+    Copy,
+    Skip,
+}
+
+impl Replayer for Resend {
+    fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
+        Box::pin(async move { self.next_page(page).await })
+    }
+}
+
+fn action(row: &Row, selection: &Selection) -> Action {
+    let has = |wanted| {
+        let mut outcomes = row.outcomes.iter();
+        outcomes.any(|(sink, outcome)| *outcome == wanted && selection.has_sink(sink.as_bytes()))
+    };
+    if has("dead") {
+        Action::Retry
+    } else if has("waiting") || !row.is_accepted() {
+        Action::Skip
+    } else {
+        Action::Copy
+    }
+}
+
+impl Resend {
+    /// Returns `None` if the history is not kept on disk, or `where` does not compile.
+    pub fn new(
+        core: Rc<Core>,
+        shard: Rc<Shard<NodeDisk>>,
+        selection: &Selection,
+        writers: Writers,
+    ) -> Option<Resend> {
+        super::status(&core)?;
+        let search = Search::new(selection.clone(), None, Purpose::Resend).ok()?;
+        Some(Resend {
+            search: search.with_reach(Reach::WithArchive(writers)),
+            target: Target::new(Rc::clone(&core), Rc::clone(&shard)),
+            shard,
+            remaining: Cell::default(),
+            copies: RefCell::default(),
+            stream: Cell::default(),
+            objects: objects_for(&core, selection),
+            has_gap: Cell::new(false),
+            core,
+        })
+    }
+
+    /// Up to `limit` hooks below `before`, and where to continue.
+    async fn newest(
+        &self,
+        search: &Search,
+        before: HookId,
+        limit: usize,
+    ) -> Result<Rows, Box<dyn Error>> {
+        let found = search
+            .find(&self.core, Some(before), limit, READ_TIME)
+            .await?;
+        if let Some(error) = found.archive_error {
+            return Err(error.into());
+        }
+        self.has_gap.set(self.has_gap.get() || found.has_gap());
+        Ok((found.rows, found.next))
+    }
+
+    /// The first `limit` hooks between two ids, oldest first, and where to continue.
+    async fn oldest(
+        &self,
+        search: &Search,
+        after: HookId,
+        before: HookId,
+        limit: usize,
+    ) -> Result<Rows, Box<dyn Error>> {
+        let mut ids = match self.remaining.take() {
+            Some(ids) => ids,
+            None => {
+                // Copies from before a restart may still be waiting.
+                let note = |row: Row| {
+                    if row.trace.id <= after && self.is_waiting(row.trace.id) {
+                        self.copies.borrow_mut().add(&row.trace);
+                    }
+                    row.trace.id
+                };
+                self.all_in(
+                    search,
+                    HookId::default()..before,
+                    limit.max(STEP_HOOKS),
+                    note,
+                )
+                .await?
+            }
+        };
+        ids.truncate(ids.partition_point(|id| *id > after));
+        let (later, own) = ids.split_at(ids.len().saturating_sub(limit));
+        let (Some(&newest), Some(&oldest)) = (own.first(), own.last()) else {
+            return Ok((Vec::new(), None));
+        };
+        let end = HookId((u128::from_be_bytes(newest.0) + 1).to_be_bytes());
+        let mut rows = self
+            .all_in(search, oldest..end, own.len(), |row| row)
+            .await?;
+        rows.reverse();
+        let next = (!later.is_empty()).then_some(newest);
+        self.remaining.set(Some(ids));
+        Ok((rows, next))
+    }
+
+    /// Maps the hooks of a range, newest first.
+    async fn all_in<T>(
+        &self,
+        search: &Search,
+        ids: Range<HookId>,
+        page_hooks: usize,
+        map: impl Fn(Row) -> T,
+    ) -> Result<Vec<T>, Box<dyn Error>> {
+        let (mut all, mut next) = (Vec::new(), Some(ids.end));
+        while let Some(before) = next.filter(|next| *next > ids.start) {
+            let rows;
+            (rows, next) = self.newest(search, before, page_hooks).await?;
+            all.extend(
+                rows.into_iter()
+                    .filter(|row| row.trace.id >= ids.start)
+                    .map(&map),
+            );
+        }
+        Ok(all)
+    }
+
+    /// Whether an `ordered` sink is about to deliver a copy. All copies are in this shard.
+    fn is_waiting(&self, id: HookId) -> bool {
+        let (state, dispatch) = (self.shard.store.state(), &self.shard.dispatch);
+        let rows = state
+            .slot_of_id(id)
+            .into_iter()
+            .flat_map(|slot| state.rows(slot));
+        rows.map(|row| state.row(row)).any(|row| {
+            // Only the retry of the dead letter unblocks such a row.
+            let cause = state
+                .hook(row.slot)
+                .and_then(|hook| dispatch.group_wait(hook.seq, row.sink));
+            matches!(row.state, RowState::Due { .. })
+                && dispatch.is_ordered(row.sink)
+                && cause != Some("dead_letter")
+        })
+    }
+
+    /// How many of the first rows a step can send without breaking the order of a group.
+    async fn in_order(&self, rows: &[Row], selection: &Selection) -> Result<usize, WaitsForCopy> {
+        self.copies.borrow_mut().retain(|id| self.is_waiting(id));
+        for (count, row) in rows.iter().enumerate() {
+            let earlier = self.copies.borrow().before(&row.trace);
+            match (action(row, selection), earlier) {
+                (Action::Copy, _) => self.copies.borrow_mut().add(&row.trace),
+                (Action::Retry, Some(_)) if count > 0 => return Ok(count),
+                (Action::Retry, Some(id)) => self.wait_for(id).await?,
+                _ => {}
+            }
+        }
+        Ok(rows.len())
+    }
+
+    async fn wait_for(&self, id: HookId) -> Result<(), WaitsForCopy> {
+        let deadline = self.core.node.system.deadline(ORDER_TIMEOUT);
+        while self.is_waiting(id) {
+            if deadline.has_passed() {
+                return Err(WaitsForCopy(id));
+            }
+            self.core.host.sleep(ORDER_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
+        if !page.dry_run {
+            self.target.check_room()?;
+        }
+        let mut stream = Stream::resume(&self.core, self.stream.take(), &self.objects, &page);
+        let first = HookId((u128::from(page.started_at_ms + 1) << 80).to_be_bytes());
+        let (wanted, limit) = (&page.selection, page.limit.clamp(1, STEP_HOOKS));
+        let is_selected = |sink: &SinkName| {
+            wanted.has_source(&sink.tenant, &sink.source) && wanted.has_sink(&sink.name)
+        };
+        let (last, is_ordered) = match page.cursor.split_first_chunk() {
+            Some((id, rest)) => (Some(HookId(*id)), !rest.is_empty()),
+            None => (
+                None,
+                !page.dry_run && self.shard.dispatch.has_ordered(is_selected).await,
+            ),
+        };
+        if stream.rows.is_empty() {
+            let count = stream.begin_search(&page).await?;
+            let search = &self.search.clone().with_read_ahead(&stream.archive);
+            (stream.rows, stream.next) = match is_ordered {
+                true => {
+                    self.oldest(search, last.unwrap_or_default(), first, count)
+                        .await?
+                }
+                false => self.newest(search, last.unwrap_or(first), count).await?,
+            };
+        }
+        let bytes_max = match page.dry_run {
+            true => BODIES_BYTES_MAX,
+            false => PAGE_BYTES as u64,
+        };
+        let is_copy = |row: &Row| matches!(action(row, wanted), Action::Copy);
+        let ready = stream.ready(bytes_max, is_ordered, is_copy).await?;
+        let mut count = ready.len().min(limit);
+        if is_ordered {
+            count = self.in_order(&ready[..count], wanted).await?;
+        }
+        let (rows, next) = stream.take(count).await?;
+        self.has_gap.set(self.has_gap.get() || stream.has_gap);
+
+        let is_end = next.is_none();
+        let mut step = Step::default();
+        if stream.has_new_erasure() {
+            // The page may contain a hook that has just been erased, so it is read again.
+            step.cursor = page.cursor;
+            return Ok(step);
+        }
+        // A job that waits for a backup can take another step, which must then find nothing.
+        (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), is_end);
+        step.cursor
+            .extend((is_ordered && next.is_some()).then_some(1));
+        step.has_gap = self.has_gap.get();
+        let (mut dead, mut copies) = (Vec::new(), Vec::new());
+        for row in &rows {
+            match (
+                action(row, &page.selection),
+                stream.bodies.remove(&row.trace.id),
+            ) {
+                (Action::Retry, _) => dead.push(row.trace.id),
+                (Action::Copy, Some(envelope)) => copies.push(envelope),
+                _ => step.skipped += 1,
+            }
+        }
+        // No shard may begin with its dead letters before the others have reported their older ones.
+        let order = self
+            .core
+            .node
+            .order()
+            .filter(|_| is_ordered && !dead.is_empty());
+        let pause = order.map(|order| order.pause());
+        retry(&self.core, dead.into(), &page, &mut step).await?;
+        drop(pause);
+        self.target.add(copies, &page, &mut step).await?;
+        stream.end_step(&step.cursor);
+        self.stream.set(Some(stream));
+        Ok(step)
+    }
+}
+
+/// What one core has done with the dead letters of a step.
+#[derive(Default)]
+struct Retried {
+    /// The hooks that have a dead letter for a selected sink.
+    selected: HashSet<HookId>,
+    /// Those that were not left out as decisions.
+    admitted: HashSet<HookId>,
+    moved: HashSet<HookId>,
+    decisions: Tally,
+}
+
+/// Makes the dead letters of `ids` due, in every shard, and counts their hooks in `step`. A dry run only counts.
+async fn retry(
+    core: &Rc<Core>,
+    ids: Arc<[HookId]>,
+    page: &Page,
+    step: &mut Step,
+) -> Result<(), HistoryError> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let count = ids.len();
+    let selection = Arc::new(Selection::clone(&page.selection));
+    let replay = page.replay;
+    let handling = page.decisions();
+    let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
+        let (ids, selection) = (Arc::clone(&ids), Arc::clone(&selection));
+        let shards = core.shards.borrow().clone();
+        Box::pin(async move {
+            let mut done = Retried::default();
+            for shard in shards {
+                let mut letters = dead_letters(&shard, &ids, &selection);
+                done.selected.extend(letters.iter().map(|(id, ..)| id));
+                let mut finder = Finder::new(&core.config.borrow(), &shard.store);
+                finder
+                    .retain(&mut letters, handling, |&(_, seq, sink)| (seq, sink))
+                    .await;
+                done.decisions += finder.tally;
+                done.admitted.extend(letters.iter().map(|(id, ..)| id));
+                if let Some(replay) = replay {
+                    done.moved.extend(
+                        Splitter::new(&core, &shard, replay)
+                            .replace_among(&mut letters)
+                            .await,
+                    );
+                    make_due(&*core.host, &shard, &mut letters, replay).await;
+                }
+                done.moved.extend(letters.into_iter().map(|(id, ..)| id));
+            }
+            done
+        })
+    });
+    let mut moved = HashSet::new();
+    let mut left_out = HashSet::new();
+    for answer in answers.await {
+        let done = answer?;
+        left_out.extend(&done.selected - &done.admitted);
+        moved.extend(done.moved);
+        step.decisions += done.decisions;
+    }
+    step.moved = moved.len() as u64;
+    step.skipped += (count - moved.union(&left_out).count()) as u64;
+    Ok(())
+}
+
+/// The dead letters of `ids` whose sink is configured, without the mismatches that the job does not name.
+fn dead_letters(
+    shard: &Shard<NodeDisk>,
+    ids: &[HookId],
+    selection: &Selection,
+) -> Vec<(HookId, Seq, SinkNo)> {
+    let state = shard.store.state();
+    let rows = ids
+        .iter()
+        .filter_map(|id| state.slot_of_id(*id))
+        .flat_map(|slot| state.rows(slot));
+    let selected = rows.map(|row| state.row(row)).filter_map(|row| {
+        let (hook, name) = (state.hook(row.slot)?, state.names().get(row.sink)?);
+        let RowState::Dead { reason, .. } = row.state else {
+            return None;
+        };
+        let is_selected = (reason != MISMATCH || selection.names_mismatch(hook.id))
+            && selection.has_sink(&name.name)
+            && shard.dispatch.sink_state(row.sink) != LaneState::Gone;
+        is_selected.then_some((hook.id, hook.seq, row.sink))
+    });
+    selected.collect()
+}
+
+/// Writes the letters as due and schedules them. Removes those for which the store has no room.
+async fn make_due(
+    host: &dyn Host,
+    shard: &Shard<NodeDisk>,
+    letters: &mut Vec<(HookId, Seq, SinkNo)>,
+    replay: ReplayId,
+) {
+    letters.retain(|&(id, seq, sink)| {
+        shard.store.enqueue(Record::Delivery(Delivery {
+            seq,
+            sink,
+            attempts: 0,
+            due_ms: host.wall_ms().max(received_ms(&id.0)),
+            state: DeliveryState::Due,
+            reason: 0,
+        }))
+    });
+    shard.commit.nudge();
+    let is_dead = |&(_, seq, sink): &(HookId, Seq, SinkNo)| {
+        let state = shard.store.state();
+        let row = state.row_of(seq, sink);
+        row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
+    };
+    // IMPORTANT: no timeout. A row that becomes due and is not scheduled would wait for a restart.
+    while !shard
+        .store
+        .wait_until(CORE_TIMEOUT, || {
+            letters.last().is_none_or(|last| !is_dead(last))
+        })
+        .await
+    {}
+    for (_, seq, sink) in letters.iter() {
+        shard.dispatch.replayed(*seq, *sink, replay);
+    }
+    if !letters.is_empty() {
+        shard.dispatch.until_published(replay).await;
+    }
+    // The job's cursor is in another shard, and must not become durable first.
+    shard.settled(host, CORE_TIMEOUT).await;
+}

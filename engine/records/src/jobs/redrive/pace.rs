@@ -1,0 +1,116 @@
+//! The rate of a job, and the rule by which it pauses itself. Pure.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use ankusa_wal::state::RowState;
+use ankusa_wal::{Seq, SinkNo, State};
+
+/// How often a job gets a new budget.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+const TICKS_PER_SECOND: u64 = 10;
+/// How many recently moved rows are monitored for new failures.
+const WATCHED_MAX: usize = 256;
+/// The minimum number of monitored rows that must be dead again before a job pauses itself.
+const DIED_MIN: usize = 10;
+
+/// The stored rate of a job that follows its consumers.
+pub const RATE_AUTO: u16 = u16::MAX;
+/// How often such a job looks at the queues of its sinks.
+pub(super) const AUTO_TICK: Duration = Duration::from_millis(5);
+/// How long such a job waits for one delivery, which may fail permanently.
+pub(super) const AUTO_ROW_WAIT_US: u64 = 30_000_000;
+
+/// The pace of a job with [`RATE_AUTO`]. It adds rows only when its sinks have none waiting, and about
+/// as many as they take in 100 ms, so a new hook waits behind no more than those.
+#[derive(Default)]
+pub(super) struct AutoPace {
+    rows: usize,
+}
+
+impl AutoPace {
+    /// The rows of the next step, if those of the last one waited for `waited_us`.
+    pub(super) fn take(&mut self, waited_us: u64, rows_max: usize) -> usize {
+        let fitting = self.rows as u64 * 100_000 / waited_us.max(1);
+        self.rows = (fitting as usize)
+            .clamp(self.rows / 2, 2 * self.rows)
+            .clamp(1, rows_max);
+        self.rows
+    }
+}
+
+/// One shard's share of a node-wide rate. Fractions of a row carry over to the next tick.
+#[derive(Default)]
+pub(super) struct Pace {
+    /// The remainder, in units of `1 / (TICKS_PER_SECOND * shards)` rows.
+    credit: u64,
+    /// Rows that were moved beyond the budget, because a batch is moved whole.
+    debt: usize,
+}
+
+impl Pace {
+    /// Returns the number of dead letters that may be moved in this tick.
+    pub(super) fn take(&mut self, per_second: u16, shards: u64) -> usize {
+        let letter = TICKS_PER_SECOND * shards;
+        self.credit += u64::from(per_second);
+        let whole = (self.credit / letter) as usize;
+        self.credit %= letter;
+        let repaid = whole.min(self.debt);
+        self.debt -= repaid;
+        whole - repaid
+    }
+
+    pub(super) fn overdraw(&mut self, rows: usize) {
+        self.debt += rows;
+    }
+}
+
+/// The deliveries that a job has moved most recently.
+#[derive(Default)]
+pub(super) struct Watched(VecDeque<(Seq, SinkNo)>);
+
+impl Watched {
+    pub(super) fn add(&mut self, seq: Seq, sink: SinkNo) {
+        if self.0.len() == WATCHED_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((seq, sink));
+    }
+
+    /// The newest delivery to each sink.
+    pub(super) fn newest(&self) -> BTreeMap<SinkNo, Seq> {
+        let mut newest = BTreeMap::new();
+        newest.extend(self.0.iter().map(|(seq, sink)| (*sink, *seq)));
+        newest
+    }
+
+    /// Whether most of those that have ended are dead letters.
+    pub(super) fn keeps_dying(&self, state: &State) -> bool {
+        let (mut died, mut ended) = (0, 0);
+        for (seq, sink) in &self.0 {
+            match state.row_of(*seq, *sink).map(|row| state.row(row).state) {
+                Some(RowState::Due { .. }) => {}
+                Some(RowState::Dead { .. }) => (died, ended) = (died + 1, ended + 1),
+                _ => ended += 1,
+            }
+        }
+        died >= DIED_MIN && died * 2 > ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: with one row per shard and tick as a minimum, a rate of 1 per second became 160.
+    #[test]
+    fn all_shards_together_keep_the_pace() {
+        for (per_second, shards) in [(1, 16), (5, 2), (200, 16), (200, 64), (1_000, 1)] {
+            let mut pace = Pace::default();
+            let ticks = 100 * TICKS_PER_SECOND;
+            let moved: usize = (0..ticks).map(|_| pace.take(per_second, shards)).sum();
+            let asked = 100 * u64::from(per_second) / shards;
+            assert_eq!(moved as u64, asked, "{per_second}/s over {shards} shards");
+        }
+    }
+}

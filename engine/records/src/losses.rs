@@ -1,0 +1,40 @@
+//! What the counts and the uptime need to know about hooks that were lost with a host.
+
+use ankusa_cores::Core;
+use ankusa_runtime::metrics::Metric;
+use serde::{Deserialize, Serialize};
+
+/// How long after its last quarantined hook a node counts as still quarantining.
+const QUARANTINING_MS: u64 = 10 * 60 * 1000;
+
+/// How long `status` reports a loss. `AnkusaHooksMayBeLost` in alerts.yml has the same duration.
+pub const WARNING_MS: u64 = 24 * 3600 * 1000;
+
+/// A restore in `dual` mode, which cannot recover the hooks that were quarantined after its backup.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct QuarantineLoss {
+    pub backup_ms: u64,
+    pub restored_ms: u64,
+    /// When the newest quarantined hook of the backup was received.
+    #[serde(default)]
+    pub newest_ms: Option<u64>,
+}
+
+/// Whether a node was still quarantining hooks when it was last seen, so that it has probably lost some.
+pub fn was_quarantining(newest_ms: Option<u64>, seen_ms: u64) -> bool {
+    newest_ms.is_some_and(|at_ms| seen_ms.saturating_sub(at_ms) < QUARANTINING_MS)
+}
+
+/// Whether the restore of this store has probably lost hooks. Runs on any core.
+pub(crate) fn was_restore_lossy(core: &Core) -> bool {
+    ankusa_wal::mutations::is("every_restore_is_lossy")
+        || core
+            .observer
+            .metrics
+            .registry()
+            .total(Metric::PossibleLoss, 0)
+            > 0
+        || core
+            .service::<QuarantineLoss>()
+            .is_some_and(|loss| was_quarantining(loss.newest_ms, loss.backup_ms))
+}

@@ -1,0 +1,317 @@
+//! Lists, purges, expires and releases the quarantined hooks of a core's shards.
+
+pub mod by_source;
+mod release;
+pub mod unprotected;
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_wal::state::tally;
+use ankusa_wal::{Disk, HookId, Host, State, TaskClass, mutations};
+
+pub use release::{Release, pending_release};
+
+use ankusa_commit::rows::{Batch, RowError, table};
+use ankusa_config::snapshot::{ACKNOWLEDGED_RETENTION, QUARANTINE_RETENTION};
+use ankusa_cores::Core;
+use ankusa_cores::ingest::{EXPIRED_STRAY, Entry, Quarantine, QuarantineLimits, Usage};
+use ankusa_cores::shard::Shard;
+use ankusa_delivery::{End, Ending};
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::executor::next_tick;
+use ankusa_runtime::gaps::{self, Gap};
+use ankusa_runtime::metrics::Metric;
+use ankusa_runtime::names::SourceId;
+
+use crate::health::problems::drops::{self, Cause, Dropped, Drops};
+use crate::jobs::redrive::job::Selection;
+
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+/// Rows that are examined or deleted without a yield.
+const SLICE_ROWS: usize = 512;
+
+fn get(core: &Core) -> Option<Rc<Quarantine<NodeDisk>>> {
+    core.ingest.borrow().as_ref()?.services.quarantine.clone()
+}
+
+/// Creates the quarantine of a core and starts its background tasks. Returns `None` if the core has
+/// no shard.
+pub fn start(core: &Rc<Core>, limits: Arc<QuarantineLimits>) -> Option<Rc<Quarantine<NodeDisk>>> {
+    let commit = core.home().ok()?.commit.clone();
+    let stores = core
+        .shards
+        .borrow()
+        .iter()
+        .map(|shard| shard.store.clone())
+        .collect();
+    let owner = Rc::clone(core);
+    let config = Box::new(move || Arc::clone(&owner.config.borrow()));
+    let quarantine = Quarantine::new(
+        Rc::clone(&core.host) as Rc<dyn Host>,
+        commit,
+        stores,
+        config,
+        limits,
+    );
+    (quarantine.is_unannounced).get_or_init(|| Arc::clone(&core.node.is_unannounced));
+    core.host.start(
+        TaskClass::Dispatch,
+        publish_usage(Rc::clone(core), Rc::clone(&quarantine)),
+    );
+    core.host
+        .start(TaskClass::Maintenance, expire(Rc::clone(core)));
+    core.host.start(
+        TaskClass::Dispatch,
+        by_source::watch(Rc::clone(core), Rc::clone(&quarantine)),
+    );
+    Some(quarantine)
+}
+
+async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
+    loop {
+        let (usage, metrics) = (quarantine.refresh(), &core.observer.metrics);
+        metrics.set(Metric::QuarantineHooks, usage.hooks);
+        metrics.set(Metric::QuarantineBytes, usage.bytes);
+        next_tick(&*core.host, REFRESH_INTERVAL).await;
+    }
+}
+
+/// The times of receipt before which quarantined requests expire.
+#[derive(Clone, Copy)]
+struct Expiry {
+    /// For a request that may be a provider's acknowledged event. Never later than `others_ms`.
+    acknowledged_ms: u64,
+    others_ms: u64,
+}
+
+impl Expiry {
+    fn of(core: &Core) -> Expiry {
+        let config = core.config.borrow().quarantine;
+        let until_ms = |key, own_days| {
+            let days = core.node.retention.days(key, own_days);
+            days.map_or(0, |days| {
+                core.host.expiry_ms().saturating_sub(days * DAY_MS)
+            })
+        };
+        let others_ms = until_ms(QUARANTINE_RETENTION, config.retention_days);
+        let acknowledged_ms = match config.keeps_acknowledged {
+            _ if mutations::is("acknowledged_quarantine_expires") => others_ms,
+            true => 0,
+            false => until_ms(ACKNOWLEDGED_RETENTION, config.retention_days).min(others_ms),
+        };
+        Expiry {
+            acknowledged_ms,
+            others_ms,
+        }
+    }
+}
+
+/// Deletes the hooks whose retention has ended.
+async fn expire(core: Rc<Core>) {
+    // By shard: the last hook that was examined. The oldest hooks may never expire, so each round continues there.
+    let mut cursors = HashMap::new();
+    while !core.is_stopping() {
+        let expiry = Expiry::of(&core);
+        let shards = core.shards.borrow().clone();
+        for shard in shards {
+            let cursor = cursors.entry(shard.id).or_default();
+            let (ids, dropped) = expired(&shard.store.state(), expiry, cursor, core.host.wall_ms());
+            if drops::record(&shard, &dropped).await.is_err() {
+                continue;
+            }
+            add_gaps(&core, &shard.store.state(), &ids);
+            // A failed deletion is repeated in the next pass over the index.
+            if let Ok(Usage {
+                hooks: hooks @ 1.., ..
+            }) = delete(&core, &shard, &ids, End::Expired).await
+            {
+                ankusa_runtime::log_limited!(
+                    warn,
+                    Duration::from_secs(60),
+                    hooks,
+                    "deleted quarantined hooks older than quarantine.retention_days"
+                );
+            }
+        }
+        core.host.sleep(EXPIRY_INTERVAL).await;
+    }
+}
+
+/// The gap of an expired hook lasts until its deletion, so that the daily check reports it.
+fn add_gaps(core: &Core, state: &State, expired: &[HookId]) {
+    let index = state.table(table::QUARANTINE);
+    let entries = expired
+        .iter()
+        .filter_map(|id| Some(Entry::read(&id.0, index.get(&id.0)?)));
+    for entry in entries.filter(|entry| !entry.is_stray) {
+        let gap = Gap::new(
+            gaps::Cause::QuarantineExpired,
+            entry.received_at_ms..core.host.wall_ms(),
+        );
+        core.node
+            .gaps
+            .record()
+            .add(Some(entry.names().as_deref()), gap);
+    }
+}
+
+/// The expired hooks among the next rows after `cursor`, which returns to the start after the last old hook.
+fn expired(
+    state: &State,
+    expiry: Expiry,
+    cursor: &mut Option<HookId>,
+    at_ms: u64,
+) -> (Vec<HookId>, Drops) {
+    let after = cursor.take();
+    let rows = state
+        .table(table::QUARANTINE)
+        .after(after.as_ref().map(|id| &id.0[..]));
+    let entries = rows
+        .take(SLICE_ROWS)
+        .map(|(key, value)| Entry::read(key, value));
+    let mut expired =
+        Vec::from_iter(entries.take_while(|entry| entry.received_at_ms < expiry.others_ms));
+    *cursor = expired.get(SLICE_ROWS - 1).map(|last| last.id);
+    expired.retain(|entry| {
+        !entry.may_be_acknowledged_event() || entry.received_at_ms < expiry.acknowledged_ms
+    });
+    let dropped = expired.iter().map(|entry| {
+        let (from_ms, until_ms) = (entry.received_at_ms, entry.received_at_ms);
+        (
+            Cause::Expired(entry.names()),
+            Dropped {
+                hooks: 1,
+                from_ms,
+                until_ms,
+                at_ms,
+            },
+        )
+    });
+    (
+        expired.iter().map(|entry| entry.id).collect(),
+        drops::sum(dropped),
+    )
+}
+
+/// The order of a scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    OldestFirst,
+    NewestFirst,
+}
+
+/// The id and index value of the first `limit` selected hooks that follow `cursor`.
+pub async fn scan<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    selection: &Selection,
+    direction: Direction,
+    mut cursor: Option<HookId>,
+    limit: usize,
+) -> Vec<(HookId, Vec<u8>)> {
+    let mut found = Vec::new();
+    loop {
+        {
+            let state = shard.store.state();
+            let index = state.table(table::QUARANTINE);
+            let from = cursor.as_ref().map(|id| &id.0[..]);
+            let rows: Vec<_> = match direction {
+                Direction::OldestFirst => index.after(from).take(SLICE_ROWS).collect(),
+                Direction::NewestFirst => index.before(from).take(SLICE_ROWS).collect(),
+            };
+            for &(key, value) in &rows {
+                let entry = Entry::read(key, value);
+                cursor = Some(entry.id);
+                if is_selected(selection, &entry) {
+                    found.push((entry.id, value.to_vec()));
+                }
+                if found.len() == limit {
+                    return found;
+                }
+            }
+            if rows.len() < SLICE_ROWS {
+                return found;
+            }
+        }
+        host.yield_now().await;
+    }
+}
+
+fn is_selected(selection: &Selection, entry: &Entry<'_>) -> bool {
+    selection.has_hook(entry.id, entry.received_at_ms)
+        && selection.has_source(entry.tenant, entry.source)
+        && selection.has_reason(entry.reason)
+}
+
+/// The stored size of a quarantined hook, if the shard has it.
+fn stored_bytes(state: &State, id: HookId) -> Option<u64> {
+    state.table(table::QUARANTINE).get(&id.0)?;
+    let location = state.quarantined(id).and_then(|seq| state.location(seq));
+    Some(location.map_or(0, |location| location.len.into()))
+}
+
+/// Permanently deletes those of the hooks that the shard has, and returns their number and size.
+pub async fn delete<D: Disk>(
+    core: &Core,
+    shard: &Shard<D>,
+    ids: &[HookId],
+    end: End,
+) -> Result<Usage, RowError> {
+    let mut deleted = Usage::default();
+    for ids in ids.chunks(SLICE_ROWS) {
+        let (mut batch, mut rows) = (Batch::default(), Vec::new());
+        for &id in ids {
+            let state = shard.store.state();
+            if let Some(bytes) = stored_bytes(&state, id) {
+                rows.extend(
+                    state
+                        .table(table::QUARANTINE)
+                        .get(&id.0)
+                        .map(|row| (id, row.to_vec(), bytes)),
+                );
+                batch.delete(table::QUARANTINE, id.0);
+                deleted.hooks += 1;
+                deleted.bytes += bytes;
+            }
+        }
+        if rows.is_empty() {
+            continue;
+        }
+        shard.commit.write_rows(batch).await?;
+        for (id, row, bytes) in rows {
+            let Entry {
+                tenant,
+                source,
+                size,
+                is_stray,
+                ..
+            } = Entry::read(&id.0, &row);
+            if let Some(quarantine) = get(core) {
+                quarantine.free(SourceId::lossy(tenant, source), bytes);
+            }
+            if is_stray && matches!(end, End::Expired) {
+                let owner = tally::Owner::Source(tenant, source);
+                tally::add(
+                    &mut shard.store.state_mut(),
+                    owner,
+                    tally::hour_of(id),
+                    EXPIRED_STRAY,
+                );
+            }
+            let ending = Ending::Hook {
+                id,
+                tenant,
+                source,
+                dedupe_key: &[],
+                body_bytes: size as u32,
+            };
+            shard.dispatch.end(ending, end);
+        }
+    }
+    Ok(deleted)
+}

@@ -115,9 +115,7 @@ pub(super) fn run(
     args: ListenArgs,
     out: &mut impl Write,
 ) -> io::Result<Exit> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = ankusa_runtime::tokio_runtime()?;
     let error = match Listener::new(file, env, args) {
         Ok(listener) => runtime.block_on(listener.listen(out)),
         Err(error) => error,

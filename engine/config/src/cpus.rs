@@ -3,6 +3,7 @@
 //! Background threads are placed on CPUs without a reactor core, if there are any.
 
 use crate::Cores;
+use ankusa_runtime::text::counted;
 
 /// The CPUs that this process may use, the lowest first; never empty.
 pub fn allowed() -> Vec<usize> {
@@ -102,9 +103,9 @@ pub fn oddness(cores: &Cores, allowed: &[usize]) -> Option<String> {
         Cores::All => None,
         Cores::Count(count) => (usize::from(*count) > allowed.len()).then(|| {
             let n = allowed.len();
-            let plural = if n == 1 { "" } else { "s" };
+            let cpus = counted(n as u64, "CPU");
             format!(
-                "{count} cores share the {n} CPU{plural} that this process may use, and each \
+                "{count} cores share the {cpus} that this process may use, and each \
                  takes additional memory; to avoid sharing, use 1 to {n}, or all"
             )
         }),

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::problem::{ConfigError, Place};
 use super::{Config, Loaded, Origin, Warning};
+use ankusa_runtime::text::counted;
 
 /// The effective configuration.
 #[derive(Serialize, schemars::JsonSchema)]
@@ -152,9 +153,9 @@ impl Loaded {
                 }
             ),
             format!(
-                "sources: {}, with {sinks} sink{}",
+                "sources: {}, with {}",
                 c.sources.len(),
-                if sinks == 1 { "" } else { "s" }
+                counted(sinks as u64, "sink")
             ),
         ]
     }

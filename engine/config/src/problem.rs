@@ -3,6 +3,7 @@
 //! A message never contains the value of a secret key. A value that came from a `${…}` is shown as that
 //! `${…}`.
 
+use ankusa_runtime::text::counted;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -173,12 +174,8 @@ impl fmt::Display for ConfigError {
         for line in self.lines() {
             writeln!(f, "{line}")?;
         }
-        let n = self.problems.len();
-        write!(
-            f,
-            "{n} problem{} in the configuration",
-            if n == 1 { "" } else { "s" }
-        )
+        let problems = counted(self.problems.len() as u64, "problem");
+        write!(f, "{problems} in the configuration")
     }
 }
 

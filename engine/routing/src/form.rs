@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use ankusa_syntax::expression::{EvalError, Input, InputBudget, Value};
+use ankusa_syntax::form::{pairs, unescape};
 use encoding_rs::{Encoding, UTF_8};
 
 /// The `charset` parameter of a content type.
@@ -60,36 +61,6 @@ fn encoding_of(encoded: &[u8], content_type: &[u8]) -> &'static Encoding {
     declared
         .or(charset(content_type))
         .map_or(UTF_8, Encoding::output_encoding)
-}
-
-fn pairs(encoded: &[u8]) -> impl Iterator<Item = [&[u8]; 2]> {
-    let fields = encoded.split(|byte| *byte == b'&');
-    fields.filter(|field| !field.is_empty()).map(|field| {
-        let mut parts = field.splitn(2, |byte| *byte == b'=');
-        [parts.next(), parts.next()].map(Option::unwrap_or_default)
-    })
-}
-
-/// A `%` without two hex digits stays.
-fn unescape(encoded: &[u8]) -> Cow<'_, [u8]> {
-    let (mut plain, mut copied) = (Vec::new(), 0);
-    for at in memchr::memchr2_iter(b'+', b'%', encoded) {
-        let mut byte = [b' '];
-        let end = match encoded.get(at..at + 3) {
-            _ if encoded[at] == b'+' => at + 1,
-            Some(escape) if hex::decode_to_slice(&escape[1..], &mut byte).is_ok() => at + 3,
-            _ => continue,
-        };
-        plain.reserve(encoded.len() - copied);
-        plain.extend_from_slice(&encoded[copied..at]);
-        plain.push(byte[0]);
-        copied = end;
-    }
-    if copied == 0 {
-        return encoded.into();
-    }
-    plain.extend_from_slice(&encoded[copied..]);
-    plain.into()
 }
 
 /// A map of the fields that `input` can reach. A repeated field is a list.

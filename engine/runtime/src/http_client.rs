@@ -30,9 +30,7 @@ pub fn exchange(
             .tls_certs_only([])
             .redirect(reqwest::redirect::Policy::none()),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = crate::tokio_runtime()?;
     let result = runtime.block_on(async {
         let client = builder
             .no_proxy()

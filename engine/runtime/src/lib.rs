@@ -44,7 +44,7 @@ mod trusted_time;
 
 pub use backoff::Backoff;
 pub use flag_file::FlagFile;
-pub use io_task::IoTask;
+pub use io_task::{IoTask, tokio_runtime};
 pub use pool::{Pool, PoolError, spawn_workers, with_polling};
 pub use recent_hooks::RecentHooks;
 pub use share::is_within_share;

@@ -1,4 +1,4 @@
-//! Times, durations, sizes and progress in messages. Pure.
+//! Times, durations, counts, sizes and progress in messages. Pure.
 
 /// A time in milliseconds since 1970, in RFC 3339 format.
 pub fn time(ms: u64) -> String {
@@ -28,4 +28,9 @@ pub fn size(bytes: u64) -> String {
 /// One line of progress.
 pub fn progress(step: &str, done: u64, total: u64) -> String {
     format!("{step}: {} of {}", size(done), size(total))
+}
+
+/// A number with a noun, which gets an `s` unless the number is 1.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -36,21 +36,6 @@ pub(super) fn write_id(id: [u8; 16], out: &mut [u8; 36]) {
 
 /// Parses a hook id. Only the hyphenated form is accepted.
 pub(super) fn parse_id(text: &[u8]) -> Option<[u8; 16]> {
-    if text.len() != 36 {
-        return None;
-    }
-    let mut id = [0u8; 16];
-    let mut nibbles = 0usize;
-    for (at, byte) in text.iter().enumerate() {
-        if matches!(at, 8 | 13 | 18 | 23) {
-            if *byte != b'-' {
-                return None;
-            }
-            continue;
-        }
-        let nibble = char::from(*byte).to_digit(16)? as u8;
-        id[nibbles / 2] = (id[nibbles / 2] << 4) | nibble;
-        nibbles += 1;
-    }
-    Some(id)
+    let id = uuid::Uuid::try_parse_ascii(text).ok()?;
+    (text.len() == uuid::fmt::Hyphenated::LENGTH).then(|| id.into_bytes())
 }

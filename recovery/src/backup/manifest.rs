@@ -310,18 +310,5 @@ pub fn hex(bytes: &[u8]) -> String {
 
 /// Decodes the output of [`hex`]. Rejects uppercase digits.
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text
-        .chars()
-        .map(|c| match c {
-            '0'..='9' | 'a'..='f' => c.to_digit(16).map(|d| d as u8),
-            _ => None,
-        })
-        .collect();
-    let digits = digits.filter(|d| d.len() % 2 == 0)?;
-    Some(
-        digits
-            .chunks(2)
-            .map(|pair| pair[0] << 4 | pair[1])
-            .collect(),
-    )
+    hex::decode(text).ok().filter(|bytes| hex(bytes) == text)
 }

@@ -35,9 +35,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Starts the thread, which ends with the process.
 pub(super) fn start(port: Arc<Port>, settings: &PullPort) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = ankusa_runtime::tokio_runtime()?;
     let listener = runtime.block_on(TcpListener::bind(settings.address))?;
     runtime.spawn(accept(
         Arc::clone(&port),

@@ -5,9 +5,9 @@ use ankusa_cores::log::with_command_config;
 use ankusa_runtime::advice::Advice;
 
 use super::Check;
-use crate::operator::filters::counted;
 use crate::operator::problems::render;
 use crate::output::table;
+use ankusa_runtime::text::counted;
 
 /// Stands for the spaces of a command inside a sentence, while that is wrapped.
 const KEPT_SPACE: &str = "\u{2423}";

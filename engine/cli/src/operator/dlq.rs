@@ -6,7 +6,7 @@ use ankusa_operations::api::{
 use ankusa_runtime::names::name_options;
 use clap::Subcommand;
 
-use super::filters::{DeadFilter, Page, PurgeArgs, counted, pin_dead_letters};
+use super::filters::{DeadFilter, Page, PurgeArgs, pin_dead_letters};
 use super::requests::{Filter, PurgeRequest, Query};
 use super::{Context, Failure, Format};
 use crate::admin_client::CallError;
@@ -15,6 +15,7 @@ use crate::output::{date, last_result, path, table_with_optional, text};
 use crate::progress::Progress;
 use crate::scope::node_of;
 use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DlqCommand {

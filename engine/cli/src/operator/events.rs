@@ -7,7 +7,7 @@ use ankusa_operations::api::{Erasure, Event, Events};
 use ankusa_runtime::escape;
 use serde_json::{Value, json};
 
-use super::filters::{Page, confirm_deletion, counted};
+use super::filters::{Page, confirm_deletion};
 use super::requests::{Filter, Query};
 use super::search::{collect, note_unsearched, warn_of_gaps};
 use super::{Context, Failure, Format};
@@ -16,6 +16,7 @@ use crate::output::{date, last_result, path, table, table_with_optional, text};
 use crate::progress::Progress;
 use crate::scope::{self, node_of};
 use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How far back a poll looks. A hook is listed when it is committed, which is later than its time.

@@ -18,6 +18,7 @@ use super::tenant::scope;
 use super::{Context, Failure};
 use crate::args::{hook_id, name, sink_name, source_name};
 use ankusa_runtime::eprint;
+use ankusa_runtime::text::counted;
 
 #[derive(Debug, Args)]
 pub(crate) struct NameArgs {
@@ -266,10 +267,6 @@ impl PurgeArgs {
             format!("{verb} {}{}.", counted(count, noun), scope(names)),
         )
     }
-}
-
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Like [`time`], but a date means the end of that day.

@@ -8,12 +8,12 @@ use ankusa_runtime::text::duration;
 use clap::Subcommand;
 use serde_json::json;
 
-use super::filters::counted;
 use super::{Context, Failure, Format};
 use crate::admin_client::Response;
 use crate::output::{date, escape, table_with_optional, text};
 use crate::progress::Progress;
 use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 const ROUTE: &str = "/v1/fleet/nodes";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,9 +6,9 @@ use ankusa_records::health::problems::Severity;
 use ankusa_runtime::advice::{Advice, Layout, wrap};
 use serde_json::Value;
 
-use super::filters::counted;
 use super::status::omitted;
 use crate::output::{date, escape, path, prose, prose_width};
+use ankusa_runtime::text::counted;
 
 const PROBLEMS_SHOWN: usize = 6;
 

@@ -5,7 +5,7 @@ use ankusa_operations::api::{QuarantinePurge, Quarantined};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 
-use super::filters::{HookFilter, Page, PurgeArgs, counted};
+use super::filters::{HookFilter, Page, PurgeArgs};
 use super::replay::{self, JobArgs};
 use super::requests::{Filter, Query, ReplayRequest};
 use super::{Context, Failure, Format, List};
@@ -13,6 +13,7 @@ use crate::admin_client::CallError;
 use crate::output::{date, path, table_with_optional, text};
 use crate::progress::Progress;
 use crate::scope::node_of;
+use ankusa_runtime::text::counted;
 
 const ROUTE: &str = "/v1/quarantine";
 const NOUN: &str = "quarantined hook";

@@ -7,10 +7,10 @@ use ankusa_records::jobs::backlog::Backlog;
 use ankusa_records::jobs::scan::unfinished::RUNNING_MS;
 use serde_json::json;
 
-use super::filters::counted;
 use super::source_edit::{Found, has_code};
 use super::{Context, Failure, List};
 use crate::admin_client::CallError;
+use ankusa_runtime::text::counted;
 
 /// The wait for a sink that is paused, failing or behind.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(3);

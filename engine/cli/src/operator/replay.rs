@@ -8,7 +8,7 @@ use ankusa_records::jobs::redrive::{RATE_AUTO, restored};
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::filters::{DeadFilter, ask, counted, pin_arrivals, pin_dead_letters};
+use super::filters::{DeadFilter, ask, pin_arrivals, pin_dead_letters};
 use super::replay_checks::{check_match, needs_match, note_decisions, warn_if_skipped};
 use super::requests::{Filter, ReplayChange, ReplayRequest};
 use super::tenant::scope;
@@ -18,6 +18,7 @@ use crate::args::{hook_id, name};
 use crate::output::{date, fields, table_with_optional, text};
 use crate::progress::Progress;
 use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 const ROUTE: &str = "/v1/replays";
 pub(super) const INCOMPLETE: Failure =

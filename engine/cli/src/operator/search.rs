@@ -8,12 +8,12 @@ use ankusa_wal::HookId;
 use serde_json::{Value, json};
 
 use super::Context;
-use super::filters::counted;
 use super::requests::{Filter, Query};
 use crate::admin_client::{CallError, Response};
 use crate::output::{date, text};
 use crate::progress::Progress;
 use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 const PAGE_MAX: usize = 1000;
 /// The undecided hooks that a command names.

@@ -7,11 +7,11 @@ use ankusa_operations::api::{
 use ankusa_records::health::problems::Code;
 use ankusa_runtime::text::{duration, size};
 
-use super::filters::counted;
 use super::{Context, Failure, Format, problems};
 use crate::admin_client::call;
 use crate::output::{date, fields, path, prose, table, table_with_optional, terminal_width, text};
 use crate::scope::node_of;
+use ankusa_runtime::text::counted;
 
 const SINKS_SHOWN: usize = 12;
 const REFUSALS_SHOWN: usize = 6;

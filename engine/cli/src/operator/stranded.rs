@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ankusa_operations::api::{DebouncedDelivery, Events, Names};
 
 use super::Context;
-use super::filters::counted;
 use super::requests::Filter;
 use super::search::collect;
 use crate::output::text;
 use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 /// The superseded hooks of a sink that are examined.
 const HOOKS_MAX: usize = 100_000;

@@ -9,10 +9,10 @@ use std::cell::{Cell, OnceCell};
 use ankusa_net::server::{Head, Request};
 use ankusa_syntax::template::Field;
 use ankusa_syntax::{Lookup, document};
-use percent_encoding::percent_decode;
 use serde_json::Value;
 
 use super::verify::Reason;
+use ankusa_syntax::form::{self, unescape};
 
 /// A value from a request; not necessarily UTF-8.
 pub(super) type Text<'a> = Cow<'a, [u8]>;
@@ -125,7 +125,7 @@ pub(super) fn parameter(target: &[u8], name: &str) -> Option<Vec<u8>> {
 /// The request target without the query parameter `name`. All other bytes are unchanged.
 pub(super) fn without_parameter(target: &[u8], name: &str) -> Vec<u8> {
     let (path, query) = split(target, b'?');
-    let other = |pair: &&[u8]| decode(split(pair, b'=').0) != name.as_bytes();
+    let other = |pair: &&[u8]| unescape(split(pair, b'=').0) != name.as_bytes();
     let kept: Vec<_> = query.split(|byte| *byte == b'&').filter(other).collect();
     match kept.join(&b'&') {
         query if query.is_empty() => path.to_vec(),
@@ -142,17 +142,7 @@ pub(super) fn split(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
 }
 
 fn pairs(text: &[u8]) -> impl Iterator<Item = Pair> {
-    let pairs = text
-        .split(|byte| *byte == b'&')
-        .filter(|pair| !pair.is_empty());
-    pairs
-        .map(|pair| split(pair, b'='))
-        .map(|(name, value)| (decode(name), decode(value)))
-}
-
-/// Keeps invalid UTF-8 as it is: replacing it would give different values the same signature.
-fn decode(text: &[u8]) -> Vec<u8> {
-    percent_decode(&replace(text, b'+', b' ')).collect()
+    form::pairs(text).map(|[name, value]| (unescape(name).into(), unescape(value).into()))
 }
 
 pub(super) fn replace(text: &[u8], from: u8, to: u8) -> Vec<u8> {

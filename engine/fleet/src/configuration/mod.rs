@@ -24,13 +24,16 @@ use ankusa_runtime::system::Signal;
 use self::record::{OBJECT, RELEASE, Record, is_shared};
 use super::Fleet;
 use super::place::{Place, SealedError};
+use ankusa_runtime::Backoff;
 
 pub const NUMBER_FILE: &str = "configuration-number";
 const TICK: Duration = Duration::from_secs(1);
 /// Finds an object that was deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+const RETRIES: Backoff = Backoff {
+    first_ms: 200,
+    max_ms: 10_000,
+};
 const DIFFERENCES_SHOWN_MAX: usize = 50;
 
 #[derive(Default)]
@@ -115,7 +118,7 @@ impl Service {
 /// Runs until the process ends.
 pub(super) fn run(fleet: &Fleet) {
     let service = &fleet.configuration;
-    let mut retry_delay = RETRY_DELAY_MIN;
+    let mut failures = 0_u32;
     fleet.wait_until_serving();
     loop {
         let config = fleet.config();
@@ -126,7 +129,13 @@ pub(super) fn run(fleet: &Fleet) {
         if was_kept && result.is_ok() {
             FlagFile::KeepConfiguration.take(&config.node.data_dir);
         }
-        let is_reported = retry_delay == RETRY_DELAY_MAX && config.stores_configuration();
+        failures = if result.is_err() {
+            failures.saturating_add(1)
+        } else {
+            0
+        };
+        let delay_ms = RETRIES.delay_ms(failures);
+        let is_reported = delay_ms == RETRIES.max_ms && config.stores_configuration();
         *lock(&service.failure) = result.as_ref().err().filter(|_| is_reported).map(|error| {
             Problem::warning(
                 Code::ConfigurationNotStored,
@@ -136,11 +145,11 @@ pub(super) fn run(fleet: &Fleet) {
             )
         });
         if result.is_err() {
-            service.wake.wait(&fleet.system, retry_delay);
-            retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+            service
+                .wake
+                .wait(&fleet.system, Duration::from_millis(delay_ms));
             continue;
         }
-        retry_delay = RETRY_DELAY_MIN;
         let due = fleet.system.deadline(CHECK_INTERVAL);
         loop {
             service.wake.wait(&fleet.system, TICK);

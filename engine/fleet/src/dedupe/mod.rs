@@ -47,6 +47,7 @@ use self::connection::{Connection, Connector};
 use self::protocol::{Op, Protocol};
 use self::supervisor::Supervisor;
 use self::worker::{Batch, Message, Worker};
+use ankusa_runtime::tokio_runtime;
 
 /// How long a shutdown waits for the remaining writes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,7 +96,7 @@ impl Fleet {
                 .host()
                 .spawn(TaskClass::Maintenance, Box::pin(run()));
         } else {
-            let runtime = new_runtime()?;
+            let runtime = tokio_runtime().map_err(FleetError::Thread)?;
             system
                 .spawn("fleet-dedupe", move || runtime.block_on(run()))
                 .map_err(FleetError::Thread)?;
@@ -176,11 +177,8 @@ fn with_connection<T>(
     });
     match system.simulator() {
         Some(_) => system.wait_for(request),
-        None => new_runtime()?.block_on(request),
+        None => tokio_runtime()
+            .map_err(FleetError::Thread)?
+            .block_on(request),
     }
-}
-
-fn new_runtime() -> Result<tokio::runtime::Runtime, FleetError> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().map_err(FleetError::Thread)
 }

@@ -10,6 +10,7 @@ use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_delivery::dispatch::NO_SOURCE;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SinkId;
+use ankusa_runtime::text::counted;
 use serde::{Deserialize, Serialize};
 
 /// How long a core may take to report its counts.
@@ -132,14 +133,13 @@ pub fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<String>
             ),
             None => replay_step(names).to_string(),
         };
-        let count = backlog.hooks();
-        let plural = if count == 1 { "" } else { "s" };
+        let hooks = counted(backlog.hooks(), "undelivered hook");
         let condition = match backlog.waiting > 0 && backlog.keeps_up {
             true => " unless their running deliveries succeed",
             false => "",
         };
         format!(
-            "{subject} is not in the configuration and has {count} undelivered hook{plural}, \
+            "{subject} is not in the configuration and has {hooks}, \
              which the node keeps as dead letters{condition}. {step}"
         )
     };

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::unprotected::PAUSE_PER_ROW;
 use super::{REFRESH_INTERVAL, SLICE_ROWS, stored_bytes};
 use crate::jobs::backlog::{TIMEOUT, WARNINGS_MAX};
+use ankusa_runtime::text::counted;
 
 /// The quarantined hooks of one source.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
@@ -140,10 +141,9 @@ pub fn warnings(mut removed: Vec<Quarantined>) -> Vec<String> {
     let others = removed.split_off(removed.len().min(WARNINGS_MAX));
     let describe = |count: &Quarantined| {
         let names = count.names();
-        let hooks = count.hooks;
-        let plural = if hooks == 1 { "" } else { "s" };
+        let hooks = counted(count.hooks, "quarantined hook");
         format!(
-            "source {} is not in the configuration and has {hooks} quarantined hook{plural}, which \
+            "source {} is not in the configuration and has {hooks}, which \
              cannot be released without it. Configure it again with its old name and tenant, reload, \
              run `ankusa quarantine release {}`, and remove it when the hooks are delivered.",
             names.full_name(),

@@ -21,13 +21,17 @@ use bytes::Bytes;
 use http::{HeaderValue, Method};
 
 use self::spans::Span;
+use ankusa_runtime::Backoff;
 
 const REQUEST_SPANS_MAX: usize = 512;
 /// The limit on spans that wait, in requests of full size.
 const REQUESTS_MAX: usize = 32;
 const POLL: Duration = Duration::from_millis(250);
 const LOCK_RETRY: Duration = Duration::from_millis(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+const RETRIES: Backoff = Backoff {
+    first_ms: 2 * POLL.as_millis() as u64,
+    max_ms: 30_000,
+};
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const JSON_ONLY: &str = "; the node sends JSON, so a service that takes only protobuf needs an OpenTelemetry Collector in between";
 
@@ -123,7 +127,8 @@ impl Exporter {
     /// Retries as OTLP specifies. Returns the number of spans that the collector has refused permanently,
     /// or `usize::MAX` for all.
     async fn export(&self, host: &dyn Host, outbound: &Outbound, body: &[Bytes]) -> usize {
-        let (url, mut headers, mut delay) = (&self.config.url, self.config.headers.clone(), POLL);
+        let (url, mut headers, mut failures) =
+            (&self.config.url, self.config.headers.clone(), 0_u32);
         headers.insert("content-type", HeaderValue::from_static("application/json"));
         loop {
             let mut asked_ms = None;
@@ -162,9 +167,9 @@ impl Exporter {
             {
                 return usize::MAX;
             }
-            delay = (delay * 2).min(RETRY_DELAY_MAX);
-            host.sleep(delay.max(Duration::from_millis(asked_ms.unwrap_or(0))))
-                .await;
+            failures = failures.saturating_add(1);
+            let delay_ms = RETRIES.delay_ms(failures).max(asked_ms.unwrap_or(0));
+            host.sleep(Duration::from_millis(delay_ms)).await;
         }
     }
 }

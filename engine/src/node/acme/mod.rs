@@ -229,10 +229,7 @@ impl Renewal {
         peers: Option<&Arc<Shared>>,
         now_s: u64,
     ) -> Result<(), AcmeError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(AcmeError::Runtime)?;
+        let runtime = ankusa_runtime::tokio_runtime().map_err(AcmeError::Runtime)?;
         let dir = self.paths.cert.with_file_name("");
         let usual = identity.get();
         let ordered = runtime.block_on(order::run(&self.settings, &dir, identity, peers));

@@ -2,7 +2,6 @@
 //! decode text. Every function here does linear work.
 
 use base64::Engine;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use minijinja::value::ValueKind;
 use minijinja::{Error, filters};
 
@@ -93,10 +92,6 @@ pub(super) fn from_json(value: Value) -> Result<Value, Error> {
 
 /// Accepts both alphabets, with or without padding and line breaks.
 pub(super) fn from_base64(value: Value) -> Result<Value, Error> {
-    const ENGINE: GeneralPurpose = GeneralPurpose::new(
-        &base64::alphabet::STANDARD,
-        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-    );
     if is_missing(&value) {
         return Ok(Value::UNDEFINED);
     }
@@ -108,7 +103,7 @@ pub(super) fn from_base64(value: Value) -> Result<Value, Error> {
         b'_' => b'/',
         _ => byte,
     });
-    let bytes = ENGINE
+    let bytes = crate::BASE64
         .decode(Vec::from_iter(digits))
         .map_err(|_| not_base64())?;
     let text = String::from_utf8(bytes);

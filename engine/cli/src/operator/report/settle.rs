@@ -5,11 +5,12 @@ use ankusa_runtime::gaps::UNNAMED;
 use serde_json::json;
 
 use super::{describe_gap, read};
-use crate::operator::filters::{ask, counted};
+use crate::operator::filters::ask;
 use crate::operator::requests::Filter;
 use crate::operator::{Context, Failure, Format};
 use crate::scope;
 use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 pub(super) struct Options {
     pub(super) before: Option<u64>,

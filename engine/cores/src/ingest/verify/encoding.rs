@@ -1,20 +1,14 @@
 //! Decodes signatures from hex or base64. Pure; no input causes a panic.
 
 use ankusa_config::SignatureEncoding;
-use ankusa_syntax::BASE64;
+use ankusa_syntax::{BASE64, BASE64_URL};
 use base64::Engine as _;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 /// The longest signature: SHA-512 and Ed25519 both have 64 bytes.
 pub(super) const SIGNATURE_BYTES_MAX: usize = 64;
 
 /// 64 bytes in base64, padded.
 const SIGNATURE_BASE64_MAX: usize = 88;
-
-const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
-    &base64::alphabet::URL_SAFE,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 /// Decodes a signature of any length, in either alphabet.
 pub(super) fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
@@ -37,12 +31,7 @@ pub(super) fn decode_signature(
         }
         SignatureEncoding::Hex => {
             let len = text.len() / 2;
-            if !text.len().is_multiple_of(2) || len > out.len() {
-                return None;
-            }
-            for (pair, byte) in text.chunks_exact(2).zip(out.iter_mut()) {
-                *byte = (hex_digit(pair[0])? << 4) | hex_digit(pair[1])?;
-            }
+            hex::decode_to_slice(text, out.get_mut(..len)?).ok()?;
             Some(len)
         }
         SignatureEncoding::Base64 => {
@@ -59,8 +48,4 @@ pub(super) fn decode_signature(
             Some(len)
         }
     }
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    (byte as char).to_digit(16).map(|d| d as u8)
 }

@@ -43,11 +43,16 @@ use crate::dispatch::scheduler::Start;
 use crate::dispatch::scheduler::lanes::LaneState;
 use crate::dispatch::store::backlog::Backlog;
 use crate::end::End;
+use ankusa_runtime::Backoff;
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
 /// How long a consumer's request waits until it can be carried out. It cannot while the store's queue
 /// is short of room, or while an attempt is handing the message to a consumer.
 const SETTLE_TIMEOUT_MS: u64 = 3_000;
+const BUSY_PAUSES: Backoff = Backoff {
+    first_ms: 1,
+    max_ms: SWEEP_MS,
+};
 const EXPIRED: &str = "the lease expired before the consumer deleted the message";
 const RETURNED: &str = "the consumer ended the lease without deleting the message";
 
@@ -72,7 +77,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
         let inner = &self.inner;
         let began_ms = inner.now_ms();
         let mut summary = None;
-        let mut pause_ms = 1;
+        let mut pauses = 0;
         while !inner.is_stopping() {
             let Some(message) = inner.find(sink, &request.receipt) else {
                 return request.without_message();
@@ -101,8 +106,11 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 inner.wake();
                 return result;
             }
-            inner.host.sleep(Duration::from_millis(pause_ms)).await;
-            pause_ms = (pause_ms * 2).min(SWEEP_MS);
+            pauses += 1;
+            inner
+                .host
+                .sleep(Duration::from_millis(BUSY_PAUSES.delay_ms(pauses)))
+                .await;
         }
         Err(LeaseError::Busy)
     }

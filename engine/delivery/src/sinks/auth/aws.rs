@@ -84,9 +84,7 @@ pub(super) fn of_node(region: &str) -> Result<Fetched, TokenError> {
         .with_bucket_name("unused")
         .with_region(region)
         .with_retry(retry);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = ankusa_runtime::tokio_runtime()?;
     let fetch = async { builder.build()?.credentials().get_credential().await };
     let found = runtime
         .block_on(async { tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), fetch).await });

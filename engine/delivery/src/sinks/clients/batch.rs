@@ -18,7 +18,7 @@ use ankusa_wal::host::LocalFuture;
 use futures_lite::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -104,7 +104,7 @@ pub(super) fn client(
     protocol: &impl Protocol,
     timeout: Duration,
 ) -> io::Result<(Box<dyn Client>, Driver)> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let runtime = ankusa_runtime::tokio_runtime()?;
     let (stop, stopped) = oneshot::channel();
     let client = BatchClient {
         shared: Arc::new(Shared {

@@ -73,5 +73,5 @@ jobs:
           init-shell: none
       - name: Advisories and licences
         run: |
-          drills/tools install cargo-deny
+          drills/servers/tools install cargo-deny
           target/servers/bin/cargo-deny --workspace --locked check advisories licenses sources

@@ -82,4 +82,4 @@ jobs:
           cp -r . /home/user/ankusa
           chown -R user: /home/user
           su - user -c 'curl -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal'
-          su - user -c ankusa/drills/first-use
+          su - user -c ankusa/drills/manual/first-use

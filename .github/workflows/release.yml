@@ -26,7 +26,7 @@ jobs:
           docker run --detach --name build --privileged --volume /var/lib/containers --volume "$PWD:/src" --workdir /src \
             --volume "$(rustc --print sysroot):/opt/rust:ro" --volume "$(command -v helm):/usr/bin/helm:ro" \
             --env PATH=/opt/rust/bin:/usr/sbin:/usr/bin ubuntu:22.04 sleep infinity
-          docker exec build drills/tools packages gcc g++ make pkg-config libssl-dev dpkg-dev podman python3 git ca-certificates
+          docker exec build drills/servers/tools packages gcc g++ make pkg-config libssl-dev dpkg-dev podman python3 git ca-certificates
           docker exec build git config --global safe.directory /src
           docker exec build engine/packaging/release "${GITHUB_REF_NAME#v}"
       - name: Create a draft of the release

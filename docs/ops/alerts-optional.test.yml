@@ -1,4 +1,4 @@
-# Tests of alerts-optional.yml. Run them with drills/alerts.
+# Tests of alerts-optional.yml. Run them with drills/packages/alerts.
 rule_files: [alerts-optional.yml]
 tests:
   - name: each problem begins after 30 minutes

@@ -1,4 +1,4 @@
-# Tests of alerts.yml. Run them with drills/alerts.
+# Tests of alerts.yml. Run them with drills/packages/alerts.
 # In each test, nothing may fire for 30 minutes. Then a fault begins, and two hours later exactly the listed alerts fire.
 rule_files: [alerts.yml]
 evaluation_interval: 1m

@@ -80,7 +80,7 @@ lint_scripts() {
       */comparison/*_app.py)
         { ruff check --no-cache "$file" && mypy --check-untyped-defs --no-site-packages --ignore-missing-imports --cache-dir target/mypy-providers "$file"; } || status=1
         ;;
-      */tests/*.py | drills/read-topic.py)
+      */tests/*.py | drills/faults/read-topic.py)
         { ruff check --no-cache "$file" && mypy --check-untyped-defs --ignore-missing-imports --cache-dir target/mypy-tests "$file"; } || status=1
         ;;
       *.py) { ruff check --no-cache "$file" && mypy --strict --cache-dir target/mypy "$file"; } || status=1 ;;
@@ -117,7 +117,7 @@ provider_tests() {
 # with_release COMMIT COMMAND...: builds a release from the git history.
 with_release() {
   local old
-  old=$(drills/build-release "$1") && ANKUSA_OLD_BINARY=$old "${@:2}"
+  old=$(drills/releases/build-release "$1") && ANKUSA_OLD_BINARY=$old "${@:2}"
 }
 
 compare_with_release() { drill operator --against "$ANKUSA_OLD_BINARY" "$@"; }

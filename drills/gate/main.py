@@ -62,7 +62,7 @@ def set_environment(may_install: bool) -> None:
     os.environ["PATH"] = f"{Path.cwd()}/target/python/bin:{Path.cwd()}/target/servers/bin:{os.environ['PATH']}"
     os.environ["ANKUSA_NO_INSTALL"] = "false" if may_install else "true"
     os.environ["ANKUSA_KAFKA_DIR"] = str(KAFKA_DIR)
-    os.environ["ANKUSA_CLIPPY"] = str(succeeds("drills/tools", "has-pinned-rust")).lower()
+    os.environ["ANKUSA_CLIPPY"] = str(succeeds("drills/servers/tools", "has-pinned-rust")).lower()
     # Node tests mostly wait, so they use more threads than a small host has cores.
     os.environ["RUST_TEST_THREADS"] = os.environ.get("RUST_TEST_THREADS") or str(max(4, len(os.sched_getaffinity(0))))
     os.environ["PROPTEST_RNG_SEED"] = os.environ.get("PROPTEST_RNG_SEED") or "1"

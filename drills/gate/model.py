@@ -64,7 +64,7 @@ class Part:
     command: str = "run_tests"
     # What `run_tests` runs.
     tests: Tests | None = None
-    # Names from needs.py or drills/tools, "kafka" for three brokers, and "sudo", separated by spaces.
+    # Names from needs.py or drills/servers/tools, "kafka" for three brokers, and "sudo", separated by spaces.
     needs: str = ""
     needs_build: bool = True
     permits: Sequence[Permit] = ()

@@ -1,4 +1,4 @@
-"""Where each need of a part comes from. drills/tools installs the needs that are not listed here."""
+"""Where each need of a part comes from. drills/servers/tools installs the needs that are not listed here."""
 
 import shutil
 from collections.abc import Sequence

@@ -9,15 +9,15 @@ SECOND = Tier.SECOND
 LONG = Tier.LONG
 
 # The files that second-tier parts depend on.
-EVERY_PART = r"Cargo\.(toml|lock)|drills/(check|gate/|tools|harness/)"
+EVERY_PART = r"Cargo\.(toml|lock)|drills/(check|gate/|servers/tools|harness/)"
 # For parts that are in the second tier only because the default gate must end within 30 minutes.
-PRODUCT = "(engine|wal|net|intake|recovery)/|drills/(src|sim)/"
+PRODUCT = "(engine|wal|net|intake|recovery)/|drills/(faults|sim)/"
 STORE = "wal/|recovery/|engine/(commit/|cores/src/(log|shard)/|src/node/|fleet/src/host_loss/|operations/)"
 INTAKE = "intake/|engine/config/src/(connection|areas/(broker_sinks|intake)|sink_types/(mod|kafka|jetstream))|engine/(commit/src/dual|cores/src/log)/|engine/delivery/src/sinks/(broker|clients/mod)|engine/tests/node/(broker_sinks|dual)/"
 SINKS = "net/|engine/config/src/areas/(sink_auth|sinks|delivery)|engine/delivery/src/|engine/tests/node/(consumers|sink_auth)/"
-QUEUES = "engine/config/src/(connection|areas/(broker_sinks|sink_auth|sinks))|engine/(config/src/sink_types|delivery/src/sinks)/|engine/tests/node/broker_sinks/|drills/queues/"
-ADMIN = "engine/admin/|engine/operations/src/api/|engine/console/|drills/(browser/|console)"
-OPERATOR = f"{STORE}|engine/(records|fleet)/|drills/src/fleet/"
+QUEUES = "engine/config/src/(connection|areas/(broker_sinks|sink_auth|sinks))|engine/(config/src/sink_types|delivery/src/sinks)/|engine/tests/node/broker_sinks/|drills/servers/queues/"
+ADMIN = "engine/admin/|engine/operations/src/api/|engine/console/|drills/console/"
+OPERATOR = f"{STORE}|engine/(records|fleet)/|drills/faults/src/fleet/"
 
 FLEET = "minio valkey-server haproxy"
 DISKS = "sudo e2fsprogs xfsprogs mount"
@@ -49,10 +49,10 @@ LINTS = Lane([
     Part("format lints", DEFAULT, "rust_lint cargo fmt --all -- --check", needs_build=False),
     Part("script lints", DEFAULT, "lint_scripts", needs="shellcheck luacheck ruff mypy httpcore kafka-python matplotlib nats-py", needs_build=False),
     Part("Go lints", DEFAULT, "lint_go", needs="gofmt", needs_build=False),
-    Part("link lints", DEFAULT, "drills/links.py", needs_build=False),
+    Part("link lints", DEFAULT, "drills/manual/links.py", needs_build=False),
     Part("benchmarks page", DEFAULT, "some_tests python3 -B -m unittest discover --verbose --start-directory bench/publish",
          needs="matplotlib", needs_build=False),
-    Part("console lints", DEFAULT, "drills/console lint", needs="node npm", needs_build=False),
+    Part("console lints", DEFAULT, "drills/console/run lint", needs="node npm", needs_build=False),
 ])
 
 # These have no timeouts, so they use the CPU time that the nodes of the other parts leave.
@@ -61,7 +61,7 @@ BACKGROUND = Lane([
     Part("every test has a part", DEFAULT, "python3 -B drills/gate/rust_tests.py check"),
     Part("clippy lints", DEFAULT, "rust_lint clippy_warnings", needs="jq"),
     Part("chart and workflow lints", DEFAULT, "lint_deployment", needs="helm actionlint", needs_build=False),
-    Part("gate", DEFAULT, "some_tests python3 -B drills/test_check.py", needs_build=False),
+    Part("gate", DEFAULT, "some_tests python3 -B drills/gate/test_check.py", needs_build=False),
     Part("one release build", DEFAULT, "one_release_build", needs_build=False),
     Part("sim, tests", DEFAULT, tests=Tests("simulation")),
     Part("tests, slow", DEFAULT, tests=Tests("ankusa_.*", marks=[Mark.SLOW])),
@@ -74,7 +74,7 @@ BACKGROUND = Lane([
 
 # These do not call Cargo, so they can run while it compiles the tests.
 NODES = Lane([
-    Part("fleet", SECOND, "drill fleet --short", needs=f"{FLEET} kafka", stops_brokers=True, paths=f"{PRODUCT}|drills/(kafka|fleet)"),
+    Part("fleet", SECOND, "drill fleet --short", needs=f"{FLEET} kafka", stops_brokers=True, paths=f"{PRODUCT}|drills/(kafka|servers/fleet)"),
     Part("cores", DEFAULT, "drill cores"),
     Part("kill", DEFAULT, "drill kill --kills 4 --acked 300", permits=[Permit.IO_URING]),
     Part("kill, epoll", DEFAULT, "backend_drill kill --kills 4 --acked 300", on_epoll=True),
@@ -117,11 +117,11 @@ SERVERS = Lane([
          needs="minio", paths=f"{STORE}|docs/operate/stores|drills/manual/bucket_policy"),
     Part("tests on Valkey", SECOND, tests=ignored("with_valkey"),
          needs="valkey-server", paths=f"{QUEUES}|engine/.*/(dedupe|claims|ack_tests)/|engine/cores/src/ingest/pipeline/|engine/fleet/src/host_loss/lost_periods|engine/(operations|admin)/src/duplicates|.*with_valkey"),
-    Part("tests on NATS", SECOND, tests=ignored("with_nats"), needs="nats-server nats-py", paths=f"{INTAKE}|.*with_nats|drills/fleet"),
+    Part("tests on NATS", SECOND, tests=ignored("with_nats"), needs="nats-server nats-py", paths=f"{INTAKE}|.*with_nats|drills/servers/fleet"),
     Part("tests on Azurite", SECOND,
-         "installing drills/azurite/install && run_tests && drill host-loss --intake bucket --azurite --rate 100 --hooks 150",
+         "installing drills/servers/azurite/install && run_tests && drill host-loss --intake bucket --azurite --rate 100 --hooks 150",
          ignored("with_azurite"),
-         needs="node npm", paths=f"{STORE}|engine/config/src/(areas/backup|resolved/(stores|credentials))|engine/cores/src/log/bucket/|drills/azurite/|engine/tests/node/backups/stores/"),
+         needs="node npm", paths=f"{STORE}|engine/config/src/(areas/backup|resolved/(stores|credentials))|engine/cores/src/log/bucket/|drills/servers/azurite/|engine/tests/node/backups/stores/"),
     Part("tests on Pebble", SECOND, tests=ignored("with_pebble"),
          needs="pebble", paths="net/src/tls|engine/.*src/.*(acme|certificate)|.*with_pebble"),
     Part("tests with strace", SECOND, tests=ignored("with_strace"), needs="strace", permits=[Permit.PTRACE], paths=STORE),
@@ -140,7 +140,7 @@ SERVERS = Lane([
          needs="sudo curl", paths="engine/admin/src/(guard|access)|net/src/web/|.*local_users"),
     Part("small memory", LONG, "run_tests_as_root", ignored("small_hosts::with_root::slow", NODE), needs=DISKS, permits=SMALL_HOST),
     Part("power-dm, spare devices", SECOND, "run_tests_as_root", ignored("dm::spare::"),
-         needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="drills/src/dm/"),
+         needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="drills/faults/src/dm/"),
     Part("wrong clocks", SECOND, tests=ignored("with_faketime"),
          needs="faketime jq zstd", paths="engine/(records|runtime)/|.*with_faketime"),
     Part("tests on proxies", SECOND, tests=ignored("with_haproxy with_nginx with_tinyproxy"),
@@ -149,23 +149,23 @@ SERVERS = Lane([
          needs="caddy curl", paths="net/src/server/|docs/operate/load-balancing|.*providers/senders"),
     Part("tests on Alertmanager", SECOND, tests=ignored("with_alertmanager"),
          needs="alertmanager", paths=f"{SINKS}|engine/cli/src/init|docs/guides/providers|.*providers/senders"),
-    Part("tests on an OAuth2 server", SECOND, "installing drills/oauth2/install && run_tests", ignored("with_oauth2"),
-         needs="node npm", paths=f"{SINKS}|engine/cores/src/ingest/verify/|engine/tests/node/providers/jwt|drills/oauth2/"),
+    Part("tests on an OAuth2 server", SECOND, "installing drills/servers/oauth2/install && run_tests", ignored("with_oauth2"),
+         needs="node npm", paths=f"{SINKS}|engine/cores/src/ingest/verify/|engine/tests/node/providers/jwt|drills/servers/oauth2/"),
     Part("tests on PostgreSQL", SECOND, "with_postgres run_tests", ignored("with_postgres"),
          needs="postgres", paths=f"{QUEUES}|docs/(guides/queues|examples/inbox)"),
     Part("provider libraries", SECOND, "provider_tests",
          needs="python3-venv faketime", paths=f"{SINKS}|engine/(delivery/src/signing/|config/src/providers|cli/src/listen)|docs/examples/listen|engine/tests/provider_libraries/"),
     Part("HTTP sink conformance", SECOND, tests=ignored("with_http_consumer"), paths=QUEUES),
-    Part("tests on RabbitMQ", SECOND, "installing drills/queues/install clients && run_tests",
+    Part("tests on RabbitMQ", SECOND, "installing drills/servers/queues/install clients && run_tests",
          ignored("with_rabbitmq"), needs="rabbitmq-server python3-venv node npm", paths=QUEUES),
-    Part("tests with AWS clients", SECOND, "installing drills/queues/install clients elasticmq && run_tests",
+    Part("tests with AWS clients", SECOND, "installing drills/servers/queues/install clients elasticmq && run_tests",
          ignored("with_aws_clients"), needs="python3-venv node npm java mvn", paths=f"{QUEUES}|engine/(admin/src/pull|delivery)/|.*with_aws_clients"),
-    Part("tests on a Pub/Sub fake", SECOND, "installing drills/queues/install clients pubsub && vet drills/queues/pubsub && run_tests",
-         ignored("with_pubsub"), needs="go python3-venv node npm", paths="engine/.*(pubsub|google)|drills/queues/"),
-    Part("alert rules", SECOND, "drills/alerts", needs="promtool", paths="docs/ops/|drills/alerts", needs_build=False),
-    Part("chart", SECOND, "drills/chart.py",
-         needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/chart|docs/examples/kubernetes|docs/operate/containers"),
-    Part("console", SECOND, f"drills/console test {BINARY}", needs="chromium node npm", paths=ADMIN),
+    Part("tests on a Pub/Sub fake", SECOND, "installing drills/servers/queues/install clients pubsub && vet drills/servers/queues/pubsub && run_tests",
+         ignored("with_pubsub"), needs="go python3-venv node npm", paths="engine/.*(pubsub|google)|drills/servers/queues/"),
+    Part("alert rules", SECOND, "drills/packages/alerts", needs="promtool", paths="docs/ops/|drills/packages/alerts", needs_build=False),
+    Part("chart", SECOND, "drills/packages/chart.py",
+         needs="helm kube-apiserver", paths="engine/packaging/chart/|drills/packages/chart|docs/examples/kubernetes|docs/operate/containers"),
+    Part("console", SECOND, f"drills/console/run test {BINARY}", needs="chromium node npm", paths=ADMIN),
     Part("manual on Kafka", SECOND, "some_tests python3 -B drills/manual/on_kafka.py --verbose",
          needs="kafka nginx", paths=f"{INTAKE}|README|docs/examples/lose|drills/(kafka|manual/on_kafka)|bench/src/pipeline/"),
     Part("tests on Kafka", SECOND, "ANKUSA_KAFKA=$PWD/drills/kafka RUST_TEST_THREADS=1 run_tests", ignored("with_kafka"),
@@ -190,20 +190,20 @@ OPERATOR_DRILLS = Lane([
 ])
 
 FLEET_DRILLS = Lane([
-    Part("host-loss", SECOND, "drill host-loss", needs="kafka", paths=f"{STORE}|{INTAKE}|drills/src/fleet/"),
+    Part("host-loss", SECOND, "drill host-loss", needs="kafka", paths=f"{STORE}|{INTAKE}|drills/faults/src/fleet/"),
     Part("host-loss, bucket", SECOND, "drill host-loss --intake bucket --rate 200 --hooks 300",
-         needs="minio", paths=f"{STORE}|{INTAKE}|drills/src/fleet/"),
+         needs="minio", paths=f"{STORE}|{INTAKE}|drills/faults/src/fleet/"),
     Part("fleet, bucket", SECOND, "drill fleet --short --intake bucket",
-         needs=FLEET, paths=f"{INTAKE}|engine/fleet/|drills/src/fleet/"),
+         needs=FLEET, paths=f"{INTAKE}|engine/fleet/|drills/faults/src/fleet/"),
     Part("operator, real servers", LONG, "optimized drill operator --real-servers --seeds 1", needs="minio valkey-server kafka", reads_manual=True),
     Part("host-loss, disk", LONG, "optimized drill host-loss --wal disk"),
     Part("host-loss, 16 cores", LONG, "optimized drill host-loss --intake bucket --rate 100 --hooks 150 --cores 16,4,16", needs="minio"),
     Part("fleet, long", LONG, "full_fleet", needs=f"{FLEET} kafka"),
-    Part("broker", LONG, "optimized drill broker --short --reader drills/read-topic.py", needs="kafka kafka-python"),
+    Part("broker", LONG, "optimized drill broker --short --reader drills/faults/read-topic.py", needs="kafka kafka-python"),
     Part("broker, secure", LONG, "optimized drill broker --secure --short", needs="kafka", stops_brokers=True),
     Part("fleet, disk", LONG, "optimized drill fleet --short --wal disk", needs=FLEET),
     Part("fleet, JetStream", LONG, "full_fleet --intake jetstream", needs=f"{FLEET} nats-server"),
-    Part("tests on the OTLP receiver", LONG, "installing drills/collector/install && vet drills/collector && run_tests",
+    Part("tests on the OTLP receiver", LONG, "installing drills/servers/collector/install && vet drills/servers/collector && run_tests",
          ignored("with_collector"), needs="go"),
     Part("comparison with 0.12.0", LONG, f"with_release 8b9e644f compare_with_release --seed {SEED} --seeds 20", needs="nginx", reads_manual=True),
     Part("rolling upgrade, 0.12.0", LONG, "with_release 8b9e644f run_tests", ignored("with_old_release")),
@@ -244,24 +244,24 @@ LAST = Lane([
          needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES]),
     Part("power-dm", LONG, "optimized root_drill power-dm $(installing echo --install)",
          needs=DISKS, permits=[Permit.DEVICE_MAPPER, Permit.MOUNTS, Permit.DEVICES]),
-    Part("install", LONG, "env CARGO_TARGET_DIR=target drills/install package cargo", needs="sudo dpkg-dev lintian", permits=[Permit.INSTALLING], reads_manual=True),
-    Part("install, systemd", LONG, f"drills/install systemd {BINARY}", needs=f"sudo {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, production", LONG, f"drills/install production {BINARY}",
+    Part("install", LONG, "env CARGO_TARGET_DIR=target drills/packages/install package cargo", needs="sudo dpkg-dev lintian", permits=[Permit.INSTALLING], reads_manual=True),
+    Part("install, systemd", LONG, f"drills/packages/install systemd {BINARY}", needs=f"sudo {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
+    Part("install, production", LONG, f"drills/packages/install production {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, routine", LONG, f"drills/install routine {BINARY}",
+    Part("install, routine", LONG, f"drills/packages/install routine {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, routine, from 0.12.0", LONG, f"drills/install upgraded --seed 2 {BINARY}",
+    Part("install, routine, from 0.12.0", LONG, f"drills/packages/install upgraded --seed 2 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, routine, two hosts", LONG, f"drills/install pair --seed 3 {BINARY}",
+    Part("install, routine, two hosts", LONG, f"drills/packages/install pair --seed 3 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, Kafka", LONG, f"drills/install kafka {BINARY}",
+    Part("install, Kafka", LONG, f"drills/packages/install kafka {BINARY}",
          needs=f"sudo minio pebble kafka {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, Kafka fleet", LONG, f"drills/install kafka-fleet {BINARY}",
+    Part("install, Kafka fleet", LONG, f"drills/packages/install kafka-fleet {BINARY}",
          needs=f"sudo minio pebble kafka haproxy {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, hosts", LONG, f"drills/install hosts {BINARY}",
+    Part("install, hosts", LONG, f"drills/packages/install hosts {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, image", LONG, f"drills/install image {BINARY}", needs="sudo podman runc jq", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("first use", LONG, "drills/first-use --root target/first-use",
+    Part("install, image", LONG, f"drills/packages/install image {BINARY}", needs="sudo podman runc jq", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
+    Part("first use", LONG, "drills/manual/first-use --root target/first-use",
          needs="sudo debootstrap iproute2 mount", needs_build=False, permits=[Permit.MOUNTS, Permit.INSTALLING, Permit.DEBIAN_AMD64], reads_manual=True),
     Part("release files", LONG, "release_files", needs="sudo helm dpkg-dev podman runc", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
     # These analyze all dependencies again.
@@ -270,7 +270,7 @@ LAST = Lane([
     Part("clippy lints, all targets", SECOND, "rust_lint drills/cargo clippy --all-targets -- -D warnings",
          paths=r"[^/]*/(examples|benches)/.*\.rs"),
     # These build with other features, and the second replaces the node binary, so they come last.
-    Part("fuzzing", LONG, 'env ANKUSA_FUZZ_SEED="${ANKUSA_FUZZ_SEED:-1}" drills/fuzz'),
+    Part("fuzzing", LONG, 'env ANKUSA_FUZZ_SEED="${ANKUSA_FUZZ_SEED:-1}" drills/fuzzing/fuzz'),
     Part("quick build", LONG, "quick_build", on_epoll=True, needs="node stripe", reads_manual=True),
     Part("default features", LONG, "default_features", on_epoll=True, reads_manual=True),
 ])

@@ -163,7 +163,7 @@ class Runner:
     def install_compiler(self, may_prompt: bool) -> None:
         for_build = BUILD_PACKAGES if self.needs_build else []
         wanted = [*for_build, *debian_packages(self.tools)] if self.host.may_install else []
-        missing = " ".join(output("drills/tools", "missing", *wanted).split())
+        missing = " ".join(output("drills/servers/tools", "missing", *wanted).split())
         purposes = [f"install {missing}"] if missing else []
         if "sudo" in self.tools:
             purposes.append("run the drills that mount file systems")
@@ -172,16 +172,16 @@ class Runner:
         if missing and not self.host.has_root:
             sys.exit(f"drills/check: install these packages, or pass --no-install: {missing}")
         os.environ["ANKUSA_SUDO_ASKED"] = "true"
-        subprocess.run(["drills/tools", "packages", *for_build], check=True)
+        subprocess.run(["drills/servers/tools", "packages", *for_build], check=True)
 
     def install_and_lint(self) -> None:
         if self.host.may_install:
-            packages = shlex.join(["drills/tools", "packages", *debian_packages(self.tools)])
+            packages = shlex.join(["drills/servers/tools", "packages", *debian_packages(self.tools)])
             libraries = shlex.join(["install_python", *python_requirements(self.tools)])
             if not self.run("install tools", self.shell(f"{packages} && {libraries}")):
                 return
             # A part reports the server that it lacks.
-            self.run("install servers", self.shell(f"drills/tools install {shlex.join(servers(self.tools))} || true"))
+            self.run("install servers", self.shell(f"drills/servers/tools install {shlex.join(servers(self.tools))} || true"))
             if "kafka" in self.tools:
                 self.run("install Kafka", ["drills/kafka", "jars"])
         self.run_lane(LINTS)

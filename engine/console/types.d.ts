@@ -54,7 +54,7 @@ interface HookSummary extends Names {
   dedupe_key?: string | null;
 }
 
-/** `drills/console lint` generates this file from `engine/admin/src/openapi.json`. */
+/** `drills/console/run lint` generates this file from `engine/admin/src/openapi.json`. */
 type Api = import("../../target/console/admin-api").components["schemas"];
 type Access = Api["Access"];
 type Attempt = Api["HistoryEvent"];

@@ -22,7 +22,7 @@ pub(crate) fn start(
 ) -> Result<Server> {
     let command = ankusa_harness::programs::minio(program, dir, address, LOGIN, LOGIN);
     let server = Server::start(command, "minio", dir, address, core)
-        .context("starting MinIO (run drills/tools install minio, or pass --minio)")?;
+        .context("starting MinIO (run drills/servers/tools install minio, or pass --minio)")?;
     let is_ready = || {
         matches!(
             ankusa_harness::http::get(address, "/minio/health/cluster"),

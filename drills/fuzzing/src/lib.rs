@@ -1,6 +1,6 @@
 //! Fuzz targets for the parsers of external input.
 //!
-//! Each module has a `check` function that panics if an input violates one of its properties. `drills/fuzz`
+//! Each module has a `check` function that panics if an input violates one of its properties. `drills/fuzzing/fuzz`
 //! searches for such inputs, and this crate's tests run the saved ones in `corpus/` without a fuzzer.
 //! Expected results never come from the code under test. A target either parses the input again with a
 //! simpler parser, or builds the input from the expected result.

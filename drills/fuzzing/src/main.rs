@@ -1,4 +1,4 @@
-//! The fuzzer binary, started by `drills/fuzz`. `ANKUSA_FUZZ_TARGET` selects the target.
+//! The fuzzer binary, started by `drills/fuzzing/fuzz`. `ANKUSA_FUZZ_TARGET` selects the target.
 #![no_main]
 
 use std::sync::OnceLock;

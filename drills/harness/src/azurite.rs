@@ -1,4 +1,4 @@
-//! Azurite, the emulator of Azure Blob Storage. `drills/azurite/install` downloads it.
+//! Azurite, the emulator of Azure Blob Storage. `drills/servers/azurite/install` downloads it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ impl Azurite {
         match is_ready {
             Some(true) => Ok(server),
             _ => Err(io::Error::other(format!(
-                "Azurite did not start (run drills/azurite/install): {}",
+                "Azurite did not start (run drills/servers/azurite/install): {}",
                 process::log_tail(&log, 15)
             ))),
         }

@@ -1,4 +1,4 @@
-//! ElasticMQ, an SQS server that keeps its queues in memory. `drills/queues/install` downloads it.
+//! ElasticMQ, an SQS server that keeps its queues in memory. `drills/servers/queues/install` downloads it.
 
 use std::io;
 use std::net::SocketAddr;

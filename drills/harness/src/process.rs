@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// Finds a program on PATH or in `target/servers/bin`, where `drills/fleet install` puts it.
+/// Finds a program on PATH or in `target/servers/bin`, where `drills/servers/fleet install` puts it.
 pub fn find(program: &str) -> io::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(["target/servers/bin".into()]);

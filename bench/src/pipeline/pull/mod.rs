@@ -29,7 +29,7 @@ const LONG_POLLS: usize = 200;
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64, jars: &Path) -> Result<()> {
     ensure!(
         jars.is_dir(),
-        "{} is missing; run `drills/queues/install elasticmq`",
+        "{} is missing; run `drills/servers/queues/install elasticmq`",
         jars.display()
     );
     let (own, other) = (

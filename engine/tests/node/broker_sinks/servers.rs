@@ -1,4 +1,4 @@
-//! Server processes, certificates, and the third-party clients of `drills/queues/install`.
+//! Server processes, certificates, and the third-party clients of `drills/servers/queues/install`.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use super::*;
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn conforms_on_moto_with_signature_checks() {
     let address = free_port();
     let mut moto = Command::new(format!("{TOOLS}/python/bin/moto_server"));
@@ -31,7 +31,7 @@ fn conforms_on_moto_with_signature_checks() {
 }
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn a_fifo_queue_of_elasticmq_takes_any_key_and_keeps_the_messages_of_two_sinks() {
     let (address, login) = (free_port(), json!(["id", "secret"]));
     let _server = elasticmq(address);
@@ -70,7 +70,7 @@ fn a_fifo_queue_of_elasticmq_takes_any_key_and_keeps_the_messages_of_two_sinks()
 }
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn an_http_sink_signs_as_botocore_does_with_each_source_of_credentials() {
     let dir = tempfile::tempdir().unwrap();
     let [profiles, token] =
@@ -171,7 +171,7 @@ fn an_http_sink_signs_as_botocore_does_with_each_source_of_credentials() {
 }
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn both_sdks_pull_extend_and_delete_and_get_clear_errors() {
     let (node, port) = pull::start(
         "",
@@ -223,7 +223,7 @@ fn both_sdks_pull_extend_and_delete_and_get_clear_errors() {
 }
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn leases_are_limited_and_a_stop_or_a_crash_uses_no_attempt() {
     let (mut node, port) = pull::start(
         "",
@@ -253,7 +253,7 @@ fn leases_are_limited_and_a_stop_or_a_crash_uses_no_attempt() {
 }
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn a_consumer_that_never_deletes_leaves_slots_for_other_sinks() {
     let (port, other) = (free_port(), Sink::start(200));
     let settings = format!(
@@ -270,7 +270,7 @@ fn a_consumer_that_never_deletes_leaves_slots_for_other_sinks() {
 }
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn an_ordered_queue_discards_a_whole_group_and_then_leases_one_hook_per_group() {
     let port = free_port();
     let settings = format!(
@@ -304,7 +304,7 @@ fn elasticmq(address: std::net::SocketAddr) -> (Daemon, tempfile::TempDir) {
 }
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn leases_behave_as_in_elasticmq() {
     let (address, (node, port)) = (free_port(), pull::start("", &pull::source("s", "")));
     let _server = elasticmq(address);

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use super::*;
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn conforms_and_gets_tokens_from_a_key_and_from_the_metadata_server() {
     let (dir, grpc, rest) = (tempfile::tempdir().unwrap(), free_port(), free_port());
     let mut fake = Command::new(format!("{TOOLS}/pubsub"));

@@ -5,7 +5,7 @@ use crate::broker_sinks::pull;
 use crate::broker_sinks::servers::{certificates, client};
 
 #[test]
-#[ignore = "needs drills/queues/install"]
+#[ignore = "needs drills/servers/queues/install"]
 fn any_node_serves_the_hooks_of_all_over_tls_and_a_rescue_offers_those_of_a_lost_host() {
     let (fleet, names) = (Fleet::new(200), ["a", "b", "c"]);
     certificates(fleet.dir.path());

@@ -6,7 +6,7 @@ use super::traces::{check_spans, deliver_one};
 use super::*;
 
 #[test]
-#[ignore = "needs drills/collector/install"]
+#[ignore = "needs drills/servers/collector/install"]
 fn the_otlp_receiver_accepts_the_spans() {
     let (address, output) = (free_port(), tempfile::NamedTempFile::new().unwrap());
     let mut receiver = Command::new(concat!(

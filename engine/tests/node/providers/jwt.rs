@@ -336,7 +336,7 @@ mod with_oauth2 {
     use crate::sink_auth::with_oauth2::{TokenServer, post_form};
 
     #[test]
-    #[ignore = "needs the OAuth2 server: drills/oauth2/install"]
+    #[ignore = "needs the OAuth2 server: drills/servers/oauth2/install"]
     fn tokens_of_a_real_issuer_are_accepted_and_not_stored() {
         let (address, sink) = (free_port(), Sink::start(200));
         let issuer = TokenServer::start(address, 600);

@@ -1,4 +1,4 @@
-//! Needs the OAuth2 server that `drills/oauth2/install` installs. The consumer asks that server
+//! Needs the OAuth2 server that `drills/servers/oauth2/install` installs. The consumer asks that server
 //! whether each token is valid.
 
 use std::collections::BTreeSet;

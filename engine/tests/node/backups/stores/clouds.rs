@@ -29,7 +29,7 @@ fn a_node_on_google_cloud_storage_survives_its_host() {
 }
 
 #[test]
-#[ignore = "needs drills/azurite/install"]
+#[ignore = "needs drills/servers/azurite/install"]
 fn with_azurite_a_node_survives_its_host_and_names_wrong_settings() {
     let server = azurite();
     let [(_, key), (_, endpoint)] = &server.variables()[..] else {

@@ -147,7 +147,7 @@ fn google_cloud_storage() {
 }
 
 #[test]
-#[ignore = "needs drills/azurite/install"]
+#[ignore = "needs drills/servers/azurite/install"]
 fn with_azurite() {
     check_url(ankusa_harness::azurite::URL, azurite().variables());
 }

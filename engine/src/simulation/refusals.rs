@@ -1,8 +1,8 @@
 //! A request that is not acknowledged fails the run, unless the run has caused a reason for that.
 //!
 //! The reasons come from the injected faults, the drawn files, the provider's requests and the stored hooks.
-//! The status of a response can only rule a reason out. Stalls, small volumes, slow backups, commands and
-//! rescues are no reasons.
+//! The status of a response can only rule a reason out. Stalls, slow backups, commands and rescues are no reasons. A
+//! small volume is one only for a mismatch.
 
 use std::rc::Rc;
 
@@ -45,6 +45,8 @@ pub(super) enum Excuse {
     OtherAttempt,
     WrongSecret,
     Quota,
+    /// A mismatch is not kept on a volume that is more than half full.
+    MismatchOnSmallVolume,
     RateLimit,
     Queue,
 }
@@ -60,6 +62,7 @@ impl Excuse {
             Excuse::OtherAttempt => "excused: other attempt",
             Excuse::WrongSecret => "excused: wrong secret",
             Excuse::Quota => "excused: quota",
+            Excuse::MismatchOnSmallVolume => "excused: mismatch on a small volume",
             Excuse::RateLimit => "excused: rate limit",
             Excuse::Queue => "excused: queue",
         }
@@ -239,6 +242,9 @@ impl World {
                 exceeds(factor * backlog.count, &quota["max_queue"])
                     || exceeds(factor * backlog.bytes, &quota["max_queue_bytes"])
             }
+            Excuse::MismatchOnSmallVolume => {
+                shares_id(request) && process.device.capacity.get().is_some()
+            }
             Excuse::RateLimit => self.exceeds_rate(send, &file["rate_limits"]["node"]),
             Excuse::Queue => exceeds(in_progress.count, &file["queue"]["max_records"]),
         };
@@ -256,6 +262,7 @@ impl World {
                 Excuse::WrongSecret,
                 Excuse::Queue,
                 Excuse::Quota,
+                Excuse::MismatchOnSmallVolume,
             ],
             _ => &[],
         };

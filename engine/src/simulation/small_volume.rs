@@ -1,6 +1,7 @@
 //! The node's own work on a volume that has room for new hooks, but not for a second copy of the backlog.
 //!
-//! Backups are slow meanwhile, so the segments that they need stay in use. None of this excuses a refusal.
+//! Backups are slow meanwhile, so the segments that they need stay in use. None of this excuses the refusal of a new
+//! event.
 
 use std::rc::Rc;
 

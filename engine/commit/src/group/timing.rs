@@ -14,8 +14,8 @@
 //!
 //! A core holds back requests that it has received while its deliveries are behind.
 //!
-//! [`next_action`] makes the whole decision, and is pure. [`GroupTiming`] keeps the state of the rules, and the commit task runs their timers.
-//! Runs on the shard's core.
+//! [`next_action`] makes the whole decision, and is pure. [`GroupTiming`] keeps the state of the rules, and the commit
+//! task runs their timers. Runs on the shard's core.
 
 use std::task::Context;
 use std::time::Duration;

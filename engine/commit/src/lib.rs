@@ -1,6 +1,6 @@
 //! The storage engine above the WAL: it makes accepted hooks durable, and recognizes a retry.
 //!
-//! It knows no configuration file, HTTP or Redis. `ankusa-cores` connects it to the sockets.
+//! It has no code for the configuration file, HTTP or Redis. `ankusa-cores` connects it to the sockets.
 //!
 //! # The life of a hook
 //!
@@ -11,12 +11,15 @@
 //!    group and syncs it, so that all its hooks share one sync.
 //! 4. **Publish.** In `dual` mode, the shard's [`dual::ShardLog`] publishes the same hooks to the intake log meanwhile.
 //!    The write and the publish are the two *halves* of the commit.
-//! 5. **Settle.** When each half has an outcome, the hook gets its [`group::Verdict`]. Only a hook whose halves have both
-//!    succeeded is acknowledged, and only then is its claim promoted.
-//! 6. **Carry.** If one half has failed, the request gets an error, but the hook and its claim are kept.
-//!    `dual/reconciler.rs` decides when the missing half is repeated.
+//! 5. **Settle.** When each half has an outcome, the hook gets its [`group::Verdict`]. In `disk` mode the write is the only
+//!    half. A hook is acknowledged only if all its halves have succeeded. Its claim is then *promoted*, so that a
+//!    retry is answered as a duplicate.
+//! 6. **Carry.** In `dual` mode, if a half has failed, the request gets an error, but a hook that may have been written
+//!    or published is kept with its claim. `dual/reconciler.rs` decides when each missing half is repeated. A retry is
+//!    neither stored nor acknowledged until the hook has both.
 //!
-//! [`rows`] writes keyed rows, such as the state of a job, through the same groups.
+//! The same groups also write the store's small tables, such as the state of the replay jobs; see [`rows`]. Checkpoints
+//! and the opening of a store after a crash belong to `ankusa_wal`.
 //!
 //! # Threads
 //!

@@ -299,7 +299,7 @@ impl SourceArgs {
     }
 
     /// What the consumer must know.
-    fn notes(&self, room_bytes: u64) -> String {
+    fn notes(&self, room_bytes: u64, has_known_login: bool) -> String {
         let mut notes = self.size_note(room_bytes);
         if self.has_sink_secret() && self.sign_as.is_none() {
             notes += "\nYour application verifies deliveries with the secret in the .sink-secret file.\n";
@@ -314,7 +314,9 @@ impl SourceArgs {
         }
         if self.has_kafka_sink() {
             notes += topic::NOTES;
-            if !self.login.is_given() {
+            if has_known_login {
+                notes += topic::KNOWN_LOGIN;
+            } else if !self.login.is_given() {
                 notes += topic::NO_LOGIN;
             }
             if self.order_by.is_none() {

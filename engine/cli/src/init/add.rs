@@ -4,12 +4,13 @@ use std::io::Write;
 
 use ankusa_config::{Config, edit};
 use clap::Args;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::file::{self, Values};
+use super::kafka_login::Login;
 use super::secrets::Secrets;
 use super::update::LockedFile;
-use super::{InitError, SourceArgs};
+use super::{Destination, InitError, SourceArgs};
 use crate::admin_client::{CallError, call};
 
 #[derive(Debug, Args)]
@@ -50,10 +51,18 @@ pub(crate) fn run(config: &Config, args: &AddArgs, out: &mut dyn Write) -> Resul
     }
     let mut secrets = Secrets::beside(&file.written);
     let base = file.path.with_file_name(name);
-    let login =
-        options
-            .login
-            .resolve(options.has_kafka_sink(), &base, Values::Files, &mut secrets)?;
+    let known = match &options.to {
+        Some(Destination::Kafka(topic)) if !options.login.is_given() => {
+            topic.known_login(&file.written)
+        }
+        _ => Map::new(),
+    };
+    let login = match known.is_empty() {
+        true => {
+            (options.login).resolve(options.has_kafka_sink(), &base, Values::Files, &mut secrets)?
+        }
+        false => Login::of(&known),
+    };
     let source = file::source(
         file.path,
         name,
@@ -75,7 +84,7 @@ pub(crate) fn run(config: &Config, args: &AddArgs, out: &mut dyn Write) -> Resul
         out,
         "{}{}",
         options.url_notes(config, name),
-        options.notes(config.preset_room_bytes())
+        options.notes(config.preset_room_bytes(), !known.is_empty())
     )?;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use serde_json::{Map, Value};
 
 use super::file::{Values, quoted};
 use super::secrets::{Secrets, reference, require, variable};
@@ -45,6 +46,18 @@ pub(super) struct Login {
 }
 
 impl Login {
+    /// From settings as the file has them.
+    pub(super) fn of(settings: &Map<String, Value>) -> Login {
+        Login {
+            lines: Vec::from_iter(
+                settings
+                    .iter()
+                    .map(|(key, value)| format!("{key}: {value}")),
+            ),
+            originals: BTreeMap::new(),
+        }
+    }
+
     /// A configuration that can be checked before the copies of the TLS files are written.
     pub(super) fn with_original_files(&self, yaml: &str) -> String {
         let paths = self.originals.iter();

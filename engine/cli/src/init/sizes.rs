@@ -59,7 +59,7 @@ impl InitArgs {
         let of_limit = self.lowered_body_bytes().map(|bytes| {
             format!("\nA hook with a body above {bytes} bytes gets 413, also at sources that you add later.\n")
         });
-        of_limit.unwrap_or_default() + &self.options.notes(self.room_bytes())
+        of_limit.unwrap_or_default() + &self.options.notes(self.room_bytes(), false)
     }
 }
 

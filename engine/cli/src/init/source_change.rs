@@ -140,6 +140,8 @@ pub(crate) struct Current<'a> {
     pub(crate) settings: &'a Value,
     /// `None` for a managed source.
     pub(crate) file: Option<&'a Path>,
+    /// The content of `file`. Null for a managed source, which must not get the node's credentials.
+    pub(crate) written: &'a Value,
     /// The preset as the configuration has resolved it. `None` for a managed source.
     pub(crate) sender: Option<&'a str>,
 }
@@ -490,6 +492,17 @@ impl Plan {
                 ),
             };
         }
+        if let Destination::Kafka(topic) = &args.to {
+            let login = topic.known_login(current.written);
+            self.notes += super::topic::NOTES;
+            self.notes += match login.is_empty() {
+                true => super::topic::NO_LOGIN,
+                false => super::topic::KNOWN_LOGIN,
+            };
+            self.notes += super::topic::SHARED_KEY;
+            self.notes += "To give each object its own key, add `key_from` to the sink.\n";
+            login.into_iter().for_each(|(key, value)| sink[key] = value);
+        }
         let mut settings = current.settings.clone();
         settings["sinks"] = Value::from_iter(current.sinks().iter().chain([&sink]).cloned());
         let after = Current {
@@ -502,12 +515,6 @@ impl Plan {
                     "the new sink answers {requests}. To prevent that, give it `decisions: none`"
                 )
             });
-        }
-        if let Destination::Kafka(_) = args.to {
-            self.notes += super::topic::NOTES;
-            self.notes += super::topic::NO_LOGIN;
-            self.notes += super::topic::SHARED_KEY;
-            self.notes += "To give each object its own key, add `key_from` to the sink.\n";
         }
         self.url = options.handler_url().map(String::from);
         self.push("/sinks", Action::Append(sink));

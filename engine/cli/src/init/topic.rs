@@ -1,6 +1,8 @@
 //! A Kafka topic as the value of `--to`.
 
+use ankusa_config::edit::items;
 use ankusa_config::{is_broker, is_topic};
+use serde_json::{Map, Value};
 
 use super::file::{Lines, quoted};
 use super::kafka_login::Login;
@@ -9,6 +11,9 @@ pub(super) const NOTES: &str = "\nThe sink's topic must exist; `ankusa doctor` c
 
 pub(super) const NO_LOGIN: &str =
     "If the brokers need TLS or a login, add `ssl` and `sasl` to the sink.\n";
+
+pub(super) const KNOWN_LOGIN: &str =
+    "The sink has the TLS settings and the login that the file already has for these brokers.\n";
 
 pub(super) const SHARED_KEY: &str =
     "\nAll records share one key, so they go to one partition, unless the topic is compacted.\n";
@@ -40,6 +45,27 @@ impl Topic {
         })
     }
 
+    /// The keys `ssl` and `sasl` of the first connection in the file that lists all these brokers. A broker that it does
+    /// not list must not get the login. `written` is the content of the configuration file.
+    pub(super) fn known_login(&self, written: &Value) -> Map<String, Value> {
+        let sources = written["sources"]
+            .as_object()
+            .into_iter()
+            .flat_map(Map::values);
+        let sinks = sources.flat_map(|source| items(&source["sinks"]));
+        let has_brokers = |connection: &&Value| {
+            let listed = items(&connection["brokers"]);
+            self.brokers
+                .iter()
+                .all(|broker| listed.iter().any(|own| own == broker))
+        };
+        let found = std::iter::once(&written["intake"]["kafka"])
+            .chain(sinks.filter(|sink| sink["type"] == "kafka"))
+            .find(has_brokers);
+        let settings = ["ssl", "sasl"].map(|key| Some((key.into(), found?.get(key)?.clone())));
+        settings.into_iter().flatten().collect()
+    }
+
     pub(super) fn write_sink(&self, lines: &mut Lines, key_from: Option<&str>, login: &Login) {
         let brokers = Vec::from_iter(self.brokers.iter().map(|broker| quoted(broker)));
         lines.add(&format!("        brokers: [{}]", brokers.join(", ")), "");
@@ -55,5 +81,38 @@ impl Topic {
         }
         lines.fixed("        message: body # the record's headers identify the hook");
         lines.fixed("        forward: [headers, sub_path, query] # as further record headers");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_brokers_that_a_connection_lists_get_its_login() {
+        let written = json!({
+            "intake": { "kafka": { "brokers": ["a:1", "b:1"], "ssl": true, "sasl": { "password": "${LOG}" } } },
+            "sources": { "shop": { "sinks": [{ "type": "kafka", "brokers": ["c:1"], "ssl": { "ca": "/ca" } }] } },
+        });
+        let login = |brokers: &[&str]| {
+            let brokers = brokers.iter().map(ToString::to_string).collect();
+            Value::from(
+                Topic {
+                    brokers,
+                    name: "t".into(),
+                }
+                .known_login(&written),
+            )
+        };
+        assert_eq!(
+            login(&["b:1"]),
+            json!({ "ssl": true, "sasl": { "password": "${LOG}" } })
+        );
+        assert_eq!(login(&["c:1"]), json!({ "ssl": { "ca": "/ca" } }));
+        for others in [&["a:2"][..], &["a:1", "other:1"], &["a:1", "c:1"]] {
+            assert_eq!(login(others), json!({}), "{others:?}");
+        }
     }
 }

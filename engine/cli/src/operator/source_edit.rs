@@ -149,6 +149,7 @@ fn change_file(
         name: &found.name,
         settings: old,
         file: Some(file.path),
+        written: &file.written,
         sender: resolved.as_ref().map(|source| &*source.as_written().sender),
     };
     let plan = change.plan(&current, secret)?;
@@ -213,6 +214,7 @@ fn try_managed(
         name: &found.name,
         settings: &old,
         file: None,
+        written: &Value::Null,
         sender: None,
     };
     let plan = change.plan(&current, secret)?;

@@ -309,4 +309,29 @@ fn an_added_source_gets_copies_of_its_tls_file_and_password() {
         !written.contains("ca.crt") && !written.contains("only-for-kafka"),
         "{written}"
     );
+
+    // Further sinks on the same broker get that login, and one on another broker does not.
+    for (command, note, logins) in [
+        (
+            "source add audit --verify none --to kafka://127.0.0.1:9/audit",
+            "already has",
+            2,
+        ),
+        (
+            "source add-sink audit --sink copy --to kafka://127.0.0.1:9/copy",
+            "already has",
+            3,
+        ),
+        (
+            "source add-sink audit --sink far --to kafka://127.0.0.1:7/far",
+            "If the brokers need",
+            3,
+        ),
+    ] {
+        expect(&node, command, 0, &["Reloaded", note]);
+        let written = fs::read_to_string(node.file()).unwrap();
+        for name in ["logs.kafka-ca", "logs.kafka-password"] {
+            assert_eq!(written.matches(name).count(), logins, "{written}");
+        }
+    }
 }

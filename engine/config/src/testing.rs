@@ -71,3 +71,8 @@ sources:
 "
     )
 }
+
+/// Whether a sink may have a header of this name among its own.
+pub fn is_sink_header(name: &str) -> bool {
+    (crate::text::SINK_HEADER.check)(name).is_ok()
+}

@@ -320,12 +320,11 @@ fn a_sinks_header_that_is_accepted_can_be_sent() {
         ("http2-settings", false),
         ("Host", false),
     ] {
-        let yaml = format!(
-            "sources: {{ a: {{ verify: {{ type: none }}, sinks: [{{ type: http, url: 'https://a.example', allow_unsigned: true, headers: {{ {name}: v }} }}] }} }}"
+        assert_eq!(
+            ankusa_config::testing::is_sink_header(name),
+            is_good,
+            "{name}"
         );
-        let loaded =
-            ankusa_config::load_bytes(yaml.as_bytes(), "test".as_ref(), &Default::default());
-        assert_eq!(loaded.is_ok(), is_good, "{name}");
         let own = OwnHeaders::new(&[(name.into(), Secret::from("v"))]);
         assert_eq!(own.is_some(), is_good, "{name}");
     }

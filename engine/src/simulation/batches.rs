@@ -14,6 +14,7 @@ use super::features::Choices;
 use super::groups::{Fault, file_with};
 use super::process::Process;
 use super::setup::{SECRET, http_sink};
+use super::stored::Stage;
 use super::tests::{on_executor, setting};
 use super::{World, provider};
 
@@ -144,6 +145,15 @@ fn post(world: &World, body: Vec<u8>) -> u16 {
     response.unwrap().unwrap().status()
 }
 
+fn replay(world: &Rc<World>, kind: &'static str) {
+    let own = Rc::clone(world);
+    let started = async move {
+        own.command("POST", "/v1/replays", json!({ "kind": kind }))
+            .await
+    };
+    world.sim.block_on(started).unwrap().unwrap();
+}
+
 /// The events in the hooks that wait for the paused sink, whether split or whole.
 async fn stored_events(process: Rc<Process>) -> BTreeSet<u64> {
     let mut events = BTreeSet::new();
@@ -185,13 +195,14 @@ fn check(seed: u64, case: Case, resolver: &ResolverThreads) -> bool {
             world.sim.run_for(Duration::from_secs(1));
             world.strike(Fault::Crash, &configs[1]);
             world.run_until("the restart", || !world.serving().is_empty());
-            let job = match case.origin {
-                Origin::Resend => json!({ "kind": "dlq" }),
-                _ => json!({ "kind": "quarantine" }),
-            };
-            let own = Rc::clone(&world);
-            let started = async move { own.command("POST", "/v1/replays", job).await };
-            world.sim.block_on(started).unwrap().unwrap();
+            replay(
+                &world,
+                if case.origin == Origin::Resend {
+                    "dlq"
+                } else {
+                    "quarantine"
+                },
+            );
             world.sim.run_for(Duration::from_secs(10));
         }
         let process = Rc::clone(&world.serving()[0]);
@@ -259,4 +270,47 @@ fn a_batch_stays_whole_if_an_element_exceeds_a_record_of_the_log() {
         limit: Limit::Record,
     };
     assert!(!check(1, case, &ResolverThreads::start().unwrap()));
+}
+
+/// With other IDs, fleet dedupe would take the elements for duplicates of the first ones, which may have been lost.
+#[test]
+fn a_batch_that_is_released_again_after_a_restore_gives_its_elements_the_same_ids() {
+    let case = Case {
+        elements: 3,
+        is_gzip: false,
+        long_bytes: 0,
+        keys: Keys::None,
+        origin: Origin::Quarantine,
+        limit: Limit::None,
+    };
+    let (configs, resolver) = (
+        [case.config(false), case.config(true)],
+        ResolverThreads::start().unwrap(),
+    );
+    on_executor(|| {
+        let (world, _) = World::with_nodes(1, &resolver, &configs[..1]);
+        assert_eq!(post(&world, case.body()), 202);
+        let own = Rc::clone(&world);
+        world
+            .sim
+            .block_on(async move { own.back_up().await })
+            .unwrap();
+        world.sim.run_for(Duration::from_secs(1));
+        let ids = |stage| {
+            let rows = world.serving()[0].stored().into_iter();
+            BTreeSet::from_iter(rows.filter(|row| row.stage == stage).map(|row| row.id))
+        };
+        let release_after = |fault| {
+            world.strike(fault, &configs[1]);
+            world.run_until("the start", || !world.serving().is_empty());
+            assert_eq!(ids(Stage::Quarantined).len(), 1, "{fault:?}");
+            replay(&world, "quarantine");
+            world.run_until("the release", || ids(Stage::Quarantined).is_empty());
+            ids(Stage::Due)
+        };
+        let first = release_after(Fault::Crash);
+        assert_eq!(first.len(), 3);
+        assert_eq!(release_after(Fault::Replacement), first);
+        world.leave();
+    });
 }

@@ -476,7 +476,9 @@ const MUTATIONS: &[Mutation] = &[
     ),
     of(
         "release_mints_element_ids",
-        FLEET_SIM,
+        Test(
+            "simulation::batches::a_batch_that_is_released_again_after_a_restore_gives_its_elements_the_same_ids",
+        ),
         "makes a batch that is released again a duplicate of its lost copy",
     ),
     of(

@@ -35,7 +35,7 @@ pub fn jetstream(nats: &JetstreamConfig, node: &str, timeout_ms: u64) -> Jetstre
 
 /// Settings without a topic or record size. `node` is part of the client name.
 #[cfg(feature = "kafka")]
-pub(crate) fn kafka(kafka: &KafkaConfig, node: &str, timeout_ms: u64) -> KafkaSettings {
+pub fn kafka(kafka: &KafkaConfig, node: &str, timeout_ms: u64) -> KafkaSettings {
     let extensions = kafka.sasl.iter().flat_map(|sasl| &sasl.extensions);
     let extensions = extensions.map(|(name, value)| (name.clone(), value.expose_str().to_owned()));
     KafkaSettings {

@@ -353,7 +353,7 @@ impl Committer {
     /// Acknowledges the group that is being built before it is written. This deliberate bug lets
     /// the drills prove that they detect a premature ack.
     #[cfg(feature = "mutations")]
-    pub fn lie(&mut self) {
+    pub(crate) fn lie(&mut self) {
         let Some(group) = self.groups.back_mut().filter(|g| g.lsn == BUILDING) else {
             return;
         };

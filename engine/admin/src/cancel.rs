@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use ankusa_cores::Core;
 use ankusa_operations::api::Cancellation;
+use ankusa_records::jobs::scan::cancel::{self, CancelError, EXAMPLES_MAX};
 use ankusa_records::jobs::scan::dead_letters::received_ms;
 use ankusa_records::jobs::scan::purge::Selection;
 use ankusa_wal::Host;
@@ -17,7 +18,6 @@ use super::dlq::Cursors;
 use super::gather::try_every_shard;
 use super::reply::{self, Refused, Reply};
 use super::{details, purge, replays, waiting};
-use ankusa_records::jobs::scan::cancel::{self, CancelError, EXAMPLES_MAX};
 
 pub(super) async fn cancel(
     core: &Rc<Core>,

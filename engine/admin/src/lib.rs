@@ -65,6 +65,7 @@ use ankusa_net::Listener;
 use ankusa_net::tls::CurrentIdentity;
 use ankusa_net::types::{Request, Response, StatusCode};
 use ankusa_net::web::{WebLimits, WebService};
+use ankusa_operations::api;
 use ankusa_operations::backfill::Backfills;
 use ankusa_records::health::traffic::TrafficMonitor;
 use ankusa_runtime::names::SourceId;
@@ -73,7 +74,6 @@ use bytes::Bytes;
 use http_body_util::Full;
 
 use access::{Principal, sign_in};
-use ankusa_operations::api;
 use audit::{Caller, Trail};
 use input::Query;
 use reply::{Refused, Reply};

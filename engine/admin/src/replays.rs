@@ -1,4 +1,4 @@
-//! `/v1/replays`: starts, lists and controls [replay jobs](crate::jobs::redrive).
+//! `/v1/replays`: starts, lists and controls [replay jobs](ankusa_records::jobs::redrive).
 //!
 //! A change is durable in every shard before it is reported.
 

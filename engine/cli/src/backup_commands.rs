@@ -15,6 +15,7 @@ use ankusa_recovery::backup::{
     BackupDisk, CatalogError, Folder, Listed, Manifest, catalog, check_objects,
 };
 use ankusa_recovery::restore::search::{self, Found};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::system::System;
 use ankusa_runtime::text::{size, time};
@@ -27,7 +28,6 @@ use super::admin_client::{CallError, call};
 use super::args::{BackupCommand, From};
 use super::output;
 use super::progress::Progress;
-use ankusa_runtime::eprintln;
 
 /// How often `backup now` polls the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

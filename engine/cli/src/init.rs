@@ -28,13 +28,13 @@ use std::path::{Path, PathBuf};
 
 use ankusa_config::{Config, ConfigError, DEFAULT_FILE, FILE_VARIABLE, Routing, providers};
 use ankusa_operations::test_hook::transport::local_address;
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::names::shell_word;
 use clap::Args;
 
 use self::changes::{Access, Changes};
 use super::admin_client::CallError;
-use ankusa_runtime::eprintln;
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {

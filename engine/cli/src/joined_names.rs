@@ -4,11 +4,11 @@
 
 use std::ffi::OsString;
 
+use ankusa_runtime::eprintln;
 use clap::ArgMatches;
 use clap::error::{ContextKind, ErrorKind};
 
 use super::parser;
-use ankusa_runtime::eprintln;
 
 /// Parses the command line. Afterwards, `args` has the options that apply.
 pub(super) fn parse(args: &mut Vec<OsString>) -> Result<ArgMatches, clap::Error> {

@@ -40,13 +40,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ankusa_config::{Env, Loaded};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::error::ContextKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use self::args::{Cli, Command};
 use self::operator::{console, dlq, hook, node, quarantine, replay, report, sink, source, status};
-use ankusa_runtime::eprintln;
 
 /// Runs a node until it stops. It first logs the lines of advice about its configuration.
 pub type Serve = fn(advice: &[String], ankusa_config::Config) -> Exit;

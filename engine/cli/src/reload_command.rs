@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use ankusa_config::{Config, Env, Origin, Place, Warning};
 use ankusa_operations::api::{Backlogs, Error as ErrorBody, to_value};
 use ankusa_operations::reload::requests::{ReloadError, Report};
-use ankusa_operations::reload::{replacement_warning, socket as reload_socket};
+use ankusa_operations::reload::{replacement_warning, socket};
 use ankusa_records::jobs::backlog;
 use ankusa_records::quarantine::by_source;
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::Args;
 use serde_json::json;
 
 use super::admin_client::{CallError, Response, call};
 use super::output::{escape, safe_json};
-use ankusa_runtime::eprintln;
 
 type Outcome = Result<Response<Report>, ReloadError>;
 
@@ -111,7 +111,7 @@ fn request(config: &Config) -> Result<Outcome, RequestError> {
 }
 
 fn request_locally(pid: u32, file: Option<&Path>) -> io::Result<Outcome> {
-    let outcome = reload_socket::request(pid, file)?;
+    let outcome = socket::request(pid, file)?;
     Ok(outcome.map(|body| Response {
         json: to_value(&body),
         body,

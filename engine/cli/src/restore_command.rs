@@ -7,14 +7,13 @@ use ankusa_config::Config;
 use ankusa_fleet::host_loss::backup::restore::{self, Choice, Request, Restored};
 use ankusa_fleet::host_loss::backup::{Role, Stores};
 use ankusa_runtime::system::System;
-use ankusa_runtime::text;
+use ankusa_runtime::{eprintln, text};
 use ankusa_wal::data_dir::{HomeError, Restoring};
 use serde_json::{Value, json};
 
 use super::args::From;
 use super::backup_commands::{Failure, no_backup, selection};
 use super::progress::Progress;
-use ankusa_runtime::eprintln;
 
 /// Runs `restore`.
 pub(super) fn restore(

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use ankusa_operations::api::Scope;
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::{Arg, ArgMatches, Command};
 use serde_json::Value;
 
 use super::output::{escape, text};
-use ankusa_runtime::eprintln;
 
 /// The commands that cover all nodes by default.
 const COMMANDS: [&str; 7] = [

@@ -7,6 +7,7 @@ use std::path::Path;
 use ankusa_config::Config;
 use ankusa_operations::api::{Tenants, to_value};
 use ankusa_operations::test_hook::{self, Options, Sent, header};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use base64::Engine as _;
 use clap::Args;
@@ -14,7 +15,6 @@ use serde_json::json;
 
 use super::admin_client::{CallError, call};
 use super::output::{fields, safe_json, suggestion, text};
-use ankusa_runtime::eprintln;
 
 /// The highest body limit that a source can have.
 const BODY_BYTES_MAX: u64 = 64 << 20;

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ankusa_config::{DEFAULT_FILE, Env};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::ArgMatches;
 
 use super::env_file;
-use ankusa_runtime::eprintln;
 
 /// The name of the unit, its user and its group.
 pub(super) const NAME: &str = "ankusa";

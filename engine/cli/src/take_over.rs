@@ -7,12 +7,11 @@ use ankusa_config::{Config, DEFAULT_FILE, Origin};
 use ankusa_fleet::host_loss::backup::restore;
 use ankusa_operations::api::Status;
 use ankusa_operations::offline;
-use ankusa_runtime::FlagFile;
 use ankusa_runtime::exit::Exit;
+use ankusa_runtime::{FlagFile, eprintln};
 
 use super::admin_client::call;
 use super::service::{Service, systemctl};
-use ankusa_runtime::eprintln;
 
 pub(super) fn run(config: Config, out: &mut impl Write) -> io::Result<Exit> {
     if call::<Status>(&config, "GET", "/v1/status", None).is_ok_and(|status| status.ready) {

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_fleet::host_loss::lost_periods::{Loss, LostPeriods, WriteError};
-use ankusa_runtime::escape;
 use ankusa_runtime::executor::{BenchCore, BenchCoreError};
 use ankusa_runtime::exit::Exit;
+use ankusa_runtime::{eprint, eprintln, escape};
 use ankusa_wal::data_dir::{Home, HomeError};
 use ankusa_wal::disk::WriteCache;
 use ankusa_wal::disk::blocking::{BlockingDisk, block_on};
@@ -23,7 +23,6 @@ use serde_json::{Value, json};
 
 use super::args::{WalCommand, WalWhere};
 use super::progress::Progress;
-use ankusa_runtime::{eprint, eprintln};
 
 /// Why a tool ended early.
 #[derive(Debug, thiserror::Error)]

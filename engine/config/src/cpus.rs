@@ -2,8 +2,9 @@
 //!
 //! Background threads are placed on CPUs without a reactor core, if there are any.
 
-use crate::Cores;
 use ankusa_runtime::text::counted;
+
+use crate::Cores;
 
 /// The CPUs that this process may use, the lowest first; never empty.
 pub fn allowed() -> Vec<usize> {

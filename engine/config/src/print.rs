@@ -4,12 +4,12 @@
 
 use std::fmt::Write as _;
 
+use ankusa_runtime::text::counted;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::problem::{ConfigError, Place};
 use super::{Config, Loaded, Origin, Warning};
-use ankusa_runtime::text::counted;
 
 /// The effective configuration.
 #[derive(Serialize, schemars::JsonSchema)]

@@ -3,9 +3,10 @@
 //! A message never contains the value of a secret key. A value that came from a `${…}` is shown as that
 //! `${…}`.
 
-use ankusa_runtime::text::counted;
 use std::fmt;
 use std::path::PathBuf;
+
+use ankusa_runtime::text::counted;
 
 /// A position in the file. Lines and columns count from one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

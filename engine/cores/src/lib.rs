@@ -32,41 +32,37 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use ankusa_net::dns::Resolver;
-use ankusa_net::server::Gauges;
-use ankusa_net::web::WebServer;
-use ankusa_wal::data_dir::StoreFacts;
-
-use self::ask::Asks;
-pub use self::backups::Backups;
-pub use self::message::{Event, Message};
-pub use self::node_state::NodeState;
-pub use self::outside::Outside;
-pub use self::pins::Pins;
-pub use self::ready::ReadyCache;
-pub use self::reload::{Place, Prepared};
 use ankusa_commit::claims::ClaimRouter;
 use ankusa_commit::dual::CoreLog;
 use ankusa_config::Config;
+use ankusa_net::dns::Resolver;
+use ankusa_net::server::Gauges;
+use ankusa_net::web::WebServer;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::executor::CoreHost;
 use ankusa_runtime::mesh::Port;
-pub use archive::{ArchiveReaders, LastUploadError, SharedStore};
-pub use backups::{
-    BackupRequest, Completed, Conflict, CopyMark, Coverage, LastRun, Shared, Trigger,
-};
-pub use direct::Direct;
-pub use fetch::{FetchError, Outbound};
-pub use node_state::{ErasedIds, Network};
-pub use ready::Own;
-pub use reload::{ReloadNo, Round};
-pub use retention::{Hold, RetentionHold};
+use ankusa_wal::data_dir::StoreFacts;
 
+use self::ask::Asks;
 use crate::ingest::Ingest;
 use crate::log::{Intake, LazyPublisher};
 use crate::shard::Shard;
 use crate::shard::home::HomeKeeper;
 use crate::shard::observe::CoreObserver;
+
+pub use archive::{ArchiveReaders, LastUploadError, SharedStore};
+pub use backups::{
+    BackupRequest, Backups, Completed, Conflict, CopyMark, Coverage, LastRun, Shared, Trigger,
+};
+pub use direct::Direct;
+pub use fetch::{FetchError, Outbound};
+pub use message::{Event, Message};
+pub use node_state::{ErasedIds, Network, NodeState};
+pub use outside::Outside;
+pub use pins::Pins;
+pub use ready::{Own, ReadyCache};
+pub use reload::{Place, Prepared, ReloadNo, Round};
+pub use retention::{Hold, RetentionHold};
 
 /// The state of one core, shared by its tasks.
 pub struct Core {

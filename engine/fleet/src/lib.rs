@@ -30,20 +30,11 @@ pub mod settings;
 mod source_cipher;
 pub mod startup;
 
-pub use erasures::ErasuresError;
-pub use place::{SHARED, Sealed, SealedError, is_node_id};
-pub use source_cipher::Unreadable;
-
 use std::rc::Rc;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ankusa_wal::host::LocalFuture;
-use ankusa_wal::{Host, TaskClass};
-use futures_lite::FutureExt;
-
-pub use self::place::Place;
 use ankusa_config::Config;
 use ankusa_config::sharing::Sharing;
 use ankusa_cores::log::Intake;
@@ -55,8 +46,15 @@ use ankusa_ring::lock;
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::system::{Deadline, System};
 use ankusa_runtime::{Pool, objects};
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{Host, TaskClass};
+use futures_lite::FutureExt;
 
 use crate::host_loss::backup::stores::SetupError;
+
+pub use erasures::ErasuresError;
+pub use place::{Place, SHARED, Sealed, SealedError, is_node_id};
+pub use source_cipher::Unreadable;
 
 /// The limit on admin requests that wait for the store.
 const REQUESTS_MAX: usize = 8;

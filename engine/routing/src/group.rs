@@ -134,7 +134,7 @@ impl Reading<'_> {
 }
 
 fn may_hide_value(error: &RoutingError) -> bool {
-    use crate::group::MissingKey::{ExpansionLimit, InvalidGzip, TooDeep, UnsupportedEncoding};
+    use MissingKey::{ExpansionLimit, InvalidGzip, TooDeep, UnsupportedEncoding};
     matches!(
         error,
         RoutingError::Evaluation(EvalError::InputTooLarge | EvalError::OutOfFuel)

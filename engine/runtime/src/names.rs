@@ -1,8 +1,9 @@
 //! The names that identify a source or a sink. Stored rows and fleet objects hold them as arrays.
 
+use std::borrow::Cow;
+
 use ankusa_wal::{SinkName, SinkNo, State};
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "[S; 2]", into = "[S; 2]")]

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::system::System;
 use ankusa_ring::lock;
+
+use super::system::System;
 
 impl System {
     /// Maps the items on at most `threads` threads, and returns the results in the items' order.

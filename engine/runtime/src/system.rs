@@ -11,13 +11,13 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ankusa_recovery::objects::BackupStore;
+use ankusa_ring::lock;
 use ankusa_wal::Host;
 use ankusa_wal::data_dir::StoreFacts;
 
 use super::disk::SimulatedDisk;
 use super::trusted_time::{TOLERANCE_MS, TrustedClock};
 use crate::executor::CoreHost;
-use ankusa_ring::lock;
 
 /// The shortest and the longest pause of a simulated wait.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_micros(500), Duration::from_millis(200)];

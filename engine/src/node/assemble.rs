@@ -14,7 +14,7 @@ use ankusa_fleet::host_loss::lost_periods::LostPeriods;
 use ankusa_operations::reload::requests::Requests;
 use ankusa_records::archive::Archive;
 use ankusa_records::history;
-use ankusa_runtime::executor as runtime;
+use ankusa_runtime::executor;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::logging::Log;
 use ankusa_runtime::mesh::Mesh;
@@ -51,7 +51,7 @@ pub(super) struct Resources<'a> {
 /// Starts the threads beside the cores, and adds their handles to the node's state.
 fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
     // Without enough memory, these threads would fail first, with an error that names no limit.
-    runtime::check_memory("a core")?;
+    executor::check_memory("a core")?;
     let (config, cores, state) = (&r.config, r.cpus.len(), &mut r.state);
     let backups = ankusa_fleet::host_loss::backup::start(
         &state.system,
@@ -125,7 +125,7 @@ pub(super) fn run(mut r: Resources<'_>) -> Exit {
         let (node, listener, dedupe) = (Arc::clone(&state), listener.clone(), r.dedupe.clone());
         let main = move || run_core::run_on(start, node, listener, dedupe);
         let name = format!("core-{index}");
-        if let Err(why) = runtime::start_core(&state.system, state.backend, &name, cpu, main) {
+        if let Err(why) = executor::start_core(&state.system, state.backend, &name, cpu, main) {
             return fail(&why);
         }
     }

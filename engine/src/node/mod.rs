@@ -48,19 +48,18 @@ use ankusa_net::dns::ResolverThreads;
 use ankusa_operations::reload::requests::Requests;
 use ankusa_records::archive::Archive;
 use ankusa_records::{history, uptime};
-use ankusa_runtime::executor as runtime;
 use ankusa_runtime::executor::Backend;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::logging::{LineFormat, Log};
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::metrics::{Metric, MetricsConfig, Registry};
 use ankusa_runtime::system::System;
+use ankusa_runtime::{eprintln, executor};
 use tracing::level_filters::LevelFilter;
 
 use self::assemble::Resources;
 use self::beats::Beats;
 use self::port::IngestPort;
-use ankusa_runtime::eprintln;
 use systemd::Watchdog;
 
 /// Timeout for writing the last log lines at exit.
@@ -137,7 +136,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         );
     }
     // Without enough memory, a thread would fail first, with an error that names no limit.
-    runtime::check_memory_beside("a core", SERVICE_STACK_BYTES)?;
+    executor::check_memory_beside("a core", SERVICE_STACK_BYTES)?;
     let open_max = descriptors::raise();
     let choice = config.probe_backend()?;
     tracing::info!("{choice}");
@@ -238,7 +237,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
     // Under a CPU quota the host is shared, and every node would pin itself to the same first CPUs.
     let is_pinned = config.node.cores != Cores::All || cores == cpus::allowed().len();
     let is_pinned = is_pinned
-        && runtime::pinning_warning()
+        && executor::pinning_warning()
             .inspect(|warning| tracing::warn!("{warning}"))
             .is_none();
     state.backend = backend;

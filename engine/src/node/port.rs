@@ -15,7 +15,7 @@ use ankusa_net::server::{
 };
 use ankusa_net::{ListenError, ReservedPort, ensure_unclaimed, listen, reserve};
 use ankusa_runtime::executor::{Backend, SpawnError};
-use ankusa_runtime::{executor as runtime, log_limited};
+use ankusa_runtime::{executor, log_limited};
 use ankusa_wal::data_dir::{Home, HomeError};
 
 use super::certificate::Certificate;
@@ -89,7 +89,7 @@ impl IngestPort {
         port.is_stored = restart_hold.is_some() || systemd::stores_sockets();
         let limits = limits(config, STARTUP_CONNECTIONS_MAX);
         let startup = port.clone();
-        runtime::spawn_small(backend, "startup", move || {
+        executor::spawn_small(backend, "startup", move || {
             startup.answer_until_taken(Starting { health_body }, limits)
         })?;
         Ok((port, certificate))

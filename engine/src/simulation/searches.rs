@@ -319,7 +319,7 @@ impl World {
                 Vec::from_iter(events.filter(|event| self.is_selected(Filter::Source(at), *event)));
             filters.extend(self.pick(&events).map(|event| Filter::Key(at, event)));
         }
-        use crate::simulation::searches::Operation::{Erase, Find, List, Resend, Show};
+        use Operation::{Erase, Find, List, Resend, Show};
         // Few sources have a key for `Find`.
         let operation = self.pick(&[Show, Find, Find, Find, List, Resend, Erase])?;
         filters.retain(|filter| match (operation, filter) {

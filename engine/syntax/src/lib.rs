@@ -32,6 +32,7 @@ mod tokens;
 pub mod wildcard;
 
 use ankusa_net::all_bytes;
+
 pub use form_scan::FormScan;
 pub use headers::{Lookup, NEVER, is_ours, is_signature_name, may_be_set, may_never_go, same_name};
 pub use json_text::{as_json_text, is_plain_json};

@@ -46,8 +46,8 @@ pub(super) const EVENTS: Rule = Rule::Rows(Order::Descending("id"), fold::<api::
 
 /// `None` if the route has no fleet scope.
 pub(crate) fn rule(action: Action) -> Option<Rule> {
-    use crate::fleet::merge::Order::{Ascending, Descending};
-    use crate::fleet::merge::Rule::{Keyed, Rows, Totals};
+    use Order::{Ascending, Descending};
+    use Rule::{Keyed, Rows, Totals};
     Some(match action {
         Action::Status => Rule::Status,
         Action::Timeline => Totals(fold::<api::Timeline>),

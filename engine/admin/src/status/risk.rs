@@ -55,7 +55,7 @@ enum Undelivered {
 }
 
 fn undelivered(config: &Config, placement: &Placement, status: &Status) -> Undelivered {
-    use crate::status::risk::Undelivered::{AtRisk, NotStored, SafeUnless};
+    use Undelivered::{AtRisk, NotStored, SafeUnless};
     let has_remote_log = matches!(
         config.intake_log(),
         Some(IntakeType::Kafka | IntakeType::Jetstream)

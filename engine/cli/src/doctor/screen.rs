@@ -3,11 +3,11 @@
 use ankusa_config::Config;
 use ankusa_cores::log::with_command_config;
 use ankusa_runtime::advice::Advice;
+use ankusa_runtime::text::counted;
 
 use super::Check;
 use crate::operator::problems::render;
 use crate::output::table;
-use ankusa_runtime::text::counted;
 
 /// Stands for the spaces of a command inside a sentence, while that is wrapped.
 const KEPT_SPACE: &str = "\u{2423}";

@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use ankusa_runtime::eprintln;
 use ankusa_wal::disk::flush::sync_all;
 
 use super::InitError;
 use crate::service::Service;
-use ankusa_runtime::eprintln;
 
 /// The owner and the mode of a file. `None` is the caller's user or group.
 #[derive(Clone, Copy)]

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ankusa_config::snapshot::{DIRECTORY, Snapshot};
 use ankusa_fleet::configuration::record::is_shared;
+use ankusa_runtime::eprintln;
 use clap::Args;
 
 use super::changes::{self, Access, Changes};
@@ -14,7 +15,6 @@ use super::secrets::Secrets;
 use super::stored::{self, Remote, Unpacked, Variables};
 use super::{InitArgs, InitError, system};
 use crate::service::Service;
-use ankusa_runtime::eprintln;
 
 /// The options that describe a new configuration.
 const FIRST_HOST: [&str; 16] = [

@@ -7,12 +7,12 @@ use std::time::Duration;
 use ankusa_config::Env;
 use ankusa_fleet::Place;
 use ankusa_fleet::configuration::record;
+use ankusa_runtime::eprintln;
 use ankusa_runtime::system::System;
 
 use super::InitError;
 use super::dual::DualArgs;
 use crate::output::escape;
-use ankusa_runtime::eprintln;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use ankusa_config::Config;
 use ankusa_fleet::Place;
 use ankusa_fleet::configuration::record::{FLEET_CERTIFICATE, Record, is_shared};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::system::System;
 
 use super::changes::{self, Access, Changes};
@@ -19,7 +20,6 @@ use crate::admin_client::CallError;
 use crate::output::escape;
 use crate::reload_command::{self, is_data_dir_locked};
 use crate::service::{ENV_FILE, Service, systemctl};
-use ankusa_runtime::eprintln;
 
 /// The present content of the files that a pull replaces or deletes, by name.
 type Replaced = BTreeMap<String, String>;

@@ -13,7 +13,7 @@ use ankusa_fleet::configuration::record::{FindError, Record};
 use ankusa_fleet::host_loss::backup::restore::{self, Choice};
 use ankusa_operations::offline::{self, RecoverError};
 use ankusa_runtime::system::System;
-use ankusa_runtime::text;
+use ankusa_runtime::{eprintln, text};
 use clap::Args;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -23,7 +23,6 @@ use super::changes::{Access, Changes};
 use super::dual::{DualArgs, Store, store};
 use super::stored::{self, FILE_NAME, Remote, Unpacked};
 use crate::restore_command;
-use ankusa_runtime::eprintln;
 
 #[derive(Debug, Args)]
 pub(crate) struct RehearseArgs {

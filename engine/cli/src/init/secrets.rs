@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use ankusa_config::managed::secrets_of;
 use ankusa_config::resolved::GOOGLE_KEY_FILE;
 use ankusa_config::{Env, placeholder};
+use ankusa_runtime::{eprint, eprintln};
 use base64::prelude::*;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde_json::Value;
@@ -15,7 +16,6 @@ use zeroize::Zeroizing;
 use super::InitError;
 use super::changes::{Access, Changes, read};
 use super::file::quoted;
-use ankusa_runtime::{eprint, eprintln};
 
 #[derive(Default)]
 pub(crate) struct Secrets {

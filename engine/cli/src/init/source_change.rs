@@ -7,6 +7,7 @@ use ankusa_config::edit::{Action, Edit, items};
 use ankusa_config::managed::{SECRET_POINTERS, as_written};
 use ankusa_config::parse_url;
 use ankusa_config::providers::about;
+use ankusa_runtime::eprintln;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
@@ -18,7 +19,6 @@ use super::{Destination, InitError, SourceArgs, destination};
 use crate::args::name;
 use crate::operator::source::SourceName;
 use crate::output::escape;
-use ankusa_runtime::eprintln;
 
 /// Not the provider's variable, which usually still has the old secret.
 const NEW_SECRET: &str = "NEW_SECRET";

@@ -7,6 +7,7 @@ use ankusa_config::snapshot::{Bundle, DIRECTORY, Input, SIGNING_KEY};
 use ankusa_config::{Config, Env};
 use ankusa_fleet::Place;
 use ankusa_fleet::configuration::record::{self, FindError, Record};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::system::System;
 
 use super::InitError;
@@ -15,7 +16,6 @@ use super::dual::DualArgs;
 use super::secrets::{require, variable};
 use crate::env_file;
 use crate::service::ENV_FILE;
-use ankusa_runtime::eprintln;
 
 pub(super) const FILE_NAME: &str = "ankusa.yml";
 

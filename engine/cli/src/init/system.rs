@@ -10,6 +10,7 @@ use ankusa_config::acme::DEFAULT_DIRECTORY;
 use ankusa_config::{Config, DEFAULT_FILE, Env};
 use ankusa_fleet::host_loss::takeover::liveness::OWNER_RUNNING;
 use ankusa_operations::api::Status;
+use ankusa_runtime::{eprint, eprintln};
 use clap::Args;
 use serde_json::Value;
 
@@ -23,7 +24,6 @@ use crate::doctor::About;
 use crate::output::text;
 use crate::progress::Progress;
 use crate::service::{ENV_FILE, NAME, Service, systemctl};
-use ankusa_runtime::{eprint, eprintln};
 
 const PACKAGED: &str = include_str!("../../../packaging/ankusa.yml");
 const CA_FILE: &str = "/etc/ankusa/ankusa.acme-ca";

@@ -11,6 +11,7 @@ use ankusa_config::{Config, Env, Fault, Origin, Problem};
 use ankusa_operations::api::{Nodes, Status};
 use ankusa_operations::reload::requests::{Report, file_sha256};
 use ankusa_records::health::problems::Code;
+use ankusa_runtime::eprintln;
 use ankusa_runtime::states::PeerState;
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -21,7 +22,6 @@ use super::{InitError, file};
 use crate::admin_client::{CallError, call};
 use crate::reload_command::{self, is_data_dir_locked};
 use crate::service::Service;
-use ankusa_runtime::eprintln;
 
 /// Other commands that change the file wait until this is dropped.
 pub(crate) struct LockedFile<'a> {

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_operations::api::Cancellation;
 use ankusa_records::jobs::scan::cancel::EXAMPLES_MAX;
+use ankusa_runtime::eprintln;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -14,7 +15,6 @@ use super::{Context, Failure, Format, hook};
 use crate::admin_client::CallError;
 use crate::args::{hook_id, sink_name};
 use crate::progress::Progress;
-use ankusa_runtime::eprintln;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const EFFECT: &str = "Cancelled deliveries become dead letters. Until you replay or purge them, they fail\n\

@@ -4,11 +4,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use ankusa_operations::api::SignIn;
 use ankusa_operations::test_hook::transport::local_address;
+use ankusa_runtime::eprintln;
 
 use super::{Context, Failure};
 use crate::admin_client::{CallError, call};
 use crate::output::escape;
-use ankusa_runtime::eprintln;
 
 /// Only the link goes to standard output, so that it can be passed to a browser.
 pub(crate) fn run(context: &mut Context<'_>) -> Result<(), Failure> {

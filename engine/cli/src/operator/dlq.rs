@@ -3,7 +3,9 @@
 use ankusa_operations::api::{
     DeadLetter, DeadLetterCause, DeadLetterCauses, DeadLetterPurge, Names,
 };
+use ankusa_runtime::eprintln;
 use ankusa_runtime::names::name_options;
+use ankusa_runtime::text::counted;
 use clap::Subcommand;
 
 use super::filters::{DeadFilter, Page, PurgeArgs, pin_dead_letters};
@@ -14,8 +16,6 @@ use crate::args::{name, source_name};
 use crate::output::{date, last_result, path, table_with_optional, text};
 use crate::progress::Progress;
 use crate::scope::node_of;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DlqCommand {

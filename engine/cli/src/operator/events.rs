@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ankusa_operations::api::{Erasure, Event, Events};
-use ankusa_runtime::escape;
+use ankusa_runtime::text::counted;
+use ankusa_runtime::{eprintln, escape};
 use serde_json::{Value, json};
 
 use super::filters::{Page, confirm_deletion};
@@ -15,8 +16,6 @@ use crate::admin_client::{CallError, Response};
 use crate::output::{date, last_result, path, table, table_with_optional, text};
 use crate::progress::Progress;
 use crate::scope::{self, node_of};
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How far back a poll looks. A hook is listed when it is committed, which is later than its time.

@@ -8,6 +8,8 @@ use ankusa_delivery::dispatch::retry::dead_code::StatusFilter;
 use ankusa_operations::api::{Names, Status};
 use ankusa_records::jobs::redrive::job::{OUTCOMES, STATES, parse_field};
 use ankusa_routing::Condition;
+use ankusa_runtime::eprint;
+use ankusa_runtime::text::counted;
 use ankusa_syntax::expression::SyntaxError;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -17,8 +19,6 @@ use super::requests::Filter;
 use super::tenant::scope;
 use super::{Context, Failure};
 use crate::args::{hook_id, name, sink_name, source_name};
-use ankusa_runtime::eprint;
-use ankusa_runtime::text::counted;
 
 #[derive(Debug, Args)]
 pub(crate) struct NameArgs {

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use ankusa_operations::api::{HookHistory, Names, Search, WaitingDelivery};
+use ankusa_runtime::eprintln;
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::Value;
@@ -17,7 +18,6 @@ use crate::admin_client::{CallError, Response};
 use crate::args::{hook_id, sink_name};
 use crate::output::{block, date, last_result, path, table_with_optional, text};
 use crate::progress::Progress;
-use ankusa_runtime::eprintln;
 
 /// The most hooks that a search by key returns.
 const FOUND_MAX: usize = 20;

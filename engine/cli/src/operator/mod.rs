@@ -25,13 +25,12 @@ pub(super) mod status;
 mod stranded;
 mod tenant;
 
-pub(super) use filters::ask;
-
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use ankusa_config::Config;
 use ankusa_operations::api::{Names, Status, to_value};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::Args;
 use serde::de::DeserializeOwned;
@@ -41,7 +40,8 @@ use serde_json::Value;
 use self::requests::Query;
 use super::admin_client::{CallError, Response, call_json, without_nulls};
 use super::output::{safe_json, suggestion};
-use ankusa_runtime::eprintln;
+
+pub(super) use filters::ask;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Format {

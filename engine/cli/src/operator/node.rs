@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use ankusa_operations::api::{FleetNode, Nodes, Rescue};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::states::{PeerState, RescueState};
-use ankusa_runtime::text::duration;
+use ankusa_runtime::text::{counted, duration};
 use clap::Subcommand;
 use serde_json::json;
 
@@ -12,8 +13,6 @@ use super::{Context, Failure, Format};
 use crate::admin_client::Response;
 use crate::output::{date, escape, table_with_optional, text};
 use crate::progress::Progress;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 const ROUTE: &str = "/v1/fleet/nodes";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

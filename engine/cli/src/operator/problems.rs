@@ -4,11 +4,11 @@ use ankusa_config::Config;
 use ankusa_operations::api::{Problem, Status};
 use ankusa_records::health::problems::Severity;
 use ankusa_runtime::advice::{Advice, Layout, wrap};
+use ankusa_runtime::text::counted;
 use serde_json::Value;
 
 use super::status::omitted;
 use crate::output::{date, escape, path, prose, prose_width};
-use ankusa_runtime::text::counted;
 
 const PROBLEMS_SHOWN: usize = 6;
 

@@ -2,6 +2,7 @@
 
 use ankusa_cores::ingest::reason_labels;
 use ankusa_operations::api::{QuarantinePurge, Quarantined};
+use ankusa_runtime::text::counted;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 
@@ -13,7 +14,6 @@ use crate::admin_client::CallError;
 use crate::output::{date, path, table_with_optional, text};
 use crate::progress::Progress;
 use crate::scope::node_of;
-use ankusa_runtime::text::counted;
 
 const ROUTE: &str = "/v1/quarantine";
 const NOUN: &str = "quarantined hook";

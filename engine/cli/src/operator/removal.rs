@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use ankusa_operations::api::{Backlogs, WaitingDelivery};
 use ankusa_records::jobs::backlog::Backlog;
 use ankusa_records::jobs::scan::unfinished::RUNNING_MS;
+use ankusa_runtime::text::counted;
 use serde_json::json;
 
 use super::source_edit::{Found, has_code};
 use super::{Context, Failure, List};
 use crate::admin_client::CallError;
-use ankusa_runtime::text::counted;
 
 /// The wait for a sink that is paused, failing or behind.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use ankusa_operations::api::{DryRun, Replay, Replays};
 use ankusa_records::jobs::redrive::{RATE_AUTO, restored};
+use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
@@ -17,8 +19,6 @@ use crate::admin_client::{CallError, Response};
 use crate::args::{hook_id, name};
 use crate::output::{date, fields, table_with_optional, text};
 use crate::progress::Progress;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 const ROUTE: &str = "/v1/replays";
 pub(super) const INCOMPLETE: Failure =

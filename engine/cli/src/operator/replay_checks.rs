@@ -2,12 +2,12 @@
 
 use ankusa_operations::api::{Backlogs, DryRun, Names, Status};
 use ankusa_records::quarantine::by_source;
+use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 use super::requests::{Filter, ReplayRequest};
 use super::{Context, Failure};
 use crate::output::escape;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 /// Whether a job is refused if its dry run finds nothing to send. Scripts rely on a replay by name
 /// starting when there is no dead letter, and a dry run of the archive misses hooks that are still being archived.

@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use ankusa_operations::api::Events;
 use ankusa_records::jobs::scan::dead_letters::received_ms;
+use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 use ankusa_wal::HookId;
 use serde_json::{Value, json};
 
@@ -12,8 +14,6 @@ use super::requests::{Filter, Query};
 use crate::admin_client::{CallError, Response};
 use crate::output::{date, text};
 use crate::progress::Progress;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 const PAGE_MAX: usize = 1000;
 /// The undecided hooks that a command names.

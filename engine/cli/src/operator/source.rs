@@ -9,6 +9,7 @@ use ankusa_config::{ConfigError, Env, REDACTED};
 use ankusa_operations::api::{
     Names, Sink, Source, SourceChange, SourcePlan, SourceSummary, to_value,
 };
+use ankusa_runtime::eprintln;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -21,7 +22,6 @@ use crate::args::{name, source_name};
 use crate::init::source_change::{Change, Target};
 use crate::init::{InitError, add};
 use crate::output::{block, fields, path, safe_json, table, table_with_optional, text};
-use ankusa_runtime::eprintln;
 
 /// A larger file is refused by its parser.
 const FILE_BYTES_MAX: u64 = 1 << 20;

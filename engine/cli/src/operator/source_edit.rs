@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use ankusa_config::edit::{Action, Edit};
 use ankusa_config::managed::{as_written, differences, redact_literals};
 use ankusa_operations::api::{Sink, Source, SourceChange, SourcePlan, SourceSummary};
+use ankusa_runtime::eprintln;
 use serde_json::{Value, json};
 
 use super::filters::confirm_deletion;
@@ -16,7 +17,6 @@ use crate::init::InitError;
 use crate::init::source_change::{Change, Current, Plan};
 use crate::init::update::{LockedFile, local_file};
 use crate::output::{path, text};
-use ankusa_runtime::eprintln;
 
 /// How often a change is planned, if other clients keep changing the source.
 const ATTEMPTS_MAX: usize = 20;

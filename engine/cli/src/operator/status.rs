@@ -5,13 +5,12 @@ use ankusa_operations::api::{
     NotificationTest, Pace, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
 };
 use ankusa_records::health::problems::Code;
-use ankusa_runtime::text::{duration, size};
+use ankusa_runtime::text::{counted, duration, size};
 
 use super::{Context, Failure, Format, problems};
 use crate::admin_client::call;
 use crate::output::{date, fields, path, prose, table, table_with_optional, terminal_width, text};
 use crate::scope::node_of;
-use ankusa_runtime::text::counted;
 
 const SINKS_SHOWN: usize = 12;
 const REFUSALS_SHOWN: usize = 6;

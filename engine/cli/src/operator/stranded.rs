@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ankusa_operations::api::{DebouncedDelivery, Events, Names};
+use ankusa_runtime::eprintln;
+use ankusa_runtime::text::counted;
 
 use super::Context;
 use super::requests::Filter;
 use super::search::collect;
 use crate::output::text;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 /// The superseded hooks of a sink that are examined.
 const HOOKS_MAX: usize = 100_000;

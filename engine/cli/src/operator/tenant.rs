@@ -2,14 +2,14 @@
 //! all matches. A command that changes something requires that they belong to one tenant.
 
 use ankusa_operations::api::{Names, Tenant, Tenants};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::names::name_options;
+use ankusa_runtime::text::counted;
 
 use super::requests::{Filter, Query};
 use super::{Context, Failure};
 use crate::admin_client::{self, CallError};
 use crate::output::text;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 const TENANTS_SHOWN: usize = 20;
 

@@ -2,11 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::*;
-use ankusa_wal::hash_index::{Compact, Index, Tuning};
-use proptest::prelude::*;
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
+
+use ankusa_wal::hash_index::{Compact, Index, Tuning};
+use proptest::prelude::*;
+
+use super::*;
 
 fn key(n: u8) -> KeyHash {
     KeyHash([n; 16])

@@ -85,7 +85,7 @@ impl Breaker {
     /// The breaker after `event`; `failures_max` failures in a row open it.
     #[must_use]
     pub fn on(self, event: Event, failures_max: u16) -> Breaker {
-        use crate::dual::breaker::BreakerState::{Closed, HalfOpen, Open, Probing};
+        use BreakerState::{Closed, HalfOpen, Open, Probing};
         match (self.state, event) {
             (Closed, Event::Confirmed) => Breaker {
                 failures: 0,

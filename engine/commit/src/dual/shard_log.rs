@@ -25,15 +25,13 @@ use std::task::{Context, Poll, Waker};
 
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
 use ankusa_intake::{Outgoing, SinksOf};
+use ankusa_runtime::metrics::Half;
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{HookId, LogOffset, Seq, ShardId, State, WriterId, mutations};
 use bytes::Bytes;
 
 use self::parked::Parked;
-pub(super) use self::parked::RepublishState;
-use ankusa_runtime::metrics::Half;
-
 use super::core_log::{ANOTHER_LOG, CoreLog, Token};
 use super::node_log::PendingSums;
 use super::pending::{Entry, Kept, PendingSet, Progress};
@@ -41,6 +39,8 @@ use super::reconciler::{Actions, Reconciler, Stuck};
 use crate::claims::{Attached, CarriedClaim};
 use crate::group::driver::{LogAnswer, LogHalf};
 use crate::group::log_half::name_sinks;
+
+pub(super) use parked::RepublishState;
 
 /// The memory overhead charged per carried record, for its entry and its index nodes.
 pub(super) const ENTRY_BYTES: u64 = 512;

@@ -2,9 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::*;
-use ankusa_wal::hook::HookDraft;
 use std::cell::{Cell, RefCell};
+
+use ankusa_wal::hook::HookDraft;
+
+use super::*;
 
 #[derive(Default)]
 struct Probe {

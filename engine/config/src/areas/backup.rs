@@ -90,7 +90,7 @@ impl BackupConfig {
 /// Copies the S3 keys of `new`. Keys for another bucket or service wait for the restart that moves
 /// the store.
 pub(super) fn take_keys(store: &mut Option<ObjectStoreConfig>, new: Option<&ObjectStoreConfig>) {
-    use crate::areas::backup::ObjectStoreConfig::S3;
+    use ObjectStoreConfig::S3;
     if let Some(S3 {
         bucket,
         endpoint,

@@ -7,12 +7,12 @@ use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 
 use ankusa_net::server::{Head, Request};
+use ankusa_syntax::form::{self, unescape};
 use ankusa_syntax::template::Field;
 use ankusa_syntax::{Lookup, document};
 use serde_json::Value;
 
 use super::verify::Reason;
-use ankusa_syntax::form::{self, unescape};
 
 /// A value from a request; not necessarily UTF-8.
 pub(super) type Text<'a> = Cow<'a, [u8]>;

@@ -40,14 +40,13 @@ pub use element::{Element, StoredBatch, content_type};
 pub use gaps::{CLIENTS_MAX, Clients, CoreGaps};
 pub use headers::is_kept;
 pub use managed::Binding;
-pub use pipeline::Services;
 pub(crate) use pipeline::batch;
 pub use pipeline::batch::Room;
 pub use pipeline::counts::{
     ACKNOWLEDGED, DUPLICATES, EXPIRED_STRAY, MINUTE_MS, REFUSAL_MINUTES, REFUSED, REFUSED_KEPT,
     REFUSED_STRAY, Sender, Unverified,
 };
-pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness};
+pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness, Services};
 pub use quarantine::{
     Entry, NotReleased, Quarantine, QuarantineLimits, Released, Usage, UsageBySource,
 };

@@ -153,7 +153,7 @@ impl Source {
 
     /// Whether every hook of the provider has a header that `marks::is_signed` recognizes.
     pub(super) fn signs_in_headers(&self) -> bool {
-        use ankusa_config::VerifyConfig::{GitHub, Shopify, Slack, StandardWebhooks, Stripe};
+        use VerifyConfig::{GitHub, Shopify, Slack, StandardWebhooks, Stripe};
         matches!(
             self.endpoint.config.verify,
             GitHub { .. } | Shopify { .. } | Slack { .. } | StandardWebhooks { .. } | Stripe { .. }

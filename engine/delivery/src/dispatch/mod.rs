@@ -33,8 +33,7 @@ mod tests;
 
 pub use ankusa_wal::state::RowId;
 pub use driver::plan::{Attempt, Parsed, Plan, Report, SinkTable, Target, limits};
-pub use driver::{BlockedGroups, GroupStatus, LastFailure, SinkGauges};
-pub use driver::{Cancelled, Dispatch};
+pub use driver::{BlockedGroups, Cancelled, Dispatch, GroupStatus, LastFailure, SinkGauges};
 pub use health::breaker::BreakerState;
 pub use health::results::Symptoms;
 pub use health::shared::SinkHealth;

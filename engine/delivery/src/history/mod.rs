@@ -12,11 +12,11 @@ use std::rc::Rc;
 
 use ankusa_wal::{HookId, Seq, SinkNo};
 
-pub use self::feed::Feed;
 use super::dispatch::AttemptCause;
 use super::end::End;
+
 pub use arrival::{Arrival, Fate, ReleasedAs};
-pub use feed::{Batch, Fact, Item, Spares};
+pub use feed::{Batch, Fact, Feed, Item, Spares};
 
 /// How much of a response body or an error text is kept.
 const TEXT_BYTES_MAX: usize = 256;

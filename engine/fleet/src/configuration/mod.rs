@@ -15,16 +15,15 @@ use ankusa_cores::{Hold, RetentionHold};
 use ankusa_records::health::problems::{Code, Problem, Subject};
 use ankusa_recovery::backup::owner;
 use ankusa_ring::lock;
-use ankusa_runtime::FlagFile;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::gaps::Missing;
 use ankusa_runtime::objects::StoreError;
 use ankusa_runtime::system::Signal;
+use ankusa_runtime::{Backoff, FlagFile};
 
 use self::record::{OBJECT, RELEASE, Record, is_shared};
 use super::Fleet;
 use super::place::{Place, SealedError};
-use ankusa_runtime::Backoff;
 
 pub const NUMBER_FILE: &str = "configuration-number";
 const TICK: Duration = Duration::from_secs(1);

@@ -29,8 +29,17 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_config::{DedupeConfig, DedupeScope};
+use ankusa_runtime::metrics::Registry;
+use ankusa_runtime::system::System;
+use ankusa_runtime::tokio_runtime;
 use ankusa_wal::TaskClass;
 use tokio::sync::{Notify, mpsc, watch};
+
+use self::connection::{Connection, Connector};
+use self::protocol::{Op, Protocol};
+use self::supervisor::Supervisor;
+use self::worker::{Batch, Message, Worker};
 
 pub use client::FleetClient;
 pub use connection::SimulatedRedis;
@@ -38,16 +47,6 @@ pub use error::FleetError;
 pub(crate) use lost::{Period, Periods, RecordComparison, Registration, Successor, wall_ms};
 pub(crate) use protocol::unique_id;
 pub use server_info::ServerInfo;
-
-use ankusa_config::{DedupeConfig, DedupeScope};
-use ankusa_runtime::metrics::Registry;
-use ankusa_runtime::system::System;
-
-use self::connection::{Connection, Connector};
-use self::protocol::{Op, Protocol};
-use self::supervisor::Supervisor;
-use self::worker::{Batch, Message, Worker};
-use ankusa_runtime::tokio_runtime;
 
 /// How long a shutdown waits for the remaining writes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

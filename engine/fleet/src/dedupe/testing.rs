@@ -3,16 +3,15 @@
 
 use std::rc::Rc;
 
-use ankusa_wal::Host;
+use ankusa_commit::claims::{FleetAnswer, FleetKey};
+use ankusa_runtime::metrics::{CoreMetrics, MetricsConfig};
+use ankusa_wal::{HookId, Host};
 
 use super::ledger::Request;
 use super::protocol::Digest;
-pub(crate) use super::protocol::unique_id;
-use ankusa_commit::claims::{FleetAnswer, FleetKey};
-use ankusa_runtime::metrics::{CoreMetrics, MetricsConfig};
-use ankusa_wal::HookId;
-
 use super::*;
+
+pub(crate) use super::protocol::unique_id;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use ankusa_config::{Config, DedupeScope};
 use ankusa_records::{QuarantineLoss, WARNING_MS};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_runtime::system::System;
 use ankusa_wal::data_dir::{Home, StoreFacts, shard_dir};
@@ -26,7 +27,6 @@ use crate::dedupe::{
     Fleet, FleetError, Period, Periods, RecordComparison, Registration, Successor, unique_id,
     wall_ms,
 };
-use ankusa_runtime::eprintln;
 
 const FILE: &str = "lost-periods.json";
 

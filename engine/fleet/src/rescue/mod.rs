@@ -15,29 +15,28 @@ mod store;
 mod worker;
 mod writer;
 
-pub use own_backup::BackupHooks;
-pub(super) use signs::has_records;
-pub(super) use worker::run;
-
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 
-use ankusa_intake::AskError;
-
-use self::record::Record;
-pub use self::record::Stage;
 use ankusa_commit::rows::RowError;
+use ankusa_intake::AskError;
 use ankusa_ring::lock;
 use ankusa_runtime::objects::StoreError;
 use ankusa_runtime::states::PeerState;
 use ankusa_runtime::system::Signal;
 use ankusa_runtime::text::size;
 
+use self::record::Record;
 use super::registry::Node;
 use super::registry::directory::Directory;
 use super::{Fleet, Timeout};
 use crate::host_loss::lost_periods::{self, Loss};
+
+pub use own_backup::BackupHooks;
+pub use record::Stage;
+pub(super) use signs::has_records;
+pub(super) use worker::run;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {

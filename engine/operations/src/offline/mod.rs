@@ -20,18 +20,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ankusa_recovery::boot::run_with;
-use ankusa_recovery::port::Progress;
-use ankusa_recovery::{CurrentSources, Options, Refusal, Stamp, Start, Summary};
-use ankusa_wal::data_dir::{Home, Restoring, StoreFacts, StoreOrigin, shard_dir};
-use ankusa_wal::disk::blocking::BlockingDisk;
-use ankusa_wal::disk::glommio::GlommioDisk;
-use ankusa_wal::open::read_only;
-use ankusa_wal::{Host, OpenError, Seq, ShardId, State, TaskClass};
-use tracing::level_filters::LevelFilter;
-
-pub use self::error::RecoverError;
-use self::error::{REPAIR_HINT, ShardError};
 use ankusa_commit::claims::ClaimRouter;
 use ankusa_commit::dual::{CoreLog, CoreLogParts, NodeLog};
 use ankusa_config::{Config, IntakeConfig};
@@ -48,16 +36,27 @@ use ankusa_fleet::host_loss::takeover::{PrefixClient, Survey};
 use ankusa_fleet::rescue::BackupHooks;
 use ankusa_fleet::{managed, settings, startup};
 use ankusa_records::counts;
+use ankusa_recovery::boot::run_with;
+use ankusa_recovery::port::Progress;
+use ankusa_recovery::{CurrentSources, Options, Refusal, Stamp, Start, Summary};
 use ankusa_runtime::executor::{CoreHost, run_core};
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::logging::{LineFormat, Log};
 use ankusa_runtime::metrics::{MetricsConfig, Registry};
 use ankusa_runtime::system::System;
-use ankusa_runtime::{FlagFile, random, with_polling};
+use ankusa_runtime::{FlagFile, eprintln, random, with_polling};
+use ankusa_wal::data_dir::{Home, Restoring, StoreFacts, StoreOrigin, shard_dir};
+use ankusa_wal::disk::blocking::BlockingDisk;
+use ankusa_wal::disk::glommio::GlommioDisk;
+use ankusa_wal::open::read_only;
+use ankusa_wal::{Host, OpenError, Seq, ShardId, State, TaskClass};
+use tracing::level_filters::LevelFilter;
 
+use self::error::{REPAIR_HINT, ShardError};
 use self::loss::PossibleLoss;
 use self::progress::{check_progress_printer, progress_printer};
-use ankusa_runtime::eprintln;
+
+pub use error::RecoverError;
 
 /// Timeout for flushing the last log lines.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -239,9 +239,9 @@ fn resend(rule: &Rule, gaps: impl IntoIterator<Item = Gap>) -> Option<Resend> {
 
 #[test]
 fn a_gap_is_compared_with_the_retries_of_the_provider() {
-    use ankusa_runtime::gaps::Cause::{QuarantineExpired, Restart, Stop, TooLarge, Verification};
+    use Cause::{QuarantineExpired, Restart, Stop, TooLarge, Verification};
 
-    use crate::verdict::tests::Resend::{Backfill, Manual, Peer, Provider, Unknown};
+    use Resend::{Backfill, Manual, Peer, Provider, Unknown};
     for (provider, backfill_ms, cause, until_ms, is_covered, expected) in [
         ("stripe", 0, Stop, 2 * HOUR_MS, false, Some(Provider)),
         ("stripe", 0, Stop, 80 * HOUR_MS, false, Some(Manual)),

@@ -33,24 +33,24 @@ mod writer;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use ankusa_recovery::objects::Traffic;
-
-pub use self::core_task::wait_until_flushed;
-use self::encoder::Queue;
-pub use self::feeder::{Batch, Feeder, Outlet};
-pub use self::redrive::Redrive;
-pub(crate) use self::redrive::{PAGE_BYTES, Target, has_unarchived, period_of};
 use ankusa_config::Config;
 use ankusa_cores::{ArchiveReaders, LastUploadError, NodeState, SharedStore};
+use ankusa_recovery::objects::Traffic;
 use ankusa_runtime::metrics::Registry;
-pub use layout::{ALWAYS, DAY_MS, HOUR_MS, Listing, Period};
-pub use line::Text;
-pub use volume::VolumeUsage;
 
+use self::encoder::Queue;
 use self::uploader::Uploaders;
 use self::writer::{GROUP_CORES, Group, Writer};
 use crate::history::Place;
 use crate::index::Index;
+
+pub use core_task::wait_until_flushed;
+pub use feeder::{Batch, Feeder, Outlet};
+pub use layout::{ALWAYS, DAY_MS, HOUR_MS, Listing, Period};
+pub use line::Text;
+pub use redrive::Redrive;
+pub(crate) use redrive::{PAGE_BYTES, Target, has_unarchived, period_of};
+pub use volume::VolumeUsage;
 
 /// The archive cannot be read.
 #[derive(Debug, thiserror::Error)]

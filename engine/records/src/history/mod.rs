@@ -39,35 +39,35 @@ use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ankusa_recovery::objects::LocalStore;
-use ankusa_wal::{Host, TaskClass};
-use futures_channel::oneshot;
-use futures_lite::FutureExt;
-
-use self::block::Block;
-pub(super) use self::block::FORMAT;
-pub(super) use self::encode::Head;
-use self::encode::Named;
-use self::encoders::Encoders;
-use self::reader::Reader;
-pub use self::resend::Resend;
 use ankusa_config::Config;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{ArchiveReaders, Core, NodeState, SharedStore, ask};
 use ankusa_delivery::history::{Feed, Spares};
+use ankusa_recovery::objects::LocalStore;
 use ankusa_ring::lock;
 use ankusa_runtime::budget::Headroom;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_runtime::system::System;
-pub use search::{InvalidSearch, PRECEDENCE, Purpose, Reach, Row, Search};
-pub use trace::Trace;
+use ankusa_wal::{Host, TaskClass};
+use futures_channel::oneshot;
+use futures_lite::FutureExt;
 
+use self::block::Block;
+use self::encode::Named;
+use self::encoders::Encoders;
+use self::reader::Reader;
 use self::writer::{Limits, Message, Writer};
 use crate::archive::readers::{self, read_on};
 use crate::archive::{Archive, ArchiveError};
 use crate::index::Index;
 use crate::traces::Exporter;
+
+pub(super) use block::FORMAT;
+pub(super) use encode::Head;
+pub use resend::Resend;
+pub use search::{InvalidSearch, PRECEDENCE, Purpose, Reach, Row, Search};
+pub use trace::Trace;
 
 /// The directory of the history, in the data directory.
 const DIR: &str = "history";

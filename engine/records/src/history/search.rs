@@ -9,18 +9,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_cores::Core;
+use ankusa_routing::{Condition, Text};
+use ankusa_runtime::system::Size;
+use ankusa_syntax::expression::SyntaxError;
 use ankusa_wal::{HookId, Host};
 
 use super::candidates::{Candidate, Candidates, Round};
 use super::content::{ContentFilter, Undecided};
 use super::reader::Reader;
 use super::row::resolve;
-pub use super::row::{PRECEDENCE, Row};
-use ankusa_cores::Core;
-use ankusa_routing::{Condition, Text};
-use ankusa_runtime::system::Size;
-use ankusa_syntax::expression::SyntaxError;
-
 use super::stored::{self, Stored};
 use super::times::{first_id, time};
 use super::trace::Trace;
@@ -29,6 +27,8 @@ use crate::archive::layout::DAY_MS;
 use crate::archive::read_ahead::ReadAhead;
 use crate::archive::{Archive, coverage};
 use crate::jobs::redrive::job::Selection;
+
+pub use super::row::{PRECEDENCE, Row};
 
 /// The limit on the candidates of one round.
 const ROUND_HOOKS: usize = 1000;

@@ -10,13 +10,13 @@ use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_cores::ingest::{Entry, Quarantine, Usage, UsageBySource};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::names::SourceId;
+use ankusa_runtime::text::counted;
 use ankusa_wal::{HookId, Host};
 use serde::{Deserialize, Serialize};
 
 use super::unprotected::PAUSE_PER_ROW;
 use super::{REFRESH_INTERVAL, SLICE_ROWS, stored_bytes};
 use crate::jobs::backlog::{TIMEOUT, WARNINGS_MAX};
-use ankusa_runtime::text::counted;
 
 /// The quarantined hooks of one source.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]

@@ -15,13 +15,13 @@ use ankusa_cores::{Core, FetchError, Outbound};
 use ankusa_delivery::history::{Batch, Event};
 use ankusa_delivery::sinks::parse_retry_after;
 use ankusa_ring::lock;
+use ankusa_runtime::Backoff;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_wal::{Host, SinkName, TaskClass};
 use bytes::Bytes;
 use http::{HeaderValue, Method};
 
 use self::spans::Span;
-use ankusa_runtime::Backoff;
 
 const REQUEST_SPANS_MAX: usize = 512;
 /// The limit on spans that wait, in requests of full size.

@@ -12,17 +12,17 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
-use ankusa_wal::{HookId, ShardId};
-
-use self::board::Board;
-pub use self::board::{GroupHead, Rank, Seat, Turn};
 use ankusa_config::grouping::SequenceRules;
 use ankusa_config::routing::RoutingConfig;
 use ankusa_ring::lock;
 use ankusa_runtime::JUMP_MS;
 use ankusa_runtime::names::SinkId;
+use ankusa_wal::{HookId, ShardId};
 
+use self::board::Board;
 use self::replays::Replays;
+
+pub use board::{GroupHead, Rank, Seat, Turn};
 
 /// The progress of a shard that has handed all its hooks to their sinks.
 pub const CAUGHT_UP: u64 = u64::MAX;

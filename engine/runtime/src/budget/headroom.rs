@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use ankusa_ring::lock;
 use ankusa_wal::ShardId;
 use ankusa_wal::store::ShardSpace;
 
 use super::Budget;
-use ankusa_ring::lock;
 
 /// The segments that each shard can still start above `wal.min_free_bytes` when work pauses.
 pub const RESERVE_SEGMENTS: u64 = 2;

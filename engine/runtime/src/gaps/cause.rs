@@ -46,13 +46,13 @@ impl Cause {
     /// Whether the node took no requests, so that a balancer would have used another one. A balancer may not
     /// notice a bad certificate.
     pub fn is_absence(self) -> bool {
-        use crate::gaps::cause::Cause::{Crash, Restart, Restore, Stall, Stop, Unready};
+        use Cause::{Crash, Restart, Restore, Stall, Stop, Unready};
         matches!(self, Restart | Stop | Crash | Restore | Stall | Unready)
     }
 
     /// Whether the report lists it under `down`.
     pub fn is_down(self) -> bool {
-        use crate::gaps::cause::Cause::{Certificate, Crash, Restart, Restore, Stall, Stop};
+        use Cause::{Certificate, Crash, Restart, Restore, Stall, Stop};
         matches!(self, Restart | Stop | Crash | Restore | Stall | Certificate)
     }
 
@@ -68,7 +68,7 @@ impl Cause {
 
     /// Whether a sender without the secret can cause it.
     pub fn is_unverified(self) -> bool {
-        use crate::gaps::cause::Cause::{
+        use Cause::{
             Connection, InvalidRequest, ProviderKey, RateLimited, TooLarge, UnknownSource,
             Verification,
         };

@@ -14,13 +14,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-pub use cause::Cause;
-pub use challenges::RequestKey;
-pub use record::{Gap, Record, UNNAMED};
+use ankusa_ring::lock;
 
 use self::challenges::Challenges;
 use self::invalid::InvalidRuns;
-use ankusa_ring::lock;
+
+pub use cause::Cause;
+pub use challenges::RequestKey;
+pub use record::{Gap, Record, UNNAMED};
 
 /// The gaps of a node. No lock is held during I/O, so a core may use them.
 #[derive(Default)]

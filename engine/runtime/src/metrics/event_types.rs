@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ankusa_ring::lock;
+
 use super::render::escaped;
 use super::{Block, CoreMetrics, OTHER, Registry, SourceLabel};
-use ankusa_ring::lock;
 
 const NAME: &str = "ankusa_source_events_total";
 const SOURCE_TYPES_MAX: usize = 100;

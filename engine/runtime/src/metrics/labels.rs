@@ -5,9 +5,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{OnceLock, PoisonError};
 
+use ankusa_ring::lock;
+
 use super::{Registry, SourceSinkLabel};
 use crate::names::SinkId;
-use ankusa_ring::lock;
 
 /// Sources, and sinks, that reloads can add before further ones count as `other`.
 pub(super) const SPARE_SLOTS: usize = 256;

@@ -34,22 +34,21 @@ use std::sync::{Arc, Mutex};
 
 use ankusa_net::server::MalformedPart;
 
+use crate::names::SinkId;
+use histogram::BUCKETS_COUNT;
+use labels::Slots;
+
 pub use event_types::KnownTypes;
-pub use families::{Family, LabelSet, Metric, PEER_FAMILIES, STATUS_FAMILIES, TENANT_SERIES_MAX};
+pub use families::{
+    Family, Kind, LabelSet, Metric, PEER_FAMILIES, STATUS_FAMILIES, TENANT_SERIES_MAX,
+};
 pub use render::{CONTENT_TYPE, Renderer};
 pub use stalls::StallMeter;
 pub use words::{
-    BackfillFault, BackupResult, DeliveryResult, FleetClaimResult, Half, IngestOutcome,
-    IntakeClass, IntakeRefusal, LimitScope, PublishOutcome, RefusalCause, RefusedReason,
-    ReplayResult, SourceRefusal, UnservedReason,
+    BackfillFault, BackupResult, DeliveryResult, FilterResult, FleetClaimResult, Half,
+    IngestOutcome, IntakeClass, IntakeRefusal, LimitScope, PaceLimit, PublishOutcome, RefusalCause,
+    RefusedReason, ReplayResult, ReplyResult, SourceRefusal, UnservedReason,
 };
-
-pub use self::words::{FilterResult, ReplyResult};
-use crate::names::SinkId;
-pub use families::Kind;
-use histogram::BUCKETS_COUNT;
-use labels::Slots;
-pub use words::PaceLimit;
 
 /// Cells per 128 bytes. That is two cache lines, because the CPU fetches adjacent lines in pairs.
 const CELLS_PER_LINE: usize = 16;

@@ -1,7 +1,9 @@
 //! `ankusa report --settle`: lists the open gaps, and records that they have been dealt with.
 
 use ankusa_operations::api::{MissedEvents, Settled};
+use ankusa_runtime::eprintln;
 use ankusa_runtime::gaps::UNNAMED;
+use ankusa_runtime::text::counted;
 use serde_json::json;
 
 use super::{describe_gap, read};
@@ -9,8 +11,6 @@ use crate::operator::filters::ask;
 use crate::operator::requests::Filter;
 use crate::operator::{Context, Failure, Format};
 use crate::scope;
-use ankusa_runtime::eprintln;
-use ankusa_runtime::text::counted;
 
 pub(super) struct Options {
     pub(super) before: Option<u64>,

@@ -10,6 +10,7 @@ use ankusa_config::{Config, ConfigError, resolved};
 use ankusa_delivery::sinks::preview::preview;
 use ankusa_operations::api::{Names, Preview, Sink, Source, to_value};
 use ankusa_operations::test_hook::header;
+use ankusa_runtime::eprintln;
 use ankusa_wal::Envelope;
 use clap::{ArgGroup, Args};
 
@@ -19,7 +20,6 @@ use super::{Context, Failure, Format};
 use crate::admin_client::CallError;
 use crate::args::{hook_id, name, source_name};
 use crate::output::suggestion;
-use ankusa_runtime::eprintln;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("input").required(true))]

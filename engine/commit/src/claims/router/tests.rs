@@ -1,9 +1,11 @@
 #![allow(clippy::unwrap_used)]
 
-use super::*;
-use futures_lite::future::{block_on, poll_once};
 use std::collections::VecDeque;
 use std::pin::pin;
+
+use futures_lite::future::{block_on, poll_once};
+
+use super::*;
 
 type Wire = Rc<RefCell<VecDeque<(usize, ClaimMessage)>>>;
 

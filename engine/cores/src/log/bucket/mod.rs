@@ -12,31 +12,29 @@ mod signers;
 mod tests;
 mod write;
 
-pub(crate) use prefix::Prefix;
-pub use prefix::ROOT;
-
 use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use ankusa_commit::dual::NodeLog;
+use ankusa_config::{Config, IntakeConfig, Secret};
 use ankusa_intake::queue::Queued;
 use ankusa_intake::{
     Answering, AskError, Asked, Bounds, Expected, IntakeLog, Readiness, Replay, ReplayRequest,
     Verified, question, stream,
 };
 use ankusa_recovery::objects::{BackupStore, Traffic};
+use ankusa_ring::lock;
+use ankusa_runtime::system::System;
 use ankusa_wal::mutations;
 
 use self::format::Keys;
-pub use self::prefix::Pass;
-use ankusa_commit::dual::NodeLog;
-use ankusa_config::{Config, IntakeConfig, Secret};
-use ankusa_ring::lock;
-use ankusa_runtime::system::System;
-
 use self::signers::Signers;
+
+pub(crate) use prefix::Prefix;
+pub use prefix::{Pass, ROOT};
 
 /// How often the bounds come from a listing, which costs as much as a write.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);

@@ -26,6 +26,7 @@
 use std::time::Duration;
 
 use ankusa_config::sink_types::{LEASE_MAX, LEASES_MAX};
+use ankusa_runtime::Backoff;
 use ankusa_wal::state::{RowId, RowState};
 use ankusa_wal::{Envelope, Seq, ShardId, SinkNo, mutations};
 
@@ -43,7 +44,6 @@ use crate::dispatch::scheduler::Start;
 use crate::dispatch::scheduler::lanes::LaneState;
 use crate::dispatch::store::backlog::Backlog;
 use crate::end::End;
-use ankusa_runtime::Backoff;
 
 const LEASE_MS_MAX: u64 = LEASE_MAX.as_millis() as u64;
 /// How long a consumer's request waits until it can be carried out. It cannot while the store's queue

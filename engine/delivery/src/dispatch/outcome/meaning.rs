@@ -128,13 +128,13 @@ impl Meaning {
     /// failing.
     #[rustfmt::skip]
     pub(super) fn of(cause: AttemptCause, outcome: AttemptOutcome) -> Meaning {
-        use crate::dispatch::outcome::meaning::Blame::*;
-        use crate::dispatch::outcome::meaning::Early::*;
-        use crate::dispatch::outcome::meaning::BreakerScope::*;
-        use crate::dispatch::outcome::meaning::IfPermanent::*;
-        use crate::dispatch::outcome::meaning::Load::*;
-        use crate::dispatch::outcome::meaning::Probe::*;
-        use crate::dispatch::outcome::meaning::AttemptCause::*;
+        use Blame::*;
+        use Early::*;
+        use BreakerScope::*;
+        use IfPermanent::*;
+        use Load::*;
+        use Probe::*;
+        use AttemptCause::*;
         let has_timed_out = outcome == AttemptOutcome::ConnectTimeout;
         let is_refused = outcome == AttemptOutcome::BrokerRefused;
         let row = |blame, was_seen, scope, load, early, probe, if_permanent, is_of_server| {

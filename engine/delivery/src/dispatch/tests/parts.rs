@@ -126,7 +126,7 @@ fn name(breaker: &Breaker) -> State {
 /// Checks every state and event against the table in the documentation of `breaker`.
 #[test]
 fn every_breaker_transition_is_the_one_in_the_table() {
-    use crate::dispatch::tests::parts::State::*;
+    use State::*;
     let policy = BreakerPolicy::default();
     for state in [Closed, Open, HalfOpen, Probing] {
         for (event, after) in [

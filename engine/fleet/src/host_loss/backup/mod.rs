@@ -25,15 +25,15 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-pub use self::stores::Role;
 use ankusa_config::Config;
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Backups, Message, Shared};
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_runtime::system::System;
+
 pub use last_run::RunInfo;
-pub use stores::{SetupError, Store, Stores, Unavailable};
+pub use stores::{Role, SetupError, Store, Stores, Unavailable};
 
 /// Limit on queued backup requests. Further requests are refused.
 const REQUESTS_MAX: usize = 16;

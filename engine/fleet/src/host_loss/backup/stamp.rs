@@ -11,7 +11,7 @@ use ankusa_records::QuarantineLoss;
 use ankusa_records::jobs::redrive::restored::pause_all;
 use ankusa_recovery::restore::{Plan, RestoreError, Trail, stamp};
 use ankusa_runtime::disk::NodeDisk;
-use ankusa_runtime::executor as runtime;
+use ankusa_runtime::executor;
 use ankusa_runtime::executor::CoreHost;
 use ankusa_runtime::system::System;
 use ankusa_wal::data_dir::Restoring;
@@ -67,7 +67,7 @@ pub(super) fn stamp_shards(
         path: config.node.data_dir.display().to_string(),
         source: std::io::Error::other(error),
     })?;
-    let stamped = runtime::run_core(system, choice.backend(), "restore", move || async move {
+    let stamped = executor::run_core(system, choice.backend(), "restore", move || async move {
         let host = CoreHost::on(&own);
         for (id, dir) in dirs {
             let disk =

@@ -1,11 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{Receiver, sync_channel};
 
-use std::sync::mpsc::Receiver;
+use ankusa_cores::BackupRequest;
 
 use super::*;
-use ankusa_cores::BackupRequest;
 
 fn backups(max_age_ms: Option<u64>, require_fresh: bool) -> (Backups, Receiver<BackupRequest>) {
     let (requests, inbox) = sync_channel(REQUESTS_MAX);

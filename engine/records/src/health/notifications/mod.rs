@@ -14,6 +14,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_commit::rows::{Batch, table};
+use ankusa_config::Config;
+use ankusa_config::lifecycle::{CLEARED, RAISED};
+use ankusa_cores::Core;
+use ankusa_delivery::dispatch::Plan;
+use ankusa_routing::yield_if_due;
+use ankusa_syntax::wildcard::matches as matches_event_type;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, TaskClass};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -23,18 +30,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::ledger::{ASK_INTERVAL_MS, Change, Ledger};
-pub use self::sharing::Notification;
-use ankusa_commit::rows::{Batch, table};
-use ankusa_config::Config;
-use ankusa_config::lifecycle::{CLEARED, RAISED};
-use ankusa_cores::Core;
-use ankusa_delivery::dispatch::Plan;
-use ankusa_routing::yield_if_due;
-use ankusa_syntax::wildcard::matches as matches_event_type;
-
 use self::sharing::{NotificationStage, Turn};
 use super::lifecycle;
 use super::problems::Scope;
+
+pub use sharing::Notification;
 
 const POLL: Duration = Duration::from_millis(200);
 const GROWTH_FACTOR: u64 = 10;

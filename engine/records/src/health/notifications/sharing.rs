@@ -37,9 +37,7 @@ pub(super) enum Turn {
 /// `others` are the notifications of other nodes about the same problem, and whether each node has a lower
 /// ID. `was_raised` is set if the sink already knows `own`, perhaps with another severity.
 pub(super) fn turn(own: &Notification, was_raised: bool, others: &[(bool, &Notification)]) -> Turn {
-    use crate::health::notifications::sharing::NotificationStage::{
-        Clearing, Pending, Raised, Sending,
-    };
+    use NotificationStage::{Clearing, Pending, Raised, Sending};
     // A paging service matches the events of a problem by their node.
     let related = others
         .iter()

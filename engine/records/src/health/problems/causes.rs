@@ -54,7 +54,7 @@ impl Circumstances {
 
     /// The codes from which `code` can follow. They form no cycle.
     fn causes(&self, code: Code) -> Vec<Code> {
-        use crate::health::problems::causes::Code::*;
+        use Code::*;
         let store = &self.store_signs(code)[..];
         let archive = if self.has_one_store { store } else { &[] };
         let refusals = &[

@@ -22,9 +22,6 @@ use bytes::Bytes;
 
 use self::commit::{Template, WINDOW};
 pub(in crate::ingest) use self::divide::{Divided, Hold, NotDivided, Origin, Whole};
-use self::pace::Pace;
-pub use self::room::Room;
-pub(crate) use self::room::Shared;
 use ankusa_config::split::Split;
 use ankusa_ring::lock;
 use ankusa_routing::SplitError;
@@ -32,11 +29,15 @@ use ankusa_runtime::budget::Amount;
 use ankusa_runtime::metrics::{IngestOutcome as Outcome, Metric};
 use ankusa_syntax::{CREDENTIAL, describes_body};
 
+use self::pace::Pace;
 use super::Ingest;
 use super::accept::NewHook;
 use crate::ingest::item::{HeaderSet, Kept};
 use crate::ingest::sources::Source;
 use crate::ingest::{element, routes};
+
+pub use room::Room;
+pub(crate) use room::Shared;
 
 impl<D: Disk> Ingest<D> {
     /// Splits `hook` and commits its elements. The ID of `hook` becomes that of the batch. A request that cannot be

@@ -128,7 +128,7 @@ impl<'a> Refusal<'a> {
     fn labels(&self) -> Labels {
         use ankusa_runtime::metrics::SourceRefusal as As;
 
-        use crate::ingest::pipeline::refusal::Metric::{Refused, Requests};
+        use Metric::{Refused, Requests};
         let of_stored = match self.origin {
             Origin::Verified => Cause::Refused,
             Origin::Marked | Origin::Stray => Cause::Verification,

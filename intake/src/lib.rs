@@ -35,10 +35,10 @@ pub use ask::{Answering, FedReplay, Feed, question, stream, wait_for};
 pub use compression::Compression;
 pub use log::{
     Answer, AskError, Asked, Bounds, Chunk, Class, Confirm, Failure, From, IntakeLog, Outgoing,
-    PermanentAbout, Publisher, Readiness, Replay, ReplayRequest, Replayed, SkippedNewer,
-    partition_of,
+    PermanentAbout, ProgressRecord, Publisher, Readiness, Replay, ReplayRequest, Replayed,
+    SkippedNewer, partition_of,
 };
 pub use record::sinks::{SinksOf, WantedSinks, write_sinks};
-pub use record::{RecordHead, Skip};
+pub use record::{Kind, RecordHead, Skip};
 pub use replay::{Chunker, gap_chunk, gap_start};
 pub use verify::{Expected, Finding, Verified};

@@ -21,12 +21,15 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 pub use crate::ask::Asked;
+use crate::record::Kind;
 use crate::record::sinks::{SinksOf, WantedSinks};
 use crate::verify::{Expected, Verified};
 
-/// A hook to publish.
+/// A record to publish, which is usually a hook.
 #[derive(Clone, Debug)]
 pub struct Outgoing<'a> {
+    /// What the record's value is.
+    pub kind: Kind,
     /// An opaque value that identifies this attempt in its results.
     pub token: u64,
     /// Shard number.
@@ -281,6 +284,17 @@ pub struct Replayed {
     pub sinks: WantedSinks,
 }
 
+/// One progress record read from the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProgressRecord {
+    /// The record's position in the log.
+    pub position: u64,
+    /// The shard that has written it.
+    pub shard: u16,
+    /// The encoded [`crate::record::progress::Progress`].
+    pub value: Bytes,
+}
+
 /// A hook record that only a newer release can read. The offset must stay below it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SkippedNewer {
@@ -295,6 +309,8 @@ pub struct SkippedNewer {
 pub struct Chunk {
     /// This node's hooks.
     pub records: Vec<Replayed>,
+    /// This node's progress records.
+    pub progress: Vec<ProgressRecord>,
     /// Every position below this one has been read, in this chunk or an earlier one.
     pub read_below: u64,
     /// The records skipped since the last chunk, counted by [`crate::Skip::label`]. Includes those

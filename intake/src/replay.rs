@@ -2,13 +2,13 @@
 //! records.
 //!
 //! Chunks are in position order, and none exceeds its limits by more than one record. Every record
-//! is in exactly one chunk, as a hook or as a count. No I/O; runs on the replay's thread.
+//! is in exactly one chunk, as a hook, as progress or as a count. No I/O; runs on the replay's thread.
 
 use bytes::Bytes;
 
 use crate::WantedSinks;
-use crate::log::{Chunk, ReplayRequest, Replayed, SkippedNewer};
-use crate::record::{Skip, parse, sinks};
+use crate::log::{Chunk, ProgressRecord, ReplayRequest, Replayed, SkippedNewer};
+use crate::record::{Kind, Skip, parse, sinks};
 
 /// The maximum number of skipped positions listed per chunk. Further malformed records are only
 /// counted. Newer hooks are always listed, so this many of them end the chunk.
@@ -55,6 +55,14 @@ impl Chunker {
             None => Err(Skip::Malformed("value")),
         });
         match hook {
+            Ok((head, value)) if head.kind == Kind::Progress => {
+                self.bytes += value.len();
+                self.chunk.progress.push(ProgressRecord {
+                    position,
+                    shard: head.shard,
+                    value,
+                });
+            }
             Ok((head, value)) => {
                 self.bytes += value.len();
                 self.chunk.records.push(Replayed {

@@ -2,7 +2,7 @@
 //!
 //! [`boot`] has the startup steps of `dual` mode, as pure decisions and one driver, [`boot::run`].
 //! `ankusa recover` runs the same driver on a stopped store. [`apply`] decides what happens to each
-//! replayed record. The service supplies the rest, such as a source's current sinks and the
+//! replayed record, and [`resume`] which deliveries a lost host has already made. The service supplies the rest, such as a source's current sinks and the
 //! publishing of hooks, through the traits [`port::NodePort`] and [`apply::CurrentSources`].
 //!
 //! Invariants:
@@ -29,6 +29,8 @@ pub mod backup;
 pub mod objects;
 
 pub mod restore;
+
+pub mod resume;
 
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,10 @@
 //! Every implementation must guarantee that a change is durable when it returns `Ok`, and that the
 //! batches of a shard are applied in the order of their `turn`.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::data_dir::StoreOrigin;
@@ -14,6 +16,8 @@ use thiserror::Error;
 
 use crate::apply::{Applied, Batch};
 use crate::boot::{Gap, Refusal};
+use crate::resume::order::Member;
+use crate::resume::{Ended, SinkNames};
 
 /// The future that a [`NodePort`] method returns.
 pub type PortFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, PortError>> + 'a>>;
@@ -183,6 +187,24 @@ pub trait NodePort {
 
     /// Applies a batch; see [`crate::ShardApply::apply`].
     fn apply(&self, shard: ShardId, batch: Batch) -> PortFuture<'_, Applied>;
+
+    /// Lists a shard's deliveries to sinks with groups; see [`crate::ShardApply::members`].
+    fn members(
+        &self,
+        shard: ShardId,
+        ended: Arc<Ended>,
+    ) -> PortFuture<'_, BTreeMap<SinkNames, Vec<Member>>>;
+
+    /// Finds the groups of some of those deliveries; see [`crate::ShardApply::find_groups`].
+    fn find_groups(
+        &self,
+        shard: ShardId,
+        sink: SinkNames,
+        members: Vec<Member>,
+    ) -> PortFuture<'_, Vec<Member>>;
+
+    /// Ends the deliveries that a lost host has made; see [`crate::ShardApply::resume`].
+    fn resume(&self, shard: ShardId, ended: Arc<Ended>) -> PortFuture<'_, u64>;
 
     /// Ends a shard's replay; see [`crate::ShardApply::end`].
     fn end(&self, shard: ShardId, end: ShardEnd) -> PortFuture<'_, ()>;

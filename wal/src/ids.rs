@@ -69,6 +69,11 @@ pub struct LogOffset(pub u64);
 pub struct WriterId(NonZeroU32);
 
 impl WriterId {
+    /// The number, which is never 0.
+    pub fn get(self) -> u32 {
+        self.0.get()
+    }
+
     pub(crate) fn from_random(random: u64) -> WriterId {
         WriterId(NonZeroU32::new((random >> 32) as u32).unwrap_or(NonZeroU32::MIN))
     }

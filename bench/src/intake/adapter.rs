@@ -100,6 +100,7 @@ fn outgoing<'a>((value, seq): (&Bytes, u64)) -> Outgoing<'a> {
     let mut id = [7; 16];
     id[..8].copy_from_slice(&seq.to_be_bytes());
     Outgoing {
+        kind: ankusa_intake::Kind::Hook,
         token: seq,
         shard: 0,
         seq,
@@ -114,6 +115,7 @@ fn outgoing<'a>((value, seq): (&Bytes, u64)) -> Outgoing<'a> {
 /// The bytes that the adapter adds to a record's value: the key, and the headers with their length fields.
 pub fn head_bytes() -> usize {
     let head = RecordHead {
+        kind: ankusa_intake::Kind::Hook,
         node: NODE.as_bytes(),
         shard: 0,
         seq: 100_000,

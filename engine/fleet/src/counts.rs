@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Mutex;
 
 use ankusa_cores::ask;
-use ankusa_delivery::End;
 use ankusa_records::counts::{Cause, Gap, RETENTION_HOURS, Saved, Scope, Sum};
 use ankusa_records::was_quarantining;
 use ankusa_ring::lock;
@@ -14,7 +13,7 @@ use ankusa_runtime::names::SinkId;
 use ankusa_runtime::objects::{Objects, StoreError};
 use ankusa_runtime::states::PeerState;
 use ankusa_wal::format::envelope;
-use ankusa_wal::state::tally::{ACCEPTED, HOUR_MS, hour_at, hour_of};
+use ankusa_wal::state::tally::{ACCEPTED, ENDED, HOUR_MS, hour_at, hour_of};
 use ankusa_wal::{HookId, State};
 use serde::{Deserialize, Serialize};
 
@@ -126,8 +125,8 @@ pub(super) struct RescuedCounts<'a> {
     /// An earlier pass has saved the counts to which these are added.
     is_addition: bool,
     object: Object,
-    /// The log records by tenant, source, sink and hour. The source's own count has an empty sink.
-    records: BTreeMap<(SinkId, u32), u64>,
+    /// The log records by tenant, source, sink, hour and counter. The source's own count has an empty sink.
+    records: BTreeMap<SinkId, BTreeMap<(u32, u8), u64>>,
     seen: HashSet<HookId>,
 }
 
@@ -162,19 +161,29 @@ impl<'a> RescuedCounts<'a> {
         self.object.counts = Saved::handed_over(state, self.object.at_ms);
     }
 
-    /// Counts a hook that the backup lacks.
+    /// Counts a hook that the backup lacks. Each of its sinks comes with the number of the delivery's end on that node.
     pub(super) fn add_record<'s>(
         &mut self,
         envelope: &[u8],
-        sinks: impl Iterator<Item = &'s [u8]>,
+        sinks: impl Iterator<Item = (&'s [u8], u8)>,
     ) {
         let (id, tenant, source) = envelope::peek(envelope);
         if self.seen.len() < IDS_MAX && !self.seen.insert(id) {
             return;
         }
-        for sink in sinks.chain([&b""[..]]) {
-            let names = SinkId::new(tenant, source, sink).lossy();
-            *self.records.entry((names, hour_of(id))).or_default() += 1;
+        let mut count = |sink, counter| {
+            let counts = self
+                .records
+                .entry(SinkId::new(tenant, source, sink).lossy());
+            *counts
+                .or_default()
+                .entry((hour_of(id), counter))
+                .or_default() += 1;
+        };
+        count(b"", ACCEPTED);
+        for (sink, end) in sinks {
+            count(sink, ACCEPTED);
+            count(sink, ENDED + end);
         }
     }
 
@@ -202,12 +211,11 @@ impl<'a> RescuedCounts<'a> {
                 }
             }
         }
-        for ((names, hour), count) in self.records {
-            let mut entries = vec![(hour, ACCEPTED, count)];
-            if !names.sink.is_empty() {
-                entries.push((hour, End::HandedOver.counter(), count));
-            }
-            self.object.counts.rows.push((names, entries));
+        for (names, counts) in self.records {
+            let entries = counts
+                .into_iter()
+                .map(|((hour, counter), count)| (hour, counter, count));
+            self.object.counts.rows.push((names, entries.collect()));
         }
         save(self.fleet, self.id, self.shard, self.object);
     }

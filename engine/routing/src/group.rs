@@ -38,7 +38,7 @@ impl GroupKey {
     }
 
     /// All nodes must use the same hash.
-    fn hash(&self) -> u64 {
+    pub fn hash(&self) -> u64 {
         siphasher::sip::SipHasher13::new().hash(&self.0)
     }
 

@@ -133,6 +133,7 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     log_reset::start(core, intake);
     intake.status.set_boot_reason(None);
     intake.log.set_verified(true);
+    intake.log.set_serving();
     intake.status.set_phase(Phase::Serving);
     let guarantee = guarantee(&core.config.borrow(), intake);
     match warnings.is_empty() {

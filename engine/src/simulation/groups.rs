@@ -46,6 +46,8 @@ pub(super) struct Consumers {
     confirmed: RefCell<BTreeMap<String, Vec<(usize, u64)>>>,
     has_failed: Cell<bool>,
     is_hanging: Cell<bool>,
+    /// The events that a sink does not confirm, with its status. For `None` it does not respond.
+    pub(super) refusals: RefCell<BTreeMap<(&'static str, u64), Option<u16>>>,
     pub(super) in_order: super::order::Consumer,
 }
 
@@ -59,6 +61,18 @@ impl Consumers {
         }
         while self.is_hanging.get() {
             world().sleep_ms(10).await;
+        }
+        let refusal = || {
+            let refusals = self.refusals.borrow();
+            let mut own = refusals
+                .iter()
+                .filter(|(key, _)| key.0 == sink && key.1 == number);
+            own.next().map(|(_, status)| *status)
+        };
+        match refusal() {
+            Some(Some(status)) => return status,
+            Some(None) => std::future::pending().await,
+            None => {}
         }
         let travel = async || world().sim.sleep_us(1_000 + world().below(3_000)).await;
         travel().await;
@@ -167,7 +181,7 @@ impl World {
     }
 
     /// Sends the events to the first node that serves.
-    async fn send_batch(&self, events: impl Iterator<Item = (u64, u64)>) {
+    pub(super) async fn send_batch(&self, events: impl Iterator<Item = (u64, u64)>) {
         let body = Value::from_iter(events.map(|(n, g)| json!({ "n": n, "g": g }))).to_string();
         self.send_until_accepted(body.into()).await;
     }

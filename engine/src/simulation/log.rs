@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 use ankusa_cores::log::SimulatedLog;
 use ankusa_intake::{
     Answer, AskError, Asked, Bounds, Chunk, Class, Confirm, Expected, Failure, From, IntakeLog,
-    Outgoing, Publisher, Readiness, Replay, ReplayRequest, Replayed, SinksOf, Verified,
-    WantedSinks, question,
+    Kind, Outgoing, ProgressRecord, Publisher, Readiness, Replay, ReplayRequest, Replayed, SinksOf,
+    Verified, WantedSinks, question,
 };
 
 use super::{World, world};
@@ -17,6 +17,7 @@ use super::{World, world};
 pub(super) struct Record {
     node: String,
     hook: Replayed,
+    kind: Kind,
     sinks: Vec<u8>,
 }
 
@@ -108,8 +109,21 @@ impl IntakeLog for HostLog {
                 sinks: WantedSinks::of(&record.sinks),
                 ..record.hook.clone()
             };
+            let progress = |record: &Record| ProgressRecord {
+                position: record.hook.position,
+                shard: record.hook.shard,
+                value: record.hook.value.clone(),
+            };
             Chunk {
-                records: own.map(hook).collect(),
+                records: own
+                    .clone()
+                    .filter(|r| r.kind == Kind::Hook)
+                    .map(hook)
+                    .collect(),
+                progress: own
+                    .filter(|r| r.kind == Kind::Progress)
+                    .map(progress)
+                    .collect(),
                 read_below: records.len() as u64,
                 ..Chunk::default()
             }
@@ -178,6 +192,7 @@ impl Publisher for Producer {
                 .insert(key, (out.token, deadline_us));
             let mut record = Record {
                 node: self.node.clone(),
+                kind: out.kind,
                 hook: Replayed {
                     position: 0,
                     shard: out.shard,

@@ -29,6 +29,7 @@ mod network;
 mod operator;
 mod order;
 mod process;
+mod progress;
 mod provider;
 mod pull;
 mod quarantine;

@@ -35,6 +35,7 @@ pub(super) struct Consumer {
     rejected: RefCell<Range<u64>>,
     /// One attempt in this many gets 500.
     fails_one_in: Cell<u64>,
+    confirmed: Cell<u64>,
     violation: RefCell<Option<String>>,
 }
 
@@ -58,6 +59,7 @@ impl Consumer {
         if self.fails_one_in.get() > 0 && world().below(self.fails_one_in.get()) == 0 {
             return 500;
         }
+        self.confirmed.update(|count| count + 1);
         let position = Position { number, process };
         self.positions
             .borrow_mut()
@@ -263,6 +265,32 @@ fn groups_keep_their_order_through_host_losses() {
                 .run_until("the acknowledgements", || site.sending.get() == 0);
         }
         site.finish(900, &format!("seed {seed}"));
+    });
+}
+
+#[test]
+fn groups_keep_their_order_when_a_replacement_resumes_from_progress_records() {
+    with_seeds(|seed, resolver| {
+        let mut site = Site::new(seed, resolver, &[0], json!({ "ordered": true }));
+        site.config.backup.interval_ms = 60_000;
+        site.boot();
+        site.consumer().fails_one_in.set(50);
+        // The shards are lost at any point between their records.
+        let (mut sent, loss_ms) = (0, site.world.now_ms() + 900 + site.world.below(600));
+        while site.world.now_ms() < loss_ms {
+            site.world
+                .run_until("the acknowledgements", || site.sending.get() == 0);
+            site.send(sent..sent + 2 * GROUPS);
+            sent += 2 * GROUPS;
+            site.run_for_ms(1 + site.world.below(40));
+        }
+        site.world.lose(0);
+        site.consumer().confirmed.take();
+        site.boot();
+        site.until_all_are(|_| false);
+        let after = site.consumer().confirmed.get();
+        assert!(after < sent, "seed {seed}: every hook was repeated");
+        site.finish(sent, &format!("seed {seed}"));
     });
 }
 

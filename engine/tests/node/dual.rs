@@ -9,6 +9,7 @@ mod kept;
 mod log_lost;
 
 mod no_source;
+mod progress;
 mod replacements;
 mod request_shape;
 
@@ -73,6 +74,30 @@ fn post(to: SocketAddr, key: &str, body: &str) -> Answer {
     let seconds = |line: &str| Some(line.strip_prefix("retry-after: ")?.parse().unwrap());
     let after = head.lines().find_map(seconds);
     (status, after, serde_json::from_str(&body).unwrap())
+}
+
+fn open_log(dir: std::path::PathBuf) -> MemoryLog {
+    let options = MemoryOptions {
+        dir,
+        partitions: 8,
+        sync: false,
+        retention_bytes: None,
+    };
+    MemoryLog::open(options).unwrap()
+}
+
+/// Everything that node n-1 has written to the log.
+fn chunks_of(log: &MemoryLog) -> Vec<ankusa_intake::Chunk> {
+    let mut replay = log.replay(ReplayRequest {
+        node: "n-1".into(),
+        partition: wait_for(log.assign_partition("n-1")).unwrap(),
+        from: From::Earliest,
+        below: None,
+        chunk_records: 500,
+        chunk_bytes: 1 << 20,
+        is_urgent: false,
+    });
+    Vec::from_iter(std::iter::from_fn(|| wait_for(replay.next())).map(Result::unwrap))
 }
 
 impl Dual {
@@ -159,13 +184,7 @@ impl Dual {
 
     /// Opens the memory log of a stopped node.
     fn log_of_stopped(&self) -> MemoryLog {
-        MemoryLog::open(MemoryOptions {
-            dir: self.0.dir.path().join("data.intake"),
-            partitions: 8,
-            sync: false,
-            retention_bytes: None,
-        })
-        .unwrap()
+        open_log(self.0.dir.path().join("data.intake"))
     }
 
     fn kill(&mut self) {
@@ -180,26 +199,12 @@ impl Dual {
 
     /// Like `ids_in_the_log`, with each hook's envelope.
     fn in_the_log(&self) -> Vec<(String, Vec<u8>)> {
-        let log = self.log_of_stopped();
-        let partition = wait_for(log.assign_partition("n-1")).unwrap();
-        let mut replay = log.replay(ReplayRequest {
-            node: "n-1".into(),
-            partition,
-            from: From::Earliest,
-            below: None,
-            chunk_records: 500,
-            chunk_bytes: 1 << 20,
-            is_urgent: false,
-        });
-        let mut found = Vec::new();
-        while let Some(chunk) = wait_for(replay.next()) {
-            let records = chunk.unwrap().records.into_iter();
-            found.extend(records.map(|record| {
-                let id = ankusa_wal::HookId(record.id).to_string();
-                (id, record.value.to_vec())
-            }));
-        }
-        found
+        let chunks = chunks_of(&self.log_of_stopped()).into_iter();
+        let records = chunks.flat_map(|chunk| chunk.records);
+        Vec::from_iter(records.map(|record| {
+            let id = ankusa_wal::HookId(record.id).to_string();
+            (id, record.value.to_vec())
+        }))
     }
 }
 

@@ -57,6 +57,7 @@ impl JetstreamPublisher {
     fn headers(&self, hook: &Outgoing<'_>, sinks: &[u8]) -> HeaderMap {
         let node = &self.log.connection.settings.node;
         let Outgoing {
+            kind,
             shard,
             seq,
             id,
@@ -66,6 +67,7 @@ impl JetstreamPublisher {
             ..
         } = *hook;
         let head = RecordHead {
+            kind,
             node: node.as_bytes(),
             shard,
             seq,

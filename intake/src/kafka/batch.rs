@@ -13,8 +13,8 @@ use std::ops::Range;
 use super::settings::BATCH_RECORDS_MAX;
 use crate::attempts::Key;
 use crate::log::Outgoing;
-use crate::record::RecordHead;
 use crate::record::sinks::SinksOf;
+use crate::record::{Kind, RecordHead};
 
 /// The approximate size of a record's key, headers and framing, without its tenant, source and sinks.
 const RECORD_OVERHEAD_BYTES: usize = 270;
@@ -45,6 +45,7 @@ pub(super) fn is_due(size: Size, previous: Previous, request_bytes: usize) -> bo
 
 struct Queued {
     key: Key,
+    kind: Kind,
     shard: u16,
     seq: u64,
     id: [u8; 16],
@@ -85,6 +86,7 @@ impl Batch {
         self.value_bytes += record.value.len();
         self.records.push(Queued {
             key,
+            kind: record.kind,
             shard: record.shard,
             seq: record.seq,
             id: record.id,
@@ -112,6 +114,7 @@ impl Batch {
     pub(super) fn drain(&mut self, node: &[u8], mut send: impl FnMut(Waiting<'_>)) {
         for record in self.records.drain(..) {
             let head = RecordHead {
+                kind: record.kind,
                 node,
                 shard: record.shard,
                 seq: record.seq,
@@ -164,6 +167,7 @@ mod tests {
         for names in [[("a", "github"), ("bcd", "")], [("", "x"), ("ef", "y")]] {
             for (seq, (tenant, source)) in (1..).zip(names) {
                 let record = Outgoing {
+                    kind: crate::Kind::Hook,
                     token: 0,
                     shard: 0,
                     seq,

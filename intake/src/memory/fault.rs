@@ -53,9 +53,11 @@ impl Plan {
         self.always = fault;
     }
 
-    /// Takes the fault for the next record, if any.
-    pub(super) fn take(&mut self) -> Option<Fault> {
-        let Some((fault, left)) = self.next.front_mut() else {
+    /// Takes the fault for the next record, if any. Counted faults are for hooks alone, because progress
+    /// records come at any time.
+    pub(super) fn take(&mut self, kind: crate::Kind) -> Option<Fault> {
+        let Some((fault, left)) = self.next.front_mut().filter(|_| kind == crate::Kind::Hook)
+        else {
             return self.always;
         };
         let fault = *fault;

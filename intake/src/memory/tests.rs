@@ -18,6 +18,7 @@ fn open(dir: &Path) -> MemoryLog {
 
 fn publish(publisher: &QueuePublisher, tokens: std::ops::Range<u64>) {
     let mut records = tokens.map(|token| Outgoing {
+        kind: crate::Kind::Hook,
         token,
         shard: 0,
         seq: token,

@@ -18,7 +18,7 @@ use super::file::PartitionFile;
 use crate::ask::lock;
 use crate::attempts::Key;
 use crate::log::{Class, Failure};
-use crate::record::{NAMES, sinks};
+use crate::record::{Kind, NAMES, sinks};
 
 /// After this long, an attempt that gets no response is failed, so that its publisher frees it.
 const BACKSTOP: Duration = Duration::from_secs(5);
@@ -34,6 +34,7 @@ pub(crate) struct Mailbox {
 
 /// One record with its headers as they will be stored.
 pub(crate) struct Record {
+    pub(crate) kind: Kind,
     pub(crate) partition: u32,
     pub(crate) headers: Headers,
     pub(crate) value: Bytes,
@@ -218,7 +219,7 @@ pub(super) fn run(shared: &Shared, mut store: Store) {
         for op in ops {
             match op {
                 Op::Publish(mailbox, key, record) => {
-                    let fault = lock(&shared.plan).take();
+                    let fault = lock(&shared.plan).take(record.kind);
                     let position = store_record(&mut store, &record, fault);
                     batch.push((mailbox, key, fault, position));
                 }

@@ -21,6 +21,11 @@ pub trait Appender: Send + Sync {
 pub struct Queued(pub(crate) Arc<Mailbox>, pub(crate) Key, pub(crate) Record);
 
 impl Queued {
+    /// What the record's value is.
+    pub fn kind(&self) -> crate::Kind {
+        self.2.kind
+    }
+
     /// The header values in the order of [`header_names`].
     pub fn headers(&self) -> impl Iterator<Item = &[u8]> {
         self.2.headers.iter().map(|(_, value)| value)

@@ -63,6 +63,7 @@ impl QueuePublisher {
         deadline_us: u64,
     ) -> Queued {
         let head = RecordHead {
+            kind: out.kind,
             node: &self.node,
             shard: out.shard,
             seq: out.seq,
@@ -72,6 +73,7 @@ impl QueuePublisher {
             source: out.source,
         };
         let record = Record {
+            kind: out.kind,
             partition: self.partition,
             headers: Headers::of(head.headers(room), |values| sinks(&out, values)),
             value: out.value.clone(),

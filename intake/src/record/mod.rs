@@ -5,7 +5,7 @@
 //! | value | the encoded hook, byte for byte as the local store holds it |
 //! | key | the node id |
 //! | `ankusa_intake_v` | `2` |
-//! | `ankusa_intake_kind` | `hook` or `probe` (reserved: `tombstone`) |
+//! | `ankusa_intake_kind` | `hook`, `progress` or `probe` (reserved: `tombstone`) |
 //! | `ankusa_intake_node` | the node id |
 //! | `ankusa_intake_shard`, `_seq`, `_incarnation` | decimal |
 //! | `ankusa_intake_id` | the hook id, 36 bytes, hyphenated |
@@ -15,9 +15,13 @@
 //!
 //! A probe has only the version, kind and node headers, and no value.
 //!
+//! A [`progress`] record has the same headers as a hook. Its seq is 0, its id is unique, and its tenant
+//! and source are `-`.
+//!
 //! [`parse`] reverses [`RecordHead::headers`], and no input makes it panic. It ignores unknown
 //! headers, so that adding one needs no new version. It never reads the value.
 
+pub mod progress;
 pub mod sinks;
 #[cfg(test)]
 mod tests;
@@ -33,6 +37,9 @@ pub const HEADERS: usize = 9;
 /// The maximum size of a record without its value, for names of up to 64 bytes. A log counts this
 /// overhead against its size limit.
 pub const OVERHEAD_BYTES_MAX: usize = 768;
+/// Seqs at or above this are invalid. No store reaches it, even with seq leaps, and the limit keeps
+/// arithmetic on seqs from overflowing.
+pub const SEQ_END: u64 = 1 << 43;
 
 const H_VERSION: &str = "ankusa_intake_v";
 const H_KIND: &str = "ankusa_intake_kind";
@@ -57,9 +64,29 @@ pub const NAMES: [&str; HEADERS] = [
     H_SOURCE,
 ];
 
-/// The headers of a hook's record, which identify the hook and its shard.
+/// What the value of a record is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The envelope of a hook.
+    Hook,
+    /// A [`progress::Progress`].
+    Progress,
+}
+
+impl Kind {
+    fn word(self) -> &'static [u8] {
+        match self {
+            Kind::Hook => b"hook",
+            Kind::Progress => b"progress",
+        }
+    }
+}
+
+/// The headers of a record, which identify its shard and its hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHead<'a> {
+    /// What the record's value is.
+    pub kind: Kind,
     /// `intake.node_id`.
     pub node: &'a [u8],
     /// Shard number.
@@ -151,7 +178,7 @@ impl RecordHead<'_> {
         write_id(self.id, &mut room.id);
         [
             b"2",
-            b"hook",
+            self.kind.word(),
             self.node,
             &room.shard[..shard_len],
             &room.seq[..seq_len],
@@ -167,7 +194,7 @@ impl RecordHead<'_> {
         let names: usize = NAMES.iter().map(|n| n.len()).sum();
         // The constants cover the id, the three numbers, the fixed values, and the framing of the
         // record and its nine headers.
-        names + 2 * self.node.len() + self.tenant.len() + self.source.len() + 36 + 60 + 5 + 128
+        names + 2 * self.node.len() + self.tenant.len() + self.source.len() + 36 + 60 + 9 + 128
     }
 }
 
@@ -223,13 +250,13 @@ pub fn parse<'a>(
             false => Skip::NewerOther { version },
         });
     }
-    if !is_hook {
-        return Err(match kind {
-            Some(b"probe") => Skip::Probe,
-            Some(_) => Skip::OtherKind,
-            None => Skip::Malformed(H_KIND),
-        });
-    }
+    let kind = match kind {
+        Some(b"hook") => Kind::Hook,
+        Some(b"progress") => Kind::Progress,
+        Some(b"probe") => return Err(Skip::Probe),
+        Some(_) => return Err(Skip::OtherKind),
+        None => return Err(Skip::Malformed(H_KIND)),
+    };
     if let Some(name) = repeated {
         return Err(Skip::Malformed(name));
     }
@@ -237,6 +264,7 @@ pub fn parse<'a>(
         |value: Option<&[u8]>, name| value.and_then(parse_decimal).ok_or(Skip::Malformed(name));
     let narrow = |value: u64, name| u32::try_from(value).map_err(|_| Skip::Malformed(name));
     Ok(RecordHead {
+        kind,
         node: of.ok_or(Skip::Malformed(H_NODE))?,
         shard: u16::try_from(number(shard, H_SHARD)?).map_err(|_| Skip::Malformed(H_SHARD))?,
         seq: number(seq, H_SEQ)?,

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 fn head() -> RecordHead<'static> {
     RecordHead {
+        kind: Kind::Hook,
         node: b"node-a",
         shard: 3,
         seq: 42,
@@ -162,6 +163,7 @@ proptest! {
         rotate in 0usize..HEADERS,
     ) {
         let head = RecordHead {
+kind: Kind::Hook,
             node: node.as_bytes(), shard, seq, id, incarnation, tenant: &tenant, source: &source,
         };
         let mut room = HeaderRoom::default();

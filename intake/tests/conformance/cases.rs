@@ -37,6 +37,7 @@ cases!(
     retention_that_passed_the_start_is_an_error,
     another_log_under_the_same_name_has_another_identity_and_a_lower_position,
     a_large_record_comes_back_whole,
+    a_progress_record_is_not_read_as_a_hook,
     the_sinks_of_a_record_are_returned_only_on_request,
     the_partition_of_a_node_is_told_once_and_used_as_told,
     a_good_log_has_no_findings,
@@ -69,6 +70,18 @@ fn what_was_confirmed_is_read_back_byte_for_byte_at_its_position<H: Harness>(h: 
     assert!(bounds.earliest == 0 && bounds.head >= below, "{bounds:?}");
     assert!(summary.records >= 300 && summary.read_below >= below);
     assert!(chunks.iter().all(|c| c.records.len() <= 100));
+}
+
+fn a_progress_record_is_not_read_as_a_hook<H: Harness>(h: &H) {
+    let mut driver = Driver::new(h.publisher(2, NODE));
+    driver.kind = ankusa_intake::Kind::Progress;
+    let position = driver.commit_one(0, b"{}");
+    let below = ask(|| h.log().confirmed_head(2)).unwrap();
+    let (chunks, summary) = read_back_to(h.log(), NODE, 2, From::Earliest, Some(below)).unwrap();
+    let mut read = chunks.iter().flat_map(|chunk| &chunk.progress);
+    let record = read.find(|record| record.position == position).unwrap();
+    assert_eq!((record.shard, &record.value[..]), (1, &b"{}"[..]));
+    assert_eq!(summary.records, 0);
 }
 
 fn the_sinks_of_a_record_are_returned_only_on_request<H: Harness>(h: &H) {

@@ -70,6 +70,8 @@ pub struct Driver<P> {
     pub publisher: P,
     /// The sinks that later records name.
     pub sinks: &'static [u8],
+    /// The kind of later records.
+    pub kind: ankusa_intake::Kind,
     start: Instant,
     pub answers: BTreeMap<u64, Vec<Answer>>,
 }
@@ -79,6 +81,7 @@ impl<P: Publisher> Driver<P> {
         Driver {
             publisher,
             sinks: b"",
+            kind: ankusa_intake::Kind::Hook,
             start: Instant::now(),
             answers: BTreeMap::new(),
         }
@@ -92,6 +95,7 @@ impl<P: Publisher> Driver<P> {
     pub fn publish(&self, first: u64, values: &[Bytes], timeout_us: u64) {
         let now = self.now_us();
         let mut records = values.iter().zip(first..).map(|(value, seq)| Outgoing {
+            kind: self.kind,
             token: seq,
             shard: 1,
             seq,

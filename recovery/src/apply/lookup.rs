@@ -6,15 +6,12 @@
 use std::collections::HashSet;
 
 use ankusa_intake::Replayed;
+use ankusa_intake::record::SEQ_END;
 use ankusa_wal::format::envelope::{ENVELOPE_VERSION, writer_of};
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Envelope, HookId, Resequenced, Seq, State, WriterId, mutations};
 
 use super::{Applied, Batch, CurrentSources, Place, Readable, Row, decide};
-
-/// Seqs at or above this are invalid. No store reaches it, even with seq leaps, and the limit keeps
-/// arithmetic on seqs from overflowing.
-const SEQ_END: u64 = 1 << 43;
 
 /// Limit on the hook ids that a dry run remembers per shard.
 const DRY_IDS_MAX: usize = 1 << 20;

@@ -11,8 +11,8 @@ mod tests;
 
 pub(crate) use lookup::rejected;
 pub use lookup::{DryShard, is_present};
-pub use routes::{CurrentSource, CurrentSources, SinkFilter};
-pub use shard::{Back, Encode, Groups, Room, Settings, ShardApply};
+pub use routes::{CurrentSource, CurrentSources, Grouping, SinkFilter};
+pub use shard::{Back, Encode, Groups, Resumed, Room, Settings, ShardApply, Subject};
 
 use ankusa_intake::Replayed;
 

@@ -12,6 +12,8 @@ use std::rc::Rc;
 use ankusa_wal::state::NamesFull;
 use ankusa_wal::{DedupeRow, Envelope, HookId, Record, SinkNo, State};
 
+use crate::resume::SinkNames;
+
 /// The current configuration of a source, as far as a replay needs it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CurrentSource {
@@ -24,6 +26,14 @@ pub struct CurrentSource {
 /// Returns the names of the sinks that do not receive a hook.
 pub type SinkFilter = Box<dyn Fn(&Envelope<'_>) -> Vec<Box<[u8]>>>;
 
+/// The groups of a sink with `ordered` or `debounce`.
+pub struct Grouping {
+    /// Whether a dead letter blocks its group.
+    pub blocks: bool,
+    /// Returns a hash of a hook's group.
+    pub group_of: Box<dyn Fn(&Envelope<'_>) -> u64>,
+}
+
 /// The service's current configuration, clock and dedupe index, as a replay needs them.
 pub trait CurrentSources {
     /// Looks up a source. Returns `None` if it is not configured.
@@ -31,6 +41,11 @@ pub trait CurrentSources {
 
     /// The filter of a source whose sinks may skip hooks.
     fn sink_filter(&self, _tenant: &[u8], _source: &[u8]) -> Option<SinkFilter> {
+        None
+    }
+
+    /// The groups of a sink, if it has any.
+    fn grouping(&self, _sink: &SinkNames) -> Option<Grouping> {
         None
     }
 

@@ -16,6 +16,10 @@ mod group;
 
 mod extra_records;
 
+mod resume;
+
+pub use resume::{Resumed, Subject};
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
@@ -65,6 +69,14 @@ pub trait Groups<D: Disk> {
     /// Concurrent calls are served in order, except that on a full disk groups with hooks wait for
     /// space and let the others pass.
     fn write(&self, room: Room, encode: Encode<D>) -> LocalFuture<Result<Outcome, PortError>>;
+
+    /// Lets other tasks run, if they have waited long enough.
+    fn pause(&self) -> LocalFuture<()> {
+        Box::pin(async {})
+    }
+
+    /// Reports deliveries that a lost host had ended, once those ends are durable here.
+    fn resumed(&self, _deliveries: &[Resumed]) {}
 }
 
 /// The settings for replaying into one shard.
@@ -134,6 +146,8 @@ struct Cells {
     /// Damaged hooks that this run has rewritten, so that each is rewritten only once.
     restored: SeqSet,
     named: u64,
+    /// The details of the hooks that this run has stored, which save reading them again.
+    subjects: HashMap<Seq, Subject, foldhash::fast::RandomState>,
     /// See [`ShardApply::apply_while_serving`].
     is_serving: bool,
 }
@@ -180,6 +194,7 @@ impl<D: Disk> ShardApply<D> {
                 seq_end,
                 restored: SeqSet::new(),
                 named: 0,
+                subjects: HashMap::default(),
                 is_serving: false,
             }),
         }))

@@ -3,7 +3,8 @@
 //! 1. Check that the store belongs to this node id ([`identity`]).
 //! 2. Check that the log is the one that the store has used ([`log_identity`]).
 //! 3. Check that the log reaches back to the store's offset ([`truncation`]).
-//! 4. Replay the records after the offset ([`crate::apply`]).
+//! 4. Replay the records after the offset ([`crate::apply`]), and end the deliveries that a lost
+//!    host has made ([`crate::resume`]).
 //! 5. Republish the hooks that exist only on this host.
 //!
 //! The decisions are the pure functions in this module, and [`run`] carries them out. Runs at
@@ -221,6 +222,8 @@ pub struct Summary {
     /// How many of the skipped records are hooks that need a newer release. The offset stays below
     /// the first of them.
     pub newer: u64,
+    /// The number of deliveries that are not repeated, because a progress record names them.
+    pub resumed: u64,
     /// The number of stored hooks that were republished.
     pub republished: u64,
     /// How many of the republished hooks the log rejected permanently.
@@ -257,6 +260,7 @@ impl fmt::Display for Summary {
             c.records, c.applied, c.present, c.collided, c.unroutable, self.republished
         )?;
         let more = [
+            ("already_ended", self.resumed),
             ("restored", c.restored),
             ("malformed", c.malformed),
             ("skipped_unknown", self.skipped_unknown()),

@@ -11,6 +11,7 @@
 //! the batches in flight in memory.
 
 mod replay;
+mod resume;
 mod start;
 
 use std::collections::BTreeMap;
@@ -21,9 +22,10 @@ use ankusa_wal::{ShardId, mutations};
 
 use super::{
     Gap, History, Identity, LogIdentity, Options, Reach, Refusal, Start, Summary, Truncation,
-    identity, log_identity, truncation,
+    identity, log_identity, may_deliver, truncation,
 };
 use crate::port::{NodePort, NodeState, Progress, ShardEnd, ShardMark, Stamp};
+use crate::resume::Ended;
 
 /// Runs steps 1 to 5. On `Ok` the node may serve.
 ///
@@ -48,6 +50,8 @@ pub async fn run_with(
     history: &History,
 ) -> Result<Summary, Refusal> {
     let node = port.node().await?;
+    // A store that delivers during its recovery has recorded its own ends.
+    let resumes = !may_deliver(&node, &options.node) && !options.dry_run;
     let mut run = Run {
         log,
         port,
@@ -55,6 +59,7 @@ pub async fn run_with(
         marks: Vec::new(),
         turns: Vec::new(),
         hold: None,
+        ended: resumes.then(Ended::default),
         incarnation: 0,
         summary: Summary::default(),
         history,
@@ -100,6 +105,8 @@ struct Run<'a> {
     /// The sequence number of each shard's next batch.
     turns: Vec<u64>,
     hold: Option<u64>,
+    /// The progress records that were read and are not applied yet. `None` if the run ignores them.
+    ended: Option<Ended>,
     /// The highest incarnation seen in the log.
     incarnation: u32,
     summary: Summary,
@@ -380,6 +387,7 @@ impl<'a> Run<'a> {
         self.replay(partition, from, true).await?;
         self.warn_of_unknown();
         mutations::point("recover.replayed");
+        self.resume().await?;
         self.end().await?;
         mutations::point("recover.ended");
         Ok(())

@@ -6,14 +6,16 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use ankusa_intake::{
-    AskError, Asked, Bounds, Chunk, Expected, From, IntakeLog, Readiness, Replay, ReplayRequest,
-    Replayed, SkippedNewer, Verified,
+    AskError, Asked, Bounds, Chunk, Expected, From, IntakeLog, ProgressRecord, Readiness, Replay,
+    ReplayRequest, Replayed, SkippedNewer, Verified,
 };
 
 /// The content of one log position.
 #[derive(Clone)]
 pub(crate) enum Entry {
     Hook(String, Replayed),
+    /// A shard, and the value of its progress record.
+    Progress(u16, Vec<u8>),
     Newer(u32),
     Other,
     /// A record that the reader skips with this reason.
@@ -150,6 +152,11 @@ impl IntakeLog for TestLog {
             match entry {
                 Entry::Hook(node, record) if node == request.node => chunk.records.push(record),
                 Entry::Hook(..) => chunk.skipped.push(("other_node", 1)),
+                Entry::Progress(shard, value) => chunk.progress.push(ProgressRecord {
+                    position: at as u64,
+                    shard,
+                    value: value.into(),
+                }),
                 Entry::Newer(version) => {
                     chunk.skipped.push(("newer_hook", 1));
                     chunk.newer.push(SkippedNewer {

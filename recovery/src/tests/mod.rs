@@ -14,6 +14,8 @@ mod doubtful;
 
 mod refusals;
 
+mod resume;
+
 mod killed;
 
 #[cfg(feature = "mutations")]

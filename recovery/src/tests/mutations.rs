@@ -34,3 +34,9 @@ fn replay_that_leaves_records_out_is_noticed() {
     let test = super::copies::hooks_of_a_copy_that_used_the_same_seqs_are_delivered_once;
     assert!(is_noticed("replay_ignores_writer", test));
 }
+
+#[test]
+fn progress_of_another_writer_is_noticed() {
+    let test = super::resume::progress_of_another_writer_ends_no_hook_with_the_same_seq;
+    assert!(is_noticed("progress_ignores_writer", test));
+}

@@ -83,6 +83,14 @@ impl CurrentSources for TestToday {
         })
     }
 
+    /// The sink `second` is ordered. The even and the odd hooks are its groups.
+    fn grouping(&self, sink: &crate::resume::SinkNames) -> Option<crate::apply::Grouping> {
+        (sink.sink == "second").then(|| crate::apply::Grouping {
+            blocks: false,
+            group_of: Box::new(|hook| u64::from(hook.id.0[15] % 2)),
+        })
+    }
+
     fn dedupe_hash(&self, _tenant: &[u8], _source: &[u8], key: &[u8]) -> [u8; 16] {
         [key.len() as u8; 16]
     }

@@ -45,6 +45,8 @@ pub fn all() -> impl Iterator<Item = &'static Mutation> {
 
 const KEPT_MISMATCH: NoticedBy =
     Test("simulation::mismatches::no_restart_restore_rescue_or_ordinary_replay_sends_a_mismatch");
+const ONLY_WHAT_IS_LEFT: NoticedBy =
+    Test("simulation::progress::only_unconfirmed_deliveries_and_dead_letters_are_repeated");
 const BUCKET_WRITERS: NoticedBy =
     Test("simulation::bucket::tests::two_writers_and_a_trim_lose_no_confirmed_record");
 const BUCKET_FAULTS: NoticedBy =
@@ -289,6 +291,38 @@ const MUTATIONS: &[Mutation] = &[
         "replay_ignores_writer",
         Test("tests::copies::hooks_of_a_copy_that_used_the_same_seqs_are_delivered_once"),
         "skips a hook because another with its seq is finished",
+    ),
+    of(
+        "progress_before_confirmation",
+        ONLY_WHAT_IS_LEFT,
+        "reports a delivery to the intake log before the sink has confirmed it",
+    ),
+    of(
+        "progress_fills_gaps",
+        ONLY_WHAT_IS_LEFT,
+        "reports the seqs between those that have ended, such as one that a fence has rolled back",
+    ),
+    of(
+        "progress_covers_dead_letters",
+        ONLY_WHAT_IS_LEFT,
+        "reports a dead letter as ended",
+    ),
+    of(
+        "progress_covers_successors",
+        Test(
+            "simulation::progress::a_superseded_hook_is_repeated_if_its_successor_was_not_delivered",
+        ),
+        "reports a delivery as ended although another hook continues it",
+    ),
+    of(
+        "progress_ignores_writer",
+        Test("tests::resume::progress_of_another_writer_ends_no_hook_with_the_same_seq"),
+        "ends a delivery because another writer's hook with its seq was delivered",
+    ),
+    of(
+        "progress_ignores_order",
+        Test("simulation::progress::every_hook_after_a_repeated_one_of_its_group_is_repeated"),
+        "repeats a hook of an ordered group without the later ones",
     ),
     of(
         "backup_outruns_a_copy",

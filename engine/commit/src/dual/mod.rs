@@ -30,6 +30,7 @@ pub(crate) mod node_log;
 
 mod overlap;
 pub(crate) mod pending;
+mod progress;
 pub(crate) mod quota;
 pub(crate) mod reconciler;
 pub(crate) mod shard_log;

@@ -104,6 +104,7 @@ pub struct NodeLog {
     settings: DualSettings,
     breaker: AtomicU64,
     readiness: AtomicU8,
+    is_serving: AtomicBool,
     is_verified: AtomicBool,
     is_unsafe: AtomicBool,
     /// The error of the latest failed publish since the last confirmed one.
@@ -130,6 +131,7 @@ impl NodeLog {
             settings,
             breaker: AtomicU64::new(Breaker::CLOSED.pack()),
             readiness: AtomicU8::new(Readiness::Unknown as u8),
+            is_serving: AtomicBool::new(false),
             is_verified: AtomicBool::new(false),
             is_unsafe: AtomicBool::new(false),
             last_error: Mutex::new(None),
@@ -170,6 +172,15 @@ impl NodeLog {
     /// Whether the client's last report was that the log is reachable.
     pub fn is_up(&self) -> bool {
         self.readiness.load(Ordering::Acquire) == Readiness::Up as u8
+    }
+
+    /// Records that startup has ended. A node that is starting may still be retired, so it publishes no progress.
+    pub fn set_serving(&self) {
+        self.is_serving.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_serving.load(Ordering::Acquire)
     }
 
     /// Records whether the topic's settings passed their check. Pass true if checks are disabled.

@@ -16,6 +16,7 @@
 mod answered;
 mod half;
 mod parked;
+mod progress;
 mod stuck_warnings;
 
 use std::cell::{Cell, Ref, RefCell};
@@ -24,7 +25,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
-use ankusa_intake::{Outgoing, SinksOf};
+use ankusa_intake::{Kind, Outgoing, SinksOf};
 use ankusa_runtime::metrics::Half;
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::RowState;
@@ -35,6 +36,7 @@ use self::parked::Parked;
 use super::core_log::{ANOTHER_LOG, CoreLog, Token};
 use super::node_log::PendingSums;
 use super::pending::{Entry, Kept, PendingSet, Progress};
+use super::progress::ShardProgress;
 use super::reconciler::{Actions, Reconciler, Stuck};
 use crate::claims::{Attached, CarriedClaim};
 use crate::group::driver::{LogAnswer, LogHalf};
@@ -111,6 +113,7 @@ pub struct ShardLog {
     /// and so are the log positions that were noted at their publish.
     stale_below: Cell<Seq>,
     parked: Parked,
+    progress: RefCell<ShardProgress>,
     closed: Cell<bool>,
 }
 
@@ -136,6 +139,7 @@ impl ShardLog {
             offset_on: Cell::new(false),
             stale_below: Cell::new(Seq(0)),
             parked: Parked::default(),
+            progress: RefCell::default(),
             closed: Cell::new(false),
         });
         shard.core.attach(&shard);
@@ -226,6 +230,9 @@ impl ShardLog {
 
     /// Queues a publish result for the commit task. The caller must then call [`ShardLog::wake`].
     pub fn receive(&self, answer: LogAnswer) {
+        if answer.seq == progress::SEQ {
+            return self.answered_progress(&answer);
+        }
         self.answers.borrow_mut().push_back(answer);
     }
 
@@ -271,6 +278,7 @@ impl ShardLog {
     }
 
     pub(super) fn tick(&self, now_us: u64) {
+        self.tick_progress(now_us);
         let settings = self.core.node().settings();
         if now_us.saturating_sub(self.flushed_us.get()) >= settings.offset_flush_us {
             self.flushed_us.set(now_us);
@@ -360,6 +368,7 @@ impl ShardLog {
             seq: seq.0,
         };
         Outgoing {
+            kind: Kind::Hook,
             token: token.pack(),
             shard: self.id.0,
             seq: seq.0,
@@ -376,12 +385,15 @@ impl ShardLog {
     }
 
     /// Starts the publish of `records`. Each record also names the sinks of its hook, so that a replacement host
-    /// with an outdated configuration does not skip one.
+    /// with an outdated configuration does not skip one. A progress record that is waiting follows them.
     fn hand_over(&self, records: &mut dyn Iterator<Item = Outgoing<'_>>, sinks: SinksOf<'_>) {
         let (now_us, settings) = (self.now_us(), self.core.node().settings());
         // Omit the names of the sinks if they would make the record too large, because the log would then reject it
         // permanently.
         let if_they_fit = |record: &Outgoing<'_>, out: &mut Vec<u8>| {
+            if record.kind != Kind::Hook {
+                return;
+            }
             let before = out.len();
             sinks(record, out);
             let bytes = record.value.len() + OVERHEAD_BYTES_MAX + out.len() - before;
@@ -390,7 +402,14 @@ impl ShardLog {
             }
         };
         let deadline_us = now_us + settings.publish_timeout_us;
-        (self.core.publisher()).publish(records, &if_they_fit, now_us, deadline_us);
+        let publisher = self.core.publisher();
+        match self.take_progress() {
+            None => publisher.publish(records, &if_they_fit, now_us, deadline_us),
+            Some(progress) => {
+                let records = &mut records.chain([progress]);
+                publisher.publish(records, &if_they_fit, now_us, deadline_us);
+            }
+        }
         mutations::point("dual.published");
     }
 

@@ -117,6 +117,7 @@ mod tests {
 
     fn publish(lazy: &LazyPublisher, token: u64) {
         let mut records = std::iter::once(Outgoing {
+            kind: ankusa_intake::Kind::Hook,
             token,
             shard: 0,
             seq: token,

@@ -189,6 +189,12 @@ impl<D: Disk> Shard<D> {
             Rc::clone(&parts.observer.metrics),
         );
         dispatch.set_shard(id);
+        if let Some(work) = &work {
+            let (log, store) = (Rc::clone(&work.log), store.clone());
+            dispatch.report_ends(move |seq, sink, end| {
+                log.note_end(&store.state(), seq, sink, end as u8);
+            });
+        }
         *listener.dispatch.borrow_mut() = Some(dispatch.clone());
         commit.start();
         if let Some(work) = &work {

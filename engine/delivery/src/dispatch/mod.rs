@@ -33,7 +33,9 @@ mod tests;
 
 pub use ankusa_wal::state::RowId;
 pub use driver::plan::{Attempt, Parsed, Plan, Report, SinkTable, Target, limits};
-pub use driver::{BlockedGroups, Cancelled, Dispatch, GroupStatus, LastFailure, SinkGauges};
+pub use driver::{
+    BlockedGroups, Cancelled, Dispatch, EarlierEnd, GroupStatus, LastFailure, SinkGauges, group_of,
+};
 pub use health::breaker::BreakerState;
 pub use health::results::Symptoms;
 pub use health::shared::SinkHealth;

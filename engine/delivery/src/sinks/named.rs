@@ -55,6 +55,11 @@ impl NamedSink {
         }
     }
 
+    /// Whether what it has delivered outlives this host.
+    pub(crate) fn is_off_host(&self) -> bool {
+        matches!(self.sink, Sink::Http(_) | Sink::Broker(_))
+    }
+
     /// Whether the hook is a decision for this sink. Either its name or its settings may have changed since.
     pub fn decides(&self, hook: &Envelope<'_>) -> bool {
         deciding_sink(hook)

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use ankusa_config::Config;
 use ankusa_config::fit::HOOK_BYTES;
 use ankusa_cores::log::Intake;
-use ankusa_delivery::dispatch::NO_SOURCE;
+use ankusa_delivery::End;
 use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed};
-use ankusa_recovery::CurrentSources;
 use ankusa_recovery::apply::{is_present, why_unreadable};
 use ankusa_runtime::budget::HOOKS_MIN;
 use ankusa_runtime::system::System;
 use ankusa_runtime::text::time;
-use ankusa_wal::format::mismatch;
 use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{Envelope, Seq, TableId, mutations};
 
 use super::held::Held;
+use super::progress::Survey;
 use super::record::{self, BackupFacts, LogFacts, Missing, Range, Record, Step};
+use super::router::Router;
 use super::scratch::{self, BackupShard, Scratch};
 use super::store::Copy;
 use super::writer::Writer;
@@ -26,7 +26,6 @@ use super::{Lease, RescueError};
 use crate::counts::RescuedCounts;
 use crate::erasures::ErasuresError;
 use crate::host_loss::lost_periods::{self, Loss};
-use crate::host_loss::recovery::current_sources::ConfiguredSources;
 use crate::place::Backup;
 use crate::registry::{Heartbeat, Unfinished};
 
@@ -214,13 +213,21 @@ fn copy_all(
             .check_memory(hooks.saturating_mul(HOOK_BYTES))?;
     }
     // The log is read first, because its retention continues while the copying is paced or paused.
+    let mut survey = Survey::new(Router::of(fleet.config()));
     let mut total = backup.map_or(lease.record.copied, |backup| backup.manifest.hooks());
     for (intake, range) in intake
         .iter()
         .flat_map(|i| cursor.ranges.iter().map(move |r| (i, r)))
     {
         let adapter = intake.adapter.of_node(&lease.id);
-        total += spool(lease, adapter.log(), *range, from, &mut scratch)?;
+        total += spool(
+            lease,
+            adapter.log(),
+            *range,
+            from,
+            &mut scratch,
+            &mut survey,
+        )?;
     }
     lease.record.total = total.max(lease.record.copied);
     lease.save()?;
@@ -228,15 +235,25 @@ fn copy_all(
     let shards = entries.clone().map(|entry| entry.shard);
     let shards: BTreeSet<u16> = shards.chain(scratch.shards()).collect();
     let id = lease.id.clone();
+    // The order of a group spans the shards, so all of them must be known before the first is copied.
+    if let Some(backup) = backup.filter(|_| survey.needs_backup()) {
+        let folder = fleet.place().folder(backup.store, &id);
+        for entry in entries.clone().filter(|entry| entry.hooks > 0) {
+            let mut loaded = scratch.load(&config, &*folder, &backup.manifest, entry)?;
+            survey.add_backup(entry.shard, &mut loaded)?;
+        }
+    }
+    let mut progress = survey.finish(fleet);
     let mut writer = Writer::new(lease, scratch, Held::read(fleet)?);
     for shard in shards.into_iter().filter(|shard| *shard >= from.shard) {
         let mut stored = None;
         let mut counts = RescuedCounts::new(fleet, &id, shard, &cursor.ranges, cursor.skips_backup);
         if let Some((backup, entry)) = backup.zip(entries.clone().find(|e| e.shard == shard)) {
             let folder = fleet.place().folder(backup.store, &id);
-            let loaded = writer
+            let mut loaded = writer
                 .scratch
                 .load(&config, &*folder, &backup.manifest, entry)?;
+            progress.apply_to_backup(shard, &mut loaded, first_new_seq(shard, from))?;
             writer.note_losses(shard, &loaded.state);
             if shard == 0 {
                 unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
@@ -268,18 +285,21 @@ fn copy_all(
             if !Arc::ptr_eq(&router.config, &fleet.config()) {
                 router = Router::of(fleet.config());
             }
-            if let Some(copy) = router.copy(&record) {
-                counts.add_record(
-                    &copy.envelope,
-                    copy.deliveries.iter().map(|(sink, ..)| &**sink),
-                );
-                if step(partition, &record) >= from {
+            if let Some(mut copy) = router.copy(&record) {
+                let is_new = step(partition, &record) >= from;
+                let ended = progress.apply_to_record(&record, &mut copy, is_new)?;
+                let ended = ended.iter().map(|(sink, end)| (&**sink, end.number));
+                let copied = copy.deliveries.iter();
+                let copied = copied.map(|(sink, ..)| (&**sink, End::HandedOver as u8));
+                counts.add_record(&copy.envelope, copied.chain(ended));
+                if is_new {
                     writer.add(step(partition, &record), copy)?;
                 }
             }
         }
         counts.save();
     }
+    progress.flush()?;
     for warning in unfinished.iter().flat_map(Unfinished::warnings) {
         writer.add_warning(None, warning);
     }
@@ -292,6 +312,15 @@ fn copy_all(
     writer.save_copies()?;
     published?;
     writer.finish()
+}
+
+/// The lowest seq in a shard of the backup that an earlier pass, which has reached `from`, has not handled.
+fn first_new_seq(shard: u16, from: Step) -> Seq {
+    match (shard > from.shard, from.partition) {
+        (true, _) => Seq(0),
+        (false, None) => Seq(from.at),
+        (false, Some(_)) => Seq(u64::MAX),
+    }
 }
 
 fn step(partition: u32, record: &Replayed) -> Step {
@@ -336,13 +365,15 @@ pub(super) fn read_range(
     Ok(())
 }
 
-/// Saves the records of a range from the shard of `from` on, and returns the number of all.
+/// Saves the records of a range from the shard of `from` on, and returns the number of all. `survey` gets
+/// those of every shard.
 fn spool(
     lease: &mut Lease<'_>,
     log: &dyn IntakeLog,
     range: Range,
     from: Step,
     scratch: &mut Scratch,
+    survey: &mut Survey,
 ) -> Result<u64, RescueError> {
     let (mut count, partition, record) = (0, range.partition, &mut lease.record);
     read_range(&lease.fleet.system, log, &lease.id, range, |chunk| {
@@ -353,10 +384,15 @@ fn spool(
             let shard = (hook.shard >= SHARDS_MAX).then_some("shard");
             match why_unreadable(hook).or(shard) {
                 Some(why) => unreadable.push((hook.position, why)),
-                None if hook.shard >= from.shard => scratch.add(partition, hook)?,
-                None => {}
+                None => {
+                    survey.add_record(hook);
+                    if hook.shard >= from.shard {
+                        scratch.add(partition, hook)?;
+                    }
+                }
             }
         }
+        (chunk.progress.iter()).for_each(|progress| survey.ended.add(progress));
         for (position, why) in unreadable {
             record.add_fault(Missing::SinceBackup, format!(
                 "the record at position {position} of partition {partition} cannot be read ({why})"
@@ -420,45 +456,4 @@ pub(super) fn from_backup(state: &ankusa_wal::State, seq: Seq, envelope: Vec<u8>
             .filter(|_| holds.has(Holds::QUARANTINE))
             .map(Vec::from),
     })
-}
-
-/// Chooses the sinks of a log record in the same way as a recovery.
-struct Router {
-    config: Arc<Config>,
-    sources: ConfiguredSources,
-}
-
-impl Router {
-    fn of(config: Arc<Config>) -> Router {
-        let sources =
-            ConfiguredSources::new(&config, [0; 16], scratch::thread_host(), Box::new(|_| {}));
-        Router { config, sources }
-    }
-
-    fn copy(&self, record: &Replayed) -> Option<Copy> {
-        let (envelope, wanted) = (&record.value[..], record.sinks.names());
-        let hook = Envelope::parse(envelope).ok()?;
-        let source = self.sources.source(hook.tenant, hook.source);
-        let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");
-        let mut sinks = source.map_or_else(|| vec![NO_SOURCE.into()], |source| source.sinks);
-        if let Some(filter) = self.sources.sink_filter(hook.tenant, hook.source) {
-            let skipped = filter(&hook);
-            sinks.retain(|sink| !skipped.contains(sink));
-        }
-        for name in wanted.filter(|_| is_known).map(Box::from) {
-            if !sinks.contains(&name) {
-                sinks.push(name);
-            }
-        }
-        let state = match hook.is_mismatch() {
-            true => mismatch::first_state(hook.received_at_ms),
-            false => RowState::Due { due_ms: 0 },
-        };
-        Some(Copy {
-            envelope: envelope.to_vec(),
-            deliveries: sinks.into_iter().map(|sink| (sink, 0, state)).collect(),
-            needs_archive: self.config.archive.enabled,
-            quarantine: None,
-        })
-    }
 }

@@ -113,6 +113,7 @@ sources:
             let mut value = vec![0; envelope::encoded_len(&draft)];
             envelope::encode(&draft, Seq(seq), &mut value);
             let head = RecordHead {
+                kind: ankusa_intake::Kind::Hook,
                 node: NODE.as_bytes(),
                 shard: 0,
                 seq,

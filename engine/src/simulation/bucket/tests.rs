@@ -77,6 +77,7 @@ impl Writer {
     fn send(&self, seq: u64) {
         let value = Bytes::from_static(b"hook");
         let record = Outgoing {
+            kind: ankusa_intake::Kind::Hook,
             token: seq,
             shard: 0,
             seq,

@@ -11,7 +11,7 @@ const OUT: &str = "{ name: out, ";
 const QUARANTINING: &str = "  signed: { verify: { type: github, secret: sixteen-byte-key }, \
                             on_verify_failure: quarantine, sinks: [ { type: log } ] }\n";
 
-fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
+pub(super) fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
     let mut cp = std::process::Command::new("cp");
     assert!(cp.arg("-aT").args([from, to]).status().unwrap().success());
 }

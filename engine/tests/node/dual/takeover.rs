@@ -26,7 +26,7 @@ fn copy(from: &Dual, name: &str, to: &Path) {
     }
 }
 
-/// Starts both nodes. The old one acks hooks 0-5 and delivers none; the second acks 6-11.
+/// Starts both nodes. The old one acks hooks 0-5 and delivers none; the second acks 6-11, and is paused.
 fn overlap(sink: &Sink, intake: &str, second: Second) -> (Dual, Dual) {
     let mut old = Dual::start_in(&Sink::start(503), intake, 2, |_| {});
     old.0.stop();
@@ -42,6 +42,7 @@ fn overlap(sink: &Sink, intake: &str, second: Second) -> (Dual, Dual) {
     old.restart();
     old.run_command(&["backup", "now"]);
     new.run_command(&["backup", "now"]);
+    new.pause(true);
     old.ack(0..6);
     new.ack(6..12);
     (old, new)
@@ -86,7 +87,11 @@ fn take_over(second: Second, cause: &str) -> (Dual, Dual) {
     let sink = Sink::start(200);
     let (mut old, mut new) = overlap(&sink, INTAKE, second);
     new.0.until("the offset", || new.view()["offset"] == 5);
+    // A progress record would take its offset beyond the end of the other log.
+    new.log_does("silent", "up");
+    new.pause(false);
     new.drain_and_stop();
+    fs::remove_file(new.0.dir.path().join("data.intake/control")).unwrap();
     supersede(&old, &new, cause);
     old.kill();
     copy(&old, "data.intake", new.0.dir.path());
@@ -210,6 +215,7 @@ mod with_nats {
             );
             let sink = Sink::start(200);
             let (old, mut new) = overlap(&sink, &intake, second);
+            new.pause(false);
             // A restored node finds the hooks without a note from the old one.
             if second == Second::New {
                 supersede(&old, &new, cause);

@@ -64,6 +64,7 @@ pub(super) fn rig() -> Rig {
 
 fn record(token: u64) -> Outgoing<'static> {
     Outgoing {
+        kind: crate::Kind::Hook,
         token,
         shard: 0,
         seq: token,
@@ -264,6 +265,7 @@ fn the_payload_of_a_waiting_record_is_freed_when_its_client_is_closed() {
         rig.publish(1..2, 0, 10);
         let value = Bytes::from(vec![1; 100]);
         let mut records = std::iter::once(Outgoing {
+            kind: crate::Kind::Hook,
             value: value.clone(),
             ..record(2)
         });

@@ -26,6 +26,7 @@ fn they_wait_for_its_result_and_keep_their_order() {
     let publisher = wait_for(log.publisher(0, 0)).unwrap();
     for seq in 0..20 {
         let mut records = std::iter::once(Outgoing {
+            kind: ankusa_intake::Kind::Hook,
             token: seq,
             shard: 1,
             seq,

@@ -74,7 +74,8 @@ impl Run<'_> {
                         read_below = chunk.read_below.max(read_below);
                         chunks += 1;
                         let is_idle_due = chunks % IDLE_CHUNKS == 0;
-                        let below = with_offset.then_some(read_below);
+                        let has_progress = self.note_progress(&chunk);
+                        let below = (with_offset && !has_progress).then_some(read_below);
                         let batches = self.split(chunk, below, is_idle_due).await?;
                         for (shard, batch) in batches {
                             let room = self.options.inflight.max(1);
@@ -102,6 +103,16 @@ impl Run<'_> {
             // Resume after the records that are already durable.
             next = Some(read_below);
         }
+    }
+
+    /// Collects the progress records of a chunk. Returns true if any are waiting to be applied, because the
+    /// offsets must then stay where they are.
+    fn note_progress(&mut self, chunk: &Chunk) -> bool {
+        let Some(ended) = &mut self.ended else {
+            return false;
+        };
+        chunk.progress.iter().for_each(|record| ended.add(record));
+        !ended.is_empty()
     }
 
     /// Decides whether the replay may pass positions that are missing in the middle of the log.

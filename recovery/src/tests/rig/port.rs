@@ -1,5 +1,7 @@
 //! The [`NodePort`] implementation of the test node.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_intake::Replayed;
@@ -13,6 +15,8 @@ use crate::boot::Gap;
 use crate::port::{
     NodePort, NodeState, PortFuture, Progress, Republished, ShardEnd, ShardMark, Stamp,
 };
+use crate::resume::order::Member;
+use crate::resume::{Ended, SinkNames};
 
 fn ok<T: 'static>(value: T) -> PortFuture<'static, T> {
     Box::pin(std::future::ready(Ok(value)))
@@ -71,6 +75,30 @@ impl NodePort for Node {
     fn apply(&self, shard: ShardId, batch: Batch) -> PortFuture<'_, Applied> {
         let shard = self.shard(usize::from(shard.0));
         Box::pin(async move { shard.apply(batch).await })
+    }
+
+    fn members(
+        &self,
+        shard: ShardId,
+        ended: Arc<Ended>,
+    ) -> PortFuture<'_, BTreeMap<SinkNames, Vec<Member>>> {
+        let shard = self.shard(shard.0.into());
+        Box::pin(async move { Ok(shard.members(&ended).await) })
+    }
+
+    fn find_groups(
+        &self,
+        shard: ShardId,
+        sink: SinkNames,
+        members: Vec<Member>,
+    ) -> PortFuture<'_, Vec<Member>> {
+        let shard = self.shard(shard.0.into());
+        Box::pin(async move { Ok(shard.find_groups(&sink, members).await) })
+    }
+
+    fn resume(&self, shard: ShardId, ended: Arc<Ended>) -> PortFuture<'_, u64> {
+        let shard = self.shard(shard.0.into());
+        Box::pin(async move { shard.resume(&ended).await })
     }
 
     fn end(&self, shard: ShardId, end: ShardEnd) -> PortFuture<'_, ()> {

@@ -74,6 +74,12 @@ struct Client {
 struct State {
     /// Each publisher limits its own records.
     queue: VecDeque<Queued>,
+    /// The progress records that wait for hooks, at most one for each shard and publish timeout.
+    progress: Vec<Queued>,
+    /// A thread will write `progress` if no hook comes.
+    has_progress_timer: bool,
+    /// When progress records were last queued without a hook.
+    progress_written_at: Option<Instant>,
     probes: Vec<Answering<u64>>,
     is_writing: bool,
     /// Counts the starts of the writer's thread.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ankusa_commit::dual::UNCOUNTED_FAILURE;
 use ankusa_intake::queue::{Appender, Queued};
 use ankusa_intake::record::probe_headers;
-use ankusa_intake::{Answering, AskError, Asked, Class, Failure};
+use ankusa_intake::{Answering, AskError, Asked, Class, Failure, Kind};
 use ankusa_runtime::system::Size;
 use ankusa_wal::mutations;
 
@@ -20,6 +20,8 @@ use super::{BucketLog, State};
 
 /// The time between the starts of two writes, unless an object is full. It limits the cost of requests.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest time between two writes that have only progress records, of whichever shards.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// An object of this size is full, and is signed while earlier ones are written.
 const FULL_BYTES: Size<usize> = Size {
     real: 8 << 20,
@@ -52,11 +54,41 @@ struct Signing {
 
 impl Appender for BucketLog {
     fn append(&self, records: Vec<Queued>) {
-        self.enqueue(|state| state.queue.extend(records));
+        let is_progress = |record: &Queued| record.kind() == Kind::Progress;
+        if !records.iter().all(is_progress) {
+            return self.enqueue(|state| {
+                state.queue.extend(records);
+                state.queue.extend(state.progress.drain(..));
+            });
+        }
+        let mut state = self.state();
+        state.progress.extend(records);
+        if !state.progress.is_empty() && !std::mem::replace(&mut state.has_progress_timer, true) {
+            drop(state);
+            self.spawn(BucketLog::write_progress_alone);
+        }
     }
 }
 
 impl BucketLog {
+    /// Writes the progress records that no object of hooks has taken along, as soon as the limit on such writes
+    /// allows. Blocking.
+    fn write_progress_alone(&self) {
+        let system = &self.client.system;
+        let written_at = self.state().progress_written_at;
+        if let Some(at) = written_at {
+            system.sleep(system.until(at + PROGRESS_INTERVAL));
+        }
+        let mut state = self.state();
+        state.has_progress_timer = false;
+        let records = std::mem::take(&mut state.progress);
+        if !records.is_empty() {
+            state.progress_written_at = Some(system.now());
+            drop(state);
+            self.enqueue(|state| state.queue.extend(records));
+        }
+    }
+
     pub(super) fn enqueue(&self, add: impl FnOnce(&mut State)) {
         let mut state = self.state();
         add(&mut state);
@@ -137,7 +169,8 @@ impl BucketLog {
         }
         self.answer(&records, probes, &first);
         draft.discard_file(&prefix);
-        if first.is_err() || !(is_full || records.is_empty()) {
+        let has_hooks = records.iter().any(|record| record.kind() == Kind::Hook);
+        if first.is_err() || (has_hooks && !is_full) {
             system.sleep(system.until(next_at));
         }
         true
@@ -183,7 +216,11 @@ impl BucketLog {
             Queued::answer(records, Ok(*position));
             self.cancel_repeats(records);
         } else {
-            let (counted, others) = records.split_at(records.len().min(1));
+            // The breaker ignores progress records, so the first hook must get the failure that counts.
+            let hook = records
+                .iter()
+                .position(|record| record.kind() == Kind::Hook);
+            let (counted, others) = records.split_at(hook.map_or(0, |at| at + 1));
             Queued::answer(counted, Err(FAILURE));
             Queued::answer(others, Err(UNCOUNTED_FAILURE));
         }

@@ -100,6 +100,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             _ => {}
         }
 
+        if ankusa_wal::mutations::is("progress_before_confirmation") {
+            self.report_end(seq, start.sink, crate::End::Delivered);
+        }
         let sent = self
             .deadlines
             .bound(deadline_ms, pin!(plan.attempt(&stored, replay, report)))

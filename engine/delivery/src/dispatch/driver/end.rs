@@ -54,6 +54,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 if !self.backlog.try_write(record) {
                     return false;
                 }
+                self.report_end(seq, sink, end);
                 self.replayed.forget(seq, sink);
                 self.take_cancellation(seq, sink);
                 drop(self.take_waiter(Some(seq), sink));

@@ -241,6 +241,9 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(seq) = self.backlog.seq_of(row) else {
             return;
         };
+        if mutations::is("progress_covers_dead_letters") {
+            self.report_end(seq, sink, End::Purged);
+        }
         let reason = match self.take_cancellation(seq, sink) {
             true => dead_code::CANCELLED,
             false => code,

@@ -14,7 +14,7 @@
 //! | `run` | The dispatcher's task, which runs the next two steps and the timers |
 //! | `scan`, `enqueue` | Schedule the rows that are in the store at startup, and those reported later |
 //! | `workers`, `attempt` | Start the attempts, and make each on a worker task |
-//! | `finish`, `end`, `record` | Store the result, and record it for operators |
+//! | `finish`, `end`, `record`, `progress` | Store the result, and record it for operators and for a replacement |
 //! | `configure`, `removal`, `plan` | Apply the configuration of sinks |
 //! | `sequences`, `sequence_task`, `order` | Hold rows for `debounce` and `ordered` |
 //! | `leases`, `replies` | Serve pull sinks, and requests that wait for a delivery |
@@ -82,6 +82,7 @@ mod leases;
 mod order;
 mod owners;
 pub(super) mod plan;
+mod progress;
 mod reconnect;
 mod record;
 mod removal;
@@ -97,6 +98,8 @@ mod stopping;
 mod workers;
 
 pub use cancel::Cancelled;
+pub use progress::EarlierEnd;
+pub use sequence_task::group_of;
 pub use sequences::{BlockedGroups, GroupStatus};
 pub use sink_gauges::SinkGauges;
 pub use state::sink_results::LastFailure;
@@ -136,6 +139,8 @@ struct Dispatcher<B: Backlog> {
     throttle: Rc<Throttle>,
     hashed_keys: Rc<HashedKeys>,
     hasher: OnceCell<Rc<Hasher>>,
+    /// Set in `dual` mode.
+    report_end: OnceCell<progress::ReportEnd>,
     shard: Cell<ShardId>,
     run_state: RunState,
 
@@ -187,6 +192,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 throttle: Rc::default(),
                 hashed_keys: Rc::default(),
                 hasher: OnceCell::new(),
+                report_end: OnceCell::new(),
                 shard: Cell::default(),
                 run_state: RunState::default(),
                 unscheduled: RefCell::default(),

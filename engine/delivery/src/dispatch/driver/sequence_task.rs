@@ -22,11 +22,12 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use ankusa_config::routing::RoutingConfig;
 use ankusa_routing::order::stamp_of;
 use ankusa_routing::{GroupKey, yield_if_due};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::state::{RowState, State};
-use ankusa_wal::{Envelope, HookId, ReadError, Seq, replay_mark};
+use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, replay_mark};
 use futures_lite::FutureExt;
 
 use super::enqueue::DueRow;
@@ -57,6 +58,28 @@ struct Placement {
 struct Unreadable {
     seq: Seq,
     since_ms: u64,
+}
+
+/// The group in which a sink with `debounce` or `ordered` keeps a hook. Without a `host`, it never yields.
+pub async fn group_of(
+    routing: &RoutingConfig,
+    hook: &Envelope<'_>,
+    host: Option<&dyn Host>,
+) -> GroupKey {
+    // Two kinds of hook get the empty group key, which `debounce` ignores, so that they cannot
+    // supersede an event: one that failed verification, because anyone could have sent it, and a
+    // decision, because it is not retried.
+    if hook.verification == Verification::Flagged || deciding_sink(hook).is_some() {
+        return GroupKey::default();
+    }
+    let pause = || async {
+        if let Some(host) = host {
+            yield_if_due(host).await;
+        }
+    };
+    let request = ankusa_routing::Request::stored(hook).on(host);
+    let mut reading = ankusa_routing::Reading::new(routing, request);
+    reading.group(pause).await.unwrap_or_default()
 }
 
 impl<B: Backlog + 'static> Dispatcher<B> {
@@ -240,24 +263,10 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(hook) = hook.filter(|hook| !hook.is_mismatch()) else {
             return Ok(None);
         };
-        let request = ankusa_routing::Request::stored(&hook);
-        let pause = || yield_if_due(&*self.host);
-        let key = ankusa_routing::Reading::new(
-            &sequenced.grouping.routing,
-            request.on(Some(&*self.host)),
-        )
-        .group(pause)
-        .await
-        .ok();
-        // Two kinds of hook get the empty group key, which `debounce` ignores, so that they cannot
-        // supersede an event: one that failed verification, because anyone could have sent it, and a
-        // decision, because it is not retried.
-        let key = key.filter(|_| {
-            hook.verification != Verification::Flagged && deciding_sink(&hook).is_none()
-        });
+        let key = group_of(&sequenced.grouping.routing, &hook, Some(&*self.host)).await;
         Ok(Some(Placement {
             id: hook.id,
-            key: key.unwrap_or_default(),
+            key,
             is_resent: replay_mark::is_replayed(&hook),
         }))
     }

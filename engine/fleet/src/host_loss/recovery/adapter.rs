@@ -1,8 +1,10 @@
 //! The adapter between the recovery driver and a node's shards. Startup, `ankusa recover` and the simulation
 //! all use it, and differ only in their [`RecoveryTarget`].
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_cores::shard::home::HomeKeeper;
@@ -10,6 +12,8 @@ use ankusa_recovery::boot::Gap;
 use ankusa_recovery::port::{
     NodePort, NodeState, PortError, PortFuture, Progress, Republished, ShardEnd, ShardMark, Stamp,
 };
+use ankusa_recovery::resume::order::Member;
+use ankusa_recovery::resume::{Ended, SinkNames};
 use ankusa_recovery::{Applied, Batch};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::host::LocalFuture;
@@ -138,6 +142,33 @@ impl<N: RecoveryTarget> NodePort for RecoveryPort<N> {
     fn apply(&self, shard: ShardId, batch: Batch) -> PortFuture<'_, Applied> {
         self.0.on_shard(shard, move |part| {
             Box::pin(async move { part.apply.apply(batch).await })
+        })
+    }
+
+    fn members(
+        &self,
+        shard: ShardId,
+        ended: Arc<Ended>,
+    ) -> PortFuture<'_, BTreeMap<SinkNames, Vec<Member>>> {
+        self.0.on_shard(shard, move |part| {
+            Box::pin(async move { Ok(part.apply.members(&ended).await) })
+        })
+    }
+
+    fn find_groups(
+        &self,
+        shard: ShardId,
+        sink: SinkNames,
+        members: Vec<Member>,
+    ) -> PortFuture<'_, Vec<Member>> {
+        self.0.on_shard(shard, move |part| {
+            Box::pin(async move { Ok(part.apply.find_groups(&sink, members).await) })
+        })
+    }
+
+    fn resume(&self, shard: ShardId, ended: Arc<Ended>) -> PortFuture<'_, u64> {
+        self.0.on_shard(shard, move |part| {
+            Box::pin(async move { part.apply.resume(&ended).await })
         })
     }
 

@@ -9,7 +9,9 @@ use ankusa_commit::claims::{ClaimRouter, KeyHash, dedupe_hash};
 use ankusa_config::Config;
 use ankusa_config::resolved::Sources;
 use ankusa_cores::ErasedIds;
-use ankusa_recovery::apply::SinkFilter;
+use ankusa_delivery::dispatch::group_of;
+use ankusa_recovery::apply::{Grouping, SinkFilter};
+use ankusa_recovery::resume::SinkNames;
 use ankusa_recovery::{CurrentSource, CurrentSources};
 use ankusa_wal::{DedupeRow, HookId, Host};
 
@@ -79,6 +81,18 @@ impl CurrentSources for ConfiguredSources {
             let skipped = ankusa_routing::skipped_sinks(Some(&*config), hook, None);
             futures_util::FutureExt::now_or_never(skipped).unwrap_or_default()
         }))
+    }
+
+    fn grouping(&self, sink: &SinkNames) -> Option<Grouping> {
+        let source = (self.sources).get(sink.tenant.as_bytes(), sink.source.as_bytes())?;
+        let routing = source.routing().cloned()?;
+        let rules = routing.sequence(sink.sink.as_bytes(), self.archive)?;
+        (rules.is_ordered || rules.debounce.is_some()).then(|| Grouping {
+            blocks: rules.blocks,
+            group_of: Box::new(move |hook| {
+                futures_lite::future::block_on(group_of(&routing, hook, None)).hash()
+            }),
+        })
     }
 
     fn dedupe_hash(&self, tenant: &[u8], source: &[u8], key: &[u8]) -> [u8; 16] {

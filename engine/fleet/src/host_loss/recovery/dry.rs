@@ -1,7 +1,9 @@
 //! The dry run of an offline recovery: counts what would be applied to a stopped store, and writes nothing.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_recovery::apply::DryShard;
@@ -9,6 +11,8 @@ use ankusa_recovery::boot::Gap;
 use ankusa_recovery::port::{
     NodePort, NodeState, PortFuture, Progress, Republished, ShardEnd, ShardMark, Stamp,
 };
+use ankusa_recovery::resume::order::Member;
+use ankusa_recovery::resume::{Ended, SinkNames};
 use ankusa_recovery::{Applied, Batch, CurrentSources};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::host::LocalFuture;
@@ -85,6 +89,27 @@ impl NodePort for DryPort {
             shards.push((DryShard::new(State::new(0)), Seq(1)));
         }
         done(shards[number].0.count(&batch, &*self.sources))
+    }
+
+    fn members(
+        &self,
+        _shard: ShardId,
+        _ended: Arc<Ended>,
+    ) -> PortFuture<'_, BTreeMap<SinkNames, Vec<Member>>> {
+        done(BTreeMap::new())
+    }
+
+    fn find_groups(
+        &self,
+        _shard: ShardId,
+        _sink: SinkNames,
+        members: Vec<Member>,
+    ) -> PortFuture<'_, Vec<Member>> {
+        done(members)
+    }
+
+    fn resume(&self, _shard: ShardId, _ended: Arc<Ended>) -> PortFuture<'_, u64> {
+        done(0)
     }
 
     fn end(&self, _shard: ShardId, _end: ShardEnd) -> PortFuture<'_, ()> {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use ankusa_commit::group::Commit;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::shard::home::failed;
-use ankusa_delivery::dispatch::{DeadReason, NO_SOURCE};
-use ankusa_recovery::apply::{Encode, Room, Settings};
+use ankusa_delivery::dispatch::{DeadReason, Dispatch, EarlierEnd, NO_SOURCE, StoreBacklog};
+use ankusa_recovery::apply::{Encode, Resumed, Room, Settings};
 use ankusa_recovery::port::{PortError, Republished};
 use ankusa_recovery::{CurrentSources, Groups, ShardApply};
 use ankusa_wal::data_dir::StoreOrigin;
@@ -64,6 +64,7 @@ impl<D: Disk> ShardRecovery<D> {
     ) -> ShardRecovery<D> {
         let groups = Rc::new(CommitGroups {
             commit: shard.commit.clone(),
+            dispatch: shard.dispatch.clone(),
             host,
         });
         // A shard that lost everything adopts the seqs of earlier incarnations, as a fresh store does.
@@ -128,12 +129,32 @@ impl<D: Disk> ShardRecovery<D> {
 /// Writes recovery's groups through the shard's group commit.
 struct CommitGroups<D: Disk> {
     commit: Commit<D>,
+    dispatch: Dispatch<StoreBacklog<D>>,
     host: Rc<dyn Host>,
 }
 
 impl<D: Disk> Groups<D> for CommitGroups<D> {
     fn store(&self) -> &Store<D> {
         self.commit.store()
+    }
+
+    fn pause(&self) -> LocalFuture<()> {
+        let host = Rc::clone(&self.host);
+        Box::pin(async move { ankusa_routing::yield_if_due(&*host).await })
+    }
+
+    fn resumed(&self, deliveries: &[Resumed]) {
+        for resumed in deliveries {
+            self.dispatch.record_earlier_end(&EarlierEnd {
+                id: resumed.id,
+                sink: resumed.delivery.sink,
+                sinks: resumed.sinks,
+                end: resumed.delivery.reason,
+                at_ms: resumed.delivery.due_ms,
+                dedupe_key: &resumed.subject.dedupe_key,
+                body_bytes: resumed.subject.body_bytes,
+            });
+        }
     }
 
     fn write(&self, room: Room, encode: Encode<D>) -> LocalFuture<Result<Outcome, PortError>> {

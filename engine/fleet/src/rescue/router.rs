@@ -1,0 +1,60 @@
+//! Chooses the sinks of a log record in the same way as a recovery. Blocking.
+
+use std::sync::Arc;
+
+use ankusa_config::Config;
+use ankusa_delivery::dispatch::NO_SOURCE;
+use ankusa_intake::Replayed;
+use ankusa_recovery::CurrentSources;
+use ankusa_wal::format::mismatch;
+use ankusa_wal::state::RowState;
+use ankusa_wal::{Envelope, mutations};
+
+use super::scratch;
+use super::store::Copy;
+use crate::host_loss::recovery::current_sources::ConfiguredSources;
+
+pub(super) struct Router {
+    pub(super) config: Arc<Config>,
+    pub(super) sources: ConfiguredSources,
+}
+
+impl Router {
+    pub(super) fn of(config: Arc<Config>) -> Router {
+        let sources =
+            ConfiguredSources::new(&config, [0; 16], scratch::thread_host(), Box::new(|_| {}));
+        Router { config, sources }
+    }
+
+    /// The names of the sinks of a record, whose envelope is `hook`.
+    pub(super) fn sinks(&self, record: &Replayed, hook: &Envelope<'_>) -> Vec<Box<[u8]>> {
+        let source = self.sources.source(hook.tenant, hook.source);
+        let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");
+        let mut sinks = source.map_or_else(|| vec![NO_SOURCE.into()], |source| source.sinks);
+        if let Some(filter) = self.sources.sink_filter(hook.tenant, hook.source) {
+            let skipped = filter(hook);
+            sinks.retain(|sink| !skipped.contains(sink));
+        }
+        for name in record.sinks.names().filter(|_| is_known).map(Box::from) {
+            if !sinks.contains(&name) {
+                sinks.push(name);
+            }
+        }
+        sinks
+    }
+
+    pub(super) fn copy(&self, record: &Replayed) -> Option<Copy> {
+        let hook = Envelope::parse(&record.value).ok()?;
+        let state = match hook.is_mismatch() {
+            true => mismatch::first_state(hook.received_at_ms),
+            false => RowState::Due { due_ms: 0 },
+        };
+        let sinks = self.sinks(record, &hook).into_iter();
+        Some(Copy {
+            envelope: record.value.to_vec(),
+            deliveries: sinks.map(|sink| (sink, 0, state)).collect(),
+            needs_archive: self.config.archive.enabled,
+            quarantine: None,
+        })
+    }
+}

@@ -1,0 +1,59 @@
+//! A replacement or a rescue delivers only what the lost host has left.
+
+use std::sync::atomic::Ordering;
+
+use ankusa_intake::record::progress::Progress;
+
+use super::*;
+use crate::commands::expect;
+
+impl Dual {
+    /// The number of deliveries that the progress records in a copy of the node's log name.
+    fn reported(&self) -> u64 {
+        let copy = tempfile::tempdir().unwrap();
+        super::rollout::copy_dir(&self.0.dir.path().join("data.intake"), copy.path());
+        let chunks = chunks_of(&open_log(copy.path().into()));
+        let records = chunks.iter().flat_map(|chunk| &chunk.progress);
+        let ends = records.flat_map(|record| Progress::parse(&record.value).unwrap().ends);
+        let ranges = ends.flat_map(|ends| Vec::from_iter(ends.seqs.ranges()));
+        ranges.map(|(first, last)| last.0 - first.0 + 1).sum()
+    }
+}
+
+#[test]
+fn only_waiting_hooks_are_delivered_and_the_others_show_as_delivered() {
+    for successor in ["n-1", "n-2"] {
+        let sink = Sink::start(200);
+        let mut dual = Dual::start(sink.address, MEMORY);
+        dual.0.ask(&["backup", "now"]);
+        let delivered = ["a", "b", "c"].map(|key| dual.accepted(key));
+        dual.0.until("the progress", || dual.reported() == 3);
+        sink.status.store(503, Ordering::SeqCst);
+        let waiting = dual.accepted("d");
+        dual.0.lose_disk();
+
+        sink.seen.lock().unwrap().clear();
+        sink.status.store(200, Ordering::SeqCst);
+        let text = fs::read_to_string(dual.0.file()).unwrap();
+        fs::write(dual.0.file(), text.replace("n-1", successor)).unwrap();
+        dual.restart();
+        match successor {
+            "n-1" => assert_eq!(dual.post("a").2["duplicate"], true),
+            _ => drop(expect(&dual.0, "node rescue n-1", 0, &[])),
+        }
+        for id in delivered.iter().chain([&waiting]) {
+            dual.0.until("the state of the hook", || {
+                let hooks = dual.0.ask(&["hook", "list"]);
+                let mut hooks = hooks["items"].as_array().unwrap().iter();
+                hooks.any(|hook| hook["id"] == **id && hook["state"] == "delivered")
+            });
+        }
+        assert!(sink.ids().all(|id| id == waiting), "{successor}");
+        let report = dual.0.ask(&["report"]);
+        let counts = [
+            &report["requests"]["accepted"],
+            &report["deliveries"]["delivered"],
+        ];
+        assert_eq!(counts, [4, 4], "{successor}: {report}");
+    }
+}

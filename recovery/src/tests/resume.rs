@@ -1,0 +1,97 @@
+//! Progress records: a new or restored store ends the deliveries that they name, and no others.
+
+use ankusa_intake::record::progress::{BYTES_MAX, DELIVERED, Ends, Progress, SinkNames};
+use ankusa_wal::data_dir::StoreOrigin;
+use ankusa_wal::disk::sim::CrashMode;
+use ankusa_wal::state::SeqSet;
+
+use super::killed::killed_after;
+use super::*;
+
+/// Appends the record with which a shard of `node` reports these deliveries.
+fn report(node: &Node, shard: u16, sink: &str, delivered: &[Seq]) {
+    let mut seqs = SeqSet::new();
+    for seq in delivered {
+        seqs.insert(*seq);
+    }
+    let ends = vec![Ends {
+        writer: node.shard(shard.into()).store().writer_id().get(),
+        names: SinkNames::new(b"acme", b"github", sink.as_bytes()),
+        end: DELIVERED,
+        seqs,
+    }];
+    let value = Progress { at_ms: 1, ends }.encode(BYTES_MAX);
+    node.log.push(Entry::Progress(shard, value.into()));
+}
+
+/// The numbers of the hooks that are due for a sink.
+fn due(node: &Node, sink: &str) -> Vec<u8> {
+    let hooks = node.content().into_values();
+    let hooks = hooks.filter(|(.., rows)| rows.contains(&format!("{sink} due")));
+    let mut numbers = Vec::from_iter(hooks.map(|(id, ..)| id.0[15]));
+    numbers.sort_unstable();
+    numbers
+}
+
+/// A node that has started, and its backup.
+fn with_backup(log: &TestLog, shards: usize) -> (Rc<Node>, Remains) {
+    let node = Node::fresh(log, shards);
+    node.run().unwrap();
+    let mut backup = node.stop();
+    backup.facts.origin = StoreOrigin::Restored;
+    (node, backup)
+}
+
+#[test]
+fn a_replacement_ends_only_the_named_deliveries_and_keeps_every_dedupe_key() {
+    let log = TestLog::new();
+    let (lost, backup) = with_backup(&log, 1);
+    let seqs = lost.ingest(0, 0..6);
+    report(&lost, 0, "first", &[seqs[0], seqs[1], seqs[4]]);
+    report(&lost, 0, "renamed", &seqs);
+    log.push(Entry::Progress(0, b"{".into()));
+    let node = Node::reopen_seeded(9, &log, &backup);
+    assert_eq!(node.run().unwrap().resumed, 3);
+    assert_eq!(due(&node, "first"), [2, 3, 5]);
+    assert_eq!(due(&node, "second"), [0, 1, 2, 3, 4, 5]);
+    assert_eq!(node.today.remembered.borrow().len(), 6);
+    assert_eq!(node.offset(0), Some(log.head() - 1));
+}
+
+#[test]
+pub(crate) fn progress_of_another_writer_ends_no_hook_with_the_same_seq() {
+    let log = TestLog::new();
+    let (_, backup) = with_backup(&log, 1);
+    let [a, b] = [10, 11].map(|seed| Node::reopen_seeded(seed, &log, &backup));
+    a.run().unwrap();
+    b.run().unwrap();
+    let seqs = a.ingest(0, 0..3);
+    assert_eq!(seqs, b.ingest(0, 10..13));
+    report(&b, 0, "first", &seqs);
+    let node = Node::reopen_seeded(12, &log, &backup);
+    node.run().unwrap();
+    assert_eq!(due(&node, "first")[..3], [0, 1, 2]);
+}
+
+#[test]
+fn a_run_that_is_killed_at_any_operation_repeats_the_same_hooks_of_an_ordered_group() {
+    let log = TestLog::new();
+    let (lost, backup) = with_backup(&log, 2);
+    let [early, late] = [lost.ingest(0, 0..4), lost.ingest(1, 4..8)];
+    report(&lost, 1, "second", &late);
+    report(&lost, 0, "second", &early[..3]);
+    for _ in 0..20 {
+        log.push(Entry::Other);
+    }
+    for ops in 0.. {
+        let (killed, is_finished) = killed_after(&log, &backup, ops);
+        let left = killed.remains(&CrashMode::drawn(ops));
+        killed.world.crash();
+        let next = Node::reopen(&log, &left);
+        next.run().unwrap();
+        assert_eq!(due(&next, "second"), [3, 5, 7], "after {ops} operations");
+        if is_finished {
+            return assert!(ops > 5, "{ops}");
+        }
+    }
+}

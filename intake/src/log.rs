@@ -282,6 +282,8 @@ pub struct Replayed {
     pub value: Bytes,
     /// The sinks that wanted the hook when it was accepted.
     pub sinks: WantedSinks,
+    /// For a quarantined request whose value has been decrypted, its entry in the index of the quarantine.
+    pub quarantine: Option<Box<[u8]>>,
 }
 
 /// One progress record read from the log.

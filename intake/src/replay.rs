@@ -73,6 +73,7 @@ impl Chunker {
                     incarnation: head.incarnation,
                     value,
                     sinks: WantedSinks::of(wanted.unwrap_or_default()),
+                    quarantine: None,
                 });
             }
             Err(skip) => self.skip(position, skip),

@@ -24,6 +24,8 @@ pub mod boot;
 
 pub mod port;
 
+pub mod quarantine;
+
 pub mod backup;
 
 pub mod objects;

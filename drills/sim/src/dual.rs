@@ -119,6 +119,7 @@ impl Dual {
         hash_key: [u8; 16],
     ) -> Result<Summary, Refusal> {
         let options = Options {
+            keys: Default::default(),
             node: NODE.into(),
             expected: EXPECTED,
             verify: true,

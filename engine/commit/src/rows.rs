@@ -266,10 +266,8 @@ impl<D: Disk> Commit<D> {
         on_delivery: impl Fn(Seq, SinkNo) + 'static,
     ) -> Result<Vec<Seq>, RowError> {
         batch.check_limits(self.store())?;
-        if let Some(upgrade) = self.upgrade.get()
-            && batch.rows().next().is_some()
-        {
-            upgrade().await?;
+        if batch.rows().next().is_some() {
+            self.allow_rows().await?;
         }
         let (bytes, has_hooks) = (batch.bytes, batch.has_hooks);
         let seqs = Rc::new(Cell::new(None));
@@ -286,6 +284,14 @@ impl<D: Disk> Commit<D> {
         match (written.await, seqs.take()) {
             (Outcome::Durable, Some(seqs)) => Ok(seqs),
             _ => Err(RowError::Unavailable),
+        }
+    }
+
+    /// Runs the step that must precede the first row.
+    pub async fn allow_rows(&self) -> Result<(), RowError> {
+        match self.upgrade.get() {
+            Some(upgrade) => upgrade().await,
+            None => Ok(()),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The state that all cores and threads of one node share.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use ankusa_config::Config;
@@ -41,8 +41,6 @@ pub struct NodeState {
     pub archive_erasures: AtomicU64,
     /// The serving cores that have not finished their deliveries for a shutdown.
     pub busy_cores: AtomicU64,
-    /// Set in a `dual` node of a shared fleet until it has written a heartbeat.
-    pub is_unannounced: Arc<AtomicBool>,
     /// Whether this process has found its data directory empty.
     pub was_empty: bool,
     /// The tenant and name of each source with an ordered sink that has recently accepted a hook.
@@ -69,7 +67,6 @@ impl NodeState {
             erasure_delay: Mutex::default(),
             archive_erasures: AtomicU64::new(0),
             busy_cores: AtomicU64::new(0),
-            is_unannounced: Arc::default(),
             was_empty: false,
             recent_sources: Mutex::default(),
             network: None,

@@ -13,7 +13,7 @@ use ankusa_runtime::names::SinkId;
 use ankusa_runtime::objects::{Objects, StoreError};
 use ankusa_runtime::states::PeerState;
 use ankusa_wal::format::envelope;
-use ankusa_wal::state::tally::{ACCEPTED, ENDED, HOUR_MS, hour_at, hour_of};
+use ankusa_wal::state::tally::{ACCEPTED, ENDED, HOUR_MS, QUARANTINED, hour_at, hour_of};
 use ankusa_wal::{HookId, State};
 use serde::{Deserialize, Serialize};
 
@@ -127,7 +127,7 @@ pub(super) struct RescuedCounts<'a> {
     object: Object,
     /// The log records by tenant, source, sink, hour and counter. The source's own count has an empty sink.
     records: BTreeMap<SinkId, BTreeMap<(u32, u8), u64>>,
-    seen: HashSet<HookId>,
+    seen: HashSet<(HookId, u8)>,
 }
 
 impl<'a> RescuedCounts<'a> {
@@ -164,11 +164,13 @@ impl<'a> RescuedCounts<'a> {
     /// Counts a hook that the backup lacks. Each of its sinks comes with the number of the delivery's end on that node.
     pub(super) fn add_record<'s>(
         &mut self,
-        envelope: &[u8],
+        record: &ankusa_intake::Replayed,
         sinks: impl Iterator<Item = (&'s [u8], u8)>,
     ) {
-        let (id, tenant, source) = envelope::peek(envelope);
-        if self.seen.len() < IDS_MAX && !self.seen.insert(id) {
+        let (id, tenant, source) = envelope::peek(&record.value);
+        // A release has the ID of its quarantined request.
+        let counter = record.quarantine.as_ref().map_or(ACCEPTED, |_| QUARANTINED);
+        if self.seen.len() < IDS_MAX && !self.seen.insert((id, counter)) {
             return;
         }
         let mut count = |sink, counter| {
@@ -180,7 +182,7 @@ impl<'a> RescuedCounts<'a> {
                 .entry((hour_of(id), counter))
                 .or_default() += 1;
         };
-        count(b"", ACCEPTED);
+        count(b"", counter);
         for (sink, end) in sinks {
             count(sink, ACCEPTED);
             count(sink, ENDED + end);

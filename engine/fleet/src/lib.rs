@@ -91,7 +91,6 @@ pub struct Fleet {
     pub id: String,
     pub is_shared: bool,
     system: System,
-    is_unannounced: Arc<std::sync::atomic::AtomicBool>,
     /// A random id of this process.
     process: String,
     started_ms: u64,
@@ -155,13 +154,7 @@ pub fn start(
     let (service, settings) = (is_shared || config.intake.is_some())
         .then(settings::Service::new)
         .unzip();
-    let is_unannounced = Arc::clone(&state.is_unannounced);
-    is_unannounced.store(
-        is_shared && node.intake.is_some(),
-        std::sync::atomic::Ordering::SeqCst,
-    );
     let fleet = Arc::new(Fleet {
-        is_unannounced,
         id: place.node().into(),
         is_shared,
         system: system.clone(),

@@ -10,7 +10,7 @@ const QUARANTINING_MS: u64 = 10 * 60 * 1000;
 /// How long `status` reports a loss. `AnkusaHooksMayBeLost` in alerts.yml has the same duration.
 pub const WARNING_MS: u64 = 24 * 3600 * 1000;
 
-/// A restore in `dual` mode, which cannot recover the hooks that were quarantined after its backup.
+/// A restore in `dual` mode of a backup from before 0.13.0. The hooks that were quarantined after it are in no log.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct QuarantineLoss {
     pub backup_ms: u64,

@@ -130,7 +130,7 @@ impl World {
     }
 
     /// Whether the event was sent to a disk that is gone, and `status` has named that node and time. In `dual`
-    /// mode, only quarantined hooks may be lost.
+    /// mode, no hook may be lost.
     pub(super) fn is_loss_named(&self, event: usize) -> bool {
         self.is_loss_in(event, &self.ledger.borrow().losses, |_| true) || self.is_loss_noted(event)
     }
@@ -153,8 +153,8 @@ impl World {
                 .unwrap();
             let ended_ms = send.wall_ms.saturating_add(send.ended_ms - send.began_ms);
             loss.node == send.process.id()
-                && (send.ack.is_some_and(|ack| ack.is_quarantined)
-                    || !(loss.only_quarantined || self.has_log(&send.process)))
+                && !self.has_log(&send.process)
+                && (send.ack.is_some_and(|ack| ack.is_quarantined) || !loss.only_quarantined)
                 && loss
                     .from
                     .is_none_or(|from| from <= ended_ms.saturating_add(error_ms))

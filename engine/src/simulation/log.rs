@@ -201,6 +201,7 @@ impl Publisher for Producer {
                     incarnation: out.incarnation,
                     value: out.value.clone(),
                     sinks: Default::default(),
+                    quarantine: None,
                 },
                 sinks: Vec::new(),
             };

@@ -170,8 +170,7 @@ impl World {
             let is_planned = self.has_final_backup(process)
                 && self.setup.skews_ms.len() < super::setup::SKEWS_MS.len()
                 && !has_seen("clocks advance");
-            let may_quarantine = || has_seen("quarantined") || report.requests.quarantined > 0;
-            process.has_lost_disk() && !is_planned && (!self.has_log(process) || may_quarantine())
+            process.has_lost_disk() && !is_planned && !self.has_log(process)
         };
         (has_deletions && counts.erased + counts.purged > 0)
             || counts.discarded > 0

@@ -104,18 +104,15 @@ fn quarantined_hooks_start_a_backup_and_survive_the_host() {
 }
 
 #[test]
-fn a_restore_warns_of_later_quarantined_hooks_unless_the_stop_was_clean() {
-    const WARNING: &str = "quarantined after the backup began at 2";
+fn a_restore_in_dual_mode_warns_of_no_loss() {
     let mut node = start(&Sink::start(200));
-    node.stop();
-    fs::remove_dir_all(node.dir.path().join("data")).unwrap();
-    node.start_again(&[]);
-    node.until_logged("restored backup");
-    node.ask(&["backup", "now"]);
-    assert!(!node.log().contains(WARNING));
+    quarantine(&node, 1);
     replace_host(&mut node);
-    node.until_logged(WARNING);
-    assert!(problem(&node, "hooks_may_be_lost").is_null());
+    node.until_logged("restored backup");
+    assert!(!node.log().contains("quarantined after the backup began"));
+    for code in ["hooks_may_be_lost", "quarantine_may_be_lost"] {
+        assert!(problem(&node, code).is_null());
+    }
 }
 
 #[test]
@@ -155,8 +152,7 @@ fn hooks_that_no_backup_has_are_counted_also_after_a_restart() {
     let (_, doc) = node.get("/openapi.json");
     let schema = &doc["paths"]["/v1/status"]["get"]["responses"]["200"]["content"];
     agrees(&doc, &schema["application/json"]["schema"], &status, "");
-    let shown = ["5 quarantined hooks that no backup has", "5 not backed up"];
-    expect(&node, "status", 0, &shown);
+    expect(&node, "status", 0, &["5 not backed up"]);
 
     crash(&mut node);
     assert!(queue(&node)["quarantined_not_backed_up"].as_u64() >= Some(5));

@@ -12,6 +12,9 @@ use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Envelope, HookId, Resequenced, Seq, State, WriterId, mutations};
 
 use super::{Applied, Batch, CurrentSources, Place, Readable, Row, decide};
+use crate::quarantine::is_sealed;
+
+const NO_KEY: &str = "it is a quarantined request that no key in backup.signing_key opens";
 
 /// Limit on the hook ids that a dry run remembers per shard.
 const DRY_IDS_MAX: usize = 1 << 20;
@@ -23,6 +26,8 @@ pub(super) struct Read<'a> {
     /// `None` in records of release 0.1.0.
     pub(super) writer: Option<WriterId>,
     pub(super) envelope: Envelope<'a>,
+    /// The entry in the index of the quarantine, if the request failed verification.
+    pub(super) quarantine: Option<&'a [u8]>,
 }
 
 impl Read<'_> {
@@ -60,6 +65,7 @@ pub(super) fn read(record: &Replayed) -> Result<Read<'_>, (Readable, &'static st
             let version = record.value.first_chunk::<2>();
             let is_newer = version.is_some_and(|v| u16::from_le_bytes(*v) > ENVELOPE_VERSION);
             return Err(match is_newer {
+                true if is_sealed(&record.value) => (Readable::Newer, NO_KEY),
                 true => (Readable::Newer, "envelope version"),
                 false => (Readable::Broken, error.what),
             });
@@ -78,6 +84,7 @@ pub(super) fn read(record: &Replayed) -> Result<Read<'_>, (Readable, &'static st
             id,
             writer: writer_of(&record.value),
             envelope,
+            quarantine: record.quarantine.as_deref(),
         });
     };
     Err((Readable::Broken, what))
@@ -103,6 +110,10 @@ pub(super) fn place(state: &State, read: &Read<'_>, is_damaged: bool) -> Place {
     let (seq, id) = (read.seq, read.id);
     if mutations::is("replay_trusts_order") && seq < state.next_seq() {
         return Place::SameHook;
+    }
+    // The quarantine has one hook for each ID. A repair can have copied it from a backup to another seq.
+    if read.quarantine.is_some() && state.quarantined(id).is_some_and(|own| own != seq) {
+        return Place::FinishedHere;
     }
     if let Some(hook) = state.slot_of_seq(seq).and_then(|slot| state.hook(slot)) {
         return match (hook.id == id, is_damaged) {

@@ -21,7 +21,7 @@ mod resume;
 pub use resume::{Resumed, Subject};
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -69,6 +69,11 @@ pub trait Groups<D: Disk> {
     /// Concurrent calls are served in order, except that on a full disk groups with hooks wait for
     /// space and let the others pass.
     fn write(&self, room: Room, encode: Encode<D>) -> LocalFuture<Result<Outcome, PortError>>;
+
+    /// Records on disk that the store may have keyed rows, unless that is recorded already.
+    fn allow_rows(&self) -> LocalFuture<Result<(), PortError>> {
+        Box::pin(async { Ok(()) })
+    }
 
     /// Lets other tasks run, if they have waited long enough.
     fn pause(&self) -> LocalFuture<()> {
@@ -148,6 +153,8 @@ struct Cells {
     named: u64,
     /// The details of the hooks that this run has stored, which save reading them again.
     subjects: HashMap<Seq, Subject, foldhash::fast::RandomState>,
+    /// The quarantined requests that this run has stored. The limits of the quarantine bound their number.
+    quarantined: HashSet<HookId>,
     /// See [`ShardApply::apply_while_serving`].
     is_serving: bool,
 }
@@ -195,6 +202,7 @@ impl<D: Disk> ShardApply<D> {
                 restored: SeqSet::new(),
                 named: 0,
                 subjects: HashMap::default(),
+                quarantined: HashSet::new(),
                 is_serving: false,
             }),
         }))
@@ -207,6 +215,9 @@ impl<D: Disk> ShardApply<D> {
     /// indefinitely.
     pub async fn apply(&self, batch: Batch) -> Result<Applied, PortError> {
         let inner = &self.0;
+        if (batch.records.iter()).any(|record| record.quarantine.is_some()) {
+            inner.groups.allow_rows().await?;
+        }
         let batch = Rc::new(batch);
         let (mut done, mut sum) = (0, Applied::default());
         // Records still owed for hooks of a durable group. They are kept if the next group is
@@ -423,9 +434,13 @@ fn next_offset(state: &State, below: Option<u64>, hold: Option<u64>, is_end: boo
     }
 }
 
+/// The limit on the size of a row in the index of the quarantine, without its value.
+const INDEX_ROW_BYTES: usize = 64;
+
 /// The approximate space that a record needs in a group.
 fn room_of(record: &Replayed) -> usize {
-    record.value.len() + AFTER_BYTES
+    let entry_bytes = record.quarantine.as_ref().map_or(0, |entry| entry.len());
+    record.value.len() + entry_bytes + INDEX_ROW_BYTES + AFTER_BYTES
 }
 
 impl<D: Disk> Inner<D> {

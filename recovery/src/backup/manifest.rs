@@ -179,7 +179,25 @@ pub struct Part {
     pub sha256: String,
 }
 
+/// Compares the leading numbers of a release, such as `0.13.0-dev`, with a major and a minor number.
+fn is_at_least(release: &str, oldest: [u32; 2]) -> bool {
+    let numbers = release.split('.').map_while(|n| n.parse::<u32>().ok());
+    numbers.ge(oldest)
+}
+
+#[test]
+fn releases_are_compared_as_numbers() {
+    let releases = ["0.9.0", "0.12.0", "0.13.0-dev", "0.13.1", "1.0.0", ""];
+    let found = releases.map(|release| is_at_least(release, [0, 13]));
+    assert_eq!(found, [false, false, true, true, true, false]);
+}
+
 impl Manifest {
+    /// Whether the release that wrote it publishes quarantined requests to the intake log, as all do since 0.13.
+    pub fn logs_quarantine(&self) -> bool {
+        is_at_least(&self.release, [0, 13])
+    }
+
     /// Encodes and signs the manifest. Fails if the result is larger than a reader accepts.
     pub fn sign(&self, key: &SigningKey) -> Result<Vec<u8>, ManifestError> {
         let body = serde_json::to_vec_pretty(self)

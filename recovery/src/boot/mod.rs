@@ -67,6 +67,8 @@ pub struct Options {
     pub chunk_bytes: usize,
     /// The maximum number of batches that have been passed to shards and are not durable yet.
     pub inflight: usize,
+    /// Opens the records of quarantined requests.
+    pub keys: crate::quarantine::QuarantineKeys,
 }
 
 /// What the operator and the backups say about the past of a node id.

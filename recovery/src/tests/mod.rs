@@ -12,6 +12,8 @@ mod copies;
 
 mod doubtful;
 
+mod quarantine;
+
 mod refusals;
 
 mod resume;

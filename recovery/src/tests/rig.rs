@@ -46,6 +46,7 @@ pub(crate) fn config(shard: u16) -> StoreConfig {
 
 pub(crate) fn options() -> Options {
     Options {
+        keys: crate::quarantine::QuarantineKeys::derive([&b"new"[..], b"old"].into_iter()),
         node: NODE.into(),
         expected: Expected {
             backup_max_age_ms: 1,

@@ -442,9 +442,9 @@ const MUTATIONS: &[Mutation] = &[
         "rescues a hook only for the sinks in the current file",
     ),
     of(
-        "rescue_hides_quarantine",
-        FLEET_SIM,
-        "does not warn of lost quarantined hooks",
+        "quarantine_acks_one_copy",
+        Test("simulation::quarantine::an_acknowledged_request_is_in_quarantine_after_a_host_loss"),
+        "answers 202 for a quarantined request that the intake log lacks",
     ),
     of(
         "count_copy_as_accepted",

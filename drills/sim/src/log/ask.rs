@@ -130,6 +130,7 @@ impl SimReplay {
                 incarnation: record.incarnation,
                 value: record.value.clone(),
                 sinks: Default::default(),
+                quarantine: None,
             });
             let bytes: usize = chunk.records.iter().map(|r| r.value.len()).sum();
             if chunk.records.len() >= request.chunk_records.max(1) || bytes >= request.chunk_bytes {

@@ -102,7 +102,8 @@ pub(super) fn at_risk(config: &Config, placement: &Placement, status: &Status) -
     let keys = status.replacement_unsafe.join(", ");
     let edited = (!keys.is_empty())
         .then(|| format!("Losing this host could lose any undelivered hook: the node still uses the old {keys}, and a replacement would start with the edited file."));
-    let mut quarantined = match status.queue.quarantined_not_backed_up {
+    let quarantined = match status.queue.quarantined_not_backed_up {
+        _ if config.intake.is_some() => None,
         0 => None,
         1 => Some("1 quarantined hook that no backup has".into()),
         count => Some(format!("{count} quarantined hooks that no backup has")),
@@ -114,11 +115,7 @@ pub(super) fn at_risk(config: &Config, placement: &Placement, status: &Status) -
         Undelivered::AtRisk(text) => Some(text.into()),
         _ if edited.is_some() => None,
         Undelivered::NotStored => Some("Nothing: this node stores no hooks.".into()),
-        Undelivered::SafeUnless(condition) => Some(if let Some(hooks) = quarantined.take() {
-            format!(
-                "Losing this host would lose {hooks}. Other hooks are safe, unless {condition}."
-            )
-        } else if let Some(archive) = archive.take() {
+        Undelivered::SafeUnless(condition) => Some(if let Some(archive) = archive.take() {
             format!("{archive} Undelivered hooks are safe, unless {condition}.")
         } else {
             format!("Nothing, unless {condition}.")

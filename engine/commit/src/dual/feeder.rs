@@ -196,8 +196,8 @@ impl<'a, D: Disk> Feed<'a, D> {
         };
         *from = slot.0 + 1;
         let hook = state.hook(slot).ok_or(())?;
-        // IMPORTANT: never publish a quarantined hook. It failed verification, and a recovery
-        // delivers every hook in the log.
+        // IMPORTANT: never publish the envelope of a quarantined hook. It failed verification, and a
+        // recovery would deliver it.
         if hook.holds.has(Holds::QUARANTINE) {
             return Err(());
         }

@@ -17,15 +17,16 @@ mod answered;
 mod half;
 mod parked;
 mod progress;
+mod quarantine;
 mod stuck_warnings;
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
-use ankusa_intake::{Kind, Outgoing, SinksOf};
+use ankusa_intake::{Answering, Kind, Outgoing, SinksOf};
 use ankusa_runtime::metrics::Half;
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::RowState;
@@ -114,6 +115,8 @@ pub struct ShardLog {
     stale_below: Cell<Seq>,
     parked: Parked,
     progress: RefCell<ShardProgress>,
+    /// The quarantined requests that wait for the result of their publish.
+    quarantined: RefCell<BTreeMap<Seq, Answering<bool>>>,
     closed: Cell<bool>,
 }
 
@@ -140,6 +143,7 @@ impl ShardLog {
             stale_below: Cell::new(Seq(0)),
             parked: Parked::default(),
             progress: RefCell::default(),
+            quarantined: RefCell::default(),
             closed: Cell::new(false),
         });
         shard.core.attach(&shard);
@@ -233,7 +237,9 @@ impl ShardLog {
         if answer.seq == progress::SEQ {
             return self.answered_progress(&answer);
         }
-        self.answers.borrow_mut().push_back(answer);
+        if !self.answered_quarantined(&answer) {
+            self.answers.borrow_mut().push_back(answer);
+        }
     }
 
     pub(super) fn wake(&self) {

@@ -49,6 +49,7 @@ pub use pipeline::counts::{
 pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness, Services};
 pub use quarantine::{
     Entry, NotReleased, Quarantine, QuarantineLimits, Released, Usage, UsageBySource,
+    quarantine_keys,
 };
 pub use screen::Screening;
 pub use sources::{Route, Source, SourceTable};

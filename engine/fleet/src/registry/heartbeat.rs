@@ -141,7 +141,6 @@ fn send(fleet: &Fleet, is_stopped: bool) -> Result<(), StoreError> {
     let view = fleet.registry.view();
     let announces = must_announce(&view, &fleet.id, sent.0, &heartbeat.digest());
     Directory::of(&fleet.place()).add_heartbeat(&fleet.id, sent.0, &heartbeat, announces)?;
-    fleet.is_unannounced.store(false, Ordering::SeqCst);
     Ok(())
 }
 
@@ -182,7 +181,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
             );
             let quarantined = registry.total(Metric::QuarantineHooks, 0);
             let not_backed_up = match registry.total(Metric::QuarantineNotBackedUp, 0) {
-                0 => 0,
+                gauge if gauge == 0 || core.intake.is_some() => 0,
                 gauge => unprotected::recount(&core).await.unwrap_or(gauge),
             };
             let recent = lock(&core.node.recent_sources).clone();
@@ -224,7 +223,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         dead: sinks.iter().map(|sink| sink.dead).sum(),
         quarantined,
         quarantined_not_backed_up,
-        may_quarantine: Some(config.may_quarantine()),
+        may_quarantine: Some(intake.is_none() && config.may_quarantine()),
         unfinished: Some(unfinished),
         losses,
         profile: Some(Profile::of(&config, fleet.intake_log(), &active)),

@@ -50,7 +50,7 @@ pub struct Heartbeat {
     pub dead: u64,
     pub quarantined: u64,
     pub quarantined_not_backed_up: u64,
-    /// Whether a source quarantines hooks. `None` in release 0.3.0, like `unfinished`.
+    /// Whether the node may quarantine hooks without writing them to an intake log. `None` in release 0.3.0, like `unfinished`.
     pub may_quarantine: Option<bool>,
     pub unfinished: Option<Unfinished>,
     /// The number of the newest backup in the primary store, and when it began.

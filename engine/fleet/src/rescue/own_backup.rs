@@ -105,6 +105,7 @@ impl BackupHooks {
                 incarnation: self.manifest.store.incarnation,
                 value: Bytes::copy_from_slice(&copy.envelope),
                 sinks: WantedSinks::of(&sinks),
+                quarantine: None,
             };
             return Ok(Some(BackupHook {
                 record,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ankusa_config::Config;
 use ankusa_config::fit::HOOK_BYTES;
+use ankusa_cores::ingest::quarantine_keys;
 use ankusa_cores::log::Intake;
 use ankusa_delivery::End;
 use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed};
@@ -75,7 +76,7 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
             (record.heartbeat, record.backups) = (node.beat, found.numbers);
         }
         let heartbeat = node.heartbeat.unwrap_or_default();
-        // The log replaces a newer backup, except for quarantined hooks and those of a run in `disk` mode.
+        // The log replaces a newer backup, except for the hooks of a run in `disk` mode, and perhaps quarantined ones.
         let is_in_log = record.faults.is_empty()
             && !record.lacks_log
             && facts.as_ref().is_some_and(|facts| facts.is_dual)
@@ -116,8 +117,8 @@ fn was_running(heartbeat: &Heartbeat) -> bool {
     heartbeat.at_ms > 0 && !heartbeat.is_stopped
 }
 
-/// Quarantined hooks are not in the intake log, so those after the backup are lost. A heartbeat counts
-/// only the ones before it.
+/// In `disk` mode and before 0.13.0, quarantined hooks are in no intake log, so those after the backup are lost. The
+/// heartbeat says whether that can apply, and counts only the ones before it.
 ///
 /// The backup of a clean stop has them all, unless the node has run again. Release 0.3.0 may then have
 /// sent no heartbeat; returns the warning for that case.
@@ -127,14 +128,12 @@ fn add_quarantine_loss(
     backup: Option<&Backup>,
     config: &Config,
 ) -> Option<String> {
-    if mutations::is("rescue_hides_quarantine") {
-        return None;
-    }
     let backup_ms = backup.map(|backup| backup.manifest.began_at_ms);
     let since = backup_ms.map_or_else(|| "at any time".into(), |ms| format!("since {}", time(ms)));
+    let is_in_log = backup.is_some_and(|backup| backup.manifest.logs_quarantine());
     let may_quarantine = heartbeat
         .may_quarantine
-        .unwrap_or_else(|| config.may_quarantine());
+        .unwrap_or_else(|| !is_in_log && config.may_quarantine());
     let count = heartbeat.quarantined_not_backed_up;
     record.quarantined_at_ms = record
         .quarantined_at_ms
@@ -244,6 +243,7 @@ fn copy_all(
         }
     }
     let mut progress = survey.finish(fleet);
+    let keys = quarantine_keys(&config);
     let mut writer = Writer::new(lease, scratch, Held::read(fleet)?);
     for shard in shards.into_iter().filter(|shard| *shard >= from.shard) {
         let mut stored = None;
@@ -274,7 +274,8 @@ fn copy_all(
             .records(shard)
             .map_err(RescueError::Scratch)?
         {
-            let (partition, record) = read.map_err(RescueError::Scratch)?;
+            let (partition, mut record) = read.map_err(RescueError::Scratch)?;
+            keys.open(&mut record);
             if (stored.as_ref()).is_some_and(|s| is_present(&s.state, &record, &damaged)) {
                 continue;
             }
@@ -291,7 +292,7 @@ fn copy_all(
                 let ended = ended.iter().map(|(sink, end)| (&**sink, end.number));
                 let copied = copy.deliveries.iter();
                 let copied = copied.map(|(sink, ..)| (&**sink, End::HandedOver as u8));
-                counts.add_record(&copy.envelope, copied.chain(ended));
+                counts.add_record(&record, copied.chain(ended));
                 if is_new {
                     writer.add(step(partition, &record), copy)?;
                 }
@@ -375,19 +376,22 @@ fn spool(
     scratch: &mut Scratch,
     survey: &mut Survey,
 ) -> Result<u64, RescueError> {
+    let keys = quarantine_keys(&lease.fleet.config());
     let (mut count, partition, record) = (0, range.partition, &mut lease.record);
     read_range(&lease.fleet.system, log, &lease.id, range, |chunk| {
         let mut unreadable = chunk.malformed;
         let newer = chunk.newer.iter();
         unreadable.extend(newer.map(|newer| (newer.position, "it needs a newer release")));
-        for hook in &chunk.records {
+        for sealed in &chunk.records {
+            let hook = &mut sealed.clone();
+            keys.open(hook);
             let shard = (hook.shard >= SHARDS_MAX).then_some("shard");
             match why_unreadable(hook).or(shard) {
                 Some(why) => unreadable.push((hook.position, why)),
                 None => {
                     survey.add_record(hook);
                     if hook.shard >= from.shard {
-                        scratch.add(partition, hook)?;
+                        scratch.add(partition, sealed)?;
                     }
                 }
             }

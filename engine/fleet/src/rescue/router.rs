@@ -28,6 +28,9 @@ impl Router {
 
     /// The names of the sinks of a record, whose envelope is `hook`.
     pub(super) fn sinks(&self, record: &Replayed, hook: &Envelope<'_>) -> Vec<Box<[u8]>> {
+        if record.quarantine.is_some() {
+            return Vec::new();
+        }
         let source = self.sources.source(hook.tenant, hook.source);
         let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");
         let mut sinks = source.map_or_else(|| vec![NO_SOURCE.into()], |source| source.sinks);
@@ -53,8 +56,8 @@ impl Router {
         Some(Copy {
             envelope: record.value.to_vec(),
             deliveries: sinks.map(|sink| (sink, 0, state)).collect(),
-            needs_archive: self.config.archive.enabled,
-            quarantine: None,
+            needs_archive: self.config.archive.enabled && record.quarantine.is_none(),
+            quarantine: record.quarantine.as_deref().map(Vec::from),
         })
     }
 }

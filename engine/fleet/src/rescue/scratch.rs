@@ -267,6 +267,7 @@ fn read_record(reader: &mut BufReader<File>, shard: u16) -> io::Result<Option<(u
         incarnation: 0,
         value: value.into(),
         sinks: ankusa_intake::WantedSinks::of(&sinks),
+        quarantine: None,
     };
     Ok(Some((partition as u32, record)))
 }

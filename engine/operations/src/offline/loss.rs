@@ -86,7 +86,7 @@ pub(super) async fn log_continues(
     read.await.is_some()
 }
 
-/// Records that the hooks which were quarantined after a backup may be lost, because no log has them.
+/// Records that the hooks which were quarantined after a backup may be lost, because its release did not log them.
 pub(super) fn record_quarantine<D: Disk>(
     dir: &Path,
     shards: &[Rc<Shard<D>>],

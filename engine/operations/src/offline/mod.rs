@@ -421,7 +421,8 @@ async fn recover_store(
         ));
         from_backups.insert(id, seqs);
         let next_seq = Seq(hooks.manifest.shards[usize::from(id.0)].next_seq);
-        if part_of(id).lost.iter().any(|(_, end)| *end > next_seq) {
+        let has_later = part_of(id).lost.iter().any(|(_, end)| *end > next_seq);
+        if has_later && !hooks.manifest.logs_quarantine() {
             loss::record_quarantine(dir, &shards, hooks.manifest.began_at_ms, host.wall_ms())?;
         }
         backups.extend(hooks.is_complete.then_some(hooks.manifest));
@@ -627,7 +628,7 @@ impl OfflineCore {
 
     async fn open(
         &self,
-        facts: &StoreFacts,
+        keeper: &HomeKeeper,
         id: ShardId,
         dir: &Path,
     ) -> Result<Rc<Shard<GlommioDisk>>, OpenError> {
@@ -639,7 +640,7 @@ impl OfflineCore {
         let opened = Shard::open(ShardParts {
             disk,
             host: Rc::clone(&self.host) as Rc<dyn Host>,
-            store: shard::store_config(config, facts, id, 1),
+            store: shard::store_config(config, &keeper.facts(), id, 1),
             queue: shard::queue_limits(config, 1),
             group: shard::group_limits(config),
             deliveries: dispatch::limits(&config.dispatch, config.dispatch.max_inflight, 1),
@@ -647,7 +648,9 @@ impl OfflineCore {
             observer: Rc::clone(&self.observer),
             log: Some(Rc::clone(&self.log)),
         });
-        opened.await.map(Rc::new)
+        let shard = opened.await?;
+        shard.commit.set_upgrade(keeper.format_upgrade());
+        Ok(Rc::new(shard))
     }
 
     /// Opens a shard, discarding damaged data if it does not open otherwise. Also returns its unreadable live
@@ -662,7 +665,7 @@ impl OfflineCore {
         let is_doubtful = facts.origin == StoreOrigin::Existing;
         let found = is_doubtful
             .then(|| heal::find_damage(&dir, id, facts.uuid.0, &mut check_progress_printer(id)));
-        match self.open(&facts, id, &dir).await {
+        match self.open(keeper, id, &dir).await {
             Ok(shard) => {
                 let found = found.transpose().map_err(RecoverError::Message)?;
                 Ok((shard, found.filter(|found| !found.unreadable.is_empty())))
@@ -675,7 +678,7 @@ impl OfflineCore {
                 heal::heal(&dir, id, facts.uuid.0, &damage, &mut note)
                     .map_err(RecoverError::Message)?;
                 let shard = self
-                    .open(&facts, id, &dir)
+                    .open(keeper, id, &dir)
                     .await
                     .map_err(|e| RecoverError::of_shard(id, &dir, e))?;
                 Ok((shard, None))
@@ -687,10 +690,10 @@ impl OfflineCore {
     fn opener(&self, keeper: &HomeKeeper) -> OpenShard<GlommioDisk> {
         let (core, keeper) = (self.clone(), keeper.clone());
         Box::new(move |id| {
-            let (core, facts) = (core.clone(), keeper.facts());
+            let (core, keeper) = (core.clone(), keeper.clone());
             Box::pin(async move {
                 let dir = shard_dir(&core.config.node.data_dir, id);
-                let opened = core.open(&facts, id, &dir).await;
+                let opened = core.open(&keeper, id, &dir).await;
                 opened.map_err(|e| RecoverError::of_shard(id, &dir, e).to_string())
             })
         })

@@ -42,7 +42,7 @@ fn get(core: &Core) -> Option<Rc<Quarantine<NodeDisk>>> {
 /// Creates the quarantine of a core and starts its background tasks. Returns `None` if the core has
 /// no shard.
 pub fn start(core: &Rc<Core>, limits: Arc<QuarantineLimits>) -> Option<Rc<Quarantine<NodeDisk>>> {
-    let commit = core.home().ok()?.commit.clone();
+    let home = core.home().ok()?;
     let stores = core
         .shards
         .borrow()
@@ -53,12 +53,12 @@ pub fn start(core: &Rc<Core>, limits: Arc<QuarantineLimits>) -> Option<Rc<Quaran
     let config = Box::new(move || Arc::clone(&owner.config.borrow()));
     let quarantine = Quarantine::new(
         Rc::clone(&core.host) as Rc<dyn Host>,
-        commit,
+        home.commit.clone(),
+        home.log().cloned(),
         stores,
         config,
         limits,
     );
-    (quarantine.is_unannounced).get_or_init(|| Arc::clone(&core.node.is_unannounced));
     core.host.start(
         TaskClass::Dispatch,
         publish_usage(Rc::clone(core), Rc::clone(&quarantine)),

@@ -1,6 +1,7 @@
 //! Counts the quarantined hooks that no backup includes, and requests a backup for new ones.
 //!
-//! Quarantined hooks are not in the intake log. The count compares the seq of each with the end of
+//! In `disk` mode, a backup is their only second copy. In `dual` mode, they are not published again if the intake log
+//! loses them. The count compares the seq of each with the end of
 //! the newest backups, so it needs no stored state and is the same after a restart. A rescued hook does
 //! not count, because the other node's backup has it until this node's does.
 

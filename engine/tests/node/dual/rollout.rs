@@ -91,63 +91,58 @@ fn a_replacement_serves_the_sinks_that_wanted_a_hook_unless_it_was_erased() {
 }
 
 #[test]
-fn a_rescuer_serves_the_sinks_that_wanted_a_hook_and_warns_of_the_quarantine() {
+fn a_rescuer_serves_the_sinks_that_wanted_a_hook() {
     let sink = Sink::start(503);
     let (dual, ids) = lose_host(&sink, "n-2");
-    expect(&dual.0, "node rescue n-1", 0, &["quarantined since 2"]);
+    expect(&dual.0, "node rescue n-1", 0, &[]);
     assert_each_sink_has(&dual, &sink, &ids);
-    assert_eq!(
-        problem(&dual.0, "peer_rescue_warning")["severity"],
-        "warning"
-    );
-    expect(&dual.0, "node rescue n-1 --allow-gap", 0, &[]);
     assert!(problem(&dual.0, "peer_rescue_warning").is_null());
 }
 
 #[test]
-fn the_loss_of_a_host_that_was_quarantining_is_an_error_with_its_node_and_period() {
+fn quarantined_requests_survive_a_host_loss_and_are_encrypted_in_the_log() {
     let mut dual = Dual::start(free_port(), MEMORY);
     let text = fs::read_to_string(dual.0.file()).unwrap() + QUARANTINING;
     fs::write(dual.0.file(), &text).unwrap();
     dual.0.reload();
-    assert_eq!(
-        dual.0
-            .call(dual.0.ingest, "POST", "/webhooks/signed", Some(&json!({})))
-            .0,
-        202
-    );
-    let before_ms = dual.0.get("/v1/status").1["now"].as_u64();
-    let mut first_ms = None;
-    // The first loss stays visible through a second one, and after a rescue.
-    for (successor, code) in [
-        ("n-1", "quarantine_may_be_lost"),
-        ("n-1", "quarantine_may_be_lost"),
-        ("n-2", "peer_quarantine_may_be_lost"),
-    ] {
-        dual.0.ask(&["backup", "now"]);
-        let lost_ms = dual.0.get("/v1/status").1["now"].as_u64();
+    for (round, successor) in ["n-1", "n-1", "n-2"].into_iter().enumerate() {
+        for _ in 0..3 {
+            let (path, body) = ("/webhooks/signed?token=a-credential", json!({}));
+            assert_eq!(dual.0.call(dual.0.ingest, "POST", path, Some(&body)).0, 202);
+        }
         dual.0.lose_disk();
         fs::write(dual.0.file(), text.replace("n-1", successor)).unwrap();
         dual.restart();
         if successor != "n-1" {
             expect(&dual.0, "node rescue n-1", 0, &[]);
-            let rescue = problem(&dual.0, "peer_rescue_warning");
-            assert_eq!(
-                [&rescue["severity"], &rescue["loss"]["node"]],
-                ["error", "n-1"]
-            );
         }
-        expect(&dual.0, "status", 1, &["a loss is likely"]);
-        let loss = problem(&dual.0, code)["loss"].clone();
-        assert!(
-            loss["node"] == "n-1" && loss["only_quarantined"] == true,
-            "{loss}"
-        );
-        first_ms = first_ms.or(loss["from"].as_u64());
-        assert_eq!(loss["from"].as_u64(), first_ms);
-        assert!(
-            before_ms <= first_ms && lost_ms < loss["until"].as_u64(),
-            "{loss}"
-        );
+        dual.0.until("the quarantined requests", || {
+            dual.0.get("/v1/status").1["queue"]["quarantined"] == 3 * (round + 1)
+        });
+        for code in [
+            "quarantine_may_be_lost",
+            "peer_quarantine_may_be_lost",
+            "peer_rescue_warning",
+        ] {
+            assert_eq!(problem(&dual.0, code), Value::Null);
+        }
     }
+    dual.kill();
+    let records = dual.in_the_log();
+    assert_eq!(records.len(), 9);
+    for (_, value) in records {
+        assert!(!String::from_utf8_lossy(&value).contains("a-credential"));
+    }
+}
+
+#[test]
+fn a_request_that_the_log_refuses_gets_503_and_stays_in_quarantine() {
+    let dual = Dual::start(free_port(), MEMORY);
+    let text = fs::read_to_string(dual.0.file()).unwrap() + QUARANTINING;
+    fs::write(dual.0.file(), &text).unwrap();
+    dual.0.reload();
+    dual.log_does("down", "no broker answers");
+    let response = (dual.0).call(dual.0.ingest, "POST", "/webhooks/signed", Some(&json!({})));
+    assert_eq!(response, (503, r#"{"error":"intake_unavailable"}"#.into()));
+    dual.0.until_is("/v1/status", "/queue/quarantined", 1);
 }

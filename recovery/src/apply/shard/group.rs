@@ -9,7 +9,10 @@ use std::rc::Rc;
 use ankusa_intake::Replayed;
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
-use ankusa_wal::{DedupeRow, Disk, GroupBuilder, HookExtra, Record, Resequenced, Seq, mutations};
+use ankusa_wal::{
+    DedupeRow, Disk, GroupBuilder, HookExtra, KeyedRow, Record, Resequenced, Seq, TableId,
+    mutations,
+};
 
 use super::extra_records::ends_at_s;
 use super::resume::SUBJECTS_MAX;
@@ -135,13 +138,14 @@ impl<D: Disk> Inner<D> {
             Place::SameHook | Place::FinishedHere => None,
             _ => Some(self.route(cells, &read).map_err(Stop::Error)?),
         };
-        let known = route.as_ref().is_none_or(|route| route.is_known);
+        let known = read.quarantine.is_some() || route.as_ref().is_none_or(|route| route.is_known);
         let (row, _) = decide(Readable::Whole, place, mark.is_some(), known);
         let wrote = match route {
             Some(route) if row != Row::Present => {
                 self.write_hook(cells, group, record, &read, row, &route, is_empty, part)?;
                 true
             }
+            _ if read.quarantine.is_some() => false,
             _ => {
                 // The log has a resequenced hook under its old seq, so the new seq needs no
                 // republish.
@@ -231,11 +235,13 @@ impl<D: Disk> Inner<D> {
         let (value, wanted) = (&record.value[..], record.sinks.names());
         // An erased hook is stored without work, so that it keeps its seq and its dedupe key.
         let is_erased = self.sources.is_erased(read.id);
-        let mut sinks = match is_erased {
-            true => Cow::Borrowed(&[][..]),
-            false => route.sinks_of(&read.envelope, &*self.sources, &mut part.filter_ms),
+        // IMPORTANT: a quarantined request has failed verification, so it gets no sinks and is not archived.
+        let has_work = !is_erased && read.quarantine.is_none();
+        let mut sinks = match has_work {
+            true => route.sinks_of(&read.envelope, &*self.sources, &mut part.filter_ms),
+            false => Cow::Borrowed(&[][..]),
         };
-        if route.is_known && !is_erased && !mutations::is("replay_ignores_wanted_sinks") {
+        if route.is_known && has_work && !mutations::is("replay_ignores_wanted_sinks") {
             for name in wanted {
                 let mut state = self.groups.store().state_mut();
                 let sink = cells.routes.number(&mut state, route, name);
@@ -250,11 +256,13 @@ impl<D: Disk> Inner<D> {
         let extra = HookExtra {
             sinks: &sinks,
             dedupe_hash: hash,
-            archive: route.archive && !is_erased,
+            archive: route.archive && has_work,
             // The log already has the hook, so it need not be kept until the watermark passes it.
             log: false,
         };
-        let len = hook_len(&extra, value.len());
+        let index_row = index_row(cells, read, row, is_erased);
+        let index_bytes = index_row.as_ref().map_or(0, KeyedRow::record_bytes);
+        let len = hook_len(&extra, value.len()) + index_bytes;
         let max = self.groups.store().record_bytes_max();
         if len > max {
             return Err(Stop::Error(PortError::TooLarge {
@@ -277,12 +285,17 @@ impl<D: Disk> Inner<D> {
             return Err(Stop::Full);
         }
         let is_collision = matches!(row, Row::Resequence | Row::ResequenceUnroutable);
+        let mut add = |seq, envelope: &[u8]| match read.quarantine.is_some() && row != Row::Restore
+        {
+            true => group.quarantined_hook(seq, envelope),
+            false => group.hook_again(seq, envelope, &extra),
+        };
         let seq = if is_collision {
             let new = self.groups.store().next_seq();
             cells.scratch.clear();
             cells.scratch.extend_from_slice(value);
             envelope::assign(&mut cells.scratch, new, self.groups.store().writer_id());
-            group.hook_again(new, &cells.scratch, &extra);
+            add(new, &cells.scratch);
             let mark = Resequenced {
                 old: read.seq,
                 id: read.id,
@@ -293,9 +306,13 @@ impl<D: Disk> Inner<D> {
             part.follow.push(Record::Resequenced(mark));
             new
         } else {
-            group.hook_again(read.seq, value, &extra);
+            add(read.seq, value);
             read.seq
         };
+        if let Some(index_row) = index_row {
+            cells.quarantined.insert(read.id);
+            group.row(index_row);
+        }
         if !route.is_known {
             part.follow.extend(self.dead_rows(seq, &sinks));
         }
@@ -318,6 +335,22 @@ impl<D: Disk> Inner<D> {
         put(&mut part.follow, group);
         Ok(())
     }
+}
+
+/// The change to the index of the quarantine that goes with a hook.
+fn index_row(cells: &Cells, read: &Read<'_>, row: Row, is_erased: bool) -> Option<KeyedRow> {
+    let value = match read.quarantine {
+        _ if row == Row::Restore => return None,
+        Some(entry) => (!is_erased).then(|| entry.into()),
+        // This is a release. The store ends the quarantined copy by itself only if that is durable already.
+        None if cells.quarantined.contains(&read.id) => None,
+        None => return None,
+    };
+    Some(KeyedRow {
+        table: TableId::QUARANTINE,
+        key: read.id.0.into(),
+        value,
+    })
 }
 
 /// Moves records into the group in order, as long as they fit. Returns true if it moved any.

@@ -151,6 +151,7 @@ impl Run<'_> {
         is_idle_due: bool,
     ) -> Result<Vec<(ShardId, Batch)>, Refusal> {
         self.note_skipped(&chunk);
+        (chunk.records.iter_mut()).for_each(|record| self.options.keys.open(record));
         let known = self.marks.len();
         let is_taken = |r: &Replayed| usize::from(r.shard) < known || self.may_add_shard(r);
         chunk.records.retain(is_taken);

@@ -65,6 +65,7 @@ pub(crate) fn record_of(
             incarnation,
             value: value.into(),
             sinks: Default::default(),
+            quarantine: None,
         },
     )
 }

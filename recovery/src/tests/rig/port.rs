@@ -143,6 +143,7 @@ impl NodePort for Node {
                         incarnation,
                         value: bytes.to_vec().into(),
                         sinks: Default::default(),
+                        quarantine: None,
                     },
                 ));
             }

@@ -1,7 +1,8 @@
 //! Stores requests that failed verification, for sources with `on_verify_failure: quarantine`.
 //!
-//! A request gets 202 only when it is durable in the core's shard. At a limit, new requests are
-//! refused; nothing is evicted. Quarantined hooks claim no dedupe key and never reach the intake log.
+//! A request gets 202 only when it is durable in the core's shard. In `dual` mode, the intake log must then confirm an
+//! encrypted copy; otherwise the request gets 503, but stays in quarantine. At a limit, new requests are refused;
+//! nothing is evicted. Quarantined hooks claim no dedupe key.
 
 mod entry;
 mod limits;
@@ -11,22 +12,24 @@ use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ankusa_intake::{Answering, question};
 use ankusa_net::server::Request;
+use ankusa_recovery::quarantine::QuarantineKeys;
+use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::hook_len;
-use ankusa_wal::{Disk, HookExtra, HookId, Host, State, Store, TaskClass};
+use ankusa_wal::{Disk, HookExtra, HookId, Host, Seq, State, Store, TaskClass, mutations};
 use futures_lite::FutureExt;
 
 pub use entry::Entry;
 pub use limits::{QuarantineLimits, Usage, UsageBySource};
 pub use release::{NotReleased, Released};
 
+use ankusa_commit::dual::ShardLog;
 use ankusa_commit::group::Commit;
 use ankusa_commit::rows::{Batch, RowError, table};
-use ankusa_config::Config;
+use ankusa_config::{Config, Secret};
 use ankusa_runtime::TokenBucket;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_runtime::names::SourceId;
@@ -38,12 +41,13 @@ const QUEUE_BYTES_MAX: u64 = 16 << 20;
 /// The size of a group, unless a single hook is larger.
 const GROUP_BYTES: usize = 256 << 10;
 
-const ANNOUNCEMENT_WAIT_US: u64 = 2_000_000;
+/// Receives the seq at which a request is durable.
+type Reply = Answering<Result<Seq, Outcome>>;
 
 struct Queued {
     envelope: Vec<u8>,
     entry: Vec<u8>,
-    reply: Answering<Outcome>,
+    reply: Reply,
 }
 
 /// The quarantine of one core.
@@ -51,6 +55,8 @@ pub struct Quarantine<D: Disk> {
     host: Rc<dyn Host>,
     /// The home shard, which takes new and released hooks.
     commit: Commit<D>,
+    /// Its part of the intake log, in `dual` mode.
+    log: Option<Rc<ShardLog>>,
     /// All shards of the core.
     stores: Vec<Store<D>>,
     config: Box<dyn Fn() -> Arc<Config>>,
@@ -67,9 +73,6 @@ pub struct Quarantine<D: Disk> {
     is_writing: Cell<bool>,
     /// The hooks that are being released.
     releasing: RefCell<HashSet<HookId>>,
-    /// While it is set, the other nodes may take this one for cleanly stopped, and would not report the
-    /// loss of a quarantined hook.
-    pub is_unannounced: std::cell::OnceCell<Arc<AtomicBool>>,
 }
 
 impl Usage {
@@ -80,6 +83,11 @@ impl Usage {
     }
 }
 
+/// The keys with which quarantined requests are encrypted in the intake log.
+pub fn quarantine_keys(config: &Config) -> QuarantineKeys {
+    QuarantineKeys::derive(config.backup_signing_keys().map(Secret::expose))
+}
+
 fn stored_bytes(envelope: &[u8]) -> u64 {
     hook_len(&HookExtra::default(), envelope.len()) as u64
 }
@@ -88,6 +96,7 @@ impl<D: Disk> Quarantine<D> {
     pub fn new(
         host: Rc<dyn Host>,
         commit: Commit<D>,
+        log: Option<Rc<ShardLog>>,
         stores: Vec<Store<D>>,
         config: Box<dyn Fn() -> Arc<Config>>,
         limits: Arc<QuarantineLimits>,
@@ -95,6 +104,7 @@ impl<D: Disk> Quarantine<D> {
         let quarantine = Quarantine {
             host,
             commit,
+            log,
             stores,
             config,
             limits,
@@ -106,7 +116,6 @@ impl<D: Disk> Quarantine<D> {
             queue_bytes: Cell::new(0),
             is_writing: Cell::new(false),
             releasing: RefCell::default(),
-            is_unannounced: Default::default(),
         };
         quarantine.recount();
         Rc::new(quarantine)
@@ -219,7 +228,7 @@ impl<D: Disk> Quarantine<D> {
         self.limits.replace(self.counted.replace(usage), usage);
     }
 
-    /// Stores a request. The outcome is [`Outcome::Quarantined`] if it is durable.
+    /// Stores a request. The outcome is [`Outcome::Quarantined`] if it is committed.
     pub(super) async fn store(
         self: &Rc<Self>,
         request: &Request,
@@ -234,9 +243,6 @@ impl<D: Disk> Quarantine<D> {
         ) {
             return Outcome::QuarantineRateLimited;
         }
-        if !self.wait_until_announced().await {
-            return Outcome::StoreUnavailable;
-        }
         match self.commit.admit() {
             Err(ankusa_wal::Refusal::Full) => return Outcome::StoreFull,
             Err(_) => return Outcome::StoreUnavailable,
@@ -250,37 +256,53 @@ impl<D: Disk> Quarantine<D> {
         if !self.reserve(entry.names(), stored_bytes(&envelope), &config) {
             return Outcome::QuarantineFull;
         }
-        let (reply, outcome) = question();
+        let (reply, written) = question();
+        let to_publish = self.log.as_ref().map(|log| (log, envelope.clone()));
         self.enqueue(Queued {
             envelope,
             entry: entry.value(),
             reply,
         });
+        let committed = async {
+            let written = written.await.unwrap_or(Err(Outcome::StoreUnavailable));
+            match (written, to_publish) {
+                (Err(refused), _) => refused,
+                (Ok(_), None) => Outcome::Quarantined,
+                (Ok(seq), Some((log, envelope))) => {
+                    self.publish(log, seq, envelope, &entry.value()).await
+                }
+            }
+        };
         let timeout = async {
             let deadline = Duration::from_millis(config.http.limits.request_deadline_ms);
             self.host.sleep(deadline).await;
-            Ok(Outcome::StoreUnavailable)
+            Outcome::StoreUnavailable
         };
-        outcome
-            .or(timeout)
-            .await
-            .unwrap_or(Outcome::StoreUnavailable)
+        committed.or(timeout).await
     }
 
-    async fn wait_until_announced(&self) -> bool {
-        let end_us = self.host.mono_us() + ANNOUNCEMENT_WAIT_US;
-        while (self.is_unannounced.get()).is_some_and(|flag| flag.load(Ordering::SeqCst)) {
-            if self.host.mono_us() >= end_us {
-                ankusa_runtime::log_limited!(
-                    warn,
-                    Duration::from_secs(60),
-                    "requests for the quarantine get 503 until this node has written its first heartbeat"
-                );
-                return false;
-            }
-            self.host.sleep(Duration::from_millis(10)).await;
+    /// Makes the second copy of a request that is durable at `seq`.
+    async fn publish(
+        &self,
+        log: &ShardLog,
+        seq: Seq,
+        mut envelope: Vec<u8>,
+        entry: &[u8],
+    ) -> Outcome {
+        if mutations::is("quarantine_acks_one_copy") {
+            return Outcome::Quarantined;
         }
-        true
+        let store = self.commit.store();
+        envelope::assign(&mut envelope, seq, store.writer_id());
+        let Some(sealed) = quarantine_keys(&(self.config)()).seal(&envelope, entry) else {
+            return Outcome::IntakeUnavailable;
+        };
+        let confirmed = log.publish_quarantined(&store.state(), seq, &envelope, sealed.into());
+        drop(envelope);
+        match confirmed.await {
+            true => Outcome::Quarantined,
+            false => Outcome::IntakeUnavailable,
+        }
     }
 
     fn bucket(&self, source: &Source) -> Arc<TokenBucket> {
@@ -306,25 +328,23 @@ impl<D: Disk> Quarantine<D> {
     /// Writes the queue, one group at a time, so that accepted hooks keep their turn at the disk.
     async fn write_queue(self: Rc<Self>) {
         while let Some((batch, replies)) = self.next_group() {
-            let outcome = match self.commit.write_rows(batch).await {
-                Ok(_) => Outcome::Quarantined,
-                Err(error) => {
-                    ankusa_runtime::log_limited!(warn, super::refusals::LOG_INTERVAL, %error, "cannot quarantine a hook");
-                    match error {
-                        RowError::TooLarge | RowError::TableFull => Outcome::QuarantineFull,
-                        RowError::Unavailable | RowError::Upgrade(_) => Outcome::StoreUnavailable,
-                    }
+            let written = self.commit.write_rows(batch).await.map_err(|error| {
+                ankusa_runtime::log_limited!(warn, super::refusals::LOG_INTERVAL, %error, "cannot quarantine a hook");
+                match error {
+                    RowError::TooLarge | RowError::TableFull => Outcome::QuarantineFull,
+                    RowError::Unavailable | RowError::Upgrade(_) => Outcome::StoreUnavailable,
                 }
-            };
+            });
             self.recount();
-            for reply in replies {
-                reply.answer(Ok(outcome));
+            for (at, reply) in replies.into_iter().enumerate() {
+                let written = written.as_ref().map_err(|refused| *refused);
+                reply.answer(Ok(written.map(|seqs| seqs[at])));
             }
         }
         self.is_writing.set(false);
     }
 
-    fn next_group(&self) -> Option<(Batch, Vec<Answering<Outcome>>)> {
+    fn next_group(&self) -> Option<(Batch, Vec<Reply>)> {
         let (mut batch, mut replies) = (Batch::default(), Vec::new());
         let mut queue = self.queue.borrow_mut();
         while let Some(hook) = queue.pop_front() {

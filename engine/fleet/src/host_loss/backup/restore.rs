@@ -98,7 +98,7 @@ impl Error {
 }
 
 impl Restored {
-    /// The warning to show in `dual` mode, where the intake log recovers all but quarantined hooks.
+    /// The warning to show in `dual` mode, if the lost host did not publish its quarantined hooks.
     pub fn quarantine_warning(&self, config: &Config) -> Option<String> {
         let mut actions = config
             .sources
@@ -107,10 +107,11 @@ impl Restored {
         // Managed sources are not known until the store is open.
         let may_quarantine = config.managed.is_writable
             || actions.any(|action| *action == OnVerifyFailure::Quarantine);
-        (config.intake.is_some() && may_quarantine && !self.is_final).then(|| {
+        let is_complete = self.is_final || self.plan.manifest.logs_quarantine();
+        (config.intake.is_some() && may_quarantine && !is_complete).then(|| {
             format!(
                 "any hooks that were quarantined after the backup began at {} are lost, because \
-                 the intake log does not hold them. If a source with on_verify_failure: quarantine \
+                 its release did not write them to the intake log. If a source with on_verify_failure: quarantine \
                  was failing to verify genuine hooks, ask its provider to resend them",
                 text::time(self.plan.manifest.began_at_ms)
             )

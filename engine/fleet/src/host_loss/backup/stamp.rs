@@ -52,7 +52,8 @@ pub(super) fn stamp_shards(
         event: body(event(&restored.plan, system.wall_ms())),
         audit: body(audit_record(restored, actor)),
     };
-    let mut quarantine = config.intake.as_ref().map(|_| QuarantineLoss {
+    let is_in_log = !is_lossy && restored.plan.manifest.logs_quarantine();
+    let mut quarantine = (!is_lossy && !is_in_log).then(|| QuarantineLoss {
         backup_ms: restored.plan.manifest.began_at_ms,
         restored_ms: system.wall_ms(),
         newest_ms: None,
@@ -79,6 +80,7 @@ pub(super) fn stamp_shards(
             let store = store_config(&config, &facts, id, 1);
             let host = Rc::clone(&host) as Rc<dyn Host>;
             if facts.format > 1
+                && !is_in_log
                 && (is_lossy || config.may_quarantine() || config.managed.is_writable)
             {
                 let read = read_only(&disk, &host, &store).await;
@@ -102,7 +104,7 @@ pub(super) fn stamp_shards(
             let node = config.store_prefix();
             file = file.with_host(&node, Successor::Restore, loss, own.wall_ms());
         }
-        if is_planned {
+        if is_planned && !is_in_log {
             file.set_planned(backup.1, own.wall_ms(), is_lossy, had_loss);
         } else if !is_lossy {
             file.quarantine = quarantine;

@@ -30,6 +30,7 @@ pub use shard::{Part, ShardRecovery};
 use std::time::Duration;
 
 use ankusa_config::{Config, IntakeConfig};
+use ankusa_cores::ingest::quarantine_keys;
 use ankusa_cores::log::Topic;
 use ankusa_recovery::boot::Gap;
 use ankusa_recovery::{Options, Start};
@@ -61,6 +62,7 @@ pub fn options(config: &Config, intake: &IntakeConfig, shards: usize) -> Options
         // Leave room for per-record overhead, so that a batch fits in one group.
         chunk_bytes: config.wal.group_max_bytes as usize / 4 * 3,
         inflight: BATCHES_PER_SHARD * shards.max(1),
+        keys: quarantine_keys(config),
     }
 }
 

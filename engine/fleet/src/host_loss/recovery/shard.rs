@@ -138,6 +138,11 @@ impl<D: Disk> Groups<D> for CommitGroups<D> {
         self.commit.store()
     }
 
+    fn allow_rows(&self) -> LocalFuture<Result<(), PortError>> {
+        let commit = self.commit.clone();
+        Box::pin(async move { commit.allow_rows().await.map_err(failed) })
+    }
+
     fn pause(&self) -> LocalFuture<()> {
         let host = Rc::clone(&self.host);
         Box::pin(async move { ankusa_routing::yield_if_due(&*host).await })

@@ -60,6 +60,7 @@ fn record(seq: u64, body: &[u8]) -> Replayed {
         incarnation: 1,
         value: value.into(),
         sinks: Default::default(),
+        quarantine: None,
     }
 }
 

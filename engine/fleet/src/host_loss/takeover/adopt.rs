@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ankusa_cores::Core;
 use ankusa_cores::ask::{self, NoAnswer};
+use ankusa_cores::ingest::quarantine_keys;
 use ankusa_intake::{AskError, Chunk, Replayed};
 use ankusa_recovery::{Applied, PortError};
 use ankusa_wal::data_dir::StoreOrigin;
@@ -63,6 +64,8 @@ pub(super) async fn store(
         return Err(AdoptError::Newer(newer.position));
     }
     let mut records = chunk.records;
+    let keys = quarantine_keys(&core.config.borrow());
+    records.iter_mut().for_each(|record| keys.open(record));
     records.retain(|record| {
         writer_of(&record.value).is_none_or(|writer| writers.get(&record.shard) != Some(&writer))
     });

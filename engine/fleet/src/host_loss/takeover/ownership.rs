@@ -45,9 +45,7 @@ pub async fn stop_acking(core: &Core, intake: &Intake, reason: Superseded, share
         Some(secondary) if reason == Superseded::InSecondary => secondary,
         _ => &core.backups,
     };
-    // Quarantined hooks are in no intake log.
-    let is_in_log = shares_log && !core.config.borrow().may_quarantine();
-    let message = reason.message(&intake.node, store.place(), shares_log, is_in_log);
+    let message = reason.message(&intake.node, store.place(), shares_log);
     let message = core.config.borrow().in_commands(&message);
     intake.log.overlap.set_superseded();
     intake.log.overlap.limit_offset(Some(0));

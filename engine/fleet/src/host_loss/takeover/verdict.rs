@@ -40,25 +40,16 @@ pub(super) fn judge(
 }
 
 impl Superseded {
-    /// The text for `/ready` and the log. `is_in_log`: the other process can find all of this store's hooks in
-    /// the log that it shares.
-    pub(super) fn message(
-        self,
-        node: &str,
-        prefix: &str,
-        shares_log: bool,
-        is_in_log: bool,
-    ) -> String {
+    /// The text for `/ready` and the log. `shares_log`: the other process can find all of this store's hooks in
+    /// the intake log.
+    pub(super) fn message(self, node: &str, prefix: &str, shares_log: bool) -> String {
         let is_same_store = self != Superseded::OtherStore;
-        let mut step = match is_in_log && is_same_store {
-            true => STOP.into(),
+        let step = match shares_log && is_same_store {
+            true => format!("{STOP}. {TAKE_BACK}"),
             false => format!(
                 "{ONLY_COPY}, {DRAIN_THEN_RESTORE}. Omit that last start if the other node still runs"
             ),
         };
-        if shares_log && is_same_store {
-            step = format!("{step}. {TAKE_BACK}");
-        }
         format!(
             "intake_superseded: {self} has taken over intake.node_id `{node}` and its backups in \
              {prefix}. This node answers 503 to new hooks. {step}"

@@ -3,24 +3,21 @@
 use std::path::Path;
 use std::time::Instant;
 
-use ankusa_harness::http::request;
 use anyhow::{Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::latency::Series;
-use super::rig::{self, Rig, Setup, TIMEOUT, at_rate, check};
-use super::{ratio, throughput};
+use super::rig::{self, RemoveOnDrop, Rig, Setup, TIMEOUT, at_rate, check};
+use super::{ratio, rescue, throughput};
 use crate::report::Report;
 
 const MIB: f64 = (1 << 20) as f64;
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, hooks: u64) -> Result<()> {
     // Backups on the disk of the WAL would delay commits.
-    let store = Path::new("/dev/shm").join(format!("ankusa-bench-{}", std::process::id()));
-    std::fs::create_dir_all(&store)?;
-    let result = cost(rig, report, &store).and_then(|()| rescue(rig, report, &store, hooks));
-    std::fs::remove_dir_all(&store)?;
-    result
+    let store = RemoveOnDrop::in_memory("backups")?;
+    cost(rig, report, &store.0)?;
+    rescue(rig, report, &store.0, hooks)
 }
 
 /// A node without scheduled backups, so that only a rescue causes one.
@@ -77,28 +74,15 @@ fn rescue(rig: &Rig<'_>, report: &mut Report, store: &Path, hooks: u64) -> Resul
             .push(at_rate(subject, &round, rate)?.load.acked);
     }
     let (before, start) = (node.peak_bytes(), Instant::now());
-    let (status, body) = request(
-        node.admin,
-        "POST",
-        "/v1/fleet/rescues",
-        r#"{"node":"lost"}"#,
-        TIMEOUT,
-    )?;
-    ensure!(status == 202, "the rescue was refused: {body}");
+    rescue::start(node, "lost")?;
     for round in (1..).map(|number| rig.round(number)) {
         let measured = at_rate(subject, &round, rate)?;
         check(report, &series[1].name, &measured)?;
         series[1].rounds.push(measured.load.acked);
-        let nodes: Value =
-            serde_json::from_str(&request(node.admin, "GET", "/v1/fleet/nodes", "", TIMEOUT)?.1)?;
-        let mut rows = nodes["items"].as_array().into_iter().flatten();
-        let rescue = rows
-            .find(|row| row["id"] == "lost")
-            .map_or(&Value::Null, |row| &row["rescue"]);
-        if rescue["state"] != "running" || !rescue["paused"].is_null() {
+        if let Some(copied) = rescue::copied(node, "lost")? {
             ensure!(
-                rescue["state"] == "complete" && rescue["copied"] == hooks,
-                "the rescue failed: {rescue}"
+                copied == hooks,
+                "the rescue has copied {copied} of {hooks} hooks"
             );
             break;
         }

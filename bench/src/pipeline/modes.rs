@@ -1,42 +1,26 @@
 //! The whole job in disk mode, on Kafka and on a bucket, beside nginx and a bare producer, in the same rounds.
 //!
-//! All threads of a subject share one core. MinIO's data is in memory, because a real bucket does not share the
-//! node's disk.
-
-use std::time::Duration;
+//! All threads of a subject share one core.
 
 use anyhow::{Context as _, Result};
-use serde_json::json;
 
-use super::delay::DelayProxy;
+use super::distant_minio::DistantMinio;
 use super::kafka::{BARE, BareProducer, Cluster, KafkaArgs, records};
 use super::latency::Series;
-use super::rig::{RemoveOnDrop, Rig, Running};
+use super::rig::{Rig, Running};
 use super::{PipelineArgs, dual, ratio, throughput};
-use crate::args::fresh_dir;
 use crate::intake::rig::{BROKERS, Brokers};
-use crate::peers::minio;
-use crate::peers::server::free_address;
 use crate::report::{Report, Summary};
 use crate::sys::Pinned;
 
 const LABEL: &str = "modes";
 const MODES: [&str; 3] = ["disk", "Kafka", "bucket"];
-const BUCKET_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Result<()> {
     let script = args.kafka.as_deref();
     Brokers::new(script.context("the part `modes` needs --kafka")?)?;
     let cluster = Cluster::connect(&KafkaArgs::plain(BROKERS, 3))?;
-    let core = rig.args.bench.load_core;
-    let dir = RemoveOnDrop(fresh_dir("/dev/shm/ankusa-bench-modes".as_ref())?);
-    let server = minio::start(&args.minio, &dir.0, free_address()?, core)?;
-    minio::put(&[format!("http://{}/bench", server.address)])?;
-    let front = free_address()?;
-    let _proxy = {
-        let _inherited = Pinned::to_core(core)?;
-        DelayProxy::start(front, server.address, BUCKET_DELAY)?
-    };
+    let minio = DistantMinio::start(&args.minio, rig.args.bench.load_core)?;
     let mut topics = Vec::new();
     let [disk, mut kafka, mut bucket] = MODES.map(|mode| {
         let mut setups = rig.setups();
@@ -52,12 +36,7 @@ pub(super) fn run(rig: &Rig<'_>, report: &mut Report, args: &PipelineArgs) -> Re
         setup.plan.is_floating = false;
     }
     for (index, setup) in bucket.iter_mut().enumerate() {
-        setup
-            .plan
-            .env
-            .push(("ANKUSA_WAL_TYPE".into(), "dual".into()));
-        setup.config["intake"] = json!({ "type": "bucket", "node_id": format!("bench-{index}") });
-        setup.config["backup"] = minio::backup(&format!("http://{front}"));
+        minio.enable(setup, &format!("bench-{index}"));
     }
     let subjects = rig.beside_proxy([disk, kafka, bucket].into_iter().flatten().collect())?;
     let on_kafka = &subjects[topics.len()..][..topics.len()];

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::CommonArgs;
 use super::bodies::Bodies;
 use super::nginx::Nginx;
+use crate::args::fresh_dir;
 use crate::child::{Node, NodePlan};
 use crate::ingest::node_subject;
 use crate::load::{LoadPlan, LoadResult, Pace, Scheme, Stop};
@@ -59,6 +60,14 @@ enum Process {
 }
 
 pub(super) struct RemoveOnDrop(pub(super) PathBuf);
+
+impl RemoveOnDrop {
+    /// An empty directory in `/dev/shm`.
+    pub(super) fn in_memory(name: &str) -> Result<RemoveOnDrop> {
+        let path = format!("/dev/shm/ankusa-bench-{name}-{}", std::process::id());
+        fresh_dir(path.as_ref()).map(RemoveOnDrop)
+    }
+}
 
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
@@ -199,16 +208,20 @@ impl Setup {
 
     /// Starts the node and waits until it has made its spare slots.
     pub(super) fn start(&self) -> Result<Node> {
+        let node = self.start_until_ready()?;
+        self.plan.await_slots(TIMEOUT)?;
+        Ok(node)
+    }
+
+    /// Starts the node and returns as soon as it is ready.
+    pub(super) fn start_until_ready(&self) -> Result<Node> {
         let keys = self.config.as_object().into_iter().flatten();
         let yaml: String = keys
             .map(|(key, value)| format!("{key}: {value}\n"))
             .collect();
-        let node = self
-            .plan
+        self.plan
             .start_with(&yaml, TIMEOUT)
-            .with_context(|| format!("starting {}", self.name))?;
-        self.plan.await_slots(TIMEOUT)?;
-        Ok(node)
+            .with_context(|| format!("starting {}", self.name))
     }
 }
 
@@ -284,9 +297,12 @@ pub(super) fn fill_with(
 
 /// Waits until the store has no live hook.
 pub(super) fn drain(node: &Node) -> Result<()> {
-    wait_for("the backlog to drain", || {
-        Ok(node.live_hooks().context("the node does not answer")? == 0)
-    })
+    wait_for("the backlog to drain", || is_drained(node))
+}
+
+/// Whether the store has no live hook.
+pub(super) fn is_drained(node: &Node) -> Result<bool> {
+    Ok(node.live_hooks().context("the node does not answer")? == 0)
 }
 
 /// Signed hooks with unique keys at full speed, without a warm-up.
@@ -316,11 +332,20 @@ pub(super) fn open_loop(subject: &Subject, round: &Round, rate: u32) -> LoadPlan
 }
 
 /// Polls `is_done` every 5 ms.
-pub(super) fn wait_for(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(super) fn wait_for(what: &str, is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+    poll_every(Duration::from_millis(5), what, is_done)
+}
+
+/// Like [`wait_for`], with another interval.
+pub(super) fn poll_every(
+    interval: Duration,
+    what: &str,
+    mut is_done: impl FnMut() -> Result<bool>,
+) -> Result<()> {
     let start = Instant::now();
     while !is_done()? {
         ensure!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(interval);
     }
     Ok(())
 }

@@ -5,8 +5,8 @@
 //! (`report`, `plot`).
 //!
 //! Load and server never share a core unless the report says so. Ratios come from interleaved rounds of one
-//! run, and a report contains only what that run measured. Checking correctness is left to the drills. None
-//! of this code runs inside the node.
+//! run, and a report contains only what that run measured. Checking correctness is left to the drills,
+//! except that `host-loss` fails if a hook is missing. None of this code runs inside the node.
 
 #![allow(
     clippy::disallowed_methods,

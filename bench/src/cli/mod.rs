@@ -38,6 +38,8 @@ enum Command {
     Pipeline(crate::pipeline::PipelineArgs),
     /// Measure this host and write one HTML page with plots
     Report(crate::pipeline::page::ReportArgs),
+    /// Lose a host in dual mode; measure missing and repeated hooks, and the time of the recovery
+    HostLoss(crate::pipeline::host_loss::HostLossArgs),
     /// Measure the load generator's maximum rate against a minimal server
     Ceiling(crate::ceiling::CeilingArgs),
     /// Measure the HTTP server alone, responding 201 without storing
@@ -97,6 +99,7 @@ pub fn main() -> ExitCode {
         Command::Load(args) => load::run(&args),
         Command::Pipeline(args) => crate::pipeline::run(&args),
         Command::Report(args) => crate::pipeline::page::run(&args),
+        Command::HostLoss(args) => crate::pipeline::host_loss::run(&args),
         Command::Ceiling(args) => crate::ceiling::run(&args),
         Command::Http(args) => crate::http::run(&args),
         Command::Ingest(args) => crate::ingest::run(&args),

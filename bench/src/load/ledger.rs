@@ -7,7 +7,7 @@
 //! The load thread buffers the lines, and flushes them every 250 ms and at the end.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Write};
 use std::path::Path;
 
 /// The open file.
@@ -53,5 +53,63 @@ impl Ledger {
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
+    }
+}
+
+/// The hook IDs of the 2xx responses in a ledger. Fails if such a response had no ID.
+pub(crate) fn acked_ids(path: &Path) -> io::Result<Vec<u128>> {
+    let mut ids = Vec::new();
+    for line in BufReader::new(File::open(path)?).lines().skip(1) {
+        let line = line?;
+        let invalid = || {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("invalid line in the ledger: {line}"),
+            )
+        };
+        let [_seq, id, _sha256, status, ..] = line.split(',').collect::<Vec<_>>()[..] else {
+            return Err(invalid());
+        };
+        if status.starts_with('2') {
+            ids.push(parse_hook_id(id).ok_or_else(invalid)?);
+        }
+    }
+    Ok(ids)
+}
+
+/// A hook ID, which is a UUID, as a number.
+pub(crate) fn parse_hook_id(text: &str) -> Option<u128> {
+    u128::from_str_radix(&text.replace('-', ""), 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn read_back(responses: &[(u16, &str)]) -> io::Result<Vec<u128>> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut ledger = Ledger::create(file.path()).unwrap();
+        for (seq, &(status, id)) in (0..).zip(responses) {
+            let entry = Entry {
+                seq,
+                id,
+                sha256: None,
+                status,
+                word: "",
+                sent_unix_us: 0,
+                latency_us: 0,
+            };
+            ledger.write(&entry).unwrap();
+        }
+        ledger.flush().unwrap();
+        acked_ids(file.path())
+    }
+
+    #[test]
+    fn only_acknowledged_hooks_are_read_and_each_needs_an_id() {
+        let responses = [(201, "00-0a"), (503, "00-0b"), (0, ""), (200, "00-0c")];
+        assert_eq!(read_back(&responses).unwrap(), [0xa, 0xc]);
+        assert!(read_back(&[(201, "")]).is_err());
     }
 }

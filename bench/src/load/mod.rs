@@ -22,6 +22,7 @@ mod tests;
 
 pub use client::run;
 pub(crate) use client::run_with;
+pub(crate) use ledger::{acked_ids, parse_hook_id};
 pub use plan::{BodyPlan, LoadPlan, Pace, Stop};
 pub use probe::{LoadError, NoProbe, Probe};
 pub(crate) use request::sha256;

@@ -20,6 +20,10 @@ use crate::measure::{Measured, Round, Subject, measure, measure_with};
 pub(super) const SINK_SECRET: &str = "whsec_b25seS1mb3ItYS1iZW5jaG1hcmstMDEyMzQ1Njc4OQ==";
 pub(super) const PROVIDER_SECRET: &str = "only-for-a-benchmark";
 
+/// The names of the subjects that run `--ankusa` and `--baseline`.
+pub(super) const OWN: &str = "ankusa";
+pub(super) const BASELINE: &str = "baseline";
+
 /// Limit of every wait for a node.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -122,14 +126,14 @@ impl<'a> Rig<'a> {
 
     /// The node, its variants, and last the baseline.
     pub(super) fn setups(&self) -> Vec<Setup> {
-        let mut setups = vec![self.setup("ankusa")];
+        let mut setups = vec![self.setup(OWN)];
         for variant in &self.args.variant {
             let mut setup = self.setup(&variant.name);
             setup.plan.env.clone_from(&variant.env);
             setups.push(setup);
         }
         if let Some(program) = &self.args.baseline {
-            let mut setup = self.setup("baseline");
+            let mut setup = self.setup(BASELINE);
             setup.plan.program.clone_from(program);
             setups.push(setup);
         }

@@ -1,5 +1,7 @@
 //! Parses a delivery's request head for its length, id and digest.
 
+use crate::load::parse_hook_id;
+
 /// What the sink needs of a head.
 #[derive(Debug)]
 pub(super) struct Head {
@@ -36,7 +38,7 @@ pub(super) fn read_head(bytes: &[u8]) -> Result<Option<Head>, ()> {
     Ok(Some(Head {
         bytes: head_bytes,
         body_bytes,
-        id: value("x-ankusa-id").and_then(|v| u128::from_str_radix(&v.replace('-', ""), 16).ok()),
+        id: value("x-ankusa-id").and_then(parse_hook_id),
         sha256: value("x-ankusa-body-sha256").and_then(|v| hex::FromHex::from_hex(v).ok()),
     }))
 }

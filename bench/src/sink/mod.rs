@@ -10,8 +10,8 @@ mod head;
 use std::collections::HashSet;
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use crate::load::sha256;
@@ -34,12 +34,23 @@ pub struct SinkCounts {
     pub bytes: AtomicU64,
 }
 
+/// The ids of the valid deliveries.
+#[derive(Default)]
+struct SeenIds(Mutex<HashSet<u128>>);
+
+impl SeenIds {
+    fn lock(&self) -> MutexGuard<'_, HashSet<u128>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// A running sink; stops when dropped.
 pub struct Sink {
     /// The listening address.
     pub address: SocketAddr,
     /// The delivery counts.
     pub counts: Arc<SinkCounts>,
+    ids: Arc<SeenIds>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -52,8 +63,9 @@ impl Sink {
         let counts = Arc::new(SinkCounts::default());
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
-        let mut server = Server {
-            ids: HashSet::new(),
+        let ids = Arc::new(SeenIds::default());
+        let server = Server {
+            ids: Arc::clone(&ids),
             counts: Arc::clone(&counts),
         };
         let thread = std::thread::Builder::new()
@@ -72,6 +84,7 @@ impl Sink {
         Ok(Sink {
             address,
             counts,
+            ids,
             stop,
             thread: Some(thread),
         })
@@ -84,7 +97,18 @@ impl Sink {
 
     /// The number of distinct hooks received.
     pub fn distinct(&self) -> u64 {
-        self.received() - self.counts.repeated.load(Ordering::Relaxed)
+        self.received() - self.repeated()
+    }
+
+    /// The number of valid deliveries of a hook that had been received before.
+    pub fn repeated(&self) -> u64 {
+        self.counts.repeated.load(Ordering::Relaxed)
+    }
+
+    /// How many of these hooks have had no valid delivery.
+    pub fn missing(&self, ids: &[u128]) -> usize {
+        let seen = self.ids.lock();
+        ids.iter().filter(|id| !seen.contains(id)).count()
     }
 
     /// The number of deliveries that were malformed or did not match their digest.
@@ -103,13 +127,13 @@ impl Drop for Sink {
 }
 
 struct Server {
-    ids: HashSet<u128>,
+    ids: Arc<SeenIds>,
     counts: Arc<SinkCounts>,
 }
 
 impl Server {
     /// Answers deliveries, and keeps an incomplete one in `held`. Returns false if the connection has ended.
-    fn on_input(&mut self, held: &mut Vec<u8>, mut stream: &TcpStream, input: &[u8]) -> bool {
+    fn on_input(&self, held: &mut Vec<u8>, mut stream: &TcpStream, input: &[u8]) -> bool {
         let own = !held.is_empty();
         if own {
             held.extend_from_slice(input);
@@ -130,7 +154,7 @@ impl Server {
             if rest.len() < end {
                 break;
             }
-            count(&self.counts, &mut self.ids, &head, &rest[head.bytes..end]);
+            count(&self.counts, &self.ids, &head, &rest[head.bytes..end]);
             if stream.write_all(ANSWER).is_err() {
                 return false;
             }
@@ -145,13 +169,13 @@ impl Server {
     }
 }
 
-fn count(counts: &SinkCounts, ids: &mut HashSet<u128>, head: &Head, body: &[u8]) {
+fn count(counts: &SinkCounts, ids: &SeenIds, head: &Head, body: &[u8]) {
     let right = head.id.is_some() && head.sha256 == Some(sha256(body));
     if !right {
         counts.wrong.fetch_add(1, Ordering::Relaxed);
         return;
     }
-    if head.id.is_some_and(|id| !ids.insert(id)) {
+    if head.id.is_some_and(|id| !ids.lock().insert(id)) {
         counts.repeated.fetch_add(1, Ordering::Relaxed);
     }
     counts.bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
@@ -192,5 +216,8 @@ mod tests {
         deliver(&mut stream, 1, b"one", sha256(b"one"));
         deliver(&mut stream, 3, b"three", sha256(b"other"));
         assert_eq!((sink.received(), sink.distinct(), sink.wrong()), (3, 2, 1));
+        let id = |last: u128| 0x7000_8000_0000_0000_0000 + last;
+        assert_eq!(sink.missing(&[id(1), id(2)]), 0);
+        assert_eq!(sink.missing(&[id(2), id(3), id(4)]), 2);
     }
 }

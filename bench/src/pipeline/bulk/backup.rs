@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, Result, ensure};
 
 use super::bucket::Bucket;
-use super::{Results, command, setups};
+use super::setups;
 use crate::load::Stop;
 use crate::measure::{Round, measure};
 use crate::peers::minio;
 use crate::pipeline::PipelineArgs;
+use crate::pipeline::command::command;
+use crate::pipeline::results::Results;
 use crate::pipeline::rig::{RemoveOnDrop, Rig, Setup, TIMEOUT, check, fill, open_loop};
 use crate::report::Report;
 

@@ -9,13 +9,15 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::bucket::Bucket;
-use super::{Results, command, setups};
+use super::setups;
 use crate::child::{NodePlan, get};
 use crate::measure::Round;
 use crate::peers::minio;
 use crate::pipeline::PipelineArgs;
 use crate::pipeline::bodies::Bodies;
+use crate::pipeline::command::command;
 use crate::pipeline::history::fill::{HOUR_MS, hour_dir, object, sha256};
+use crate::pipeline::results::Results;
 use crate::pipeline::rig::{Rig, Running, Setup, fill_with};
 use crate::report::Report;
 use crate::sys::unix_us;

@@ -146,6 +146,7 @@ pub(super) fn run(mut r: Resources<'_>) -> Exit {
         backups,
         archive,
         intake: r.intake,
+        dedupe: r.dedupe,
         watchdog: Watchdog::new(),
         log: r.log,
         state,

@@ -210,9 +210,6 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         );
         watched.map_err(|error| format!("cannot start the certificate reload thread: {error}"))?;
     }
-    let start_fleet = || start_dedupe(&state.system, &config, &home, &registry);
-    let fleet = cpus::within(&spared, start_fleet)
-        .map_err(|error| format!("cannot start fleet dedupe: {error}"))?;
     let resolver = ResolverThreads::start()
         .map_err(|error| format!("cannot start the DNS resolver threads: {error}"))?;
     let tls = TlsClient::load(None)
@@ -234,6 +231,10 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
             .map_err(|error| format!("cannot open the pull port {}: {error}", settings.address))?;
         state.services.insert(port);
     }
+    // This is the last step that can fail, because an exit without `stop_dedupe` counts as a crash.
+    let start_fleet = || start_dedupe(&state.system, &config, &home, &registry);
+    let fleet = cpus::within(&spared, start_fleet)
+        .map_err(|error| format!("cannot start fleet dedupe: {error}"))?;
     // Under a CPU quota the host is shared, and every node would pin itself to the same first CPUs.
     let is_pinned = config.node.cores != Cores::All || cores == cpus::allowed().len();
     let is_pinned = is_pinned
@@ -242,10 +243,12 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
             .is_none();
     state.backend = backend;
     registry.node_add_series(Metric::IoBackend, backend as usize, 1);
+    let data_dir = config.node.data_dir.clone();
     let exit = assemble::run(Resources {
         config,
         state,
-        home,
+        // The data directory must stay locked while `stop_dedupe` writes to it.
+        home: home.clone(),
         cpus: cpus.iter().map(|cpu| is_pinned.then_some(*cpu)).collect(),
         spared,
         mesh: Mesh::new(cores),
@@ -261,7 +264,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         log: Some(log),
     });
     if let Some(fleet) = fleet {
-        fleet.stop();
+        lost_periods::stop_dedupe(fleet, &data_dir);
     }
     Ok(exit)
 }
@@ -308,6 +311,7 @@ struct Node<'a> {
     backups: Backups,
     archive: Archive,
     intake: Option<Arc<Intake>>,
+    dedupe: Option<Fleet>,
     watchdog: Watchdog,
     log: Option<&'a Log>,
     state: Arc<NodeState>,

@@ -22,6 +22,7 @@ impl Node<'_> {
             self.log_stopped();
             return fail(&format!("the node is not retired: {error}"));
         }
+        self.set_drained();
         tracing::info!("retired; no undelivered hook depends on this node");
         // The unit restarts the node after exit code 0.
         match std::env::var_os("NOTIFY_SOCKET") {

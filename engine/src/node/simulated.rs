@@ -10,7 +10,7 @@ use ankusa_cores::log::Intake;
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Event, Message, Network, NodeState, Outside};
 use ankusa_delivery::sinks::{Endpoints, FileWriters};
-use ankusa_fleet::host_loss::lost_periods::LostPeriods;
+use ankusa_fleet::host_loss::lost_periods::{self, LostPeriods};
 use ankusa_net::dns::ResolverThreads;
 use ankusa_records::uptime;
 use ankusa_runtime::exit::Exit;
@@ -88,8 +88,8 @@ pub(crate) fn serve(
     let exit = assemble::run(Resources {
         state,
         outside,
-        config,
-        home,
+        config: Arc::clone(&config),
+        home: home.clone(),
         cpus: vec![None; cores],
         spared: Vec::new(),
         mesh: machine.mesh,
@@ -104,7 +104,7 @@ pub(crate) fn serve(
         log: None,
     });
     if let Some(dedupe) = dedupe {
-        dedupe.stop();
+        lost_periods::stop_dedupe(dedupe, data_dir);
     }
     exit
 }

@@ -77,6 +77,7 @@ impl Node<'_> {
             );
         }
         if waiting + dead_letters + quarantined == 0 {
+            self.set_drained();
             return tracing::info!(
                 waiting,
                 dead_letters,
@@ -98,6 +99,13 @@ impl Node<'_> {
             "stopped with undelivered hooks: {waiting} waiting, {dead_letters} dead letters, \
              {quarantined} quarantined. {next}"
         );
+    }
+
+    /// Lets fleet dedupe end the node's lease, because no undelivered hook depends on it.
+    pub(super) fn set_drained(&self) {
+        if let Some(dedupe) = &self.dedupe {
+            dedupe.set_drained();
+        }
     }
 
     /// Runs `question` on every core, after the calls already sent. `None` if a core is too slow.

@@ -19,6 +19,15 @@ impl Redis {
         (self.now_ms < *expiry_ms).then(|| value.clone())
     }
 
+    /// Whether `command` reads a lease that its node has failed to renew.
+    fn reads_lapsed_lease(&self, command: &Cmd) -> bool {
+        let Some(Arg::Simple(key)) = command.args_iter().nth(1) else {
+            return false;
+        };
+        let key = String::from_utf8_lossy(key);
+        key.contains(":lease:") && self.keys.contains_key(&*key) && self.get(&key).is_none()
+    }
+
     fn set(&mut self, key: &str, value: &str, ttl_ms: Option<&str>) -> Value {
         let expiry_ms = ttl_ms.map_or(u64::MAX, |ms| self.now_ms + ms.parse::<u64>().unwrap());
         self.keys.insert(key.into(), (value.into(), expiry_ms));
@@ -88,6 +97,9 @@ pub(super) async fn query(host: usize, command: Cmd) -> RedisResult<Value> {
     let link = &world.hosts[host].redis;
     let reply =
         (!link.is_cut()).then(|| world.redis.borrow_mut().execute(&command, world.now_ms()));
+    if reply.is_some() && world.redis.borrow().reads_lapsed_lease(&command) {
+        world.count("lapsed lease");
+    }
     let stall_us = world.hosts[host].redis_stall.left_us();
     world
         .sim

@@ -14,6 +14,8 @@ use super::stored::{Stage, Stored};
 
 /// How long each of the two phases may go without progress. A stopped node is watched every 60 heartbeats.
 const TIMEOUT_MS: u64 = 90 * super::HEARTBEAT_MS;
+/// How long the manual tells the operator to wait between the loss of a host and the resends.
+const RESEND_DELAY_MS: u64 = 30_000;
 /// The errors that describe the past, and so remain after the repair.
 const LASTING_ERRORS: [&str; 6] = [
     "sink_discarding",
@@ -275,18 +277,14 @@ impl World {
     /// From now on, the events of the named losses must arrive too.
     async fn ask_for_resends(&self) {
         let ends = self.ends(&self.stored_events().await);
-        // The warning after a clean stop advises this if the node has run again.
-        let last_processes = (0..self.setup.nodes).filter_map(|at| self.last_process(at));
-        for process in last_processes.filter(|last| {
-            !self.setup.is_dual
-                && self.setup.has_fleet_dedupe
-                && last.has_lost_disk()
-                && !last.is_announced.get()
-        }) {
-            self.note("rescue", process.id());
-            self.command("POST", "/v1/fleet/rescues", json!({ "node": process.id() }))
-                .await;
-            self.sleep_ms(1_000).await;
+        // No rescue publishes a lost period for a process without a heartbeat. Only its lease frees its keys.
+        let mut last_processes = (0..self.setup.nodes).filter_map(|at| self.last_process(at));
+        if !self.setup.is_dual
+            && self.setup.has_fleet_dedupe
+            && last_processes.any(|last| last.has_lost_disk() && !last.is_announced.get())
+        {
+            self.note("wait for a lease", "");
+            self.sleep_ms(RESEND_DELAY_MS).await;
         }
         let mut ledger = self.ledger.borrow_mut();
         for (event, ..) in ends.into_iter().filter(|(.., end)| *end == Some(End::Lost)) {

@@ -18,7 +18,7 @@ const COVERING_SEEDS: u64 = 100;
 /// What the covering seeds must reach.
 const REACHED: &str = "reply, probe, duplicate, limited, pulled, postponed, late delete, reload, takeover, retire, maintenance, unseen return, \
     exact node report, exact fleet report, all-clear, alarm, lost with the power, lost in a sync, \
-    strict all-clear, kept, stall, small volume, slow upload, two replacements, cancelled, \
+    strict all-clear, kept, stall, small volume, slow upload, two replacements, cancelled, lapsed lease, \
     show hit, list hit, resend hit, erase hit, tenant show hit, tenant list hit, tenant resend hit, tenant erase hit, \
     end: delivered, end: erased, end: superseded, end: discarded, end: lost, end: quarantined, end: dead, end: mismatch, end: blocked";
 

@@ -75,6 +75,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(history::problems(core));
     set.extend(loss::problems(core, &nodes));
     set.extend(fleet::problem(registry, now_ms));
+    set.extend(fleet::lapsed_leases(registry, &config));
     // If memory limits the backlog, raising `wal.max_live_hooks` is no remedy.
     set.extend(
         ankusa_records::health::memory::problem(core).or_else(|| capacity::backlog(view, &config)),

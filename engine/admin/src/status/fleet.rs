@@ -1,5 +1,6 @@
-//! Reports that Redis has recently lost dedupe keys.
+//! Reports that Redis has recently lost dedupe keys, or that the nodes ignore some.
 
+use ankusa_config::Config;
 use ankusa_records::health::problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::metrics::{Metric, Registry};
@@ -22,6 +23,28 @@ pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
                     "ankusa doctor",
                 )
                 .step("Redis needs enough maxmemory, maxmemory-policy noeviction and appendonly yes."),
+        )
+    })
+}
+
+/// With `fleet.shared`, the heartbeats report an absent node, and also know whether it was rescued.
+pub(super) fn lapsed_leases(registry: &Registry, config: &Config) -> Option<Problem> {
+    let nodes = match registry.total(Metric::DedupeFleetAbsentNodes, 0) {
+        0 => return None,
+        1 => "Another node has stopped renewing its lease".to_owned(),
+        count => format!("{count} other nodes have stopped renewing their leases"),
+    };
+    (!config.sharing.is_shared).then(|| {
+        Problem::warning(
+            Code::PeerLeaseLapsed,
+            Subject::Node,
+            format!(
+                "{nodes} in Redis, and may have undelivered hooks. Earlier dedupe keys are ignored, so \
+                 resent events are accepted, and a retry may be delivered again."
+            ),
+            Advice::new()
+                .step("This node's log names each absent node. Start it again.")
+                .step("If its host is lost, replace it, and ask the providers to resend the events that the consumers lack."),
         )
     })
 }

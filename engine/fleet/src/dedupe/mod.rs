@@ -27,6 +27,7 @@ mod with_valkey;
 mod worker;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ankusa_config::{DedupeConfig, DedupeScope};
@@ -44,7 +45,9 @@ use self::worker::{Batch, Message, Worker};
 pub use client::FleetClient;
 pub use connection::SimulatedRedis;
 pub use error::FleetError;
-pub(crate) use lost::{Period, Periods, RecordComparison, Registration, Successor, wall_ms};
+pub(crate) use lost::{
+    Holder, Period, Periods, RecordComparison, Registration, Successor, wall_ms,
+};
 pub(crate) use protocol::unique_id;
 pub use server_info::ServerInfo;
 
@@ -57,6 +60,7 @@ pub struct Fleet {
     system: System,
     /// Each core limits its unanswered claims, and the worker never stops reading.
     inbox: mpsc::UnboundedSender<Message>,
+    is_drained: Arc<AtomicBool>,
 }
 
 impl Fleet {
@@ -103,7 +107,11 @@ impl Fleet {
         let system = system.clone();
         match system.recv_timeout(&first_attempt, Duration::MAX) {
             Ok(error) => Err(error),
-            Err(_closed) => Ok(Some(Fleet { system, inbox })),
+            Err(_closed) => Ok(Some(Fleet {
+                system,
+                inbox,
+                is_drained: Arc::default(),
+            })),
         }
     }
 
@@ -151,14 +159,26 @@ impl Fleet {
         self.system.recv_timeout(&result, timeout).unwrap_or(false)
     }
 
-    /// Writes the remaining promotions and releases. Call after the cores have stopped.
-    pub fn stop(self) {
+    /// Notes that no undelivered hook depends on this node, so that its stop leaves all keys valid.
+    /// Call after the cores have stopped.
+    pub fn set_drained(&self) {
+        self.is_drained.store(true, Ordering::Relaxed);
+    }
+
+    /// Writes the remaining promotions and releases, and stops renewing the lease. Returns the leases
+    /// that the next process on the data directory may end. Call after the cores have stopped.
+    pub(crate) fn stop(self) -> Vec<u32> {
         if !self.flush(STOP_TIMEOUT) {
             tracing::warn!(
                 "some dedupe keys were not written to Redis before shutdown; other nodes may accept \
                  retries of those hooks as new"
             );
         }
+        let (done, leases) = std::sync::mpsc::channel();
+        let is_drained = self.is_drained.load(Ordering::Relaxed);
+        let _ = self.inbox.send(Message::StopLease { is_drained, done });
+        let leases = self.system.recv_timeout(&leases, STOP_TIMEOUT);
+        leases.unwrap_or_default()
     }
 }
 

@@ -23,7 +23,7 @@ use redis::{Cmd, ErrorKind, RedisResult, Script, ServerErrorKind};
 
 use super::FleetError;
 use super::connection::Connection;
-use super::lost::{LostKeys, Periods, Registration};
+use super::lost::{Holder, LostKeys, Periods, Registration};
 use super::timer::within;
 
 const SCRIPT: &str = include_str!("claims.lua");
@@ -177,6 +177,31 @@ impl Protocol {
             self.lost.synchronize(connection),
         )
         .await
+    }
+
+    /// Renews the lease of `holder`, and returns the names of the nodes whose lease has lapsed.
+    pub(super) async fn renew_lease(
+        &self,
+        connection: &Connection,
+        holder: Option<&Holder>,
+    ) -> Result<Vec<String>, FleetError> {
+        self.lost
+            .renew_lease(connection, holder, self.now_ms(), self.timeout)
+            .await?;
+        Ok(self.lost.absent_nodes())
+    }
+
+    /// Stops renewing the lease, and returns the leases that the next process may end.
+    pub(super) async fn stop_lease(
+        &self,
+        connection: Option<&Connection>,
+        is_drained: bool,
+    ) -> Vec<u32> {
+        let write = self.lost.stop_lease(connection, is_drained);
+        if let Err(error) = within(&self.system, self.timeout, write).await {
+            tracing::warn!("cannot tell Redis that this node has stopped: {error}");
+        }
+        self.lost.own_leases()
     }
 
     /// Repeats the claims that found the key of a lost hook, and updates their replies.

@@ -45,6 +45,8 @@ pub(super) struct Supervisor<'a> {
     checks: Cell<u128>,
     /// Whether the current connection was refused `INFO`.
     is_info_denied: Cell<bool>,
+    /// The nodes whose lease had lapsed at the last check.
+    absent_nodes: RefCell<Vec<String>>,
 }
 
 impl<'a> Supervisor<'a> {
@@ -66,6 +68,7 @@ impl<'a> Supervisor<'a> {
             detector: RefCell::default(),
             checks: Cell::new(0),
             is_info_denied: Cell::new(false),
+            absent_nodes: RefCell::default(),
         }
     }
 
@@ -163,13 +166,15 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Registers the node, writes the lost periods that Redis lacks, claims and releases an unused
-    /// key, and looks for signs that Redis lost keys.
+    /// Registers the node, writes the lost periods that Redis lacks, renews the lease, claims and
+    /// releases an unused key, and looks for signs that Redis lost keys.
     async fn check(&self, connection: &Connection) -> Result<(), FleetError> {
         if let Some(node) = &self.node {
             self.protocol.register(connection, node).await?;
         }
         self.protocol.share_lost(connection).await?;
+        let holder = self.node.as_ref().map(|node| &node.holder);
+        self.report_absent(self.protocol.renew_lease(connection, holder).await?);
         let (id, number) = (unique_id(), self.checks.get() + 1);
         self.checks.set(number);
         let test = Op::test_claim(id);
@@ -204,6 +209,19 @@ impl<'a> Supervisor<'a> {
             self.report_reset(reset);
         }
         Ok(())
+    }
+
+    fn report_absent(&self, nodes: Vec<String>) {
+        self.registry
+            .node_set(Metric::DedupeFleetAbsentNodes, nodes.len() as u64);
+        let mut known = self.absent_nodes.borrow_mut();
+        for node in nodes.iter().filter(|node| !known.contains(node)) {
+            tracing::warn!(
+                "node {node} no longer renews its lease in Redis, and may have undelivered hooks. \
+                 The dedupe keys from before its absence are ignored, so resent events are accepted"
+            );
+        }
+        *known = nodes;
     }
 
     fn report_reset(&self, reset: Reset) {

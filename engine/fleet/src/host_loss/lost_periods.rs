@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use super::recent_losses::RecentLoss;
 use crate::dedupe::{
-    Fleet, FleetError, Period, Periods, RecordComparison, Registration, Successor, unique_id,
-    wall_ms,
+    Fleet, FleetError, Holder, Period, Periods, RecordComparison, Registration, Successor,
+    unique_id, wall_ms,
 };
 
 const FILE: &str = "lost-periods.json";
@@ -82,6 +82,9 @@ pub struct LostPeriods {
     /// What a planned replacement has lost if the node ran again after its clean stop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned: Option<RecentLoss>,
+    /// The leases in Redis whose hooks were all in this directory when the node last stopped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stopped_leases: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -272,8 +275,13 @@ impl LostPeriods {
             file.periods
         });
         config.has_wal().then(|| Registration {
-            name,
-            store,
+            holder: Holder {
+                restore_period_end_ms: self.periods.restore_end_ms(&name),
+                has_intake_log: config.intake.is_some(),
+                stopped_leases: self.stopped_leases.clone(),
+                node: name,
+                store,
+            },
             record: (!is_compared).then_some(record).into(),
         })
     }
@@ -293,6 +301,22 @@ impl OpenPeriod {
                 time = ankusa_runtime::text::time(from_ms)
             ),
         }
+    }
+}
+
+/// Stops fleet dedupe, and records its leases. They show the next process that the directory was not
+/// rolled back, however late it starts.
+pub fn stop_dedupe(fleet: Fleet, dir: &Path) {
+    let stopped_leases = fleet.stop();
+    if stopped_leases.is_empty() {
+        return;
+    }
+    let file = LostPeriods {
+        stopped_leases,
+        ..LostPeriods::read(dir)
+    };
+    if let Err(error) = file.write(dir) {
+        tracing::warn!("{error}; other nodes may accept retries of earlier hooks as new");
     }
 }
 

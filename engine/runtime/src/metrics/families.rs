@@ -353,6 +353,8 @@ families! {
         "Hooks of another node with the same intake.node_id that this node stored while serving.";
     DedupeFleetLastReset "ankusa_dedupe_fleet_last_reset_timestamp_seconds" GaugeMax(Whole), [], false,
         "When Redis was last found to have possibly lost keys, or 0.";
+    DedupeFleetAbsentNodes "ankusa_dedupe_fleet_absent_nodes" GaugeMax(Whole), [], false,
+        "Nodes whose lease in Redis has lapsed in about the last 15 minutes, and that have not returned.";
     SourceDedupeMismatches "ankusa_source_dedupe_mismatches_total" Counter, [Sources], false,
         "Requests that had the dedupe key of another hook, but another body or URL, by source.";
     WalSyncWait "ankusa_wal_sync_wait_seconds_total" Counter, [], false,

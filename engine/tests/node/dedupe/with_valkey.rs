@@ -1,5 +1,6 @@
 //! Two nodes that share their dedupe keys.
 
+mod leases;
 mod lost;
 mod resets;
 

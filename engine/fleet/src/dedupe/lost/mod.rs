@@ -6,28 +6,37 @@
 //! period therefore writes a *confirmation* for such a hook, and its key stays valid. The lost node
 //! itself writes none if it still runs.
 //!
+//! A host that is lost for good publishes nothing. Each node therefore also holds a *lease*, and one
+//! that has lapsed counts as a period.
+//!
 //! | key | value |
 //! |---|---|
 //! | `<namespace>:lost` | the periods, each as `<period id>:<from>:<to>`, separated by spaces |
 //! | `<namespace>:confirmed:<hook id>` | the IDs of the periods that were known at the hook's commit |
 //! | `<namespace>:node:<name>` | the UUID of the node's store |
+//! | `<namespace>:leases` | a JSON array with the `id`, `node`, `store` and `to_ms` of each lease |
+//! | `<namespace>:lease:<lease id>` | `held`, `stopped` or `ended`; the lease has lapsed if the key has expired |
 //!
 //! No command names more than one of these keys, so they need not share a cluster slot.
 
+mod leases;
 mod periods;
 mod registration;
+mod renewal;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, LazyCell, OnceCell, RefCell};
 
 use ankusa_wal::HookId;
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use redis::RedisResult;
 
+pub(crate) use leases::Holder;
 pub(crate) use periods::{Period, Periods, Successor, wall_ms};
 pub(crate) use registration::{RecordComparison, Registration};
 
 use ankusa_runtime::system::System;
 
+use self::leases::Leases;
 use super::connection::Connection;
 
 /// Sets `KEYS[1]` to `ARGV[2]` if it holds `ARGV[1]`. An empty string stands for no value.
@@ -46,6 +55,9 @@ pub(super) struct LostKeys {
     node: OnceCell<String>,
     /// The periods that were known when this process first reached Redis.
     first_ids: OnceCell<Vec<u32>>,
+    leases: RefCell<Leases>,
+    /// Set once this process no longer renews its lease.
+    is_stopped: Cell<bool>,
 }
 
 impl LostKeys {
@@ -57,6 +69,8 @@ impl LostKeys {
             periods: RefCell::new(periods),
             node: OnceCell::new(),
             first_ids: OnceCell::new(),
+            leases: RefCell::default(),
+            is_stopped: Cell::new(false),
         }
     }
 
@@ -65,12 +79,7 @@ impl LostKeys {
         loop {
             let stored = self.read(connection).await?;
             let merged = self.periods.borrow().encode();
-            if stored == merged.as_bytes() {
-                return Ok(());
-            }
-            let mut command = redis::cmd("EVAL");
-            command.arg(COMPARE_AND_SET).arg(1).arg(self.list_key());
-            if connection.query(command.arg(stored).arg(merged)).await? {
+            if compare_and_set(connection, &self.list_key(), &stored, merged.as_bytes()).await? {
                 return Ok(());
             }
         }
@@ -78,20 +87,22 @@ impl LostKeys {
 
     /// Returns, for each hook that holds a key, whether it may be lost.
     ///
-    /// The periods are read again, because a resend can follow their publication at once.
+    /// The periods are read again, because a resend can follow their publication at once. The
+    /// lapsed leases are read in the same round trip, because a retry can follow a node's return at once.
     pub(super) async fn are_lost(
         &self,
         connection: &Connection,
         holders: &[HookId],
     ) -> RedisResult<Vec<bool>> {
-        self.read(connection).await?;
+        let (_, lapsed) = try_join(self.read(connection), self.still_lapsed(connection)).await?;
+        let periods = self.periods.borrow().and(lapsed);
         let is_lost = async |id: HookId| {
-            if !self.periods.borrow().cover(id) {
+            if !periods.cover(id) {
                 return Ok(false);
             }
             let confirmation = get(connection, self.confirmation_key(id)).await?;
             let confirmation = String::from_utf8_lossy(&confirmation);
-            Ok(self.periods.borrow().is_lost(id, &confirmation))
+            Ok(periods.is_lost(id, &confirmation))
         };
         try_join_all(holders.iter().map(|id| is_lost(*id))).await
     }
@@ -103,10 +114,11 @@ impl LostKeys {
         connection: &Connection,
         hooks: impl Iterator<Item = (HookId, u64)>,
     ) -> RedisResult<()> {
+        let periods = LazyCell::new(|| self.periods.borrow().and(self.leases.borrow().lapsed()));
         let writes = hooks
             .filter(|(id, _)| !self.is_given_up(*id))
             .filter_map(|(id, ttl_ms)| {
-                let confirmation = self.periods.borrow().confirmation(id)?;
+                let confirmation = periods.confirmation(id)?;
                 let mut set = redis::cmd("SET");
                 set.arg(self.confirmation_key(id)).arg(confirmation);
                 set.arg("PX").arg(ttl_ms);
@@ -145,6 +157,21 @@ impl LostKeys {
     fn confirmation_key(&self, id: HookId) -> String {
         format!("{}:confirmed:{id}", self.namespace)
     }
+}
+
+/// Replaces the value `old` with `new`. Returns false if the key has another value by now.
+async fn compare_and_set(
+    connection: &Connection,
+    key: &str,
+    old: &[u8],
+    new: &[u8],
+) -> RedisResult<bool> {
+    if old == new {
+        return Ok(true);
+    }
+    let mut command = redis::cmd("EVAL");
+    command.arg(COMPARE_AND_SET).arg(1).arg(key);
+    connection.query(command.arg(old).arg(new)).await
 }
 
 async fn get(connection: &Connection, key: String) -> RedisResult<Vec<u8>> {

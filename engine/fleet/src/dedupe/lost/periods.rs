@@ -18,6 +18,7 @@ const RESTORE_BIT: u32 = 1 << 19;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Successor {
     Restore,
+    /// Also the lapse of a lease.
     Rescue,
 }
 
@@ -57,6 +58,21 @@ impl Periods {
         }
     }
 
+    /// These periods and `others`, for lookups only: the result is neither ordered nor limited.
+    pub(super) fn and(&self, others: impl IntoIterator<Item = Period>) -> Periods {
+        Periods(self.0.iter().copied().chain(others).collect())
+    }
+
+    pub(super) fn has(&self, period_id: u32) -> bool {
+        self.0.iter().any(|period| period.id == period_id)
+    }
+
+    /// The end of the period of the latest restore of `node`.
+    pub(crate) fn restore_end_ms(&self, node: &str) -> Option<u64> {
+        let restores = self.0.iter().filter(|period| period.is_restore_of(node));
+        restores.map(|period| period.to_ms).max()
+    }
+
     /// Whether the time of `id` is in a period.
     pub(super) fn cover(&self, id: HookId) -> bool {
         self.covering(id).next().is_some()
@@ -81,7 +97,7 @@ impl Periods {
     /// Whether `period` is of another restore of `node`, from a backup that is no older than that of the restore in
     /// these periods. The other host can then be the one that keeps the name.
     pub(super) fn has_rival_in(&self, period: &Period, node: &str) -> bool {
-        let is_restore = |period: &Period| period.is_of(node) && period.id & RESTORE_BIT != 0;
+        let is_restore = |period: &Period| period.is_restore_of(node);
         let is_no_rival =
             |own: &Period| own.id == period.id || (is_restore(own) && own.from_ms > period.from_ms);
         is_restore(period) && self.0.iter().any(is_restore) && !self.0.iter().any(is_no_rival)
@@ -125,6 +141,10 @@ impl Period {
     /// Whether the ID has the mark of a lost host of `node`.
     pub(super) fn is_of(&self, node: &str) -> bool {
         self.id & !RESTORE_BIT == Period::id_for(node, Successor::Rescue, self.id)
+    }
+
+    fn is_restore_of(&self, node: &str) -> bool {
+        self.is_of(node) && self.id & RESTORE_BIT != 0
     }
 
     /// The time of receipt in a hook ID, which is a UUIDv7.

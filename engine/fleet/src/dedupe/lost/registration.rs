@@ -7,15 +7,14 @@ use std::cell::RefCell;
 
 use redis::RedisResult;
 
-use super::{Connection, LostKeys, Periods, get};
+use super::{Connection, Holder, LostKeys, Periods, get};
 
 /// Takes whether Redis named another store, records that durably, and returns the node's periods.
 pub(crate) type RecordComparison = Box<dyn FnOnce(bool) -> Periods + Send>;
 
 /// The name and store of this node.
 pub struct Registration {
-    pub name: String,
-    pub store: String,
+    pub(crate) holder: Holder,
     /// Present until the store has been compared with the one in Redis.
     pub record: RefCell<Option<RecordComparison>>,
 }
@@ -27,19 +26,20 @@ impl LostKeys {
         connection: &Connection,
         node: &Registration,
     ) -> RedisResult<()> {
-        self.node.get_or_init(|| node.name.clone());
-        let key = format!("{}:node:{}", self.namespace, node.name);
+        let holder = &node.holder;
+        self.node.get_or_init(|| holder.node.clone());
+        let key = format!("{}:node:{}", self.namespace, holder.node);
         if node.record.borrow().is_some() {
             let known = get(connection, key.clone()).await?;
             if let Some(record) = node.record.take() {
                 // This blocks on the disk, but no claim uses the connection before its first check.
-                let periods = record(!known.is_empty() && known != node.store.as_bytes());
+                let periods = record(!known.is_empty() && known != holder.store.as_bytes());
                 self.periods
                     .borrow_mut()
                     .merge(periods.0, self.system.expiry_ms());
             }
         }
         let mut set = redis::cmd("SET");
-        connection.query(set.arg(key).arg(&node.store)).await
+        connection.query(set.arg(key).arg(&holder.store)).await
     }
 }

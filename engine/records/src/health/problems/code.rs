@@ -206,6 +206,7 @@ codes! {
     PeerHooksMayBeLost = "peer_hooks_may_be_lost", Fleet, General, Loss;
     PeerHooksStranded = "peer_hooks_stranded", Fleet, General, Uncounted;
     PeerInvalid = "peer_invalid", Fleet, General, Uncounted;
+    PeerLeaseLapsed = "peer_lease_lapsed", Fleet, General, Harmless;
     PeerMissing = "peer_missing", Fleet, General, Harmless;
     PeerPullFailing = "peer_pull_failing", Fleet, General, Counted;
     PeerQuarantineMayBeLost = "peer_quarantine_may_be_lost", Fleet, General, Loss;

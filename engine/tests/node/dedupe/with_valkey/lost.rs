@@ -20,7 +20,7 @@ const GENUINE: &str = "the-genuine-secret";
 const MISTYPED: &str = "a-mistyped-secret";
 
 /// A node whose source `keyed` accepts the token `GENUINE`. Its source `held` quarantines it.
-fn start(server: &Valkey, sink: &Sink, mode: &str) -> Node {
+pub(super) fn start(server: &Valkey, sink: &Sink, mode: &str) -> Node {
     let intake = match mode {
         "dual" => "intake: { type: memory, node_id: n-1, publish_timeout_ms: 10s }\n",
         _ => "",
@@ -46,7 +46,7 @@ fn start(server: &Valkey, sink: &Sink, mode: &str) -> Node {
 }
 
 /// Sends events, each until it is acknowledged, and returns the hook IDs.
-fn send(node: &Node, source: &str, events: Range<u32>) -> Vec<String> {
+pub(super) fn send(node: &Node, source: &str, events: Range<u32>) -> Vec<String> {
     let attempt = |event: u32| {
         let body = json!({ "id": event }).to_string();
         let request = format!(
@@ -72,14 +72,20 @@ fn until_delivered(node: &Node, sink: &Sink, ids: &[String]) {
 }
 
 /// Sends events to `owner`, and waits until `other` answers them as duplicates.
-fn share(owner: &Node, other: &Node, events: Range<u32>) -> Vec<String> {
+pub(super) fn share(owner: &Node, other: &Node, events: Range<u32>) -> Vec<String> {
     let ids = send(owner, "keyed", events.clone());
     assert_eq!(send(other, "keyed", events), ids);
     ids
 }
 
 /// Resends lost events. They must become new hooks, whose own retries are duplicates again.
-fn assert_resent(to: &Node, other: &Node, sink: &Sink, events: Range<u32>, lost: &[String]) {
+pub(super) fn assert_resent(
+    to: &Node,
+    other: &Node,
+    sink: &Sink,
+    events: Range<u32>,
+    lost: &[String],
+) {
     let ids = share(to, other, events);
     assert!(ids.iter().all(|id| !lost.contains(id)), "{ids:?}");
     until_delivered(to, sink, &ids);
@@ -121,7 +127,7 @@ fn correct_the_secret(node: &Node) {
 }
 
 /// A backup of a node that has used the log.
-fn back_up(node: &Node) {
+pub(super) fn back_up(node: &Node) {
     send(node, "keyed", 1000..1001);
     node.ask(&["backup", "now"]);
 }

@@ -189,7 +189,12 @@ pub fn start(
         }
     }
     state.lacks_sources = state.served.is_some() && !record.knows_sources();
-    *node.gaps.record() = record;
+    {
+        // The ingest port may already have refused requests.
+        let mut current = node.gaps.record();
+        record.add_all(std::mem::take(&mut *current));
+        *current = record;
+    }
     state.trusted.advance(0, node.system.wall_ms());
     let trusted_ms = Arc::new(AtomicU64::new(state.trusted.now_ms));
     node.system.trusted = TrustedClock(Some(Arc::clone(&trusted_ms)));

@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use ankusa_admin::pull;
 use ankusa_config::{Config, Cores, LogFormat, LogLevel, cpus, descriptors};
+use ankusa_cores::ingest::StartupRefusals;
 use ankusa_cores::log::{Intake, Phase};
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Backups, Event, Message, NodeState, Outside, ReloadNo};
@@ -50,6 +51,7 @@ use ankusa_records::archive::Archive;
 use ankusa_records::{history, uptime};
 use ankusa_runtime::executor::Backend;
 use ankusa_runtime::exit::Exit;
+use ankusa_runtime::gaps::Gaps;
 use ankusa_runtime::logging::{LineFormat, Log};
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::metrics::{Metric, MetricsConfig, Registry};
@@ -146,8 +148,15 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
     }
     let health = serde_json::json!({"status": "ok", "instance": config.node.name});
     let health_body: &'static str = health.to_string().leak();
+    let (refusals, gaps) = (Arc::<StartupRefusals>::default(), Arc::<Gaps>::default());
     // IMPORTANT: before any slow step, so that a liveness probe does not kill a restore or recovery.
-    let (port, certificate) = IngestPort::open(&config, backend, health_body)?;
+    let (port, certificate) = IngestPort::open(
+        &config,
+        backend,
+        health_body,
+        Arc::clone(&refusals),
+        Arc::clone(&gaps),
+    )?;
     let was_empty = ankusa_fleet::host_loss::backup::restore::is_needed(&config);
     if let std::ops::ControlFlow::Break(exit) = restore::before_open(&System::REAL, &config, &inbox)
     {
@@ -186,6 +195,8 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         if config.has_wal() { shards } else { cores },
     );
     state.was_empty = was_empty;
+    state.gaps = gaps;
+    state.services.insert(refusals);
     state.hashing = ankusa_sha256::Method::fastest();
     let data_dir = &config.node.data_dir;
     let backup = was_empty.then(|| LostPeriods::read(data_dir).restored_from);

@@ -2,19 +2,23 @@
 //!
 //! During a start, connections wait in the socket's queue, which systemd keeps across a restart. If the
 //! start takes longer, a temporary thread answers `/health` with 200 and everything else with 503. That
-//! thread also extends systemd's start timeout.
+//! thread counts its refusals, and extends systemd's start timeout.
 
 use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_config::{CertificateError, Config};
+use ankusa_cores::ingest::{StartupIngest, StartupRefusals};
 use ankusa_net::server::{
     Handler, Head, HeadDecision, Limits, LimitsError, Refusal, Request, Response, Server,
     ServerGroup, Transport, TransportError,
 };
 use ankusa_net::{ListenError, ReservedPort, ensure_unclaimed, listen, reserve};
 use ankusa_runtime::executor::{Backend, SpawnError};
+use ankusa_runtime::gaps::Gaps;
+use ankusa_runtime::system::System;
 use ankusa_runtime::{executor, log_limited};
 use ankusa_wal::data_dir::{Home, HomeError};
 
@@ -67,6 +71,8 @@ impl IngestPort {
         config: &Config,
         backend: Backend,
         health_body: &'static str,
+        refusals: Arc<StartupRefusals>,
+        gaps: Arc<Gaps>,
     ) -> Result<(IngestPort, Option<Certificate>), PortError> {
         let address = SocketAddr::new(config.http.ip, config.http.port);
         let inherited = inherit(address);
@@ -88,9 +94,13 @@ impl IngestPort {
         port.restart_hold = restart_hold;
         port.is_stored = restart_hold.is_some() || systemd::stores_sockets();
         let limits = limits(config, STARTUP_CONNECTIONS_MAX);
-        let startup = port.clone();
+        let (startup, config) = (port.clone(), config.clone());
+        let handler = move || Starting {
+            health_body,
+            ingest: StartupIngest::new(&config, refusals, gaps),
+        };
         executor::spawn_small(backend, "startup", move || {
-            startup.answer_until_taken(Starting { health_body }, limits)
+            startup.answer_until_taken(handler, limits)
         })?;
         Ok((port, certificate))
     }
@@ -135,13 +145,15 @@ impl IngestPort {
         Server::start(listener, handler, limits, self.transport).map_err(PortError::from)
     }
 
-    async fn answer_until_taken(self, handler: Starting, limits: Limits) {
+    /// Most starts end while the connections still wait, so `handler` is called only after that time.
+    async fn answer_until_taken(self, handler: impl FnOnce() -> Starting, limits: Limits) {
         let hold = self.restart_hold.unwrap_or(NEW_SOCKET_HOLD);
         if wait_until_taken(&self.socket, hold).await {
             return;
         }
+        let handler = Rc::new(handler());
         let listener = self.socket.lend();
-        let server = match Server::start(listener, Rc::new(handler), limits, self.transport) {
+        let server = match Server::start(listener, handler, limits, self.transport) {
             Ok(server) => server,
             Err(error) => return tracing::error!("{}", PortError::from(error)),
         };
@@ -234,9 +246,10 @@ fn log_rejected(peer: SocketAddr, error: &TransportError) {
     }
 }
 
-/// Answers requests while the node starts. Stores nothing.
+/// Answers requests while the node starts. Stores no hook.
 struct Starting {
     health_body: &'static str,
+    ingest: StartupIngest,
 }
 
 impl Handler for Starting {
@@ -248,7 +261,7 @@ impl Handler for Starting {
             (b"GET" | b"HEAD", b"/ready") => {
                 Response::fixed(503, r#"{"store":"recovering"}"#).retry_after(1)
             }
-            _ => ankusa_cores::ingest::starting(),
+            _ => self.ingest.refuse(head, System::REAL.wall_ms()),
         })
     }
 

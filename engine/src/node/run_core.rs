@@ -428,6 +428,11 @@ async fn serve(
         },
     };
     let ingest = Rc::new(Ingest::new(parts));
+    if let Some(refusals) = ankusa_records::health::gaps::startup_refusals(core) {
+        while ingest.record_startup_refusals(refusals) {
+            ankusa_routing::yield_if_due(&*core.host).await;
+        }
+    }
     let limits = http_limits(&config, core.outside.shares, core.port.cores());
     let server = listener
         .port

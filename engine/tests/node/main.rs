@@ -71,6 +71,7 @@ mod messages;
 mod settle;
 mod signed;
 mod signed_bursts;
+mod starting;
 
 mod silent;
 mod sink_auth;

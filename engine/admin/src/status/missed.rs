@@ -169,7 +169,7 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
              outage,
              resend,
          }| {
-            let has_ended = match gap.cause.is_absence() {
+            let has_ended = match gap.cause.is_absence() || gap.cause == Cause::Starting {
                 true => gap.until_ms + times.peers_ms <= times.ready_ms,
                 false => {
                     gap.until_ms < times.started_ms || gap.until_ms + QUIET_MS <= times.ready_ms
@@ -278,6 +278,7 @@ mod tests {
             (Cause::UnknownSource, 0),
             (Cause::InvalidRequest, 0),
             (Cause::Refused, 1),
+            (Cause::Starting, 1),
         ] {
             let gap = Gap {
                 requests: 1000,

@@ -263,7 +263,9 @@ pub(super) fn counters(registry: &Registry) -> Counters {
     for &reason in RefusedReason::ALL {
         let count = registry.total(Metric::IngestRefused, reason as usize);
         match reason {
-            RefusedReason::Overload | RefusedReason::TooManyConnections => unavailable += count,
+            RefusedReason::Overload
+            | RefusedReason::TooManyConnections
+            | RefusedReason::Starting => unavailable += count,
             _ => rejected += count,
         }
     }

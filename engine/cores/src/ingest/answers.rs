@@ -192,7 +192,7 @@ pub(super) fn unavailable(outcome: Outcome, intake_retry_after_s: u64) -> Respon
 }
 
 /// The response to a hook that arrives before the node serves.
-pub fn starting() -> Response {
+pub(super) fn starting() -> Response {
     Response::fixed(503, r#"{"error":"starting"}"#).retry_after(1)
 }
 

@@ -63,6 +63,10 @@ impl ManagedTable {
         managed.pauses().is_held() && (managed.is_writable || managed.count() > 0)
     }
 
+    pub(super) fn may_have_any(&self) -> bool {
+        self.config.managed.count() > 0 || self.may_be_incomplete()
+    }
+
     /// Whether `path`, which follows the prefix, belongs to a source that cannot be decrypted.
     pub(super) fn is_locked(&self, path: &[u8]) -> bool {
         let mut names = path.split(|byte| matches!(byte, b'/' | b'.'));

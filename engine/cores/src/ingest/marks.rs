@@ -189,6 +189,15 @@ fn has_body(head: &Head<'_>) -> bool {
     matches!(head.method(), b"POST" | b"PUT" | b"PATCH")
 }
 
+/// HEAD, OPTIONS and a GET without a query carry no event, and usually come from an uptime monitor or a browser.
+pub(super) fn is_probe(head: &Head<'_>) -> bool {
+    match head.method() {
+        b"HEAD" | b"OPTIONS" => true,
+        b"GET" => !head.target().contains(&b'?'),
+        _ => false,
+    }
+}
+
 /// Whether a request has a header in which providers send a signature. The value is not checked.
 pub(super) fn is_signed(head: &Head<'_>) -> bool {
     head.headers()

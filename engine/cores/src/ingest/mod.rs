@@ -33,7 +33,7 @@ mod urls;
 pub(crate) mod verify;
 
 pub use acceptor::{Acceptor, DirectDelivery};
-pub use answers::{refusal, starting};
+pub use answers::refusal;
 pub(crate) use certificates::DOWNLOAD_BYTES_MAX;
 pub use certificates::Fetch;
 pub use element::{Element, StoredBatch, content_type};
@@ -46,7 +46,10 @@ pub use pipeline::counts::{
     ACKNOWLEDGED, DUPLICATES, EXPIRED_STRAY, MINUTE_MS, REFUSAL_MINUTES, REFUSED, REFUSED_KEPT,
     REFUSED_STRAY, Sender, Unverified,
 };
-pub use pipeline::{Ingest, IngestLimits, IngestParts, Observer, Readiness, Services};
+pub use pipeline::{
+    Ingest, IngestLimits, IngestParts, Observer, Readiness, Services, StartupIngest,
+    StartupRefusals,
+};
 pub use quarantine::{
     Entry, NotReleased, Quarantine, QuarantineLimits, Released, Usage, UsageBySource,
     quarantine_keys,

@@ -343,6 +343,22 @@ impl SourceTable {
             .filter(|source| accepts_sub_path(source, sub_path))
     }
 
+    /// The names that a managed source with this path would have.
+    pub(super) fn managed_names(&self, path: &[u8]) -> Option<SourceId> {
+        let mut segments = path
+            .strip_prefix(&*self.prefix)?
+            .split(|byte| *byte == b'/');
+        let mut next = || str::from_utf8(segments.next()?).ok();
+        let first = next()?;
+        let (tenant, name) = first.split_once('.').or_else(|| Some((first, next()?)))?;
+        (is_name(tenant) && is_name(name)).then(|| SourceId::owned(tenant, name))
+    }
+
+    /// Whether the node has managed sources, or may have some that it has not read yet.
+    pub(super) fn may_have_managed(&self) -> bool {
+        self.managed.get().is_some_and(ManagedTable::may_have_any)
+    }
+
     /// Whether a path without a source may belong to a managed source that the node does not know yet, or cannot decrypt.
     pub fn may_be_unread(&self, path: &[u8]) -> bool {
         let found = self.managed.get().zip(path.strip_prefix(&*self.prefix));

@@ -127,6 +127,7 @@ fn explain(cause: Cause) -> &'static str {
         Cause::QuarantineExpired => "hooks expired in quarantine",
         Cause::MissingSink => "the node's file lacked a sink",
         Cause::Connection => "senders could not connect",
+        Cause::Starting => "a starting node refused requests",
         Cause::Other => "a newer release recorded a gap",
     }
 }

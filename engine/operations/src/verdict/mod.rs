@@ -241,8 +241,9 @@ impl Report {
             requests.refused > requests.refused_unsigned || requests.refused >= MANY_REFUSALS;
         (self.is_idle() && has_refused).then(|| Reason {
             strict: worst(
-                (requests.refused > requests.refused_stray && !self.has_settled(Cause::is_refusal))
-                    .then_some(Failed),
+                (requests.refused > requests.refused_stray
+                    && !self.has_settled(Cause::is_of_requests))
+                .then_some(Failed),
             ),
             ..Reason::of_both(Failed, "No hook was accepted.")
         })

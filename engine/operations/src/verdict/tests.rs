@@ -238,8 +238,26 @@ fn resend(rule: &Rule, gaps: impl IntoIterator<Item = Gap>) -> Option<Resend> {
 }
 
 #[test]
+fn the_refusals_of_a_start_count_although_another_node_was_ready() {
+    let absence = Gap {
+        is_covered: true,
+        ..Gap::new(Cause::Restore, 0..60_000)
+    };
+    let gaps = [absence, Gap::of_request(Cause::Starting, 50_000)];
+    assert_eq!(resend(&rule("github"), [absence]), Some(Resend::Peer));
+    assert_eq!(resend(&rule("github"), gaps), Some(Resend::Manual));
+}
+
+#[test]
+fn daily_starts_are_separate_outages_that_need_no_action_if_the_provider_retries() {
+    let starts = (0..5).map(|day| Gap::of_request(Cause::Starting, day * 24 * HOUR_MS));
+    let missed = open(&rule("stripe"), &record(starts), 0..u64::MAX);
+    assert!(missed.is_some_and(|missed| missed.needs_no_action()));
+}
+
+#[test]
 fn a_gap_is_compared_with_the_retries_of_the_provider() {
-    use Cause::{QuarantineExpired, Restart, Stop, TooLarge, Verification};
+    use Cause::{QuarantineExpired, Restart, Starting, Stop, TooLarge, Verification};
 
     use Resend::{Backfill, Manual, Peer, Provider, Unknown};
     for (provider, backfill_ms, cause, until_ms, is_covered, expected) in [
@@ -251,6 +269,7 @@ fn a_gap_is_compared_with_the_retries_of_the_provider() {
         ("github", 0, Stop, 1, false, Some(Manual)),
         ("github", 0, Stop, 1, true, Some(Peer)),
         ("github", 9, Stop, 1, false, Some(Backfill)),
+        ("github", 9, Starting, 1, false, Some(Backfill)),
         ("github", 9, Stop, 9, false, Some(Manual)),
         ("github", 0, Restart, 4000, false, None),
         ("slack", 0, Restart, 4000, false, Some(Provider)),

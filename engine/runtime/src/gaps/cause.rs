@@ -37,6 +37,7 @@ pub enum Cause {
     QuarantineExpired,
     MissingSink,
     Connection,
+    Starting,
     #[default]
     #[serde(other)]
     Other,
@@ -66,7 +67,12 @@ impl Cause {
         self.is_unverified() || matches!(self, Cause::Refused | Cause::Dropped)
     }
 
-    /// Whether a sender without the secret can cause it.
+    /// Whether its gaps consist of single requests. `Starting` is no refusal, because it is known to end with the start.
+    pub fn is_of_requests(self) -> bool {
+        self.is_refusal() || self == Cause::Starting
+    }
+
+    /// Whether a sender without the secret can cause it while the node serves.
     pub fn is_unverified(self) -> bool {
         use Cause::{
             Connection, InvalidRequest, ProviderKey, RateLimited, TooLarge, UnknownSource,

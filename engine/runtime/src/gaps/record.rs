@@ -128,7 +128,7 @@ impl Gap {
     }
 
     fn is_near(&self, other: &Gap) -> bool {
-        let distance_ms = if self.cause.is_refusal() {
+        let distance_ms = if self.cause.is_of_requests() {
             REFUSAL_DISTANCE_MS
         } else {
             0

@@ -41,7 +41,7 @@ words! {
         HeadersTooLarge = "headers_too_large", InvalidHeader = "invalid_header",
         MalformedRequest = "malformed_request", BodyReadFailed = "body_read_failed",
         RequestTimeout = "request_timeout", TooManyConnections = "too_many_connections",
-        Overload = "overload",
+        Overload = "overload", Starting = "starting",
     }
 }
 words! {

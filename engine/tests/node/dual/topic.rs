@@ -250,3 +250,19 @@ fn threads_of_the_logs_client_stay_off_the_cores() {
     }
     dual.0.stop();
 }
+
+#[test]
+fn a_start_that_is_stopped_while_it_waits_for_the_topic_keeps_the_gap_of_its_refusals() {
+    let sink = Sink::start(200);
+    let mut dual = Dual::start(sink.address, MEMORY);
+    dual.log_does("missing", "the topic or partition does not exist");
+    dual.0.stop();
+    dual.0.child = Dual::spawn(&dual.0.dir);
+    dual.0.until("alive", || dual.0.get("/health").0 == 200);
+    crate::starting::refuse(&dual.0, "app", false);
+    dual.0.stop();
+    fs::write(dual.0.dir.path().join("data.intake/control"), "").unwrap();
+    dual.restart();
+    let report = dual.0.get("/v1/report").1;
+    assert_eq!(report["missed"][0]["causes"], json!(["stop", "starting"]));
+}

@@ -77,6 +77,23 @@ fn a_down_period_is_covered_only_if_another_node_ran_throughout() {
 }
 
 #[test]
+fn a_hook_that_a_starting_node_refuses_fails_the_check_although_another_node_was_ready() {
+    let fleet = Fleet::new(200);
+    let [mut a, b] = fleet.pair();
+    b.post("app", &json!(1));
+    crate::starting::restart_slowly(&mut a, |a| crate::starting::refuse(a, "signed", true));
+    let report = "/v1/report?scope=fleet&source=app";
+    b.until_is(report, "/missed/0/resend", "peer");
+    expect(&b, &format!("{STRICT} --source app"), 75, &[]);
+    let advice = ["a starting node refused requests", "does not retry. Resend"];
+    let text = expect(&b, STRICT, 1, &advice);
+    assert!(!text.contains("should arrive"), "{text}");
+    assert!(until_problem(&a, "events_may_be_missed").contains("resend them: signed."));
+    expect(&b, SETTLE, 0, &[]);
+    expect(&b, STRICT, 0, &[]);
+}
+
+#[test]
 fn a_rescue_that_has_read_the_log_counts_its_hooks_and_raises_no_alarm() {
     rescue_with_the_log(|_, _| {});
 }

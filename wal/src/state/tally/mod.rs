@@ -106,7 +106,13 @@ pub fn hour_of(id: HookId) -> u32 {
 /// Adds 1 to a noted count.
 #[inline]
 pub fn add(state: &mut State, owner: Owner<'_>, hour: u32, counter: u8) {
-    state.note(owner, key(hour, counter), |count| count.saturating_add(1));
+    add_count(state, owner, hour, counter, 1);
+}
+
+/// Adds `count` to a noted count.
+#[inline]
+pub fn add_count(state: &mut State, owner: Owner<'_>, hour: u32, counter: u8, count: u64) {
+    state.note(owner, key(hour, counter), |old| old.saturating_add(count));
 }
 
 /// Raises a noted value of the shard to at least `value`.

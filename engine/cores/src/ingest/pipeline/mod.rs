@@ -50,6 +50,8 @@ use super::sources::{Source, SourceTable};
 use super::traffic::Traffic;
 use crate::ingest::verify::Reason;
 
+pub use refusal::startup::{StartupIngest, StartupRefusals};
+
 /// The pipeline's settings from the configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct IngestLimits {

@@ -7,10 +7,12 @@ pub mod settled;
 mod unready;
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ankusa_config::Config;
+use ankusa_cores::ingest::StartupRefusals;
 use ankusa_cores::{Core, ask};
 use ankusa_runtime::gaps::{Cause, Gap, Record};
 use ankusa_runtime::metrics::Metric;
@@ -35,7 +37,17 @@ pub fn flush(core: &Core) {
     if let Some(ingest) = core.ingest.borrow().as_ref() {
         ingest.end_challenges(core.is_stopping());
         ingest.services.gaps.flush();
+        // The thread of the start still answers the connections that it had accepted before the cores served.
+        if let Some(refusals) = startup_refusals(core) {
+            while ingest.record_startup_refusals(refusals) {}
+        }
     }
+}
+
+/// The refusals of the start, if this is the core that records them.
+pub fn startup_refusals(core: &Core) -> Option<&StartupRefusals> {
+    let refusals = core.node.services.get::<Arc<StartupRefusals>>()?;
+    (core.index == 0).then_some(&**refusals)
 }
 
 fn is_draining_alone(core: &Core) -> bool {

@@ -7,10 +7,11 @@
 //! has something that the source expects in a hook, such as a signature or the dedupe key. `Stray` has nothing of that,
 //! and is probably not from the provider.
 //!
-//! Runs on the core that received the request.
+//! Runs on the core that received the request. [`startup`] handles the requests that arrive before any core serves.
 
 pub(super) mod challenge;
 mod record;
+pub(super) mod startup;
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -19,7 +19,7 @@ use ankusa_wal::state::tally::{self, Owner};
 
 use super::{Kind, Labels, Metric, Refusal, Unrouted, failure_label};
 use crate::ingest::arrivals::Refused;
-use crate::ingest::marks::Origin;
+use crate::ingest::marks::{Origin, is_probe};
 use crate::ingest::pipeline::counts::{REFUSED, REFUSED_KEPT, REFUSED_STRAY, Sender, Unverified};
 use crate::ingest::sources::{Route, Source};
 use crate::ingest::verify::Reason;
@@ -119,16 +119,8 @@ impl<D: Disk> Ingest<D> {
 
     /// Counts a request that only the source's `methods` or `sub_paths` have refused, if the source does not verify
     /// this client. Other sources need no such count, because the credential shows which requests are the provider's.
-    ///
-    /// HEAD, OPTIONS and a GET without a query are not counted. They carry no event, and usually come from an uptime
-    /// monitor or a browser.
     fn note_near_miss(&self, source: &Source, head: &Head<'_>, cause: NearMiss) {
-        let is_probe = match head.method() {
-            b"HEAD" | b"OPTIONS" => true,
-            b"GET" => !head.target().contains(&b'?'),
-            _ => false,
-        };
-        if !is_probe && source.trusts(head.peer().ip()) {
+        if !is_probe(head) && source.trusts(head.peer().ip()) {
             source.counts.near_misses.note(self.host.wall_ms(), cause);
         }
     }

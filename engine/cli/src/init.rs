@@ -10,6 +10,7 @@ mod file;
 mod handler;
 mod host;
 mod kafka_login;
+mod listeners;
 mod other_nodes;
 mod pull;
 pub(super) mod rehearse;

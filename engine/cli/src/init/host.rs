@@ -13,7 +13,7 @@ use super::changes::{self, Access, Changes};
 use super::dual::{Store, store};
 use super::secrets::Secrets;
 use super::stored::{self, Remote, Unpacked, Variables};
-use super::{InitArgs, InitError, system};
+use super::{InitArgs, InitError, listeners, system};
 use crate::service::Service;
 
 /// The options that describe a new configuration.
@@ -47,7 +47,7 @@ pub(super) struct HostArgs {
     #[arg(long, value_name = "STORE", value_parser = store, group = "store", group = "other_host")]
     #[arg(requires = "system", conflicts_with_all = FIRST_HOST)]
     join: Option<Store>,
-    /// The address at which the other hosts reach this one [default: that of the route to them]
+    /// The address at which the other hosts reach this one. It also replaces another host's address in http.ip and pull.ip [default: that of the route to them]
     #[arg(long, value_name = "IP", requires = "other_host")]
     address: Option<IpAddr>,
 }
@@ -84,12 +84,12 @@ pub(super) fn run(
     variables.extend(remote.credentials);
     let mut secrets = Secrets::new(true);
     secrets.copy_google_key(&mut variables)?;
+    let mut address = args.host.address;
     if is_shared(&record.snapshot) {
-        let address = args.host.address.or_else(|| route_to(record.address));
-        set_address(
-            &mut variables,
-            address.ok_or(InitError::NoRoute(record.address))?,
-        )?;
+        let own = address.or_else(|| route_to(record.address));
+        let own = own.ok_or(InitError::NoRoute(record.address))?;
+        set_address(&mut variables, own)?;
+        address = Some(own);
     }
     let mut unpacked = Unpacked::new(&record, dir, variables, Some(&remote.signing_key))?;
 
@@ -104,6 +104,17 @@ pub(super) fn run(
     }
     if written.http.ip == Ipv6Addr::UNSPECIFIED && !system::is_dual_stack() {
         variables.insert("ANKUSA_HTTP_IP".into(), Ipv4Addr::UNSPECIFIED.to_string());
+    }
+    if let Some(own) = address {
+        let is_local = |ip| TcpListener::bind((ip, 0)).is_ok();
+        for name in listeners::of_other_hosts(&written, record.address, own, is_local) {
+            check_address(own)?;
+            variables.insert(name.into(), own.to_string());
+            writeln!(
+                out,
+                "The configuration has another host's address, so this host gets {name}={own}."
+            )?;
+        }
     }
     stored::write_variables(&mut changes, &variables, access)?;
     let config = ankusa_config::load(Some(file), &stored::environment(&variables))?.config;
@@ -139,8 +150,13 @@ pub(super) fn warn_of_local_sinks(snapshot: &Snapshot) {
 
 /// Moves the admin port to `address`, which must belong to this host.
 pub(super) fn set_address(variables: &mut Variables, address: IpAddr) -> Result<(), InitError> {
-    TcpListener::bind((address, 0)).map_err(|error| InitError::Address(address, error))?;
+    check_address(address)?;
     variables.insert("ANKUSA_ADMIN_IP".into(), address.to_string());
+    Ok(())
+}
+
+fn check_address(address: IpAddr) -> Result<(), InitError> {
+    TcpListener::bind((address, 0)).map_err(|error| InitError::Address(address, error))?;
     Ok(())
 }
 

@@ -98,7 +98,8 @@ def follow_page(stack: ExitStack) -> None:
     start_haproxy(stack, "balancer", "\n".join(balancer))
     check_mistakes("\n".join(first[:3]))
     ANSWERS["SIGNING_KEY"] = run("\n".join(first), "The service is running").split()[-1]
-    run("\n".join(second), host=SECOND)
+    run("\n".join(second), "without a search of the intake log", host=SECOND)
+    run("sudo test ! -e /var/lib/ankusa/new-node", host=SECOND)
     assert re.search("ankusa_idempotency_key:.*evt_1", as_administrator("\n".join(consume)))
     run("sudo ankusa doctor", "PASSED", host=SECOND)
 

@@ -14,6 +14,8 @@ pub enum FlagFile {
     TakeOver,
     /// From `ankusa config keep`.
     KeepConfiguration,
+    /// From `ankusa init --join`: the backup store has no trace of the node ID. The node removes it when it serves.
+    NewNode,
 }
 
 impl FlagFile {
@@ -22,6 +24,7 @@ impl FlagFile {
             FlagFile::Superseded => "superseded",
             FlagFile::TakeOver => "take-over",
             FlagFile::KeepConfiguration => "keep-configuration",
+            FlagFile::NewNode => "new-node",
         })
     }
 

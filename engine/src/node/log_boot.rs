@@ -92,7 +92,11 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     }
     // Until the takeover tasks start, only the replay may advance the offsets.
     intake.log.overlap.limit_offset(Some(0));
-    let history = startup::with_cover(core, survey.history(&config, &facts));
+    let mut history = startup::with_cover(core, survey.history(&config, &facts));
+    if survey.may_defer_search(&facts) {
+        defer_search(core, intake, &prefix, partition).await;
+        history.is_new_node = true;
+    }
     let began_us = core.host.mono_us();
     let summary = match at_boot(
         core,
@@ -145,6 +149,26 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
         core.port.send(to, Message::Call(Box::new(call)));
     }
     Ok(())
+}
+
+/// Makes a joining node read its partition once it serves. A backup store that was emptied or rolled back has
+/// forgotten IDs, so only the log can show that an ID is new.
+async fn defer_search(
+    core: &Rc<Core>,
+    intake: &Arc<Intake>,
+    prefix: &PrefixClient,
+    partition: u32,
+) {
+    let bounds = retry_until_ok(core, intake, |log| log.bounds(partition)).await;
+    let current = || Arc::clone(&core.config.borrow());
+    while let Err(error) = prefix
+        .defer_search(&*core.host, current(), bounds.earliest)
+        .await
+    {
+        waits(intake, &format!("cannot register the new node ID: {error}"));
+        core.host.sleep(probe(core)).await;
+    }
+    tracing::info!("the node joins with a new ID, so intake.new_node applies to this start only");
 }
 
 /// Refuses the store of another node, whose seqs would mix with this node's. This is the first check.

@@ -56,7 +56,7 @@ use ankusa_runtime::logging::{LineFormat, Log};
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::metrics::{Metric, MetricsConfig, Registry};
 use ankusa_runtime::system::System;
-use ankusa_runtime::{eprintln, executor};
+use ankusa_runtime::{FlagFile, eprintln, executor};
 use tracing::level_filters::LevelFilter;
 
 use self::assemble::Resources;
@@ -420,6 +420,7 @@ impl Node<'_> {
                 let _ = writeln!(stderr, "{line}");
             }
         }
+        FlagFile::NewNode.take(&self.config.node.data_dir);
         self.reloads.open();
         systemd::ready(&self.status);
         uptime::get(&self.state).inspect(|uptime| uptime.set_serving(&self.config));

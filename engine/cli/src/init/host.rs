@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ankusa_config::snapshot::{DIRECTORY, Snapshot};
 use ankusa_fleet::configuration::record::is_shared;
-use ankusa_runtime::eprintln;
+use ankusa_runtime::{FlagFile, eprintln};
 use clap::Args;
 
 use super::changes::{self, Access, Changes};
@@ -14,7 +14,7 @@ use super::dual::{Store, store};
 use super::secrets::Secrets;
 use super::stored::{self, Remote, Unpacked, Variables};
 use super::{InitArgs, InitError, listeners, system};
-use crate::service::Service;
+use crate::service::{HOME, Service};
 
 /// The options that describe a new configuration.
 const FIRST_HOST: [&str; 16] = [
@@ -77,6 +77,8 @@ pub(super) fn run(
         true => dual.node_id(),
         false => remote.choose(dual.node_id.as_ref())?,
     };
+    // Asked before any check of this host can write to the store.
+    let is_new_id = is_joining && remote.is_unused(&node)?;
     let record = remote.find((!is_joining).then_some(&node))?;
     writeln!(out, "This host becomes node {node}, with {record}.")?;
     let dir = Path::new(DIRECTORY);
@@ -124,6 +126,17 @@ pub(super) fn run(
         // The remedies, such as `ankusa recover`, need the files.
         Err(InitError::Check(failures)) if !is_joining => eprintln!("warning: {failures}"),
         checked => checked?,
+    }
+    // The flag is lost with the disk, so unlike `intake.new_node` it cannot mislead a replacement.
+    let data_dir = Path::new(HOME).join(&config.node.data_dir);
+    FlagFile::NewNode.take(&data_dir);
+    let has_brokers = config.intake.is_some() && !config.has_bucket_log();
+    if is_new_id && has_brokers && data_dir.is_dir() {
+        (FlagFile::NewNode.set(&data_dir)).map_err(|error| InitError::Write(data_dir, error))?;
+        writeln!(
+            out,
+            "The store has no record of node {node}, so it starts without a search of the intake log."
+        )?;
     }
     write!(out, "{}", changes.commit())?;
     warn_of_local_sinks(&record.snapshot);

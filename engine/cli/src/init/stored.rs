@@ -83,6 +83,11 @@ impl Remote {
         }
     }
 
+    /// See [`record::is_unused`].
+    pub(super) fn is_unused(&self, node: &str) -> Result<bool, FindError> {
+        record::is_unused(&self.place, node)
+    }
+
     /// See [`Record::find`].
     pub(super) fn find(&self, node: Option<&str>) -> Result<Record, InitError> {
         Record::find(&self.place, node).map_err(|error| match error {

@@ -7,6 +7,7 @@ use ankusa_runtime::text::time;
 use serde::{Deserialize, Serialize};
 
 use crate::place::{Place, SealedError};
+use crate::registry::directory::Directory;
 
 pub(super) const OBJECT: &str = "configuration";
 /// The file that `ankusa config share` adds. The nodes that have it follow each other's configuration.
@@ -141,6 +142,16 @@ pub fn nodes(place: &Place) -> Result<Vec<String>, FindError> {
         true => Err(FindError::NoNodes(store)),
         false => Ok(nodes),
     }
+}
+
+/// Whether the store has no trace of this node ID. A node in `dual` mode registers under its prefix before it accepts
+/// a hook, and its heartbeats remain if that prefix is deleted.
+pub fn is_unused(place: &Place, node: &str) -> Result<bool, FindError> {
+    let prefixes = place
+        .prefixes()
+        .map_err(|error| FindError::List(place.stores.describe(), error))?;
+    let members = Directory::of(place).list().map_err(SealedError::from)?;
+    Ok(!prefixes.iter().any(|prefix| prefix == node) && !members.contains_key(node))
 }
 
 fn is_newer(release: &str) -> bool {

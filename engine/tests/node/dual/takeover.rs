@@ -6,6 +6,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use ankusa_runtime::FlagFile;
+
 use super::site::{bodies, run};
 use super::*;
 
@@ -149,6 +151,72 @@ fn new_node_skips_the_log_only_while_its_id_has_no_backups() {
     node.pause(false);
     node.drain_and_stop();
     assert_eq!(bodies(&sink), [3, 4, 5]);
+}
+
+/// Leaves the flag of `init --join` in a new data directory.
+fn flag_as_new(dir: &Path) {
+    fs::create_dir_all(dir.join("data")).unwrap();
+    FlagFile::NewNode.set(&dir.join("data")).unwrap();
+}
+
+const CHECKS_PARTITION: &str = "for hooks from before it joined";
+
+#[test]
+fn a_joining_node_starts_without_a_search_and_still_delivers_the_hooks_of_a_forgotten_id() {
+    let mut old = Dual::start_in(&Sink::start(503), INTAKE, 2, |_| {});
+    old.ack(0..6);
+    old.kill();
+    let sink = Sink::start(200);
+    let mut node = Dual::start_in(&sink, INTAKE, 1, |dir| {
+        copy(&old, "data.intake", dir);
+        flag_as_new(dir);
+    });
+    node.ack(6..12);
+    node.0.until_metric("ankusa_intake_adopted_total", 6.0);
+    node.drain_and_stop();
+    assert_eq!(bodies(&sink), Vec::from_iter(0..12));
+    let log = node.0.log();
+    for part in ["recovered: records=0 ", CHECKS_PARTITION] {
+        assert!(log.contains(part), "{part}: {log}");
+    }
+}
+
+#[test]
+fn a_joining_node_leaves_nothing_that_keeps_its_replacement_from_searching() {
+    let sink = Sink::start(200);
+    let mut node = Dual::start_in(&sink, INTAKE, 1, flag_as_new);
+    node.ack(0..3);
+    node.0
+        .until("the check", || node.0.log().contains(CHECKS_PARTITION));
+    node.drain_and_stop();
+    assert_eq!(bodies(&sink), [0, 1, 2]);
+    assert!(!node.0.log().contains("another node"), "{}", node.0.log());
+    let dir = node.0.dir.path().to_owned();
+    assert!(!FlagFile::NewNode.is_set(&dir.join("data")));
+
+    sink.seen.lock().unwrap().clear();
+    fs::remove_dir_all(dir.join("data")).unwrap();
+    fs::remove_dir_all(dir.join("backup")).unwrap();
+    node.restart();
+    node.drain_and_stop();
+    assert_eq!(bodies(&sink), [0, 1, 2]);
+}
+
+#[test]
+fn the_flag_of_a_joining_node_is_ignored_if_its_id_has_backups() {
+    let mut old = Dual::start_in(&Sink::start(503), INTAKE, 1, |_| {});
+    old.run_command(&["backup", "now"]);
+    old.ack(0..3);
+    old.kill();
+    let sink = Sink::start(200);
+    let mut node = Dual::start_in(&sink, INTAKE, 1, |dir| {
+        copy(&old, "data.intake", dir);
+        copy(&old, "backup", dir);
+        flag_as_new(dir);
+    });
+    node.drain_and_stop();
+    assert_eq!(bodies(&sink), [0, 1, 2]);
+    assert!(!node.0.log().contains("joins with a new ID"));
 }
 
 #[test]

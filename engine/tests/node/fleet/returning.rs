@@ -203,3 +203,21 @@ fn a_fleet_without_fleet_dedupe_says_so() {
     assert!(problem(&a, "dedupe_per_node").is_object());
     expect(&a, "check-config", 0, &["deduplicates by itself"]);
 }
+
+#[test]
+fn an_id_is_new_to_a_joining_host_only_if_the_store_has_no_trace_of_it() {
+    let fleet = Fleet::new(200);
+    let [a, mut b] = fleet.pair();
+    let env = ankusa_config::Env::of(&[]);
+    let config = ankusa_config::load(Some(&a.file()), &env).unwrap().config;
+    let place = ankusa_fleet::Place::open(&ankusa_runtime::system::System::REAL, &config).unwrap();
+    let is_unused = |id| ankusa_fleet::configuration::record::is_unused(&place, id).unwrap();
+    assert_eq!(["a", "b", "c"].map(is_unused), [false, false, true]);
+
+    // Only the heartbeats remain of b, and c has registered without a backup.
+    b.stop();
+    fs::remove_dir_all(fleet.path("b")).unwrap();
+    fs::create_dir(fleet.path("c")).unwrap();
+    fs::write(fleet.path("c/last-run.json"), "{}").unwrap();
+    assert_eq!(["b", "c", "d"].map(is_unused), [false, false, true]);
+}

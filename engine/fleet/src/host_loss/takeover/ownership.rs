@@ -171,10 +171,16 @@ impl Ownership {
             .call(host, &config, |folder, _| Note::first(folder))
             .await?
         {
-            tracing::warn!(
-                position = note.position,
-                "another node with this intake.node_id has stopped acking; reading the intake log for its hooks"
-            );
+            match note.is_of_join() {
+                true => tracing::info!(
+                    position = note.position,
+                    "checking this node's partition for hooks from before it joined"
+                ),
+                false => tracing::warn!(
+                    position = note.position,
+                    "another node with this intake.node_id has stopped acking; reading the intake log for its hooks"
+                ),
+            }
             self.watch.read_again_from(note.position).await;
             self.handled = core.backups.now().map(|run| (note.name, run));
         }

@@ -26,6 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A note is an empty file named `superseded-<position>-<random>`.
 const NOTE_PREFIX: &str = "superseded-";
+/// Takes the place of the random number in the note that a joining node leaves for itself.
+const OF_JOIN: u64 = 0;
 
 type Cause = Box<dyn Error + Send + Sync>;
 
@@ -47,7 +49,7 @@ pub struct PrefixClient {
 /// The stores, and the configuration with which they were opened.
 type OpenStores = (Arc<Config>, Stores);
 
-/// A request from a superseded process to read the log again from `position`.
+/// A request from a superseded or a joining process to read the log again from `position`.
 pub(super) struct Note {
     pub(super) name: String,
     pub(super) position: u64,
@@ -59,6 +61,8 @@ pub struct Survey {
     is_known: bool,
     /// The data directory records that it was superseded.
     is_flagged: bool,
+    /// The data directory has [`FlagFile::NewNode`].
+    is_joining: bool,
     pub(super) owner: Option<Owner>,
     pub(super) has_backups: bool,
     /// The newest backup, if it is valid.
@@ -84,7 +88,13 @@ impl PrefixClient {
                     .await,
                 Ok(true)
             );
-        let survey = self.call(host, config, |folder, key| Survey::read(folder, key, None));
+        let dir = config.node.data_dir.clone();
+        let survey = self.call(host, config, move |folder, key| {
+            Ok(Survey {
+                is_joining: FlagFile::NewNode.is_set(&dir),
+                ..Survey::read(folder, key, None)?
+            })
+        });
         let survey = survey.await.unwrap_or_else(|error| {
             tracing::warn!("cannot check whether another node uses this node id: {error}");
             Survey::default()
@@ -100,6 +110,19 @@ impl PrefixClient {
         let own = Arc::clone(&config);
         self.call(host, &config, move |folder, _| {
             Ok(last_run::register(folder, &own)?)
+        })
+        .await
+    }
+
+    /// Leaves a note that makes the owner of the prefix read its partition from `position` while it serves.
+    pub async fn defer_search(
+        &self,
+        host: &dyn Host,
+        config: Arc<Config>,
+        position: u64,
+    ) -> Result<(), PrefixError> {
+        self.call(host, &config, move |folder, _| {
+            Note::write(folder, position, OF_JOIN)
         })
         .await
     }
@@ -172,6 +195,11 @@ impl Survey {
         self.is_known && self.owner.is_none() && !self.has_backups
     }
 
+    /// Whether `store` may start without a search of the log, because `init --join` has found its ID unused.
+    pub fn may_defer_search(&self, store: &StoreFacts) -> bool {
+        self.is_joining && self.is_unused() && store.intake_partition.is_none()
+    }
+
     /// Whether a process that starts on `store` is superseded.
     pub fn supersedes(&self, store: &StoreFacts) -> Option<Superseded> {
         match &self.owner {
@@ -239,6 +267,10 @@ impl Note {
             .create(&format!("{NOTE_PREFIX}{position}-{random:016x}"))?
             .sync()?;
         Ok(folder.sync_dir("")?)
+    }
+
+    pub(super) fn is_of_join(&self) -> bool {
+        self.name.ends_with(&format!("-{OF_JOIN:016x}"))
     }
 
     /// The note with the lowest position. Blocking.

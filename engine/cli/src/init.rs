@@ -113,6 +113,10 @@ pub(super) enum InitError {
     PublicUrl,
     #[error("the options for TLS and SASL need --kafka, or kafka:// in --to")]
     LoginWithoutKafka,
+    #[error(
+        "a managed source cannot refer to files, so it cannot have --ssl-ca or --ssl-cert. Use --ssl, or a source of the configuration file"
+    )]
+    ManagedTlsFile,
     #[error("--topic names the intake log, which only nodes can read. Give --to another topic")]
     SameTopic,
     #[error("{0} is not a PEM file. Convert a Java keystore with keytool and openssl")]
@@ -323,16 +327,26 @@ impl SourceArgs {
             if self.order_by.is_none() {
                 notes += topic::SHARED_KEY;
                 notes += "To spread them over the partitions, add a key to the sink, such as `key_from: body.id`.\n--order-by body.id does that too and keeps the order, but a key then sends one record at a time.\n";
-            } else {
-                notes += "\nEach key sends one record per round trip. If you only want partitions, remove `ordered`\nfrom the sink, and keep `key_from`.\n";
             }
         }
-        if let Some(expression) = &self.order_by {
-            notes += &format!(
-                "\nHooks with the same {expression} are delivered one at a time, so one that fails delays\nthe later ones. Hooks without that value wait for each other; see docs/guides/groups.md.\n"
-            );
-        }
+        notes += &self.order_notes();
         crate::output::paragraphs(&(notes + &handler::notes(self) + request::notes(self)))
+    }
+
+    /// What `--order-by` costs.
+    fn order_notes(&self) -> String {
+        let Some(expression) = &self.order_by else {
+            return String::new();
+        };
+        let of_kafka = match self.has_kafka_sink() {
+            true => {
+                "\nEach key sends one record per round trip. If you only want partitions, remove `ordered`\nfrom the sink, and keep `key_from`.\n"
+            }
+            false => "",
+        };
+        format!(
+            "{of_kafka}\nHooks with the same {expression} are delivered one at a time, so one that fails delays\nthe later ones. Hooks without that value wait for each other; see docs/guides/groups.md.\n"
+        )
     }
 
     fn url_notes(&self, config: &Config, source: &str) -> String {

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ankusa_config::managed::as_written;
 use clap::Args;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::file::{Values, quoted};
 use super::secrets::{Secrets, reference, require, variable};
@@ -14,7 +15,7 @@ use super::{InitError, changes};
 const HEADING: &str = "TLS and login for Kafka";
 const PASSWORD: &str = "KAFKA_PASSWORD";
 
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(super) struct LoginArgs {
     /// Use TLS; --ssl-ca and --ssl-cert imply it
     #[arg(long, help_heading = HEADING)]
@@ -38,7 +39,7 @@ pub(super) struct LoginArgs {
 }
 
 #[derive(Default)]
-pub(super) struct Login {
+pub(crate) struct Login {
     /// The settings `ssl` and `sasl`, each as one line of YAML without indentation.
     pub(super) lines: Vec<String>,
     /// By the path of each TLS file in `lines`, the path that the command was given. Both are YAML strings.
@@ -58,8 +59,19 @@ impl Login {
         }
     }
 
+    /// The settings as the file has them.
+    pub(super) fn settings(&self) -> Result<Map<String, Value>, InitError> {
+        if self.lines.is_empty() {
+            return Ok(Map::new());
+        }
+        match as_written(&self.lines.join("\n")) {
+            Some(Value::Object(settings)) => Ok(settings),
+            _ => Err(InitError::Layout("sinks")),
+        }
+    }
+
     /// A configuration that can be checked before the copies of the TLS files are written.
-    pub(super) fn with_original_files(&self, yaml: &str) -> String {
+    pub(crate) fn with_original_files(&self, yaml: &str) -> String {
         let paths = self.originals.iter();
         paths.fold(yaml.into(), |text, (copy, original)| {
             text.replace(copy, original)
@@ -75,6 +87,23 @@ impl LoginArgs {
     /// The variable that a file with [`Values::Environment`] needs.
     pub(super) fn variable(&self) -> Option<&'static str> {
         self.sasl.as_ref().map(|_| PASSWORD)
+    }
+
+    /// The settings for a sink of a managed source, which holds the password itself and cannot refer to files.
+    pub(super) fn for_managed(&self) -> Result<Map<String, Value>, InitError> {
+        if self.ssl_ca.is_some() || self.ssl_cert.is_some() {
+            return Err(InitError::ManagedTlsFile);
+        }
+        let mut settings = Map::new();
+        if self.ssl {
+            settings.insert("ssl".into(), true.into());
+        }
+        if let Some((mechanism, name)) = self.sasl.as_ref().zip(self.sasl_username.as_ref()) {
+            let login =
+                json!({ "mechanism": mechanism, "username": name, "password": password()? });
+            settings.insert("sasl".into(), login);
+        }
+        Ok(settings)
     }
 
     /// New files are named after `base`. `has_brokers` says whether anything would use the result.
@@ -116,8 +145,7 @@ impl LoginArgs {
             let password = match values {
                 Values::Environment => quoted(&format!("${{{PASSWORD}}}")),
                 Values::Files => {
-                    let value = variable(PASSWORD).map_or_else(|| require(PASSWORD), Ok)?;
-                    reference(&secrets.add_unused(base, "kafka-password", &value))?
+                    reference(&secrets.add_unused(base, "kafka-password", &password()?))?
                 }
             };
             lines.push(format!(
@@ -127,6 +155,10 @@ impl LoginArgs {
         }
         Ok(Login { lines, originals })
     }
+}
+
+fn password() -> Result<String, InitError> {
+    variable(PASSWORD).map_or_else(|| require(PASSWORD), Ok)
 }
 
 fn literal(text: &str) -> String {

@@ -9,13 +9,15 @@ use ankusa_config::parse_url;
 use ankusa_config::providers::about;
 use ankusa_runtime::eprintln;
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::file::{self, Values};
+use super::kafka_login::{Login, LoginArgs};
 use super::request::HandlerUrl;
 use super::secrets::{self, Secrets};
 use super::sender::SenderArgs;
-use super::{Destination, InitError, SourceArgs, destination};
+use super::topic::{self, Topic};
+use super::{Destination, InitError, SourceArgs, destination, group_expression};
 use crate::args::name;
 use crate::operator::source::SourceName;
 use crate::output::escape;
@@ -29,7 +31,7 @@ pub(crate) enum Change {
     /// Change the URL of a sink. Its waiting hooks go to the new URL
     SetUrl(SetUrl),
     /// Add a sink, which receives the hooks that arrive from now on
-    AddSink(AddSink),
+    AddSink(Box<AddSink>),
     /// Remove a sink
     RemoveSink(RemoveSink),
     /// Accept a new secret beside the current one, or end that overlap
@@ -83,6 +85,11 @@ pub(crate) struct AddSink {
     /// The URL at which the provider has called your handler so far. The handler then sees that host name and scheme
     #[arg(long, value_name = "URL", value_parser = HandlerUrl::parse)]
     handler_public_url: Option<HandlerUrl>,
+    /// Deliver the hooks for which this expression has the same value in the order of arrival, such as body.order.id. It also gives the key of a Kafka record, and becomes the source's group_by
+    #[arg(long, value_name = "EXPRESSION", value_parser = group_expression)]
+    order_by: Option<String>,
+    #[command(flatten)]
+    login: LoginArgs,
 }
 
 #[derive(Debug, Args)]
@@ -115,6 +122,14 @@ pub(crate) enum ChangeError {
     NoSink(String),
     #[error("the sink {0} exists already; choose another name")]
     SinkExists(String),
+    #[error(
+        "the source groups its hooks by `{0}`, and all its sinks share those groups. Give that expression in --order-by"
+    )]
+    OtherGroups(String),
+    #[error(
+        "the sink {0} gets all hooks of the source in order, and with --order-by it would keep only the order of each group. If you want that, first add group_by to the source"
+    )]
+    WeakerOrder(String),
     #[error("this is the source's only sink. Add another one first, or delete the source")]
     LastSink,
     #[error("the sink {0} has no URL")]
@@ -151,6 +166,8 @@ pub(crate) struct Plan {
     /// Relative to the source.
     pub(crate) edits: Vec<Edit>,
     pub(crate) secrets: Secrets,
+    /// The login of a new Kafka sink, whose TLS files are among `secrets`.
+    pub(crate) login: Login,
     /// A URL that the node must be allowed to call.
     pub(crate) url: Option<String>,
     /// The sink whose waiting hooks should be tried at once.
@@ -167,9 +184,9 @@ impl Change {
     pub(crate) fn target(&self) -> &Target {
         match self {
             Change::SetUrl(SetUrl { target, .. })
-            | Change::AddSink(AddSink { target, .. })
             | Change::RemoveSink(RemoveSink { target, .. })
             | Change::RotateSecret(Rotate { target, .. }) => target,
+            Change::AddSink(args) => &args.target,
         }
     }
 
@@ -442,13 +459,19 @@ impl Plan {
         if current.find_sink(Some(&args.sink)).is_ok() {
             return Err(ChangeError::SinkExists(args.sink.clone()).into());
         }
+        if args.login.is_given() && !matches!(args.to, Destination::Kafka(_)) {
+            return Err(InitError::LoginWithoutKafka);
+        }
+        if let Some(expression) = &args.order_by {
+            self.set_groups(current, expression)?;
+        }
         let options = SourceArgs {
             provider: Some(current.provider()),
             sender: SenderArgs::of(current.settings),
             to: Some(args.to.clone()),
             sign_as: args.sign_as.clone(),
             handler_public_url: args.handler_public_url.clone(),
-            order_by: None,
+            order_by: args.order_by.clone(),
             login: Default::default(),
             lacks_secret: !current.has_shared_secret(),
         };
@@ -493,16 +516,15 @@ impl Plan {
             };
         }
         if let Destination::Kafka(topic) = &args.to {
-            let login = topic.known_login(current.written);
-            self.notes += super::topic::NOTES;
-            self.notes += match login.is_empty() {
-                true => super::topic::NO_LOGIN,
-                false => super::topic::KNOWN_LOGIN,
-            };
-            self.notes += super::topic::SHARED_KEY;
-            self.notes += "To give each object its own key, add `key_from` to the sink.\n";
+            self.notes += topic::NOTES;
+            let login = self.kafka_login(current, topic, &args.login)?;
             login.into_iter().for_each(|(key, value)| sink[key] = value);
+            if args.order_by.is_none() {
+                self.notes += topic::SHARED_KEY;
+                self.notes += "To give each object its own key, add `key_from` to the sink.\n";
+            }
         }
+        self.notes += &options.order_notes();
         let mut settings = current.settings.clone();
         settings["sinks"] = Value::from_iter(current.sinks().iter().chain([&sink]).cloned());
         let after = Current {
@@ -519,6 +541,46 @@ impl Plan {
         self.url = options.handler_url().map(String::from);
         self.push("/sinks", Action::Append(sink));
         Ok(())
+    }
+
+    /// Gives the source the groups of `--order-by`, unless that would change what another sink receives.
+    fn set_groups(&mut self, current: &Current<'_>, expression: &str) -> Result<(), ChangeError> {
+        match current.settings["group_by"].as_str() {
+            Some(existing) if existing.trim() == expression.trim() => return Ok(()),
+            Some(existing) => return Err(ChangeError::OtherGroups(existing.into())),
+            None => {}
+        }
+        // A variable in place of the value may be true.
+        let is_unordered =
+            |sink: &Value| [Value::Null, false.into(), "false".into()].contains(&sink["ordered"]);
+        if let Some(sink) = current.sinks().iter().find(|sink| !is_unordered(sink)) {
+            return Err(ChangeError::WeakerOrder(sink_name(sink).into()));
+        }
+        self.push("/group_by", Action::Set(expression.into()));
+        Ok(())
+    }
+
+    /// The keys `ssl` and `sasl` of a new sink: those of the options, or else those that the file has for its brokers.
+    fn kafka_login(
+        &mut self,
+        current: &Current<'_>,
+        topic: &Topic,
+        given: &LoginArgs,
+    ) -> Result<Map<String, Value>, InitError> {
+        if !given.is_given() {
+            let known = topic.known_login(current.written);
+            self.notes += match known.is_empty() {
+                true => topic::NO_LOGIN,
+                false => topic::KNOWN_LOGIN,
+            };
+            return Ok(known);
+        }
+        let Some(file) = current.file else {
+            return given.for_managed();
+        };
+        let base = file.with_file_name(current.name);
+        self.login = given.resolve(true, &base, Values::Files, &mut self.secrets)?;
+        self.login.settings()
     }
 
     /// The new secret comes last, so that a handler keeps getting signatures with the one that it knows.
@@ -566,6 +628,67 @@ impl Plan {
                 "Only the new secret is accepted, and your handler must verify with it.\n"
             }
         };
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The sink that `add-sink` appends for a topic, and the plan. This also runs in a build without Kafka.
+    fn kafka_sink(file: Option<&Path>, options: &str) -> Result<(Value, Plan), InitError> {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            args: AddSink,
+        }
+        let line = format!("add-sink --source shop --sink copy --to pull {options}");
+        let mut args = <Line as clap::Parser>::parse_from(line.split_whitespace()).args;
+        args.to = Destination::Kafka(Topic::new(&["a:1"], "copy"));
+        let written =
+            json!({ "intake": { "kafka": { "brokers": ["a:1"], "sasl": { "username": "log" } } } });
+        let current = Current {
+            name: "shop",
+            settings: &json!({ "verify": { "type": "none" }, "sinks": [{ "type": "log" }] }),
+            file,
+            written: file.map_or(&Value::Null, |_| &written),
+            sender: None,
+        };
+        let plan = Change::AddSink(Box::new(args)).plan(&current, None)?;
+        let mut source = current.settings.clone();
+        for edit in &plan.edits {
+            assert_eq!(edit.apply(&mut source), Some(()));
+        }
+        Ok((source["sinks"][1].take(), plan))
+    }
+
+    #[test]
+    fn the_options_of_a_kafka_sink_replace_the_known_login_and_give_the_key()
+    -> Result<(), InitError> {
+        let dir = tempfile::tempdir()?;
+        let [file, ca, copy] =
+            ["ankusa.yml", "ca.crt", "shop.kafka-ca"].map(|name| dir.path().join(name));
+        std::fs::write(&ca, "-----BEGIN CERTIFICATE-----")?;
+        let (sink, _) = kafka_sink(Some(&file), "")?;
+        assert_eq!(sink["sasl"]["username"], "log");
+
+        let options = format!("--ssl-ca {} --order-by body.id", ca.display());
+        let (sink, plan) = kafka_sink(Some(&file), &options)?;
+        assert_eq!(
+            (&sink["ssl"], &sink["sasl"]),
+            (&json!({ "ca": copy }), &Value::Null)
+        );
+        assert_eq!(sink["key_from"], "body.id");
+        assert_eq!(Vec::from_iter(plan.secrets.paths()), [&copy]);
+        let checked = plan.login.with_original_files(&plan.edits[1].to_string());
+        assert!(checked.contains("ca.crt"), "{checked}");
+
+        assert_eq!(kafka_sink(None, "--ssl")?.0["ssl"], true);
+        let with_file = kafka_sink(None, &options);
+        assert!(matches!(with_file, Err(InitError::ManagedTlsFile)));
         Ok(())
     }
 }

@@ -25,6 +25,14 @@ pub(super) struct Topic {
 }
 
 impl Topic {
+    #[cfg(test)]
+    pub(super) fn new(brokers: &[&str], name: &str) -> Topic {
+        Topic {
+            brokers: brokers.iter().map(ToString::to_string).collect(),
+            name: name.into(),
+        }
+    }
+
     /// Parses what follows `kafka://`.
     pub(super) fn parse(text: &str) -> Result<Topic, &'static str> {
         if !cfg!(feature = "kafka") {
@@ -96,16 +104,7 @@ mod tests {
             "intake": { "kafka": { "brokers": ["a:1", "b:1"], "ssl": true, "sasl": { "password": "${LOG}" } } },
             "sources": { "shop": { "sinks": [{ "type": "kafka", "brokers": ["c:1"], "ssl": { "ca": "/ca" } }] } },
         });
-        let login = |brokers: &[&str]| {
-            let brokers = brokers.iter().map(ToString::to_string).collect();
-            Value::from(
-                Topic {
-                    brokers,
-                    name: "t".into(),
-                }
-                .known_login(&written),
-            )
-        };
+        let login = |brokers: &[&str]| Value::from(Topic::new(brokers, "t").known_login(&written));
         assert_eq!(
             login(&["b:1"]),
             json!({ "ssl": true, "sasl": { "password": "${LOG}" } })

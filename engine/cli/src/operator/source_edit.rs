@@ -167,7 +167,7 @@ fn change_file(
         edits.push(edit);
     }
     let new = file.edited(&edits, &plan.secrets)?;
-    file.check(&new, &plan.secrets)?;
+    file.check(&plan.login.with_original_files(&new), &plan.secrets)?;
     wait_for_removed_sink(context, found, change)?;
     let dry_run = change.target().dry_run;
     let mut steps = Vec::new();

@@ -334,4 +334,18 @@ fn an_added_source_gets_copies_of_its_tls_file_and_password() {
             assert_eq!(written.matches(name).count(), logins, "{written}");
         }
     }
+
+    let add = "source add-sink audit --sink own --env-file env --to kafka://127.0.0.1:7/own \
+        --ssl-ca ca.crt --sasl plain --sasl-username other --order-by body.id";
+    let text = expect(
+        &node,
+        add,
+        0,
+        &["Reloaded", "audit.kafka-ca", "audit.kafka-password"],
+    );
+    let written = fs::read_to_string(node.file()).unwrap();
+    assert!(!(text + &written).contains("only-for-kafka"), "{written}");
+    for part in ["audit.kafka-ca", "username: other", "key_from: \"body.id\""] {
+        assert!(written.contains(part), "{part}: {written}");
+    }
 }

@@ -475,3 +475,41 @@ fn a_new_url_warns_of_the_old_host_header_and_asks_only_at_a_terminal() {
         &[warning, "--handler-public-url", "updated"],
     );
 }
+
+#[test]
+fn an_added_sink_is_ordered_unless_that_changes_the_groups_of_another_sink() {
+    let sink = Sink::start(200);
+    let node = start(&sink);
+    let add = |tenant: &str, options: &str| {
+        let to = sink.address;
+        format!("source add-sink --tenant {tenant} --source git --to http://{to}/ {options}")
+    };
+    let written = file_text(&node);
+    let ordered = written.replace(
+        "        sign_as:",
+        "        ordered: true\n        sign_as:",
+    );
+    write(&node, "ankusa.yml", &ordered);
+    let first = "--sink first --order-by body.id";
+    expect(
+        &node,
+        &add("default", first),
+        1,
+        &["the sink app gets all hooks"],
+    );
+    write(&node, "ankusa.yml", &written);
+
+    for tenant in ["default", "acme"] {
+        for (options, code, part) in [
+            (first, 0, "group_by"),
+            ("--sink second --order-by body.id", 0, "one at a time"),
+            ("--sink third --order-by body.other", 1, "by `body.id`"),
+            ("--sink third --ssl", 1, "kafka:// in --to"),
+        ] {
+            expect(&node, &add(tenant, options), code, &[part]);
+        }
+        let show = format!("source show --tenant {tenant} --source git --export");
+        let exported = expect(&node, &show, 0, &["group_by"]);
+        assert_eq!(exported.matches("ordered").count(), 2, "{exported}");
+    }
+}

@@ -102,6 +102,7 @@ def follow_page(stack: ExitStack) -> None:
     run("sudo test ! -e /var/lib/ankusa/new-node", host=SECOND)
     assert re.search("ankusa_idempotency_key:.*evt_1", as_administrator("\n".join(consume)))
     run("sudo ankusa doctor", "PASSED", host=SECOND)
+    run("sudo ankusa check-config --strict", host=SECOND)
 
     run(f"sudo ankusa sink pause {SINK}")
     with traffic("two hosts", 0):

@@ -71,6 +71,14 @@ fn sink_notes(config: &Config, source: &Source, env: &Env, note: &mut impl FnMut
         && source.routing().is_some_and(|own| own.split.is_some());
     for (i, sink) in source.sinks().enumerate() {
         let routing = sink.routing.map(|(routing, index)| &routing.sinks[index]);
+        // No setting shows what the balancer does. `status` reports a source that does reach several nodes.
+        if routing.is_some_and(|routing| routing.sequence.is_ordered) && config.sharing.is_shared {
+            note(
+                format!("sources.{name}.sinks[{i}].ordered"),
+                "holds only within each node; make the load balancer send this source to one node"
+                    .into(),
+            );
+        }
         if routing.is_some_and(|routing| routing.sequence.debounce.is_some())
             && source.dedupe.is_some()
             && config.dedupe.scope == DedupeScope::Node

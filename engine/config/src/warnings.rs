@@ -197,12 +197,6 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         }
         for (i, sink) in source.sinks().enumerate() {
             let routing = sink.routing.map(|(routing, index)| &routing.sinks[index]);
-            if routing.is_some_and(|own| own.sequence.is_ordered) && c.sharing.is_shared {
-                warn(
-                    format!("sources.{}.sinks[{i}].ordered", source.name),
-                    "holds only within each node; make the load balancer send this source to one node".into(),
-                );
-            }
             for (key, text) in routing.into_iter().flat_map(|routing| routing.warnings()) {
                 warn(format!("sources.{}.sinks[{i}].{key}", source.name), text);
             }

@@ -106,6 +106,33 @@ fn the_file_loads_without_warnings_once_the_printed_variables_are_set() {
 }
 
 #[test]
+fn the_file_of_a_fleet_with_an_ordered_sink_passes_the_strict_check() {
+    let destinations = match cfg!(feature = "kafka") {
+        true => {
+            "--kafka 127.0.0.1:9 --topic ankusa.intake --to kafka://127.0.0.1:9/payments \
+            --ssl --sasl scram_sha_512 --sasl-username ankusa"
+        }
+        false => "--to https://app.example/",
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let (code, text) = init(
+        &dir,
+        &format!(
+            "--provider stripe --source payments --dual s3://hooks/prod --order-by body.data.object.id {destinations}"
+        ),
+    );
+    assert_eq!(code, Some(0), "{text}");
+    let file = dir.path().join("ankusa.yml");
+    let shared = "fleet: { shared: true }\ndedupe: { scope: node }\n";
+    fs::write(&file, fs::read_to_string(&file).unwrap() + shared).unwrap();
+    let notes = load_as_told(&file, &text, "00112233445566778899aabbccddeeff").note_lines();
+    assert!(
+        notes.concat().contains("only within each node"),
+        "{notes:?}"
+    );
+}
+
+#[test]
 fn nothing_is_overwritten_or_left_behind() {
     for existing in ["ankusa.yml", "ankusa.sink-secret", "ankusa.signing-key"] {
         let dir = tempfile::tempdir().unwrap();

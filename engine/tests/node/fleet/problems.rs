@@ -57,7 +57,14 @@ fn an_ordered_source_that_two_nodes_receive_is_reported() {
     b.until("the heartbeat", || {
         row(&b, "a")["ordered_sources"] == json!(["default/orders"])
     });
-    assert!(problem(&b, "source_on_several_nodes").is_null());
+    expect(&b, "send --source orders --key test", 0, &[]);
+    b.until("the deliveries", || fleet.sink.ids().count() == 2);
+    // The status collects the request counts, and the following heartbeats would list the source.
+    b.get("/v1/status");
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    for node in [&a, &b] {
+        assert!(problem(node, "source_on_several_nodes").is_null());
+    }
     b.post("orders", &json!({ "id": 2, "shop": "x" }));
     assert!(until_problem(&a, "source_on_several_nodes").contains("the nodes a, b"));
 }

@@ -210,11 +210,12 @@ impl History {
         !self.slots.is_empty() || self.streak != Counts::default()
     }
 
-    /// Whether a hook was accepted in this slot or the previous one: the last five to ten minutes.
+    /// Whether a hook was accepted in this slot or the previous one: the last five to ten minutes. A test hook does
+    /// not count, because `ankusa send` bypasses the load balancer.
     pub(super) fn is_active(&self, now_ms: u64) -> bool {
-        self.slots
-            .iter()
-            .any(|(start_ms, counts)| counts.accepted > 0 && now_ms < start_ms + 2 * SLOT_MS)
+        self.slots.iter().any(|(start_ms, counts)| {
+            counts.accepted > counts.tests && now_ms < start_ms + 2 * SLOT_MS
+        })
     }
 
     pub(super) fn window(&self) -> Counts {
@@ -402,6 +403,17 @@ mod tests {
         ] {
             assert_eq!(verdict(&deltas), expected, "{deltas:?}");
         }
+    }
+
+    #[test]
+    fn a_test_hook_does_not_make_a_source_active() {
+        let mut test = good(1);
+        test.all.tests = 1;
+        let mut history = History::default();
+        history.record(0, &test, 0);
+        assert!(!history.is_active(0));
+        history.record(0, &good(1), 0);
+        assert!(history.is_active(0));
     }
 
     #[test]

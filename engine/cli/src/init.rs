@@ -13,6 +13,7 @@ mod kafka_login;
 mod listeners;
 mod other_nodes;
 mod pull;
+mod pull_port;
 pub(super) mod rehearse;
 mod request;
 mod secrets;
@@ -153,6 +154,10 @@ pub(super) enum InitError {
         "cannot listen on port {0}: {1}. Nothing was changed. Stop the program that `sudo ss -ltnp sport = {0}` shows; to run behind a web server, omit --domain"
     )]
     Port(u16, io::Error),
+    #[error(
+        "nothing was changed, because a pull sink needs a port, and {0} is not available: {1}. Set pull.port to a free one, and restart the node"
+    )]
+    PullPort(u16, io::Error),
     #[error("nothing was changed, because a check as the service user failed:\n{0}")]
     Check(String),
     #[error(
@@ -277,6 +282,10 @@ impl SourceArgs {
         matches!(self.to, Some(Destination::Kafka(_)))
     }
 
+    fn has_pull_sink(&self) -> bool {
+        matches!(self.to, Some(Destination::Pull))
+    }
+
     fn has_shared_secret(&self) -> bool {
         !self.lacks_secret && self.variables().any(|(key, _)| key == "secret")
     }
@@ -292,8 +301,8 @@ impl SourceArgs {
 
     /// The consumers of a pull sink also authenticate with it.
     fn has_sink_secret(&self) -> bool {
-        let is_pull = matches!(self.to, Some(Destination::Pull));
-        (self.is_signed() && self.sign_as.is_none()) || (is_pull && self.forwards_signature())
+        (self.is_signed() && self.sign_as.is_none())
+            || (self.has_pull_sink() && self.forwards_signature())
     }
 
     /// The source keys that the sender needs, each with its environment variable.

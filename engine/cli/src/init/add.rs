@@ -33,7 +33,7 @@ pub(crate) fn run(config: &Config, args: &AddArgs, out: &mut dyn Write) -> Resul
         .clone()
         .or(args.source.clone())
         .unwrap_or_default();
-    let file = LockedFile::open(config)?;
+    let mut file = LockedFile::open(config)?;
     if file.written["sources"].get(name).is_some() {
         return Err(InitError::SourceExists(name.clone()));
     }
@@ -71,9 +71,12 @@ pub(crate) fn run(config: &Config, args: &AddArgs, out: &mut dyn Write) -> Resul
         &login,
         &mut secrets,
     )?;
-    let allow = options.handler_url().and_then(|url| file.allow(url));
+    let mut edits = Vec::from_iter(options.handler_url().and_then(|url| file.allow(url)));
+    if options.has_pull_sink() {
+        edits.extend(file.add_pull_port()?);
+    }
     let new = edit::insert(
-        &file.edited(allow.as_slice(), &Secrets::default())?,
+        &file.edited(&edits, &Secrets::default())?,
         "sources",
         &source,
     )

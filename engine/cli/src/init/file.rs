@@ -9,7 +9,7 @@ use ankusa_config::{UrlHost, parse_url};
 use super::chat::Chat;
 use super::kafka_login::Login;
 use super::secrets::{Secrets, reference, require, variable};
-use super::{Destination, InitArgs, InitError, SourceArgs};
+use super::{Destination, InitArgs, InitError, SourceArgs, pull_port};
 use crate::service::HOME;
 
 /// Where the node reads the values that it shares with the provider.
@@ -120,9 +120,11 @@ pub(super) fn configuration(
         &format!("  {off}allow: [{}]", hosts.join(", ")),
         "hosts that may have a private address or plain HTTP",
     );
-    // `source add` could not open the port without a restart.
-    if is_system || matches!(args.options.to, Some(Destination::Pull)) {
-        lines.fixed("pull: { port: 4003 } # for `ankusa listen` and SQS clients");
+    if args.options.has_pull_sink() {
+        lines.add(
+            &format!("pull: {{ port: {} }}", pull_port::PORT),
+            "for `ankusa listen` and SQS clients",
+        );
     }
     lines.fixed("sources:");
     Ok(lines.0 + &source(file, args.source(), &args.options, values, &login, secrets)?)
@@ -259,5 +261,33 @@ fn sink(lines: &mut Lines, args: &SourceArgs, output: &str, login: &Login) {
     } else if args.forwards_signature() && !args.has_sink_secret() {
         lines
             .fixed("        allow_unsigned: true # your handler gets the provider's own signature");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: InitArgs,
+    }
+
+    #[test]
+    fn the_service_has_a_pull_port_only_for_a_pull_sink() -> Result<(), InitError> {
+        let dir = tempfile::tempdir()?;
+        for (to, has_port) in [("pull", true), ("http://127.0.0.1:9/", false)] {
+            let line = Line::parse_from(["init", "--system", "--verify", "none", "--to", to]);
+            let yaml = configuration(
+                &dir.path().join("ankusa.yml"),
+                &line.args,
+                &mut Secrets::default(),
+            )?;
+            assert_eq!(yaml.contains("\npull: { port: 4003 }"), has_port, "{yaml}");
+        }
+        Ok(())
     }
 }

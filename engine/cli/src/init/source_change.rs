@@ -170,6 +170,7 @@ pub(crate) struct Plan {
     pub(crate) login: Login,
     /// A URL that the node must be allowed to call.
     pub(crate) url: Option<String>,
+    pub(crate) needs_pull_port: bool,
     /// The sink whose waiting hooks should be tried at once.
     pub(crate) moved_sink: Option<String>,
     /// What the user must do next.
@@ -539,6 +540,7 @@ impl Plan {
             });
         }
         self.url = options.handler_url().map(String::from);
+        self.needs_pull_port = options.has_pull_sink();
         self.push("/sinks", Action::Append(sink));
         Ok(())
     }

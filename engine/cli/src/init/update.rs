@@ -18,14 +18,14 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::changes::{self, Access, Changes};
 use super::secrets::Secrets;
-use super::{InitError, file};
+use super::{InitError, file, pull_port, system};
 use crate::admin_client::{CallError, call};
 use crate::reload_command::{self, is_data_dir_locked};
 use crate::service::Service;
 
 /// Other commands that change the file wait until this is dropped.
 pub(crate) struct LockedFile<'a> {
-    config: &'a Config,
+    pub(super) config: &'a Config,
     pub(crate) path: &'a Path,
     text: String,
     /// The content, without expanding `${…}`.
@@ -35,6 +35,8 @@ pub(crate) struct LockedFile<'a> {
     pub(crate) is_confirmed: bool,
     /// The command lists several secrets on purpose.
     pub(crate) is_rotation: bool,
+    /// The installed service must restart to open its first pull port.
+    pub(super) opens_pull_port: bool,
     _lock: File,
 }
 
@@ -68,6 +70,7 @@ impl<'a> LockedFile<'a> {
             is_running,
             is_confirmed: false,
             is_rotation: false,
+            opens_pull_port: false,
             _lock: lock,
         })
     }
@@ -158,6 +161,14 @@ impl<'a> LockedFile<'a> {
         };
         write!(out, "{}", changes.commit())?;
         match report {
+            Some(mut report)
+                if self.opens_pull_port && pull_port::is_only_change(&report.restart_needed) =>
+            {
+                report.restart_needed.clear();
+                reload_command::print(&report, &mut out)?;
+                system::start(self.config)?;
+                writeln!(out, "Restarted the service to open the pull port.")?;
+            }
             Some(report) => reload_command::print(&report, &mut out)?,
             None => writeln!(
                 out,

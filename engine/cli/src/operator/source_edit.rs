@@ -162,7 +162,11 @@ fn change_file(
         )
     };
     let mut edits = Vec::from_iter(plan.edits.iter().map(in_source));
-    if let Some(edit) = plan.url.as_ref().and_then(|url| file.allow(url)) {
+    let mut of_node = Vec::from_iter(plan.url.as_ref().and_then(|url| file.allow(url)));
+    if plan.needs_pull_port {
+        of_node.extend(file.add_pull_port()?);
+    }
+    for edit in of_node {
         changes.push(edit.to_string());
         edits.push(edit);
     }

@@ -190,7 +190,11 @@ fn a_source_is_added_without_a_restart_or_not_at_all() {
     for (line, appended, cause) in [
         ("source add stripe --provider github", "", "exists already"),
         ("source add code --provider github", "", "GITHUB_SECRET"),
-        (format!("{add} pull").as_str(), "", "pull.port"),
+        (
+            format!("{add} pull").as_str(),
+            "pull: { port: 0 }\n",
+            "pull.port",
+        ),
         (valid.as_str(), "log: { level: loud }\n", "log.level"),
     ] {
         let before = format!("{written}{appended}");

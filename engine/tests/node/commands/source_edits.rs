@@ -217,6 +217,7 @@ fn a_failed_command_changes_nothing_and_concurrent_ones_lose_no_edit() {
         .replace("  \"git\":", "  \"git\": &git")
         .replace("  \"stripe\":", "  copy: *git\n  \"stripe\":");
     let invalid = format!("{written}log: {{ level: loud }}\n");
+    let without_port = format!("{written}pull: {{ port: 0 }}\n");
     let listed = written
         .replacen("secret: \"", "secret: [newer-0123456789, \"", 1)
         .replace("git.secret}\"", "git.secret}\"]");
@@ -227,7 +228,11 @@ fn a_failed_command_changes_nothing_and_concurrent_ones_lose_no_edit() {
             "set-url --sink ap --to http://localhost/",
             "sinks: app",
         ),
-        (&written, "add-sink --sink queue --to pull", "pull.port"),
+        (
+            &without_port,
+            "add-sink --sink queue --to pull",
+            "pull.port",
+        ),
         (&written, "remove-sink --sink app", "only sink"),
         (&written, "rotate-secret", "NEW_SECRET is not set"),
         (&listed, "rotate-secret --finish", "--replace"),
@@ -512,4 +517,31 @@ fn an_added_sink_is_ordered_unless_that_changes_the_groups_of_another_sink() {
         let exported = expect(&node, &show, 0, &["group_by"]);
         assert_eq!(exported.matches("ordered").count(), 2, "{exported}");
     }
+}
+
+#[test]
+fn the_first_pull_sink_adds_the_port_and_keeps_its_hooks_until_the_restart() {
+    let sink = Sink::start(200);
+    let mut node = start(&sink);
+    let written = file_text(&node);
+    let waits = ["Not applied until a restart: pull.port\n"];
+    expect(
+        &node,
+        "source add-sink git --tenant default --sink queue --to pull",
+        0,
+        &waits,
+    );
+    assert!(file_text(&node).contains("port: 4003"));
+    write(&node, "ankusa.yml", &written);
+    node.reload();
+
+    expect(&node, "source add open --verify none --to pull", 0, &waits);
+    node.post("open", &serde_json::json!(1));
+    node.stop();
+    let port = free_port();
+    let text = file_text(&node).replace("port: 4003", &format!("port: {}", port.port()));
+    write(&node, "ankusa.yml", &text);
+    node.start_again(&[]);
+    connect(port);
+    node.until_is("/v1/tenants/default/sources/open", "/sinks/0/waiting", 1);
 }

@@ -20,7 +20,7 @@ pub(super) fn promise(config: &Config, placement: &Placement) -> (Mode, String) 
     let (mode, text) = match config.wal.kind {
         WalType::Dual if config.has_bucket_log() => (
             Mode::Dual,
-            "Each hook is synced to disk and stored in the intake log in backup.store before it is acknowledged. Quarantined hooks are only synced to disk.",
+            "Each hook is synced to disk and stored in the intake log in backup.store before it is acknowledged.",
         ),
         WalType::Disk => (
             Mode::Disk,
@@ -28,7 +28,7 @@ pub(super) fn promise(config: &Config, placement: &Placement) -> (Mode, String) 
         ),
         WalType::Dual => (
             Mode::Dual,
-            "Each hook is synced to disk and confirmed by the intake log before it is acknowledged. Quarantined hooks are only synced to disk.",
+            "Each hook is synced to disk and confirmed by the intake log before it is acknowledged.",
         ),
         WalType::None => (
             Mode::None,

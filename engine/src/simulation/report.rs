@@ -270,8 +270,9 @@ impl World {
     fn has_counted_all(&self) -> bool {
         let has_seen = |kind| self.counts.borrow().contains_key(kind);
         // An erasure deletes the log of a retired node, whose hooks its rescuer has.
-        let is_log_deleted =
-            self.has_bucket_log() && has_seen("retired by a peer") && has_seen("erase");
+        let is_log_deleted = self.has_bucket_log()
+            && has_seen("retired by a peer")
+            && (has_seen("erase") || has_seen("erased"));
         // The survivor of a takeover can still be reading, and a drained store takes its counts with it.
         self.setup.is_dual
             && !is_log_deleted

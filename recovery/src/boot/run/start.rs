@@ -60,7 +60,7 @@ impl Run<'_> {
         tracing::info!(
             partition,
             head,
-            "intake.new_node is set: earlier records in the intake log are not read"
+            "the node id is new: this start does not read earlier records in the intake log"
         );
         // An interrupted search of the log may have initialized shards without an offset.
         for mark in &mut self.marks {

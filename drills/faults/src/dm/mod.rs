@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::power::history::HistoryCheck;
+use crate::power::history::{HistoryCheck, Progress};
 use crate::power::host::{
     FsKind, Interrupt, LoopDevice, Needs, apt_install, has_command, is_root, run as run_command,
 };
@@ -464,6 +464,14 @@ impl Drill<'_> {
         let bytes = target::sectors_used(self.device)? * 512;
         let mut log = BufReader::with_capacity(1 << 20, File::open(self.log)?);
         let history = log::read(&mut log, bytes)?;
+        let what = mutation.map_or("log-writes".to_owned(), |name| format!("control {name}"));
+        let show_progress = |progress: Progress| {
+            if progress.is_milestone() {
+                let Progress { checked, images } = progress;
+                let fs = fs.name();
+                println!("power-dm: {fs}: {what}: checked {checked} of {images} disk images");
+            }
+        };
         let check = HistoryCheck {
             dir: self.dir.join(format!("replay-{}", fs.name())),
             fs,
@@ -478,6 +486,7 @@ impl Drill<'_> {
             interrupt: self.interrupt,
             ledger: &ledger,
             delivered: &[],
+            on_progress: &show_progress,
         };
         let report = check.run(&history)?;
         let caught = report.bad > 0;
@@ -490,7 +499,6 @@ impl Drill<'_> {
             (true, true) => "caught",
             (true, false) => "not seen in this history",
         };
-        let what = mutation.map_or("log-writes".to_owned(), |name| format!("control {name}"));
         println!(
             "power-dm: {}: {what}: flush_points={} writes={} groups={} segments={} \
              journal_writes={} acked={}..{} {} bad={} in {:.1?}; over all images: acked={} \

@@ -89,6 +89,24 @@ pub struct Point {
 /// The maximum number of crash points in the sample.
 const SAMPLE: usize = 8;
 
+/// How far the check of a history has come.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// The number of images that have been checked.
+    pub checked: usize,
+    /// The number of images of the history.
+    pub images: usize,
+}
+
+impl Progress {
+    /// True for the first image, and for each one that completes a further tenth of the history.
+    pub fn is_milestone(self) -> bool {
+        assert!((1..=self.images).contains(&self.checked));
+        let tenths = |checked: usize| checked * 10 / self.images;
+        self.checked == 1 || tenths(self.checked) > tenths(self.checked - 1)
+    }
+}
+
 /// Where and how a history is checked.
 pub struct HistoryCheck<'a> {
     /// The working directory.
@@ -109,6 +127,8 @@ pub struct HistoryCheck<'a> {
     pub ledger: &'a Ledger,
     /// All deliveries of the recorded node.
     pub delivered: &'a [Delivered],
+    /// Called after the check of each image.
+    pub on_progress: &'a (dyn Fn(Progress) + Sync),
 }
 
 impl HistoryCheck<'_> {
@@ -202,6 +222,10 @@ impl HistoryCheck<'_> {
             let verdict = self.check(&sent, point, &loop_device, &dir);
             let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
             results.push((at, verdict));
+            (self.on_progress)(Progress {
+                checked: results.len(),
+                images: points.len(),
+            });
         }
     }
 
@@ -253,4 +277,20 @@ fn recovered(
 ) -> Result<Vec<Delivered>> {
     let mounted = Mounted::mount(fs, loop_device.path(), dir)?;
     held(mounted.dir(), segment_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn milestones(images: usize) -> Vec<usize> {
+        let is_milestone = |&checked: &usize| Progress { checked, images }.is_milestone();
+        (1..=images).filter(is_milestone).collect()
+    }
+
+    #[test]
+    fn progress_is_shown_at_the_first_image_and_at_each_tenth() {
+        assert_eq!(milestones(3), [1, 2, 3]);
+        assert_eq!(milestones(45), [1, 5, 9, 14, 18, 23, 27, 32, 36, 41, 45]);
+    }
 }

@@ -433,6 +433,7 @@ fn check_history(
         interrupt: &rig_plan.interrupt,
         ledger: &rig.ledger,
         delivered: &delivered,
+        on_progress: &|_| {},
     };
     let report = check.run(history)?;
     let hollow = report.hollow(history.epochs.len(), 1);

@@ -40,3 +40,6 @@ pub mod responder;
 pub mod sink;
 pub mod sys;
 pub mod wal;
+
+// Not called. With the same features as the node, one release build serves both.
+use ankusa_engine as _;

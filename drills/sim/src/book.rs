@@ -276,7 +276,7 @@ pub fn parse_id(text: &str) -> Option<Id> {
     if digits.len() != 32 {
         return None;
     }
-    for (byte, pair) in id.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in id.iter_mut().zip(digits.as_chunks::<2>().0) {
         *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
     }
     Some(id)

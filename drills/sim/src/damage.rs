@@ -102,7 +102,7 @@ fn place(image: &SimImage, hooks: &Hooks, rng: &mut SimRng) -> Option<(String, u
     while !names.is_empty() {
         let name = names.swap_remove(rng.below(names.len() as u64) as usize);
         let content = image.read(&name)?;
-        let sectors = content.chunks_exact(SECTOR_BYTES).enumerate();
+        let sectors = content.as_chunks::<SECTOR_BYTES>().0.iter().enumerate();
         let used = sectors.filter(|(_, sector)| sector.iter().any(|byte| *byte != 0));
         let used: Vec<usize> = used.map(|(number, _)| number * SECTOR_BYTES).collect();
         if !used.is_empty() {

@@ -146,7 +146,7 @@ impl Dual {
     /// Runs the log monitor forever: polls the log's readiness, head and identity, as a serving node does.
     pub async fn keep(self, host: Rc<SimHost>, node: Arc<NodeLog>, cores: Vec<Weak<Core>>) {
         let (mut unsure_rounds, mut said) = (0, None);
-        for round in 1_u32.. {
+        for round in 1..=u32::MAX {
             host.sleep(ASK).await;
             let readiness = self.log.ready();
             if said.replace(readiness) != Some(readiness) {

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError, Span};
+use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 
 use super::problem::{At, Fault, Place, Problem};
 
@@ -157,7 +157,7 @@ impl Stop {
 }
 
 struct Builder<'a> {
-    parser: Parser<'a, serde_saphyr::granit_parser::StrInput<'a>>,
+    parser: Parser<'a, granit_parser::StrInput<'a>>,
     anchors: HashMap<usize, Node>,
     nodes: usize,
     /// The size of everything that was copied from the text.
@@ -177,7 +177,7 @@ impl<'a> Builder<'a> {
     fn next(&mut self) -> Result<(Event<'a>, Span), Stop> {
         match self.parser.next_event() {
             Some(event) => Ok(event?),
-            None => Ok((Event::StreamEnd, Span::default())),
+            None => Ok((Event::stream_end(), Span::default())),
         }
     }
 
@@ -186,15 +186,15 @@ impl<'a> Builder<'a> {
         loop {
             let (event, span) = self.next()?;
             match event {
-                Event::StreamStart | Event::DocumentEnd => {}
-                Event::StreamEnd => return Ok(root),
-                Event::DocumentStart(..) if root.is_some() => {
+                Event::StreamStart { .. } | Event::DocumentEnd { .. } => {}
+                Event::StreamEnd { .. } => return Ok(root),
+                Event::DocumentStart { .. } if root.is_some() => {
                     return Err(Stop::At(
                         at(&span),
                         "a second document starts here; only one YAML document is allowed".into(),
                     ));
                 }
-                Event::DocumentStart(..) => {
+                Event::DocumentStart { .. } => {
                     let (event, span) = self.next()?;
                     root = Some(self.node(event, &span, 0)?);
                 }
@@ -214,9 +214,15 @@ impl<'a> Builder<'a> {
         self.count(1, here)?;
         let first = self.nodes;
         let (anchor, data) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
                 check_tag(tag.as_deref(), here)?;
-                let null = style == ScalarStyle::Plain
+                let null = matches!(style, ScalarStyle::Plain { .. })
                     && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 (
                     anchor,
@@ -227,15 +233,23 @@ impl<'a> Builder<'a> {
                     },
                 )
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart {
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
                 check_tag(tag.as_deref(), here)?;
                 (anchor, NodeData::List(self.list(depth)?))
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart {
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
                 check_tag(tag.as_deref(), here)?;
                 (anchor, NodeData::Map(self.map(depth)?))
             }
-            Event::Alias(id) => {
+            Event::Alias { anchor_id: id, .. } => {
                 let Some(target) = self.anchors.get(&id).cloned() else {
                     return Err(Stop::At(
                         here,
@@ -285,7 +299,7 @@ impl<'a> Builder<'a> {
         loop {
             let (event, span) = self.next()?;
             match event {
-                Event::SequenceEnd => return Ok(items),
+                Event::SequenceEnd { .. } => return Ok(items),
                 event => {
                     self.path.push(format!("[{}]", items.len()));
                     let item = self.node(event, &span, depth + 1);
@@ -303,8 +317,8 @@ impl<'a> Builder<'a> {
             let (event, span) = self.next()?;
             let here = at(&span);
             let name = match event {
-                Event::MappingEnd => return merge(entries),
-                Event::Scalar(text, ..) => text.into_owned(),
+                Event::MappingEnd { .. } => return merge(entries),
+                Event::Scalar { value: text, .. } => text.into_owned(),
                 _ => return Err(Stop::At(here, "a key must be a string".into())),
             };
             if name.len() > KEY_BYTES_MAX {
@@ -398,7 +412,7 @@ fn likely_cause(text: &str, at: At) -> Option<(At, String)> {
         })
 }
 
-fn check_tag(tag: Option<&serde_saphyr::granit_parser::Tag>, here: At) -> Result<(), Stop> {
+fn check_tag(tag: Option<&granit_parser::Tag>, here: At) -> Result<(), Stop> {
     match tag {
         Some(tag) if tag.is_custom() => Err(Stop::At(
             here,

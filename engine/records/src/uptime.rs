@@ -229,7 +229,7 @@ impl Uptime {
     fn run(&self, trusted_ms: &AtomicU64) {
         let mut last = self.system.now();
         let mut wall_ms = self.system.wall_ms();
-        for tick in 1_u64.. {
+        for tick in 1..=u64::MAX {
             let asleep = self.system.now();
             self.system.sleep(TICK);
             let slept = self.system.now() - asleep;

@@ -87,7 +87,7 @@ fn unescape(mut text: &[u8]) -> Vec<u8> {
 fn escaped(text: &[u8]) -> Option<(char, usize)> {
     let character = match text.get(1)? {
         b'u' => {
-            let units = text.chunks_exact(6).map_while(|escape| {
+            let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
                 let mut unit = [0; 2];
                 hex::decode_to_slice(escape.strip_prefix(b"\\u")?, &mut unit).ok()?;
                 Some(u16::from_be_bytes(unit))

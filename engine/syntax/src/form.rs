@@ -16,7 +16,7 @@ pub fn pairs(encoded: &[u8]) -> impl Iterator<Item = [&[u8]; 2]> {
 pub fn unescape(encoded: &[u8]) -> Cow<'_, [u8]> {
     let (mut plain, mut copied) = (Vec::new(), 0);
     for at in memchr::memchr2_iter(b'+', b'%', encoded) {
-        let mut byte = [b' '];
+        let mut byte = *b" ";
         let end = match encoded.get(at..at + 3) {
             _ if encoded[at] == b'+' => at + 1,
             Some(escape) if hex::decode_to_slice(&escape[1..], &mut byte).is_ok() => at + 3,

@@ -82,7 +82,7 @@ mod tests {
     fn a_number_ends_at_any_other_byte() {
         for len in (1..20).chain([NUMBER_BYTES_MAX, NUMBER_BYTES_MAX + 1]) {
             for end in (0..=u8::MAX).filter(|byte| !b"0123456789+-.eE".contains(byte)) {
-                for start in [b'-', b'0'] {
+                for start in *b"-0" {
                     let text = [vec![start], vec![b'9'; len - 1], vec![end; 8]].concat();
                     assert_eq!(word_len(&text), (len <= NUMBER_BYTES_MAX).then_some(len));
                 }

@@ -16,8 +16,8 @@ use super::admin::Admin;
 use crate::log::AskError;
 use crate::verify::is_known_identity;
 
-/// librdkafka 2.12.1. Before changing it, compare the structs below with `rdkafka_metadata.h`.
-const LIBRARY_VERSION: c_int = 0x020c_01ff;
+/// librdkafka 2.16.0. Before changing it, compare the structs below with `rdkafka_metadata.h`.
+const LIBRARY_VERSION: c_int = 0x0210_00ff;
 
 /// The start of `rd_kafka_metadata_internal_t`.
 #[repr(C)]

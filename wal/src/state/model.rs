@@ -299,7 +299,7 @@ impl History {
 
     fn fence(&mut self, carry: bool) {
         self.end_group();
-        let lost: Vec<Group> = self.in_flight.drain(..).collect();
+        let lost: Vec<Group> = std::mem::take(&mut self.in_flight);
         let undone = self.state.undo_above(self.state.durable());
         // The seqs of rolled-back hooks are not assigned again. A real store records this in the next segment
         // header.

@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
+use granit_parser::{Event, Parser, Span, StructureStyle};
 use serde_json::Value;
-use serde_saphyr::granit_parser::{Event, Parser, Span, StructureStyle};
 
 use super::{Action, Edit};
 
@@ -45,8 +45,8 @@ pub(super) fn insert(yaml: &str, key: &str, entry: &str) -> Option<String> {
     };
     let column = |member: &Member| member.start - line_start(text, member.start);
     let indent = " ".repeat(match member.value.style {
-        Some(StructureStyle::Flow) => return None,
         Some(StructureStyle::Block) => column(member.value.members.first()?),
+        Some(_) => return None,
         None => column(member) + 2,
     });
     let at = line_end(text, member.start)?;
@@ -64,7 +64,7 @@ pub(super) fn insert(yaml: &str, key: &str, entry: &str) -> Option<String> {
 
 fn parse(text: &str) -> Option<Node> {
     let mut events = Parser::new_from_str(text).map_while(Result::ok);
-    let first = events.find(|(event, _)| matches!(event, Event::MappingStart(..)))?;
+    let first = events.find(|(event, _)| matches!(event, Event::MappingStart { .. }))?;
     read(text, first, &mut events)
 }
 
@@ -87,10 +87,10 @@ fn read<'a>(
     let mut node = Node {
         bytes: start..start + span.slice(text)?.trim_end().len(),
         style: None,
-        is_list: matches!(event, Event::SequenceStart(..)),
+        is_list: matches!(event, Event::SequenceStart { .. }),
         members: Vec::new(),
     };
-    let (Event::SequenceStart(style, ..) | Event::MappingStart(style, ..)) = event else {
+    let (Event::SequenceStart { style, .. } | Event::MappingStart { style, .. }) = event else {
         return Some(node);
     };
     node.style = Some(style);
@@ -98,16 +98,17 @@ fn read<'a>(
         let (event, span) = events.next()?;
         let start = span.start.byte_offset()?;
         let member = match event {
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 node.bytes = match style {
                     StructureStyle::Flow => node.bytes.start..start + 1,
                     StructureStyle::Block => {
                         node.members.first()?.start..node.members.last()?.value.bytes.end
                     }
+                    _ => return None,
                 };
                 return Some(node);
             }
-            Event::Scalar(key, ..) if !node.is_list => {
+            Event::Scalar { value: key, .. } if !node.is_list => {
                 let key_end = span.end.byte_offset()?;
                 let mut value = read(text, events.next()?, events)?;
                 if matches!(text.get(value.bytes.clone())?, "" | ":") {
@@ -124,6 +125,7 @@ fn read<'a>(
                 start: match style {
                     StructureStyle::Flow => start,
                     StructureStyle::Block => dash_before(text, start)?,
+                    _ => return None,
                 },
                 value: read(text, (event, span), events)?,
             },
@@ -185,6 +187,7 @@ fn append(text: &str, parent: &Node, member: &str) -> Option<Splice> {
             let lines = member.lines().map(|line| format!("\n{indent}{line}"));
             insert(line_end(text, last.value.bytes.end)?, lines.collect())
         }
+        _ => return None,
     })
 }
 
@@ -207,6 +210,7 @@ fn remove(text: &str, parent: &Node, index: usize) -> Option<Splice> {
                 before.map_or(member.start, str::len)..end
             }
         },
+        _ => return None,
     };
     Some(Splice {
         bytes,

@@ -37,7 +37,7 @@ pub(super) fn start(
     let clock = system.clone();
     let run = move || {
         let mut done = 0;
-        for round in 0u64.. {
+        for round in 0..=u64::MAX {
             if round % FULL_ROUND == 0 {
                 done = 0;
             }

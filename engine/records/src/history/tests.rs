@@ -278,7 +278,7 @@ fn a_scan_merges_late_events_and_makes_progress_after_its_deadline() {
     );
 
     let range = |before| Range {
-        times: Times::from_iter([MIDNIGHT - 2..=MIDNIGHT + 1]),
+        times: Times::from_iter(std::iter::once(MIDNIGHT - 2..=MIDNIGHT + 1)),
         before,
         ..Range::default()
     };
@@ -526,7 +526,7 @@ fn pages_advance_through_the_disk_and_the_archive_together_and_read_no_copy_twic
         let mut reader = Reader::local(&store, Vec::new());
         reader.archive = Some(&archive);
         let range = Range {
-            times: Times::from_iter([0..=first_ms + 1000]),
+            times: Times::from_iter(std::iter::once(0..=first_ms + 1000)),
             before,
             with_requests: true,
             needle: Some("\"source\":\"pay\""),

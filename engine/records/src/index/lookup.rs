@@ -157,7 +157,7 @@ impl<'a> Lookup<'a> {
             let tables = view.map(day, |table| Ok(Arc::clone(table)))?;
             view.tables = view.files(day).iter().cloned().zip(tables).collect();
         }
-        let (query, mut hits) = (self.query, Times::from_iter([0..=u64::MAX]));
+        let (query, mut hits) = (self.query, Times::from_iter(std::iter::once(0..=u64::MAX)));
         // The lines of a hook can be in several tables, so each clause is looked up in all before the next.
         for clause in &query.clauses {
             let mut periods = Vec::new();

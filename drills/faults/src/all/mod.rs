@@ -2,6 +2,8 @@
 //!
 //! Each drill runs as a separate command. The report contains its output and counts only what it printed.
 
+mod counts;
+mod environment;
 mod page;
 mod parts;
 

@@ -17,8 +17,8 @@ jobs:
           persist-credentials: false
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal --component rust-docs
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component rust-docs
+          rustup default 1.100
       - uses: azure/setup-helm@v4
       # The binary needs the container's glibc or a newer one. Podman needs the privileges and the volume.
       - name: Build the packages, the image and the chart

@@ -8,7 +8,7 @@ SECONDS is how long ankusa-bench ran, and the ARGUMENTs are its own.
 import json
 import subprocess
 import sys
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -37,7 +37,7 @@ def facts(table: str, report: dict[str, Any], seconds: int, arguments: list[str]
     return {
         "version": host["version"],
         "commit": commit(),
-        "date": datetime.fromtimestamp(host["at_unix_s"], timezone.utc).date().isoformat(),
+        "date": datetime.fromtimestamp(host["at_unix_s"], UTC).date().isoformat(),
         "host": {
             "cpu": host["cpu"],
             "cpus": len(host["cores"]),

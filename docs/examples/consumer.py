@@ -46,7 +46,7 @@ def process_once(key: str, body: bytes) -> bool:
     """Processes an event. Returns False if its idempotency key was already processed."""
     with closing(sqlite3.connect(DATABASE)) as database, database:
         insert = database.execute("INSERT INTO events VALUES (?, ?) ON CONFLICT DO NOTHING", (key, body))
-        if insert.rowcount == 0:
+        if insert.rowcount == 0:  # noqa: SIM103
             return False
         # Make the application's changes here, so that they commit together with the key.
         return True

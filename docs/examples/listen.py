@@ -2,7 +2,7 @@
 
 Usage: PULL_SECRET=whsec_... python3 listen.py --queue URL --forward-to URL
 
-It needs only Python 3.9 or later.
+It needs only Python 3.15.
 """
 
 import argparse
@@ -25,7 +25,9 @@ LEASE_SECONDS = 15
 # The x-ankusa-* header for each field of the message.
 FIELDS = {"source_id": "source", "tenant_id": "tenant", "sha256": "body-sha256"} | {
     name: name.replace("_", "-")
-    for name in "id idempotency_key dedupe_key event_type replay_id received_at method path sub_path query client_ip".split()
+    for name in (
+        "id", "idempotency_key", "dedupe_key", "event_type", "replay_id", "received_at", "method", "path", "sub_path", "query", "client_ip",
+    )
 }
 
 

@@ -25,7 +25,7 @@ def output(*command: str) -> str:
 
 
 def succeeds(*command: str) -> bool:
-    return bool(shutil.which(command[0])) and subprocess.run(command, capture_output=True).returncode == 0
+    return bool(shutil.which(command[0])) and subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
 def renew_sudo() -> None:
@@ -53,7 +53,7 @@ class Host:
         if self.lacks_sudo() or not (self.has_root or may_prompt):
             return
         print(f"drills/check: sudo is needed to {purpose}")
-        self.has_root = self.has_root or subprocess.run(["sudo", "-v"]).returncode == 0
+        self.has_root = self.has_root or subprocess.run(["sudo", "-v"], check=False).returncode == 0
         if self.has_root:
             threading.Thread(target=renew_sudo, daemon=True).start()
 

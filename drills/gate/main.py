@@ -12,8 +12,9 @@ from typing import NoReturn
 from host import KAFKA_DIR, Host, output, succeeds
 from model import Part, Tier
 from parts import ALL_PARTS, EVERY_PART
-from results import Results
 from runner import STOP_SIGNALS, Runner, stop_brokers
+
+from results import Results
 
 
 class Parser(argparse.ArgumentParser):
@@ -54,7 +55,7 @@ def select(is_full: bool, only: str | None, changed: list[str]) -> list[Part]:
     parts = [part for part in ALL_PARTS if is_in_tier(part)]
     # --only is a POSIX expression.
     names = "\n".join(part.name for part in parts)
-    matches = subprocess.run(["grep", "-E", "--", only or ""], input=names, stdout=subprocess.PIPE, text=True)
+    matches = subprocess.run(["grep", "-E", "--", only or ""], input=names, stdout=subprocess.PIPE, text=True, check=False)
     return [part for part in parts if part.name in matches.stdout.splitlines()]
 
 

@@ -18,6 +18,7 @@ from host import KAFKA_DIR, LOGS, Host, output
 from model import Lane, Part, Permit
 from needs import BUILD_PACKAGES, debian_packages, python_requirements, servers
 from parts import LINTS, STAGES
+
 from results import Results
 
 SLOWEST_TESTS = 20
@@ -229,8 +230,8 @@ class Runner:
         self.print_slowest_tests()
         for log in map(log_of, self.failed):
             print(f"== from {log}:")
-            if subprocess.run(["grep", "-a", "-m", "3", "-A", "12", "panicked at", log]).returncode != 0:
-                subprocess.run(["tail", "-n", "40", log])
+            if subprocess.run(["grep", "-a", "-m", "3", "-A", "12", "panicked at", log], check=False).returncode != 0:
+                subprocess.run(["tail", "-n", "40", log], check=False)
         for line in sorted(SUMMARY.read_text().splitlines(), key=place_in_summary):
             print(line)
         print(f"== total: {time.monotonic() - self.started:.0f} s, {len(self.failed)} parts failed, {len(self.skipped)} not run")

@@ -92,7 +92,7 @@ def run(part: Part, is_full: bool, prefix: Sequence[str]) -> bool:
             environment = ["env", "RUSTC_BOOTSTRAP=1", f"CARGO_MANIFEST_DIR={program.directory}"]
             options = ["-Zunstable-options", "--report-time", "--include-ignored", "--exact"]
             command = [*prefix, *environment, program.executable, *options, *names]
-            is_ok &= subprocess.run(command, cwd=program.directory, stdin=subprocess.DEVNULL).returncode == 0
+            is_ok &= subprocess.run(command, cwd=program.directory, stdin=subprocess.DEVNULL, check=False).returncode == 0
     return is_ok
 
 

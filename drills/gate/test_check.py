@@ -31,8 +31,8 @@ class Gate(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.root)
         self.stub("program", PROGRAM)
         self.name_program("node")
-        self.stub("bin/rustc", "echo rustc ${RUST:-1.95.0}")
-        (self.root / "Cargo.toml").write_text('rust-version = "1.95"\n')
+        self.stub("bin/rustc", "echo rustc ${RUST:-1.100.0}")
+        (self.root / "Cargo.toml").write_text('rust-version = "1.100"\n')
         for profile in ("debug", "optimized"):
             self.stub(f"target/{profile}/ankusa-drills", "true")
         self.stub("target/debug/io-backend", '[ $# != 0 ] || exec echo "${BACKEND:-io_uring}"; shift; exec "$@"')
@@ -64,7 +64,7 @@ class Gate(unittest.TestCase):
     def check(self, status: int, *arguments: str, **variables: str) -> str:
         environment = {"PATH": f"{self.root}/bin:{os.environ['PATH']}", **variables}
         command = [str(self.root / "drills/check"), *arguments]
-        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=600)
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=600, check=False)
         self.assertEqual(result.returncode, status, result.stdout + result.stderr)
         return result.stderr + result.stdout
 
@@ -105,7 +105,7 @@ class Gate(unittest.TestCase):
         self.stub("bin/cargo", "false")
         self.stub("drills/cargo", "echo build >>calls")
         self.assertIn("format lints: FAILED", self.check(1, "--only", "format lints"))
-        self.assertIn("findings ignored", self.check(0, "--only", "format lints", RUST="1.99.0"))
+        self.assertIn("findings ignored", self.check(0, "--only", "format lints", RUST="1.101.0"))
         self.assertEqual(self.calls(), [])
 
     def test_a_run_of_cargo_needs_a_test_and_no_failure(self) -> None:
@@ -136,7 +136,7 @@ class Gate(unittest.TestCase):
             return self.check(0, "--full", "--resume", "--list", "--only", f"^({'|'.join(parts)})$", **variables).splitlines()
 
         self.assertEqual(left(), ["kill"])
-        for variables in ({"CI": "true"}, {"ANKUSA_SIM_SEED": "2"}, {"RUST": "1.99.0"}):
+        for variables in ({"CI": "true"}, {"ANKUSA_SIM_SEED": "2"}, {"RUST": "1.101.0"}):
             self.assertEqual(left(**variables), parts)
         self.stub("docs/README.md", "new")
         self.assertEqual(left(), parts[:-1])

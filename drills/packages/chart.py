@@ -36,9 +36,10 @@ class Chart(unittest.TestCase):
     env: dict[str, str]
 
     @classmethod
-    def shell(cls, script: str, stdin: str = "", **env: str) -> "subprocess.CompletedProcess[str]":
+    def shell(cls, script: str, stdin: str = "", **env: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             ["bash", "-euc", script],
+            check=False,
             cwd=cls.work,
             env=cls.env | env,
             input=stdin,
@@ -54,7 +55,7 @@ class Chart(unittest.TestCase):
         return done.stdout
 
     @classmethod
-    def start(cls, command: str) -> "subprocess.Popen[bytes]":
+    def start(cls, command: str) -> subprocess.Popen[bytes]:
         with open(cls.work / "servers.log", "ab") as log:
             server = subprocess.Popen(
                 ["sh", "-c", command], cwd=cls.work, env=cls.env, stdout=log, stderr=log
@@ -103,7 +104,7 @@ class Chart(unittest.TestCase):
         found: Object = json.loads(self.check(f"kubectl get {what} --output json"))
         return found
 
-    def create_pod(self, namespace: str, template: Object) -> "subprocess.CompletedProcess[str]":
+    def create_pod(self, namespace: str, template: Object) -> subprocess.CompletedProcess[str]:
         """Asks the API server whether it would create the pod that a controller makes of `template`."""
         spec = template["spec"]
         claim = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}

@@ -40,11 +40,13 @@ OWN_EVENTS = {
     "trello": '{"action":{"id":"action.id"}}',
 }
 # The value of each header is its name.
-HEADERS = """i-twilio-idempotency-token idempotency-key request-id svix-id twitch-eventsub-message-id webhook-id
-    webhook-signature x-atlassian-webhook-identifier x-github-delivery x-github-hook-id x-hub-signature-256
-    x-netlify-event x-razorpay-event-id x-request-uuid x-shopify-event-id x-shopify-topic x-shopify-webhook-id
-    x-signature-ed25519 x-wc-webhook-delivery-id recurly-notification-id x-contentful-idempotency-key
-    x-gitea-delivery x-zendesk-webhook-invocation-id""".split()
+HEADERS = [
+    "i-twilio-idempotency-token", "idempotency-key", "request-id", "svix-id", "twitch-eventsub-message-id", "webhook-id",
+    "webhook-signature", "x-atlassian-webhook-identifier", "x-github-delivery", "x-github-hook-id", "x-hub-signature-256",
+    "x-netlify-event", "x-razorpay-event-id", "x-request-uuid", "x-shopify-event-id", "x-shopify-topic", "x-shopify-webhook-id",
+    "x-signature-ed25519", "x-wc-webhook-delivery-id", "recurly-notification-id", "x-contentful-idempotency-key",
+    "x-gitea-delivery", "x-zendesk-webhook-invocation-id",
+]
 # The presets with `split: true`, and their batch of one event.
 BATCHES = {
     **{f"{name}-split": "[%s]" for name in ("azure_event_grid", "hubspot", "sendgrid")},

@@ -81,7 +81,7 @@ PRESET_KEYS = ["dedupe.on_mismatch", "verify.tolerance_seconds", "response.statu
 
 def run(binaries: Path, words: list[str]) -> subprocess.CompletedProcess[str]:
     command = [str(binaries / words[0]), *words[1:]]
-    return subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, timeout=TIMEOUT_S)
+    return subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, timeout=TIMEOUT_S, check=False)
 
 
 def add_command(names: Names, binaries: Path, command: str) -> None:

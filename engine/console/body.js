@@ -25,7 +25,7 @@ async function gunzip(data) {
   const reader = pieces.pipeThrough(new DecompressionStream("gzip")).getReader();
   const chunks = [];
   try {
-    for (let size = 0; size <= TEXT_BYTES_MAX; ) {
+    for (let size = 0; size <= TEXT_BYTES_MAX;) {
       const { value } = await reader.read();
       if (!value) break;
       chunks.push(value);

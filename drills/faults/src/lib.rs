@@ -33,3 +33,6 @@ pub mod sink;
 
 pub use ankusa_sim as sim;
 pub use ankusa_sim::envelope;
+
+// Not called. The feature `mutations` builds the node with its deliberate bugs.
+use ankusa_engine as _;

@@ -68,7 +68,7 @@ class Provider:
         start = loop.time()
         try:
             response = await post(source, domain, secret, body, reuses, address)
-        except (OSError, EOFError, asyncio.TimeoutError) as error:
+        except (TimeoutError, OSError, EOFError) as error:
             response = repr(error).encode()
         self.slowest_seconds = max(self.slowest_seconds, loop.time() - start)
         if not response.startswith(b"http/1.1 201"):

@@ -137,7 +137,7 @@ class Libraries(unittest.TestCase):
                 self.assertIn("/in?a=1&b=2", request.url)
                 self.assertGreater(time.time() - int(request.headers["x-ankusa-received-at"]) / 1000, 3600)
                 self.assertIsNot(CHECKS[name](request, SINK_SECRET), False)
-                with self.assertRaises(Exception):
+                with self.assertRaises(Exception):  # noqa: B017 Each library has its own error.
                     self.assertIsNot(CHECKS[name](request, SOURCE_SECRET), False)
 
     def test_hooks_that_are_an_hour_old_are_accepted(self) -> None:

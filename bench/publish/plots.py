@@ -8,6 +8,7 @@ from matplotlib import style
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator, NullLocator, StrMethodFormatter
+from matplotlib.typing import RcKeyType
 
 from curves import NODE, Curves
 from results import PERCENTILES, Run
@@ -15,7 +16,7 @@ from results import PERCENTILES, Run
 # The color, line and marker of the node and of each floor. The colors remain distinct with red-green color blindness.
 LINES = [("#0072b2", "-", "o"), ("#e69f00", "--", "s"), ("#555555", ":", "^")]
 # A fixed salt makes the IDs in the file the same in every run.
-SETTINGS = {"svg.hashsalt": "ankusa", "svg.fonttype": "none", "font.sans-serif": ["DejaVu Sans"], "font.size": 11}
+SETTINGS: dict[RcKeyType, object] = {"svg.hashsalt": "ankusa", "svg.fonttype": "none", "font.sans-serif": ["DejaVu Sans"], "font.size": 11}
 NO_METADATA = {"Creator": None, "Date": None, "Format": None, "Type": None}
 
 

@@ -60,7 +60,10 @@ pub(super) fn google(
     variables: Variables<'_>,
     traffic: Traffic,
 ) -> io::Result<Client> {
-    let mut builder = GoogleCloudStorageBuilder::new().with_bucket_name(bucket);
+    // Bulk deletes need the JSON API. An endpoint may have only the XML API, which all other requests use.
+    let mut builder = GoogleCloudStorageBuilder::new()
+        .with_bucket_name(bucket)
+        .with_disable_bulk_delete(true);
     for (name, key) in GOOGLE_VARIABLES {
         if let Some(value) = variables(name) {
             builder = builder.with_config(key, value.trim_end_matches('/'));

@@ -35,7 +35,9 @@ fn only_waiting_hooks_are_delivered_and_the_others_show_as_delivered() {
         sink.seen.lock().unwrap().clear();
         sink.status.store(200, Ordering::SeqCst);
         let text = fs::read_to_string(dual.0.file()).unwrap();
-        fs::write(dual.0.file(), text.replace("n-1", successor)).unwrap();
+        // Only the report of a shared fleet includes the counts of a rescued node.
+        let text = text.replace("n-1", successor) + "fleet: { shared: true, heartbeat_ms: 200 }\n";
+        fs::write(dual.0.file(), text).unwrap();
         dual.restart();
         match successor {
             "n-1" => assert_eq!(dual.post("a").2["duplicate"], true),

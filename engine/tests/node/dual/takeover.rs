@@ -183,18 +183,18 @@ fn a_joining_node_starts_without_a_search_and_still_delivers_the_hooks_of_a_forg
 
 #[test]
 fn a_joining_node_leaves_nothing_that_keeps_its_replacement_from_searching() {
-    let sink = Sink::start(200);
+    let sink = Sink::start(503);
     let mut node = Dual::start_in(&sink, INTAKE, 1, flag_as_new);
     node.ack(0..3);
     node.0
         .until("the check", || node.0.log().contains(CHECKS_PARTITION));
-    node.drain_and_stop();
-    assert_eq!(bodies(&sink), [0, 1, 2]);
+    node.kill();
     assert!(!node.0.log().contains("another node"), "{}", node.0.log());
     let dir = node.0.dir.path().to_owned();
     assert!(!FlagFile::NewNode.is_set(&dir.join("data")));
 
     sink.seen.lock().unwrap().clear();
+    sink.status.store(200, Ordering::SeqCst);
     fs::remove_dir_all(dir.join("data")).unwrap();
     fs::remove_dir_all(dir.join("backup")).unwrap();
     node.restart();

@@ -114,6 +114,8 @@ struct Report {
     violations: Vec<String>,
     trace: Vec<(Vec<usize>, String)>,
     counts: BTreeMap<&'static str, u64>,
+    /// The number of events whose request was acknowledged.
+    acked: u64,
 }
 
 impl Report {
@@ -283,8 +285,14 @@ fn run(seed: u64, resolver: &ResolverThreads) -> Report {
     ]);
     world.leave();
     drop(std::mem::ManuallyDrop::into_inner(leak));
+    let ledger = world.ledger.take();
+    let acked = ledger
+        .requests
+        .iter()
+        .filter(|request| request.acks().next().is_some());
     Report {
-        violations: world.ledger.take().violations,
+        acked: acked.map(|request| request.events.len() as u64).sum(),
+        violations: ledger.violations,
         trace: world.trace.take(),
         counts: world.counts.take(),
     }

@@ -62,6 +62,7 @@ fn the_fleet_keeps_its_invariants() {
         Mutex::new(Vec::new()),
         Mutex::new(BTreeMap::<_, u64>::new()),
     );
+    let acked = AtomicU64::new(0);
     let work = || {
         let log = tracing_subscriber::fmt()
             .with_max_level(tracing::Level::DEBUG)
@@ -75,6 +76,7 @@ fn the_fleet_keeps_its_invariants() {
         {
             let report = run(seed, &resolver);
             println!("trace hash of seed {seed}: {:016x}", report.hash());
+            acked.fetch_add(report.acked, Ordering::Relaxed);
             for (event, count) in report.counts {
                 *counts.lock().unwrap().entry(event).or_default() += count;
             }
@@ -94,6 +96,12 @@ fn the_fleet_keeps_its_invariants() {
     let requests = counts.get("request").copied().unwrap_or(0);
     let percent = 100.0 * excused as f64 / requests.max(1) as f64;
     println!("excused {excused} of {requests} requests ({percent:.1} %)");
+    // `ankusa-drills all` reads these lines.
+    println!("sim: did acked={}", acked.into_inner());
+    println!("sim: {seeds} seeds, {} failed", failures.len());
+    if !failures.is_empty() {
+        println!("sim: violations: FailedSeeds={}", failures.len());
+    }
     assert!(failures.is_empty(), "these seeds fail: {failures:?}");
     if is_mutated || first != 1 || seeds < DEFAULT_SEEDS || super::features::are_switched() {
         return;

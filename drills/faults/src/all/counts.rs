@@ -33,6 +33,10 @@ pub(super) fn sums(lines: &[String]) -> Sums {
             add(&mut sums.acked, "acked");
             add(&mut recovered, "acked");
         }
+        if let Some(all) = delivered_in_soak(line) {
+            sums.acked += all;
+            recovered += all;
+        }
         if let Some(kinds) = line.strip_prefix("sim: violations: ") {
             is_known = false;
             for (kind, count) in kinds.split(' ').filter_map(|kind| kind.split_once('=')) {
@@ -65,8 +69,50 @@ pub(super) fn sums(lines: &[String]) -> Sums {
     sums
 }
 
+/// The soak prints this line only if no acknowledged hook is missing.
+fn delivered_in_soak(line: &str) -> Option<u64> {
+    let (count, _) = line.strip_prefix("soak: all ")?.split_once(" acked ")?;
+    count.parse().ok()
+}
+
+/// What a drill has found with one deliberate bug.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Control<'a> {
+    pub(super) mutation: &'a str,
+    pub(super) runs: usize,
+    pub(super) caught: usize,
+    /// The acknowledged hooks that the bug has lost in all runs. `None` if the drill detects it in another way.
+    pub(super) missing: Option<u64>,
+}
+
+/// The controls of a drill, in the order in which they ran first.
+pub(super) fn controls(lines: &[String]) -> Vec<Control<'_>> {
+    let mut controls: Vec<Control<'_>> = Vec::new();
+    for line in lines {
+        let Some((mutation, is_caught)) = control(line) else {
+            continue;
+        };
+        let known = controls.iter().position(|other| other.mutation == mutation);
+        let at = known.unwrap_or_else(|| {
+            controls.push(Control {
+                mutation,
+                runs: 0,
+                caught: 0,
+                missing: None,
+            });
+            controls.len() - 1
+        });
+        controls[at].runs += 1;
+        controls[at].caught += usize::from(is_caught);
+        if let Some(missing) = number(line, "missing") {
+            *controls[at].missing.get_or_insert(0) += missing;
+        }
+    }
+    controls
+}
+
 /// Parses a line about a control into the mutation's name and whether it was caught.
-pub(super) fn control(line: &str) -> Option<(&str, bool)> {
+fn control(line: &str) -> Option<(&str, bool)> {
     let (_, rest) = line.split_once("control ")?;
     let name = rest.split([' ', ':', ',']).find(|word| !word.is_empty())?;
     let is_caught = rest.contains("caught");
@@ -80,7 +126,7 @@ fn is_deed(line: &str) -> bool {
 }
 
 /// Summarizes the injected faults from a drill's output.
-pub(super) fn deeds(lines: &[String]) -> String {
+pub(super) fn deeds(lines: &[String]) -> Option<String> {
     let lines = || lines.iter().filter(|line| is_deed(line));
     let sum = |name: &str| lines().filter_map(|line| number(line, name)).sum();
     let count = |with: &str| lines().filter(|line| line.contains(with)).count() as u64;
@@ -116,6 +162,7 @@ pub(super) fn deeds(lines: &[String]) -> String {
         (before(" seeds, "), "runs"),
         (sum("kills"), "kills"),
         (before(" cases, injected"), "cases"),
+        (count(" seals="), "rounds with a fault"),
         (sum("starts"), "starts with a different core count"),
         (sum("events_at_once"), "events sent 32 times at once"),
         (
@@ -125,10 +172,7 @@ pub(super) fn deeds(lines: &[String]) -> String {
     ];
     let words = counted.iter().filter(|(number, _)| *number > 0);
     let words: Vec<String> = words.map(|(n, what)| format!("{n} {what}")).collect();
-    match words.is_empty() {
-        true => "see below".to_owned(),
-        false => words.join(", "),
-    }
+    (!words.is_empty()).then(|| words.join(", "))
 }
 
 /// Whether the line is the result of one broker fault: `broker: NAME passed …` or `FAILED`.
@@ -201,11 +245,51 @@ mod tests {
             "broker: acked=1 recovered=1 missing=0",
         ]);
         assert_eq!(
-            deeds(&lines),
+            deeds(&lines).as_deref().unwrap_or_default(),
             "20 kills under load, 34 kills at failpoints, 10 kills during startup, 5 power cuts, \
              1234 cases, 4 starts with a different core count, 80 events sent 32 times at once, \
              2 broker faults"
         );
+    }
+
+    #[test]
+    fn the_soak_counts_its_hooks_once() {
+        let lines = lines(&[
+            "soak: 20 s Kill: acked=40 seals=0/3 memory_kib=9",
+            "soak: 40 s Restart: acked=90 seals=1/3 memory_kib=9",
+            "soak: all 90 acked hooks were delivered and archived",
+        ]);
+        let sums = sums(&lines);
+        assert_eq!((sums.acked, sums.recovered), (90, Some(90)));
+        assert_eq!(
+            deeds(&lines).as_deref().unwrap_or_default(),
+            "2 rounds with a fault"
+        );
+    }
+
+    #[test]
+    fn the_runs_of_a_control_are_added() {
+        let lines = lines(&[
+            "x: ext4: control skip_sync caught after 1 cuts: acked=4 missing=2",
+            "x: ext4: control other caught: the discarded hooks got [201]",
+            "x: xfs: control skip_sync caught after 3 cuts: acked=9 missing=5",
+            "x: xfs: control skip_sync MISSED",
+        ]);
+        let expected = [
+            Control {
+                mutation: "skip_sync",
+                runs: 3,
+                caught: 2,
+                missing: Some(7),
+            },
+            Control {
+                mutation: "other",
+                runs: 1,
+                caught: 1,
+                missing: None,
+            },
+        ];
+        assert_eq!(controls(&lines), expected);
     }
 
     #[test]

@@ -8,49 +8,75 @@ use std::process::Command;
 use super::AllPlan;
 use crate::power::host::run;
 
-pub(super) fn host_facts(plan: &AllPlan) -> Vec<(&'static str, String)> {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let field = |text: &str, name: &str| {
-        let line = text.lines().find(|line| line.starts_with(name));
-        line.and_then(|line| line.split(':').nth(1))
-            .unwrap_or_default()
-            .trim()
-            .to_owned()
-    };
-    let said = |command: &mut Command| {
-        let output = command.output();
-        output.map_or(String::new(), |output| {
-            String::from_utf8_lossy(&output.stdout).trim().to_owned()
-        })
-    };
-    let cpus = std::thread::available_parallelism().map_or(0, |n| n.get());
-    vec![
-        (
-            "program under test",
-            said(Command::new(&plan.binary).arg("--version")),
-        ),
-        (
-            "source revision",
-            said(Command::new("git").args([
-                "--no-optional-locks",
-                "describe",
-                "--always",
-                "--dirty",
-            ])),
-        ),
-        (
-            "system",
-            format!(
+/// The program and the host of a run.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(super) struct Environment {
+    pub(super) program: String,
+    pub(super) commit: String,
+    pub(super) system: String,
+    pub(super) processor: String,
+    pub(super) memory: String,
+}
+
+impl Environment {
+    pub(super) fn of(plan: &AllPlan) -> Environment {
+        let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        let field = |text: &str, name: &str| {
+            let line = text.lines().find(|line| line.starts_with(name));
+            let value = line.and_then(|line| line.split([':', '=']).nth(1));
+            value
+                .unwrap_or_default()
+                .trim()
+                .trim_matches('"')
+                .to_owned()
+        };
+        let git = |arguments: &[&str]| {
+            said(
+                Command::new("git")
+                    .arg("--no-optional-locks")
+                    .args(arguments),
+            )
+        };
+        // Stored results and the manual do not change the program.
+        let changes = git(&[
+            "status",
+            "--porcelain",
+            "--",
+            "*.rs",
+            "*Cargo.toml",
+            "Cargo.lock",
+        ]);
+        let modified = if changes.is_empty() { "" } else { "-modified" };
+        let cpus = std::thread::available_parallelism().map_or(0, |n| n.get());
+        Environment {
+            program: said(Command::new(&plan.binary).arg("--version")),
+            commit: git(&["rev-parse", "--short=8", "HEAD"]) + modified,
+            system: format!(
                 "{}, Linux {}",
-                field(&read("/etc/os-release").replace('=', ":"), "PRETTY_NAME").trim_matches('"'),
+                field(&read("/etc/os-release"), "PRETTY_NAME"),
                 read("/proc/sys/kernel/osrelease").trim()
             ),
-        ),
-        (
-            "processor",
-            format!("{} × {}", cpus, field(&read("/proc/cpuinfo"), "model name")),
-        ),
-        ("memory", field(&read("/proc/meminfo"), "MemTotal")),
+            processor: format!("{cpus} × {}", field(&read("/proc/cpuinfo"), "model name")),
+            memory: field(&read("/proc/meminfo"), "MemTotal"),
+        }
+    }
+}
+
+/// The output of a command, which is empty if the command cannot run.
+fn said(command: &mut Command) -> String {
+    command.output().map_or(String::new(), |output| {
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    })
+}
+
+pub(super) fn host_facts(plan: &AllPlan) -> Vec<(&'static str, String)> {
+    let environment = Environment::of(plan);
+    vec![
+        ("program under test", environment.program),
+        ("source revision", environment.commit),
+        ("system", environment.system),
+        ("processor", environment.processor),
+        ("memory", environment.memory),
         ("disk", disk_of(&std::env::temp_dir())),
         (
             "written",
@@ -119,6 +145,7 @@ mod tests {
             only: vec!["kill".into(), "sim".into()],
             skip: vec!["disk".into()],
             install: true,
+            publish: false,
         };
         assert_eq!(
             choices(&plan),

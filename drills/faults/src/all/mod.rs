@@ -6,6 +6,7 @@ mod counts;
 mod environment;
 mod page;
 mod parts;
+mod published;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -20,7 +21,7 @@ use anyhow::{Context, Result};
 use crate::node::end_with_us;
 use crate::power::host::HOST_LACKS;
 use page::page;
-use parts::{Part, parts};
+use parts::{Part, Program, parts};
 
 /// The drills' settings.
 #[derive(Clone, Debug, clap::Args)]
@@ -49,10 +50,14 @@ pub struct AllPlan {
     /// Install missing packages with apt
     #[arg(long)]
     pub install: bool,
+    /// Also store each result in drills/results, and update the manual's page on durability
+    #[arg(long, conflicts_with = "quick")]
+    pub publish: bool,
 }
 
 /// How a drill ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 enum End {
     /// The drill passed and every control was caught.
     Passed,
@@ -80,8 +85,12 @@ pub fn run(plan: &AllPlan) -> Result<bool> {
         if named(&plan.skip) || !(plan.only.is_empty() || named(&plan.only)) {
             part.lacks = Some("not selected".to_owned());
         }
-        println!("== {}", part.command.join(" "));
-        outcomes.push(run_part(&program, part)?);
+        println!("== {}", part.command_line());
+        let outcome = run_part(&program, part)?;
+        if plan.publish && !matches!(outcome.end, End::LeftOut(_)) {
+            published::add(plan, &outcome)?;
+        }
+        outcomes.push(outcome);
         // Rewrite the report after each drill, so that an interrupted run keeps its results.
         fs::write(&plan.report, page(plan, &outcomes, &to_come))
             .with_context(|| plan.report.display().to_string())?;
@@ -103,9 +112,13 @@ fn run_part(program: &Path, part: Part) -> Result<Outcome> {
             took: Duration::ZERO,
         });
     }
+    let (program, arguments) = match part.program {
+        Program::Drills => (program, &part.command[..]),
+        Program::Other => (Path::new(&part.command[0]), &part.command[1..]),
+    };
     let mut command = Command::new(program);
     command
-        .args(&part.command)
+        .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
@@ -121,7 +134,11 @@ fn run_part(program: &Path, part: Part) -> Result<Outcome> {
         std::thread::spawn(move || out.map(|out| pass_on(out, &said))),
         std::thread::spawn(move || err.map(|err| pass_on(err, &errors))),
     ];
-    let lines: Vec<String> = lines.iter().inspect(|line| println!("{line}")).collect();
+    let shown = lines.iter().inspect(|line| println!("{line}"));
+    // The fleet simulation prints a hash for each of its thousands of seeds.
+    let lines: Vec<String> = shown
+        .filter(|line| !line.starts_with("trace hash of seed "))
+        .collect();
     for thread in reading {
         let _ = thread.join();
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 
-use super::counts::{control, deeds, sums};
+use super::counts::{controls, deeds, sums};
 use super::environment::host_facts;
 use super::{AllPlan, End, Outcome, Part};
 use crate::mutations;
@@ -13,7 +13,7 @@ pub fn page(plan: &AllPlan, outcomes: &[Outcome], to_come: &VecDeque<Part>) -> S
     let mut out = String::from(INTRODUCTION);
     verdict(&mut out, outcomes, to_come.len());
     kept(&mut out, outcomes);
-    controls(&mut out, outcomes);
+    negative_controls(&mut out, outcomes);
     left_out(&mut out, outcomes, to_come);
     out.push_str("\n## Environment\n\n");
     for (name, value) in host_facts(plan) {
@@ -105,7 +105,7 @@ fn kept(out: &mut String, outcomes: &[Outcome]) {
             out,
             "| [{0}](#{0}) | {1} | {cells} | {word} |",
             outcome.part.name,
-            deeds(&outcome.lines),
+            deeds(&outcome.lines).unwrap_or_else(|| "see below".to_owned()),
         );
     }
     out.push_str(
@@ -118,30 +118,34 @@ fn kept(out: &mut String, outcomes: &[Outcome]) {
     );
 }
 
-fn controls(out: &mut String, outcomes: &[Outcome]) {
+fn negative_controls(out: &mut String, outcomes: &[Outcome]) {
     out.push_str(
         "\n## Negative controls\n\nEach control enables a deliberate bug in the node. The drill \
-         must then detect missing webhooks or another violation.\n\n| drill | injected bug | \
-         detected |\n|---|---|---|\n",
+         must then detect missing webhooks or another violation.\n\n",
     );
-    for outcome in ran(outcomes) {
-        let found: Vec<_> = outcome.lines.iter().filter_map(|l| control(l)).collect();
-        let mut named = Vec::new();
-        for (name, _) in &found {
-            if named.contains(name) {
-                continue;
-            }
-            named.push(name);
-            let of_it = || found.iter().filter(|(other, _)| other == name);
-            let caught = of_it().filter(|(_, is_caught)| *is_caught).count();
-            let word = match (caught, of_it().count()) {
-                (caught, all) if caught < all => format!("**NO** ({caught} of {all} times)"),
+    table_of_controls(out, ran(outcomes));
+}
+
+/// Appends a row for each deliberate bug that one of the drills has run with.
+pub(super) fn table_of_controls<'a>(out: &mut String, outcomes: impl Iterator<Item = &'a Outcome>) {
+    out.push_str("| Drill | Deliberate bug | Detected | Missing hooks |\n|---|---|---|--:|\n");
+    for outcome in outcomes {
+        for control in controls(&outcome.lines) {
+            let detected = match (control.caught, control.runs) {
+                (caught, runs) if caught < runs => format!("**NO** ({caught} of {runs} times)"),
                 (1, _) => "yes".to_owned(),
                 (caught, _) => format!("yes, {caught} times"),
             };
-            let known = mutations::all().find(|mutation| mutation.name == *name);
+            let known = mutations::all().find(|mutation| mutation.name == control.mutation);
             let breaks = known.map_or("keeps no replicated log", |mutation| mutation.breaks);
-            let _ = writeln!(out, "| {} | {breaks} | {word} |", outcome.part.name);
+            let missing = control
+                .missing
+                .map_or("–".to_owned(), |count| count.to_string());
+            let _ = writeln!(
+                out,
+                "| {} | {breaks} | {detected} | {missing} |",
+                outcome.part.name
+            );
         }
     }
 }
@@ -180,13 +184,12 @@ fn details(out: &mut String, outcome: &Outcome) {
     }
     let _ = writeln!(
         out,
-        "\n### {}\n\n{}\n\n{} after {} s.\n\n<details><summary>Output</summary>\n\n```\n$ \
-         ankusa-drills {}",
+        "\n### {}\n\n{}\n\n{} after {} s.\n\n<details><summary>Output</summary>\n\n```\n$ {}",
         outcome.part.name,
         outcome.part.what,
         word(&outcome.end),
         outcome.took.as_secs(),
-        outcome.part.command.join(" "),
+        outcome.part.command_line(),
     );
     for line in &outcome.lines {
         out.push_str(line);
@@ -195,7 +198,7 @@ fn details(out: &mut String, outcome: &Outcome) {
     out.push_str("```\n\n</details>\n");
 }
 
-fn word(end: &End) -> &'static str {
+pub(super) fn word(end: &End) -> &'static str {
     match end {
         End::Passed => "passed",
         End::Failed => "**FAILED**",

@@ -10,18 +10,54 @@ use anyhow::Result;
 use super::AllPlan;
 use crate::mutations::{self, NoticedBy};
 
+/// The fleet simulation is a test of the engine.
+const FLEET_SIMULATION: [&str; 11] = [
+    "drills/cargo",
+    "--engine",
+    "test",
+    "--quiet",
+    "--profile",
+    "optimized",
+    "--no-default-features",
+    "--lib",
+    "the_fleet_keeps",
+    "--",
+    "--nocapture",
+];
+
 /// One drill of the report.
 pub struct Part {
     /// The drill's name in the report.
     pub name: &'static str,
     /// A description of the injected faults.
     pub what: &'static str,
+    /// The program that runs the drill.
+    pub program: Program,
     /// The command-line arguments.
     pub command: Vec<String>,
     /// Why the drill is skipped, if that is known in advance.
     pub lacks: Option<String>,
     /// Which part of the drill is skipped, and why.
     pub omits: Option<String>,
+}
+
+/// The program that runs a drill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Program {
+    /// `ankusa-drills`.
+    Drills,
+    /// The first word of the command.
+    Other,
+}
+
+impl Part {
+    /// The command as a user would type it.
+    pub fn command_line(&self) -> String {
+        match self.program {
+            Program::Drills => format!("ankusa-drills {}", self.command.join(" ")),
+            Program::Other => self.command.join(" "),
+        }
+    }
 }
 
 /// All drills, in order.
@@ -35,6 +71,7 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
     let part = |name, what, words: &[&str]| Part {
         name,
         what,
+        program: Program::Drills,
         command: words.iter().map(|word| (*word).to_owned()).collect(),
         lacks: None,
         omits: None,
@@ -192,6 +229,29 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
              seven ways, and the power is cut before and after every flush.",
             &["sim", "--enumerate"],
         ),
+        Part {
+            program: Program::Other,
+            ..part(
+                "sim-fleet",
+                "Runs two or three whole nodes with simulated disks, object stores, intake log, Redis and \
+                 consumers. Each seed injects outages, restarts, lost hosts and mistakes of an operator.",
+                &[
+                    &[
+                        "env",
+                        &format!("ANKUSA_SIM_SEED={seed}"),
+                        &format!("ANKUSA_FLEET_SEEDS={seeds}"),
+                    ][..],
+                    &FLEET_SIMULATION,
+                ]
+                .concat(),
+            )
+        },
+        live(
+            "soak",
+            "Runs one node for two hours under recurring faults. Its memory, file descriptors and \
+             disk use must not grow.",
+            &["soak", "--rate", "5000"],
+        ),
         part(
             "mutations",
             "Enables deliberate bugs in the node, one at a time. The simulation or a test must \
@@ -204,8 +264,14 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
             "broker" | "broker-secure" | "host-loss" | "fleet" if !are_brokers_up() => {
                 part.lacks = Some("Kafka is not running (`drills/kafka up separate`)".to_owned());
             }
+            "soak" if !plan.only.iter().any(|name| name == "soak") => {
+                part.lacks = Some("it needs a release build; select it with `--only`".to_owned());
+            }
+            "sim-fleet" if !can_run_tests() => {
+                part.lacks = Some("it needs cargo and the sources".to_owned());
+            }
             // Some mutations are detected only by tests, which need the source tree.
-            "mutations" if !(has_cargo() && Path::new("drills/faults/Cargo.toml").exists()) => {
+            "mutations" if !can_run_tests() => {
                 part.command.push("--without-tests".to_owned());
                 part.omits = Some(noticed_by_tests());
             }
@@ -226,9 +292,9 @@ fn noticed_by_tests() -> String {
     )
 }
 
-fn has_cargo() -> bool {
+fn can_run_tests() -> bool {
     let output = Command::new("cargo").arg("--version").output();
-    output.is_ok_and(|output| output.status.success())
+    output.is_ok_and(|output| output.status.success()) && Path::new("drills/cargo").exists()
 }
 
 fn are_brokers_up() -> bool {

@@ -32,6 +32,7 @@ const PROCESS_VARIABLES: &[&str] = &[
     super::client::URL_VARIABLE,
     super::client::TOKEN_VARIABLE,
     ankusa_runtime::executor::RING_VARIABLE,
+    ankusa_runtime::hasher::KERNELS_VARIABLE,
     #[cfg(feature = "mutations")]
     "ANKUSA_FAILPOINT",
     #[cfg(feature = "mutations")]

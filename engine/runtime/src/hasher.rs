@@ -16,6 +16,17 @@ use ankusa_sha256::{Batch, Method};
 pub use ankusa_sha256::{Digest, Input};
 use smallvec::SmallVec;
 
+/// With the value `off`, aws-lc hashes every message. The benchmarks use this to measure what the kernels gain.
+pub const KERNELS_VARIABLE: &str = "ANKUSA_SHA_KERNELS";
+
+/// The method for the hashers of this process, if they are to use a kernel.
+pub fn choose_method() -> Option<Method> {
+    match std::env::var_os(KERNELS_VARIABLE) {
+        Some(setting) if setting == "off" => None,
+        _ => Method::fastest(),
+    }
+}
+
 /// What a hasher needs from the executor.
 pub trait Turn {
     /// How many other tasks would run before the work of [`Turn::after_ready`].

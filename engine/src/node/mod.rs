@@ -197,7 +197,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
     state.was_empty = was_empty;
     state.gaps = gaps;
     state.services.insert(refusals);
-    state.hashing = ankusa_sha256::Method::fastest();
+    state.hashing = ankusa_runtime::hasher::choose_method();
     let data_dir = &config.node.data_dir;
     let backup = was_empty.then(|| LostPeriods::read(data_dir).restored_from);
     let backup_ms = backup.flatten().map(|(_, at_ms)| at_ms);

@@ -10,6 +10,12 @@ from results import PERCENTILES, Host, Run
 INIT_MODES = {"`disk`": "disk, cores 1", "Kafka": "Kafka, cores 1", "Log in a directory": "cores 1"}
 MODES = {"`disk`": f"{NODE} (disk)", "Kafka": f"{NODE} (Kafka)", "Bucket": f"{NODE} (bucket)", "nginx": "nginx"}
 DESTINATIONS = {"Kafka": "kafka-hang", "An HTTP consumer": "http-hang"}
+HASHING = {"With the kernels": NODE, "Without them": "ANKUSA_SHA_KERNELS=off"}
+SUCCESSORS = {
+    "Replacement, Kafka": "replacement on Kafka",
+    "Rescue, Kafka": "rescue on Kafka",
+    "Replacement, bucket": "replacement on a bucket",
+}
 GROUPS = {"1,000": "1000 groups", "One": "one group"}
 
 
@@ -65,6 +71,15 @@ def sharing(run: Run) -> list[str]:
     return [table(["Hooks per second and core", "One node over two nodes"], rows), origin(run)]
 
 
+def hashing(run: Run) -> list[str]:
+    rows = [
+        [title, with_range(run.figures[f"webhooks, {name}: delivered"]), median(run.figures[f"webhooks, {name}: CPU"])]
+        for title, name in HASHING.items()
+    ]
+    gain = ratio(run.figures[f"webhooks, {NODE} over {HASHING['Without them']}"])
+    return [table(["Hashing", "Hooks per second", "CPU per hook"], rows), f"The ratio of the two rates is {gain}.", origin(run)]
+
+
 def modes(run: Run) -> list[str]:
     rate = run.rates[0]
 
@@ -89,6 +104,21 @@ def recovery(run: Run) -> list[str]:
         for title, fault in DESTINATIONS.items()
     ]
     return [table(header, rows), origin(run)]
+
+
+def host_loss(run: Run) -> list[str]:
+    columns = {
+        "Missing": "missing",
+        "Delivered twice": "delivered twice",
+        "In seconds of traffic": "delivered twice, as traffic",
+        "Until ready": "until ready",
+        "From ready until the backlog is gone": "until the backlog is gone, from ready",
+    }
+    rows = [
+        [title, *(median(run.figures[f"{case}, {figure}: {NODE}"]) for figure in columns.values())]
+        for title, case in SUCCESSORS.items()
+    ]
+    return [table(["Successor and intake log", *columns], rows), origin(run)]
 
 
 def order(run: Run) -> list[str]:
@@ -143,8 +173,10 @@ def regions(runs: dict[str, Run]) -> dict[str, list[str]]:
         "init": init(runs["init"]),
         "init-in-memory": init(runs["init-in-memory"]),
         "sharing": sharing(runs["sharing"]),
+        "hashing": hashing(runs["hashing"]),
         "modes": modes(runs["modes"]),
         "recovery": recovery(runs["recovery"]),
+        "host-loss": host_loss(runs["host-loss"]),
         "order": order(runs["order"]),
         "backlog-memory": backlog_memory(runs["backlog-memory"]),
         "backlog-startup": backlog_startup(runs["backlog-startup"]),

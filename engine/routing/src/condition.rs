@@ -60,7 +60,9 @@ impl Condition {
         let body = hook.body.to_vec().into();
         let pieces = match block_on(split(rule, &body, SplitLimits::REPLAY, never_yield)) {
             Ok(pieces) if pieces.iter().all(|piece| piece.flaw.is_none()) => pieces,
-            Err(SplitError::Empty | SplitError::OnlyContext) => return is_true,
+            Err(SplitError::Empty | SplitError::OnlyContext | SplitError::NoLine) => {
+                return is_true;
+            }
             _ => {
                 return is_true?
                     .then_some(true)

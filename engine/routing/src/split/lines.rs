@@ -156,7 +156,7 @@ async fn cut<F: Future<Output = ()>>(
     rest.truncate(rest_end);
     // The intake log may have no room for a rest above the body limit.
     if !has_top_level_line || rest.len() > limits.body_bytes {
-        return Err(first_flaw.unwrap_or(SplitError::Empty));
+        return Err(first_flaw.unwrap_or(SplitError::NoLine));
     }
     if let Some(flaw) = first_flaw {
         rest.pop_if(|last| *last == b'\n');

@@ -123,6 +123,8 @@ pub enum SplitError {
     Empty,
     #[error("the array is empty, but another member has a value")]
     OnlyContext,
+    #[error("the body has no line, but the query or the headers can be an event")]
+    NoLine,
     #[error("the array has more than {0} elements")]
     TooMany(usize),
     #[error("an object outside the array has more than {0} members")]

@@ -88,8 +88,8 @@ fn lines_keep_their_bytes() {
 #[test]
 fn doubtful_lines_are_not_split() {
     for (body, error) in [
-        ("", SplitError::Empty),
-        ("\r\n\n", SplitError::Empty),
+        ("", SplitError::NoLine),
+        ("\r\n\n", SplitError::NoLine),
         ("{\n\"a\": 1\n}", SplitError::Line(1)),
         (r#"{"a":1}{"a":"#, SplitError::Line(1)),
         (
@@ -244,6 +244,26 @@ fn a_compressed_batch_expands_to_the_body_limit_and_names_its_obstacle() {
         count(&compress(b"1\ntoo long", 1), 5, ""),
         Err(SplitError::Line(2))
     );
+}
+
+#[test]
+fn a_batch_is_empty_only_if_the_paths_name_all_its_data() {
+    use SplitError::{Empty, OnlyContext};
+    for (paths, data, error) in [
+        ("e !d.tags", r#"{"tags": ["a"], "next": null}"#, Empty),
+        ("e !d.tags", r#"{"type": "closed"}"#, OnlyContext),
+        ("e !d.tags", r#"{"tags": ["a"], "id": 7}"#, OnlyContext),
+        ("e !d.tags", r#""closed""#, OnlyContext),
+        ("e !d.tags", r#"["closed"]"#, OnlyContext),
+        ("e d.items", r#"{"items": []}"#, Empty),
+        ("e d.items", "null", Empty),
+        ("e d.items", r#"{"items": [], "id": 7}"#, OnlyContext),
+        ("e d.items", r#""closed""#, OnlyContext),
+        ("e d.items", r#"["closed"]"#, OnlyContext),
+    ] {
+        let body = format!(r#"{{"e": [], "d": {data}}}"#);
+        assert_eq!(elements(paths, &body), Err(error), "{paths}: {body}");
+    }
 }
 
 #[test]

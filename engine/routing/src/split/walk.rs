@@ -121,8 +121,12 @@ impl<F: Future<Output = ()>, P: Fn() -> F> Walk<'_, P> {
             (Some(b'['), true) => self.enclose(self.found(children)?, b"[", b"]").await,
             (Some(b'['), false) => Box::pin(self.array(children, paths, level + 1)).await,
             (Some(b'{'), false) => Box::pin(self.object(children, paths, level + 1)).await,
-            (_, true) if value != b"null" => Err(SplitError::NoArray),
-            _ => Ok(Vec::new()),
+            _ if value == b"null" => Ok(Vec::new()),
+            (_, true) => Err(SplitError::NoArray),
+            (_, false) => {
+                self.has_other_data.set(true);
+                Ok(Vec::new())
+            }
         }
     }
 
@@ -169,7 +173,8 @@ impl<F: Future<Output = ()>, P: Fn() -> F> Walk<'_, P> {
             let (raw_name, value) = name_and_value(member);
             let inner = below(paths, raw_name);
             let mut runs = Vec::new();
-            if inner.iter().any(|(_, has_events)| *has_events) {
+            let leads_to_events = inner.iter().any(|(_, has_events)| *has_events);
+            if leads_to_events {
                 // Parsers disagree on which of two members with one name counts.
                 if names.contains(&unescape(raw_name)) {
                     return Err(SplitError::NoArray);
@@ -184,7 +189,7 @@ impl<F: Future<Output = ()>, P: Fn() -> F> Walk<'_, P> {
             if other.is_none() && self.may_have_events(value, &inner, level).await? {
                 other = Some(&raw_name[..raw_name.len().min(NAME_BYTES_MAX)]);
             }
-            if inner.is_empty() && has_content(value) {
+            if !leads_to_events && self.has_unnamed_data(value, &inner, level).await? {
                 self.has_other_data.set(true);
             }
             context.push(member);
@@ -229,6 +234,28 @@ impl<F: Future<Output = ()>, P: Fn() -> F> Walk<'_, P> {
         for member in children(value, self.limits.elements, &self.pause).await? {
             let (name, value) = name_and_value(member);
             if Box::pin(self.may_have_events(value, &below(paths, name), level + 1)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a value of the context has content that no path with `!` names.
+    async fn has_unnamed_data(
+        &self,
+        value: &[u8],
+        paths: &[Rest<'_>],
+        level: usize,
+    ) -> Result<bool, SplitError> {
+        if ends_here(paths, false) {
+            return Ok(false);
+        }
+        if paths.is_empty() || !value.starts_with(b"{") || level > LEVELS_MAX {
+            return Ok(has_content(value));
+        }
+        for member in children(value, self.limits.elements, &self.pause).await? {
+            let (name, value) = name_and_value(member);
+            if Box::pin(self.has_unnamed_data(value, &below(paths, name), level + 1)).await? {
                 return Ok(true);
             }
         }

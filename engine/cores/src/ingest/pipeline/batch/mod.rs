@@ -149,7 +149,7 @@ impl<D: Disk> Ingest<D> {
     pub(in crate::ingest) fn report_whole(&self, id: HookId, source: &Source, error: &SplitError) {
         if !matches!(
             error,
-            SplitError::Empty | SplitError::OnlyContext | SplitError::Flagged
+            SplitError::Empty | SplitError::OnlyContext | SplitError::NoLine | SplitError::Flagged
         ) {
             source
                 .counts

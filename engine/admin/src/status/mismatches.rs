@@ -97,7 +97,7 @@ fn advice(config: &Config, names: SourceId<&str>) -> Advice {
         ),
     };
     send.run(
-        "If they are retries, set dedupe.on_mismatch to ignore, or dedupe.per_url to false. Then delete them",
+        "If they are retries, set dedupe.on_mismatch to ignore if their body differs, or dedupe.per_url to false if their query differs. Then delete them",
         format!("ankusa dlq purge {source_options} --status mismatch"),
     )
 }

@@ -16,7 +16,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key::text("sources.*.group_by", &EXPRESSION, "An [expression](expressions.md) for a hook's [group](../guides/groups.md), such as `body.shop.id`. Each sink serves the groups in turn.").live(),
     Key::map("sources.*.index", "Up to four named fields by which `--field` [finds hooks](../guides/events.md#searching).").live(),
     Key::text("sources.*.index.*", &EXPRESSION, "An [expression](expressions.md) for the field, such as `body.customer.id`, or up to four paths separated by commas. Only a number or a string of up to 256 bytes is indexed.").live(),
-    Key::map_or("sources.*.sinks.#.debounce", "quiet_ms", "Delivers only the [newest hook of a burst](../guides/groups.md#debounce). Requires `group_by` and the archive.").live(),
+    Key::map_or("sources.*.sinks.#.debounce", "quiet_ms", "Delivers only the [newest hook of a burst](../guides/groups.md#debounce). Requires `group_by`, and the archive unless `on_no_match` is `discard`.").live(),
     Key::int("sources.*.sinks.#.debounce.quiet_ms", 1, DAY_MS, Unit::Millis, "A burst ends after this time without a hook of the group.").required().live(),
     Key::int("sources.*.sinks.#.debounce.max_ms", 1, 10 * DAY_MS, Unit::Millis, "A burst ends at the latest this long after its first hook.").or_computed("10 times quiet_ms").live(),
     Key::boolean("sources.*.sinks.#.ordered", "Delivers one hook of a group at a time, [in the order of arrival](../guides/groups.md#order).").or("false").live(),

@@ -505,6 +505,9 @@ impl Node<'_> {
                 Err(_) => {}
             }
         }
+        if let Some(dedupe) = &self.dedupe {
+            dedupe.abandon_claims();
+        }
         self.last_backup(backup_timeout);
         uptime::get(&self.state).inspect(|uptime| uptime.save());
         self.fleet()

@@ -105,6 +105,13 @@ impl Ledger {
         }
     }
 
+    /// Lets the open claims expire, because no core is left to promote or release them.
+    pub(super) fn abandon(&mut self) {
+        self.open
+            .values_mut()
+            .for_each(|claim| claim.is_sent = false);
+    }
+
     /// Takes the oldest queued writes.
     pub(super) fn take(&mut self, count_max: usize) -> Vec<Op> {
         let count = count_max.min(self.backlog.len());
@@ -184,6 +191,17 @@ mod tests {
         ledger.record(Suspend(ID), true, 0);
         ledger.renew();
         assert_eq!(writes(&mut ledger), [Action::Release]);
+    }
+
+    #[test]
+    fn an_abandoned_claim_is_not_renewed_but_can_still_be_promoted() {
+        let mut ledger = after(&[CLAIM], true);
+        ledger.abandon();
+        ledger.renew();
+        ledger.renew();
+        assert_eq!(writes(&mut ledger), []);
+        ledger.record(Promote(ID, 7), true, 0);
+        assert_eq!(writes(&mut ledger), [Action::Promote { expiry_ms: 7000 }]);
     }
 
     #[test]

@@ -159,6 +159,12 @@ impl Fleet {
         self.system.recv_timeout(&result, timeout).unwrap_or(false)
     }
 
+    /// Lets the claims of incomplete commits expire. Otherwise the other nodes would refuse the retries of those
+    /// hooks throughout the final backup and a retirement. Call after the cores have stopped.
+    pub fn abandon_claims(&self) {
+        let _ = self.inbox.send(Message::AbandonClaims);
+    }
+
     /// Notes that no undelivered hook depends on this node, so that its stop leaves all keys valid.
     /// Call after the cores have stopped.
     pub fn set_drained(&self) {

@@ -49,6 +49,8 @@ pub(super) enum Message {
     Batch(Batch),
     /// Answered when no call is in flight, with whether the backlog is empty.
     Flush(std::sync::mpsc::Sender<bool>),
+    /// Stops the renewal of the open claims.
+    AbandonClaims,
     /// Stops the renewal of the lease. Answered with the leases that the next process may end.
     StopLease {
         is_drained: bool,
@@ -118,6 +120,7 @@ impl<'a> Worker<'a> {
                 message = messages.recv() => match message {
                     Some(Message::Batch(batch)) => self.accept(batch),
                     Some(Message::Flush(done)) => flushes.push(done),
+                    Some(Message::AbandonClaims) => self.ledger.abandon(),
                     Some(Message::StopLease { is_drained, done }) => {
                         let connection = self.session.as_ref().map(|session| &session.connection);
                         let _ = done.send(self.protocol.stop_lease(connection, is_drained).await);

@@ -97,9 +97,9 @@ pub enum Answer {
     Granted,
     /// The key is held by this fully committed hook.
     Duplicate(HookId),
-    /// The key's hook lacks its copy on the disk or in the intake log. The request must be neither acknowledged nor
-    /// stored.
-    Carried,
+    /// This hook has the key, but lacks its copy on the disk or in the intake log. A retry must be neither acknowledged
+    /// nor stored.
+    Carried(HookId),
     /// The key is pending, and the request may not wait for it, usually because too many do.
     Crowded,
 }
@@ -179,7 +179,7 @@ impl Claims {
     ) -> Option<Answer> {
         if let Some(pending) = self.pending.get_mut(&key) {
             if pending.carried {
-                return Some(Answer::Carried);
+                return Some(Answer::Carried(pending.holder));
             }
             if queueing == Queueing::Never || pending.waiters.len() >= WAITERS_MAX {
                 return Some(Answer::Crowded);
@@ -306,7 +306,7 @@ impl Claims {
         out.extend(pending.waiters.drain(..).map(|w| Reply {
             to: w.ticket,
             id: w.id,
-            answer: Answer::Carried,
+            answer: Answer::Carried(id),
         }));
     }
 

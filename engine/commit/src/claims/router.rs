@@ -74,8 +74,8 @@ pub enum Claimed {
     Granted(Claim),
     /// A hook with this id was already committed with the key.
     Duplicate(HookId),
-    /// The hook that holds the key still lacks its copy on the disk or in the intake log.
-    Carried,
+    /// This hook holds the key, and still lacks its copy on the disk or in the intake log.
+    Carried(HookId),
     /// Another node of the fleet is committing a hook with the key.
     Pending,
     /// Too many requests wait for the key.
@@ -476,7 +476,7 @@ fn claimed(answer: Answer, key: KeyHash, id: HookId) -> Claimed {
     match answer {
         Answer::Granted => Claimed::Granted(Claim { key, id }),
         Answer::Duplicate(original) => Claimed::Duplicate(original),
-        Answer::Carried => Claimed::Carried,
+        Answer::Carried(holder) => Claimed::Carried(holder),
         Answer::Crowded => Claimed::Crowded,
     }
 }

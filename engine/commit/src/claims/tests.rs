@@ -80,8 +80,8 @@ fn a_carried_claim_answers_waiters_and_newcomers_and_is_never_a_duplicate() {
     claim(&mut claims, 1, 0);
     claim(&mut claims, 2, 0);
     claims.carry(key(1), id(1), &mut out);
-    assert_eq!(out, [reply(2, Answer::Carried)]);
-    assert_eq!(claim(&mut claims, 3, 0), Some(Answer::Carried));
+    assert_eq!(out, [reply(2, Answer::Carried(id(1)))]);
+    assert_eq!(claim(&mut claims, 3, 0), Some(Answer::Carried(id(1))));
     out.clear();
     assert!(claims.promote(key(1), id(1), 9, 0, &mut out));
     assert_eq!(claim(&mut claims, 4, 0), Some(Answer::Duplicate(id(1))));

@@ -69,9 +69,11 @@ impl ClaimStore for Fleet {
         _now_us: u64,
     ) -> Asked<'_> {
         Box::pin(async move {
-            let is_carried = self.rows.borrow().get(&key).is_some_and(|row| row.carried);
+            let row = self.rows.borrow().get(&key).copied();
             match self.ask(key, id) {
-                Claimed::Pending if is_carried => Claimed::Carried,
+                Claimed::Pending if let Some(row) = row.filter(|row| row.carried) => {
+                    Claimed::Carried(row.id)
+                }
                 answer => answer,
             }
         })

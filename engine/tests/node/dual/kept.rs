@@ -46,6 +46,18 @@ fn kept_hooks_survive_the_host_once_the_log_has_returned() {
 }
 
 #[test]
+fn another_event_with_the_key_of_a_kept_hook_is_kept_as_a_mismatch() {
+    let sink = Sink::start(200);
+    let dual = in_outage(&sink);
+    assert_eq!(post(dual.0.ingest, "key", "1").0, 503);
+    assert_eq!(post(dual.0.ingest, "key", "1").2["error"], "intake_pending");
+    assert_eq!(post(dual.0.ingest, "key", "2").0, 503);
+    dual.log_does("", "up");
+    dual.0.until("the delivery", || bodies(&sink) == [1]);
+    assert_eq!(dual.0.get("/v1/dlq").1["total"], 1);
+}
+
+#[test]
 #[ignore = "needs haproxy"]
 fn with_haproxy_hooks_arrive_while_one_node_is_unready_and_the_other_is_gone() {
     let sink = Sink::start(200);

@@ -126,6 +126,16 @@ impl NewHook {
         ([&self.source.tenant, &self.source.name], claim)
     }
 
+    /// The hook that has the key, if this one may be a mismatch of it. While that hook is carried, a sender that retries
+    /// can be refused instead.
+    pub(super) fn holder_to_compare(&self, why: NotStored) -> Option<HookId> {
+        match why {
+            NotStored::Duplicate(holder) => Some(holder),
+            NotStored::Carried(holder) if self.is_kept_in_outage() => Some(holder),
+            _ => None,
+        }
+    }
+
     pub(in crate::ingest) fn element(&self) -> Option<&Element> {
         self.tags.as_ref()?.element.as_ref()
     }
@@ -145,6 +155,8 @@ pub(super) struct Submitted {
 pub(in crate::ingest) enum NotStored {
     /// This hook has the same dedupe key. The request is acknowledged.
     Duplicate(HookId),
+    /// This hook has the same dedupe key, but its commit is incomplete. The request gets 503.
+    Carried(HookId),
     Unavailable(Outcome),
     /// The request gets 503, but under `on_intake_down: keep` the node has the hook and will complete its commit.
     Kept(Outcome),
@@ -178,6 +190,7 @@ impl<D: Disk> Ingest<D> {
             NotStored::Duplicate(original) => {
                 (Some(Outcome::Duplicate), answers::duplicate(original))
             }
+            NotStored::Carried(_) => self.unavailable(Outcome::IntakePending),
             NotStored::Unavailable(outcome) | NotStored::Kept(outcome) => self.unavailable(outcome),
             NotStored::Limited(limited) => (Some(Outcome::RateLimited), answers::limited(limited)),
         }
@@ -201,8 +214,10 @@ impl<D: Disk> Ingest<D> {
             claim = Some(match claimed.await {
                 Ok(claim) => claim,
                 // Boxed, so that its state does not enlarge the future of every other request.
-                Err(NotStored::Duplicate(original))
-                    if let Some(mismatch) = self.mismatch_with(hook, dedupe, original, None) =>
+                Err(why)
+                    if let Some(original) = hook.holder_to_compare(why)
+                        && let Some(mismatch) =
+                            self.mismatch_with(hook, dedupe, original, None) =>
                 {
                     Box::pin(self.claim_as_mismatch(hook, dedupe, mismatch, decision.as_ref()))
                         .await?
@@ -238,7 +253,7 @@ impl<D: Disk> Ingest<D> {
         match why {
             NotStored::Duplicate(original) => self.duplicate(hook, original),
             // The key belongs to a carried hook, so the node has this event already.
-            NotStored::Unavailable(Outcome::IntakePending) if hook.is_kept_in_outage() => {
+            NotStored::Carried(_) if hook.is_kept_in_outage() => {
                 NotStored::Kept(Outcome::IntakePending)
             }
             other => other,
@@ -344,9 +359,9 @@ impl<D: Disk> Ingest<D> {
         match claimed {
             Claimed::Granted(claim) => Ok(claim),
             Claimed::Duplicate(original) => Err(NotStored::Duplicate(original)),
-            Claimed::Carried => {
+            Claimed::Carried(holder) => {
                 self.observer.refused("pending_dedupe");
-                Err(NotStored::Unavailable(Outcome::IntakePending))
+                Err(NotStored::Carried(holder))
             }
             Claimed::Pending => Err(NotStored::Unavailable(Outcome::DedupePending)),
             Claimed::Crowded | Claimed::TimedOut => Err(NotStored::Unavailable(Outcome::Overload)),

@@ -108,8 +108,10 @@ impl<D: Disk> Ingest<D> {
             let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
             match claimed.await {
                 Ok(claim) => break claim,
-                Err(NotStored::Duplicate(first))
-                    if let Some(next) = self.mismatch_with(hook, dedupe, first, Some(mismatch)) =>
+                Err(why)
+                    if let Some(first) = hook.holder_to_compare(why)
+                        && let Some(next) =
+                            self.mismatch_with(hook, dedupe, first, Some(mismatch)) =>
                 {
                     mismatch = next;
                 }

@@ -118,7 +118,7 @@ fn ends_batch(why: NotStored, is_kept_in_outage: bool) -> bool {
     match why {
         // Under `on_intake_down: keep`, the provider is not expected to retry. The later elements must then be stored
         // even if this one's key belongs to a carried hook.
-        NotStored::Unavailable(Outcome::IntakePending) => !is_kept_in_outage,
+        NotStored::Carried(_) => !is_kept_in_outage,
         NotStored::Unavailable(_) | NotStored::Limited(_) => true,
         NotStored::Duplicate(_) | NotStored::Kept(_) => false,
     }
@@ -343,6 +343,13 @@ impl<D: Disk> Ingest<D> {
         let holder = match holder {
             Ok(holder) => holder,
             Err(why @ NotStored::Unavailable(Outcome::StoreFull)) => return Fate::NoRoom(why),
+            Err(why)
+                if let Some(id) = hook.holder_to_compare(why)
+                    && let Some(mismatch) =
+                        self.mismatch_with(hook, dedupe, id, candidate.mismatch) =>
+            {
+                return Fate::ClaimAgain(mismatch);
+            }
             Err(why) => return Fate::Answer(self.without_claim(hook, why)),
         };
         let mismatch = match (holder.fingerprint, candidate.mismatch) {

@@ -56,7 +56,10 @@ impl<D: Disk> Ingest<D> {
         let claim = match claimed.await {
             Ok(claim) => claim,
             // The elements, or the whole request, are kept as mismatches.
-            Err(NotStored::Duplicate(first)) if self.has_other_url(hook, &dedupe, first) => {
+            Err(why)
+                if let Some(first) = hook.holder_to_compare(why)
+                    && self.has_other_url(hook, &dedupe, first) =>
+            {
                 return Ok(None);
             }
             Err(why) => return Err(self.without_claim(hook, why)),

@@ -12,6 +12,7 @@ use super::World;
 use super::consumers::Behavior;
 use super::process::Process;
 use super::setup::{File, Mode};
+use super::stored::Stage;
 
 const TIMEOUT_MS: u64 = 30_000;
 
@@ -233,6 +234,13 @@ impl World {
             self.behavior.set(Behavior::Confirm);
             let draining = self.serve_in(0, Mode::Draining).await?;
             self.replay("dlq").await;
+            if draining
+                .stored()
+                .iter()
+                .any(|row| row.stage == Stage::Mismatch)
+            {
+                self.replay_mismatches().await;
+            }
             self.until(TIMEOUT_MS, || draining.stored().is_empty())
                 .await;
             self.stop(&draining).await;

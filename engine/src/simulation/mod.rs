@@ -99,6 +99,8 @@ struct World {
     are_backups_slow: Cell<bool>,
     /// The faults have ended.
     is_settling: Cell<bool>,
+    /// When the latest release from quarantine began.
+    release_ms: Cell<u64>,
     /// Replaces `behavior` and the ledger in the runs of [`groups`].
     consumers: std::cell::OnceCell<Rc<groups::Consumers>>,
     ledger: RefCell<Ledger>,
@@ -254,6 +256,7 @@ impl World {
             behavior: Cell::new(Behavior::Confirm),
             are_backups_slow: Cell::new(false),
             is_settling: Cell::new(false),
+            release_ms: Cell::new(0),
             consumers: Default::default(),
             ledger: RefCell::default(),
             trace: RefCell::default(),

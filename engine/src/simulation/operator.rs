@@ -85,12 +85,21 @@ impl World {
 
     pub(super) async fn replay(&self, kind: &str) {
         self.note("replay", kind);
+        if kind == "quarantine" {
+            self.release_ms.set(self.now_ms());
+        }
         self.command(
             "POST",
             "/v1/replays",
             json!({ "kind": kind, "per_second": self.replay_rate() }),
         )
         .await;
+    }
+
+    pub(super) async fn replay_mismatches(&self) {
+        self.note("replay", "mismatches");
+        let job = json!({ "kind": "dlq", "reason": "mismatch" });
+        self.command("POST", "/v1/replays", job).await;
     }
 
     /// Sends the finished hooks of a source again.

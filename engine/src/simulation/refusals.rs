@@ -30,6 +30,8 @@ const DISK_UNREADY_MS: u64 = 5_000;
 const START_MS: u64 = 6_000;
 /// How long after a response its key may still be pending in Redis.
 const PROMOTION_MS: u64 = 10;
+/// How long after the start of a release from quarantine it may have keys pending in Redis.
+const RELEASE_MS: u64 = 1_000;
 /// An upper bound on what a record adds to the body.
 const RECORD_BYTES: u64 = 900;
 
@@ -43,6 +45,8 @@ pub(super) enum Excuse {
     Settings,
     /// Another attempt of the same request is in progress, or a fault has left it incomplete.
     OtherAttempt,
+    /// An earlier attempt was quarantined, and is being released.
+    Release,
     WrongSecret,
     Quota,
     /// A mismatch is not kept on a volume that is more than half full.
@@ -60,6 +64,7 @@ impl Excuse {
             Excuse::Redis => "excused: Redis",
             Excuse::Settings => "excused: settings",
             Excuse::OtherAttempt => "excused: other attempt",
+            Excuse::Release => "excused: release",
             Excuse::WrongSecret => "excused: wrong secret",
             Excuse::Quota => "excused: quota",
             Excuse::MismatchOnSmallVolume => "excused: mismatch on a small volume",
@@ -212,6 +217,14 @@ impl World {
                     .flat_map(|own| &own.sends);
                 self.setup.has_fleet_dedupe && sends.any(|other| self.may_hold_key(other, send))
             }
+            Excuse::Release => {
+                let may_be_quarantined =
+                    |other: &Attempt| !std::ptr::eq(other, send) && !other.is_verified;
+                self.setup.has_fleet_dedupe
+                    && source.on_verify_failure == Some("quarantine")
+                    && request.sends.iter().any(may_be_quarantined)
+                    && follows(self.release_ms.get(), RELEASE_MS)
+            }
             Excuse::WrongSecret => {
                 let rows = process.stored().into_iter();
                 let held = rows.filter(|row| row.stage == Stage::Quarantined).count() as u64;
@@ -251,7 +264,7 @@ impl World {
         let candidates: &[Excuse] = match status {
             0 => &[Excuse::Node],
             401 => &[Excuse::WrongSecret],
-            409 => &[Excuse::OtherAttempt],
+            409 => &[Excuse::OtherAttempt, Excuse::Release],
             429 => &[Excuse::Quota, Excuse::RateLimit],
             503 => &[
                 Excuse::Node,

@@ -161,8 +161,15 @@ impl World {
                 false => counts.quarantined,
             };
             let released = (quarantined + counts.taken_over) * self.largest_request();
+            // After a crash, a node publishes its latest rescued copies too, and its replacement counts them as accepted.
+            let copies = match has_recovered && !report.inexact.is_empty() {
+                true => (item(source).sinks.iter())
+                    .map(|sink| sink.deliveries.taken_over)
+                    .sum(),
+                false => 0,
+            };
             let most = match name {
-                "accepted" => most + released,
+                "accepted" => most + released + copies,
                 "duplicates" if released > 0 => u64::MAX,
                 _ => most,
             };

@@ -359,9 +359,7 @@ impl World {
             }
         }
         if stored.iter().any(|(_, row)| row.stage == Stage::Mismatch) {
-            self.note("replay", "mismatches");
-            let job = json!({ "kind": "dlq", "reason": "mismatch" });
-            self.command("POST", "/v1/replays", job).await;
+            self.replay_mismatches().await;
         }
         for request in requests {
             if let Some(process) = self.pick(&self.serving()) {

@@ -12,7 +12,9 @@ pub(super) fn of_source(source: &Source) -> Option<Problem> {
     let (why, names) = (source.as_written().closed.as_ref()?, source.id());
     let advice = match source.is_managed() {
         true => "Correct the source in the console or with `ankusa source apply`.".into(),
-        false => Advice::new().run("Correct the source, and reload", "ankusa reload"),
+        false => Advice::new()
+            .run("Correct the source, and reload", "ankusa reload")
+            .step("If you correct a variable in the node's environment, restart the node instead."),
     };
     Some(Problem::error(
         Code::SourceClosed,

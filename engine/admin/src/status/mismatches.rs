@@ -92,7 +92,7 @@ fn advice(config: &Config, names: SourceId<&str>) -> Advice {
             "This source's signature does not cover the whole body, so they may be altered copies. Resend one by its ID only if the provider confirms it.",
         ),
         false => list.run(
-            "If they are different events, choose a dedupe key that is unique, or set dedupe.per_url to true. Then send them",
+            "If they are different events, choose a dedupe key that is unique, such as one with the part { body: sha256 }. If only their query differs, set dedupe.per_url to true instead. Then send them",
             format!("ankusa replay start {source_options} --status mismatch"),
         ),
     };

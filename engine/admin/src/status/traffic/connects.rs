@@ -23,7 +23,10 @@ pub(super) fn problem(runs: &[FailedRun]) -> Option<Problem> {
         message += &format!(" {connections} failed because {cause}, the last from {client}.");
         advice = match run.cause {
             ConnectFailure::CertificateRejected | ConnectFailure::WrongName => {
-                advice.run(step, "ankusa doctor")
+                advice
+                    .run(step, "ankusa doctor")
+                    .step("If you change http.tls.cert, restart the node. This problem fails the check until then.")
+                    .step("If the client is a monitor, make it trust the certificate and use its name.")
             }
             _ => advice.step(step),
         };

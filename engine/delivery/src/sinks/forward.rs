@@ -33,8 +33,8 @@ pub struct ForwardRule {
     credential: Option<String>,
     /// Set if the body is replaced: the headers in which the source's settings expect a signature.
     signature_headers: Option<Vec<String>>,
-    /// The sink gets none of the sender's headers. Its expressions still see them.
-    pub(super) withholds_headers: bool,
+    /// Set if the sink gets only these of the sender's headers. Its expressions still see the others.
+    pub(super) withholds_all_but: Option<Vec<String>>,
     /// The sink does not get `x-ankusa-query`.
     pub(super) withholds_query: bool,
     /// `http.prefix`, needed to find the sub-path in a stored path.
@@ -57,7 +57,7 @@ impl ForwardRule {
             prefix: String::new(),
             compat: Compat::Native,
             trace: None,
-            withholds_headers: false,
+            withholds_all_but: None,
             withholds_query: false,
             signature_headers: None,
             only: source.forward_headers.clone(),
@@ -86,9 +86,15 @@ impl ForwardRule {
             .collect();
         headers.filter(move |(name, _)| {
             self.forwards(name)
-                && (!self.withholds_headers || is_added_by_node(name))
+                && !self.withholds(name)
                 && !hop_by_hop.iter().any(|n| n.eq_ignore_ascii_case(name))
         })
+    }
+
+    fn withholds(&self, name: &[u8]) -> bool {
+        let is = |other: &String| name.eq_ignore_ascii_case(other.as_bytes());
+        (self.withholds_all_but.as_ref())
+            .is_some_and(|kept| !is_added_by_node(name) && !kept.iter().any(is))
     }
 
     pub(super) fn forwards(&self, name: &[u8]) -> bool {

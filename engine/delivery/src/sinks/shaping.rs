@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ankusa_config::routing::{RoutingConfig, SinkRouting};
+use ankusa_config::routing::{RoutingConfig, SinkRouting, TypePart};
 use ankusa_config::{Config, SinkKind, resolved};
 use ankusa_routing::{EventType, Request, RoutingError, Shaped};
 use ankusa_runtime::hasher::Hasher;
@@ -65,8 +65,14 @@ pub(super) fn prepare(config: &Config, sink: &resolved::Sink<'_>) -> (ForwardRul
     let sink = &routing.sinks[index];
     if sink.transform.is_some() {
         forward.replace_body(&source.verify);
-        forward.withholds_headers =
-            is_unsigned && !rules.is_some_and(|rules| rules.forwards_headers);
+        if is_unsigned && !rules.is_some_and(|rules| rules.forwards_headers) {
+            // The event type is no credential, and a consumer may ignore a request without it.
+            let type_headers = routing.event_type.iter().filter_map(|part| match part {
+                TypePart::Header(name) => Some(name.clone()),
+                _ => None,
+            });
+            forward.withholds_all_but = Some(type_headers.collect());
+        }
         forward.withholds_query = is_unsigned && !rules.is_some_and(|rules| rules.forwards_query);
     }
     let is_needed =

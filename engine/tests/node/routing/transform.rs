@@ -80,6 +80,21 @@ fn a_failure_makes_a_dead_letter_that_a_corrected_transform_delivers() {
 }
 
 #[test]
+fn an_unsigned_sink_keeps_the_header_of_the_event_type() {
+    let sink = Sink::start(200);
+    let sinks = [http_sink(&sink, "deploy", "transform: body.ref")];
+    let source = source("verify: none", &sinks).replace("json: type", "header: X-Event");
+    let node = Node::start_as(sink.address, &[], "", &source);
+    let headers = "x-event: push\r\nx-auth-token: CANARY\r\n";
+    post_raw(&node, "pay", headers, br#"{"id":1,"ref":"main"}"#);
+    until_finished(&node);
+
+    let (head, _) = requests(&sink, "deploy").remove(0);
+    assert_eq!(header(&head, "x-event"), Some("push"));
+    assert!(!head.contains("CANARY"), "{head}");
+}
+
+#[test]
 fn an_unsigned_sink_gets_the_headers_and_the_query_only_if_it_asks() {
     let sink = Sink::start(200);
     let transform = "transform: headers.x_team";

@@ -100,7 +100,7 @@ impl Case {
     }
 
     /// The file before, or after, the operator has corrected what keeps the batch from being split.
-    fn config(&self, is_corrected: bool) -> Config {
+    fn config(&self, fault: Fault, is_corrected: bool) -> Config {
         let (split, sink) = match (self.origin, is_corrected) {
             (Origin::Resend, false) => (
                 "split: { json: other }",
@@ -115,7 +115,7 @@ impl Case {
         };
         let verify =
             format!("verify: {{ type: github, secret: {secret} }}, on_verify_failure: quarantine");
-        let mut file = file_with(0, Fault::Crash, split, &sinks)
+        let mut file = file_with(0, fault, split, &sinks)
             .replace("verify: none", &verify)
             .replace("56 KiB", "200 KiB");
         if self.keys == Keys::None {
@@ -182,7 +182,7 @@ async fn stored_events(process: Rc<Process>) -> BTreeSet<u64> {
 
 /// Returns whether the batch was split.
 fn check(seed: u64, case: Case, resolver: &ResolverThreads) -> bool {
-    let configs = [case.config(false), case.config(true)];
+    let configs = [false, true].map(|is_corrected| case.config(Fault::Crash, is_corrected));
     on_executor(|| {
         let (world, _) = World::with_nodes(seed, resolver, &configs[..1]);
         let expected = if case.origin == Origin::Quarantine {
@@ -283,10 +283,9 @@ fn a_batch_that_is_released_again_after_a_restore_gives_its_elements_the_same_id
         origin: Origin::Quarantine,
         limit: Limit::None,
     };
-    let (configs, resolver) = (
-        [case.config(false), case.config(true)],
-        ResolverThreads::start().unwrap(),
-    );
+    // In `dual` mode, the replacement would recover the first elements from the log, with their IDs.
+    let configs = [false, true].map(|is_corrected| case.config(Fault::DiskCrash, is_corrected));
+    let resolver = ResolverThreads::start().unwrap();
     on_executor(|| {
         let (world, _) = World::with_nodes(1, &resolver, &configs[..1]);
         assert_eq!(post(&world, case.body()), 202);

@@ -14,7 +14,7 @@ use ankusa_runtime::budget::HOOKS_MIN;
 use ankusa_runtime::system::System;
 use ankusa_runtime::text::time;
 use ankusa_wal::state::{Holds, RowState};
-use ankusa_wal::{Envelope, Seq, TableId, mutations};
+use ankusa_wal::{Envelope, Seq, TableId};
 
 use super::held::Held;
 use super::progress::Survey;
@@ -259,9 +259,7 @@ fn copy_all(
                 unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
             }
             counts.set_backup(backup, &loaded.state);
-            if !mutations::is("release_mints_element_ids") {
-                loss.add_quarantine(&loaded.state);
-            }
+            loss.add_quarantine(&loaded.state);
             stored = Some(loaded);
         }
         let damaged = match &mut stored {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ankusa_config::reply::ReplyRule;
+use ankusa_config::{SinkConfig, SourceConfig};
 use ankusa_net::server::{Body, HeaderValue, Response};
 use ankusa_runtime::metrics::ReplyResult;
 use ankusa_syntax::DECISION_MARK;
@@ -90,4 +91,31 @@ fn from_sink(response: &ankusa_net::client::Response) -> Reply {
 pub fn deciding_sink<'a>(hook: &Envelope<'a>) -> Option<&'a [u8]> {
     let (name, value) = hook.headers().next()?;
     (name == DECISION_MARK).then_some(value)
+}
+
+/// Tells the stored decisions of a sink from those of other sinks, which it gets as events.
+pub struct Decider {
+    name: String,
+    /// The other sinks of the source that answer decisions. `None` if this sink answers none.
+    others: Option<Vec<String>>,
+}
+
+impl Decider {
+    pub fn new(source: &SourceConfig, sink: &SinkConfig) -> Decider {
+        let others = (source.replies.iter())
+            .filter(|rule| rule.sink_name != sink.name)
+            .map(|rule| rule.sink_name.clone());
+        Decider {
+            name: sink.name.clone(),
+            others: sink.handler.decides.then(|| others.collect()),
+        }
+    }
+
+    /// Whether a decision that was stored for the sink `name` is this sink's. Either the name or the settings of this sink
+    /// may have changed since.
+    pub fn is(&self, name: &[u8]) -> bool {
+        let is_same = |other: &String| other.as_bytes() == name;
+        let may_be_renamed = |others: &Vec<String>| !others.iter().any(is_same);
+        is_same(&self.name) || self.others.as_ref().is_some_and(may_be_renamed)
+    }
 }

@@ -18,7 +18,7 @@ impl Skipped {
         self.0 == 0
     }
 
-    fn contains(self, sink: usize) -> bool {
+    pub fn contains(self, sink: usize) -> bool {
         self.0 >> sink & 1 == 1
     }
 

@@ -312,19 +312,31 @@ impl Current<'_> {
         (self.sinks().iter()).filter(move |sink| has_decisions && decides_by_default(sink))
     }
 
-    /// The sink that answers the provider.
-    fn replying_sink(&self) -> Option<&Value> {
+    /// The sinks that answer the provider. A later one answers what the filters of the earlier ones leave out.
+    fn replying_sinks(&self) -> Vec<&Value> {
         let is_chosen = |sink: &&Value| !sink["reply_timeout_ms"].is_null();
-        (self.sinks().iter().find(is_chosen)).or_else(|| self.default_deciders().next())
+        let by_default = self.default_deciders().filter(|sink| !is_chosen(sink));
+        let mut replying = Vec::new();
+        for sink in self.sinks().iter().filter(is_chosen).chain(by_default) {
+            replying.push(sink);
+            let has_filter = !(sink["events"].is_null() && sink["when"].is_null());
+            if !(has_filter && decides_by_default(sink) && sink["decisions"].is_null()) {
+                break;
+            }
+        }
+        replying
     }
 
     /// What changes for the provider when this sink is removed.
     fn lost_answers(&self, index: usize) -> Option<String> {
         let name = sink_name(&self.sinks()[index]);
-        let sink = (self.replying_sink()).filter(|sink| sink_name(sink) == name)?;
+        let sink = (self.replying_sinks().into_iter()).find(|sink| sink_name(sink) == name)?;
         let decides = !(sink["decisions"].is_null() || sink["decisions"] == "none")
             || self.default_deciders().any(|own| own == sink);
-        let effect = match self.default_deciders().find(|own| *own != sink) {
+        // The filter of a sink that is asked earlier has left these decisions out.
+        let replying = self.replying_sinks();
+        let asked = replying.split_inclusive(|own| *own == sink).next()?;
+        let effect = match self.default_deciders().find(|own| !asked.contains(own)) {
             Some(next) => format!("sink {} answers its decisions", sink_name(next)),
             None if decides => "the node answers every decision with a success, and other sinks retry it like an event".into(),
             None => "the provider gets a fixed response".into(),
@@ -532,7 +544,7 @@ impl Plan {
             settings: &settings,
             ..*current
         };
-        if !current.sinks().is_empty() && after.replying_sink() == Some(&sink) {
+        if !current.sinks().is_empty() && after.replying_sinks().contains(&&sink) {
             self.warning = about(options.provider(), "decisions").map(|requests| {
                 format!(
                     "the new sink answers {requests}. To prevent that, give it `decisions: none`"

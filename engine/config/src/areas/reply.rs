@@ -1,4 +1,6 @@
-//! `reply_timeout_ms`, `reply_headers` and `decisions`: the sink whose response is returned to the provider.
+//! `reply_timeout_ms`, `reply_headers` and `decisions`: the sinks whose response is returned to the provider.
+
+use std::sync::Arc;
 
 use ankusa_syntax::expression::{Expression, Variable};
 use ankusa_syntax::field_scan::FieldSet;
@@ -43,7 +45,8 @@ pub struct ReplyRule {
     pub timeout_ms: u64,
     pub headers: Vec<HeaderName>,
     pub decisions: Option<DecisionRule>,
-    /// `decisions` is a default, so the node itself answers a request that the sink's filter leaves out.
+    /// `decisions` is a default, so a request that the sink's filter leaves out is answered by the next sink, or else by
+    /// the node itself.
     pub yields_to_filter: bool,
     /// Whether requests other than decisions wait too.
     pub replies_to_events: bool,
@@ -111,20 +114,25 @@ pub(super) fn asks_for_all(sink: &Reader<'_>) -> bool {
 }
 
 impl ReplyRule {
-    pub fn read(source: &Reader<'_>) -> Option<ReplyRule> {
+    /// The rules of a source, in the order in which its sinks are asked. A request gets the answer of the first one that
+    /// receives it. All rules select the same decisions.
+    pub fn read_all(source: &Reader<'_>) -> Vec<Arc<ReplyRule>> {
         let sinks = source.at("sinks");
-        let mut rule = None;
+        let mut rules = Vec::new();
+        let mut has_chosen = false;
         for sink_index in 0..sinks.len() {
             let sink = sinks.item(sink_index);
             let Some(timeout_ms) = sink.int_opt(KEY) else {
                 continue;
             };
+            let is_chosen = sink.is_chosen(KEY);
             forbid(
                 &sink,
                 KEY,
-                rule.is_some(),
-                "is already set on another sink; only one sink of a source can reply",
+                is_chosen && has_chosen,
+                "is already set on another sink; only one sink of a source can set it",
             );
+            has_chosen |= is_chosen;
             forbid(
                 &sink,
                 KEY,
@@ -139,7 +147,7 @@ impl ReplyRule {
                 headers.len() > HEADERS_MAX,
                 "has more than 16 entries",
             );
-            rule = Some(ReplyRule {
+            let rule = Arc::new(ReplyRule {
                 sink_index,
                 sink_name: sink.text_opt("name").unwrap_or_else(|| sink.text("type")),
                 timeout_ms,
@@ -152,7 +160,8 @@ impl ReplyRule {
                 yields_to_filter: sink.is_implied("decisions"),
                 replies_to_events: asks_for_all(&sink) || providers::facts(&provider).reads_replies,
             });
+            rules.insert(if is_chosen { 0 } else { rules.len() }, rule);
         }
-        rule
+        rules
     }
 }

@@ -122,7 +122,8 @@ pub struct SourceConfig {
     pub ignores_mismatch: bool,
     pub previous_key: Option<PreviousKey>,
     pub expect_every_ms: Option<u64>,
-    pub reply: Option<Arc<ReplyRule>>,
+    /// In the order in which the sinks are asked for a reply.
+    pub replies: Vec<Arc<ReplyRule>>,
     pub urls: UrlRule,
     /// `retry.on_duplicate`.
     pub retries_on_duplicate: bool,
@@ -205,7 +206,7 @@ impl SourceConfig {
                 .and_then(|(provider, dedupe)| previous_keys::of(&provider, &dedupe.key)),
             closed: crate::unsafe_settings::why_closed(&r.at("verify")),
             expect_every_ms: r.int_opt("expect_every_ms"),
-            reply: ReplyRule::read(r).map(Arc::new),
+            replies: ReplyRule::read_all(r),
             urls: UrlRule::read(r),
             retries_on_duplicate: r.at("retry").boolean("on_duplicate"),
             keeps_in_outage: r.text_or("on_intake_down", || "refuse".into()) == "keep",

@@ -254,23 +254,24 @@ impl<'a> Defaults<'a> {
         }
     }
 
-    /// Lets one sink with `sign_as: provider` answer the provider's decisions. Returns whether there is one.
+    /// Lets the sinks with `sign_as: provider` answer the provider's decisions. Returns whether any does.
     fn decisions(&mut self, sinks: &[Reader<'a>]) -> bool {
         let is_possible = self.has_wal && !self.source.at("split").present();
-        let decisions = Decisions::of(&self.provider).filter(|_| is_possible);
-        let (Some(decisions), Some(sink)) = (decisions, deciding_sink(sinks)) else {
+        let Some(decisions) = Decisions::of(&self.provider).filter(|_| is_possible) else {
             return false;
         };
-        let cause = Cause::SignAs;
-        self.add(sink, "decisions", Data::Text("provider".into()), cause);
-        self.add(sink, reply::KEY, Data::Int(decisions.wait_ms), cause);
-        if let Some(names) = decisions.headers {
-            self.add(sink, "reply_headers", texts(names.split(", ")), cause);
+        let (deciding, cause) = (deciding_sinks(sinks), Cause::SignAs);
+        for sink in &deciding {
+            self.add(sink, "decisions", Data::Text("provider".into()), cause);
+            self.add(sink, reply::KEY, Data::Int(decisions.wait_ms), cause);
+            if let Some(names) = decisions.headers {
+                self.add(sink, "reply_headers", texts(names.split(", ")), cause);
+            }
+            if let Some(timeout_ms) = decisions.attempt_timeout_ms.filter(|_| !is_adopted(sink)) {
+                self.attempt_timeout(sink, timeout_ms, cause);
+            }
         }
-        if let Some(timeout_ms) = decisions.attempt_timeout_ms.filter(|_| !is_adopted(sink)) {
-            self.attempt_timeout(sink, timeout_ms, cause);
-        }
-        true
+        !deciding.is_empty()
     }
 }
 
@@ -286,8 +287,10 @@ fn reads_responses(sink: &Reader<'_>) -> bool {
     sink.int("max_response_bytes") > 0
 }
 
-/// Only one sink of a source can reply, so one that is set up for that comes first.
-fn deciding_sink<'s, 'a>(sinks: &'s [Reader<'a>]) -> Option<&'s Reader<'a>> {
+/// The sinks that answer decisions, in the order in which they are asked. A sink that is set up for replies comes first.
+/// The next sink gets only the decisions that the filters of the earlier ones leave out, and a sink that sets `decisions`
+/// leaves none to it.
+fn deciding_sinks<'s, 'a>(sinks: &'s [Reader<'a>]) -> Vec<&'s Reader<'a>> {
     let can_decide = |sink: &&Reader<'_>| {
         sink.text("type") == "http"
             && sink_request::signs_as_provider(sink)
@@ -298,10 +301,20 @@ fn deciding_sink<'s, 'a>(sinks: &'s [Reader<'a>]) -> Option<&'s Reader<'a>> {
     };
     let chosen = (sinks.iter().find(|sink| sink.has(reply::KEY)))
         .or_else(|| sinks.iter().find(|sink| reply::has_decisions(sink)));
-    match chosen {
-        Some(sink) => Some(sink).filter(can_decide),
-        None => sinks.iter().find(can_decide),
+    if chosen.is_some_and(|sink| !can_decide(&sink)) {
+        return Vec::new();
     }
+    let by_default = (sinks.iter().filter(can_decide))
+        .filter(|sink| !sink.has(reply::KEY) && !reply::has_decisions(sink));
+    let mut deciding = Vec::new();
+    for sink in chosen.into_iter().chain(by_default) {
+        deciding.push(sink);
+        let has_filter = sink.has("events") || sink.has("when");
+        if !has_filter || reply::has_decisions(sink) {
+            break;
+        }
+    }
+    deciding
 }
 
 fn texts<'t>(items: impl Iterator<Item = &'t str>) -> Data {

@@ -118,9 +118,29 @@ fn one_sink_with_sign_as_decides() {
         (", reply_timeout_ms: 1s, decisions: none", (false, true)),
     ] {
         let config = load("", "provider: stripe", &format!("HANDLER{keys}"));
-        let rule = config.sources[0].reply.clone().unwrap();
+        let rule = &config.sources[0].replies[0];
         let found = (rule.decisions.is_some(), rule.replies_to_events);
         assert_eq!(found, expected, "{keys}");
+    }
+}
+
+#[test]
+fn a_later_sink_decides_what_the_filters_of_the_earlier_ones_leave_out() {
+    for (sinks, expected) in [
+        ("HANDLER, events: a; PLAIN; HANDLER; HANDLER", "s0 s2"),
+        (
+            "HANDLER, when: body.a; HANDLER, events: b; HANDLER",
+            "s0 s1 s2",
+        ),
+        ("HANDLER; HANDLER, events: b", "s0"),
+        ("HANDLER; HANDLER, events: b, reply_timeout_ms: 1s", "s1 s0"),
+        ("HANDLER, events: a; HANDLER, decisions: none", "s0"),
+        ("HANDLER, events: a, decisions: provider; HANDLER", "s0"),
+    ] {
+        let config = load("", "provider: fusionauth", sinks);
+        let rules = config.sources[0].replies.iter();
+        let names = Vec::from_iter(rules.map(|rule| rule.sink_name.as_str()));
+        assert_eq!(names.join(" "), expected, "{sinks}");
     }
 }
 

@@ -84,7 +84,7 @@ impl IngestItem {
 
     pub(super) fn deciding_sink(&self) -> Option<&str> {
         self.tags.as_ref().filter(|tags| tags.is_decision)?;
-        Some(&self.source.reply_rule()?.sink_name)
+        Some(&self.source.reply_rule_for(self.skipped)?.sink_name)
     }
 
     pub(super) fn is_mismatch(&self) -> bool {

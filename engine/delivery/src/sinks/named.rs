@@ -19,7 +19,7 @@ use crate::dispatch::{
     Attempt, AttemptCause, AttemptOutcome, AutoShare, Demand, Parsed, Report, RetryOptions,
     SinkHealth, Target,
 };
-use crate::reply::deciding_sink;
+use crate::reply::{Decider, deciding_sink};
 
 /// Delay before retrying an envelope that could not be parsed.
 const UNREADABLE_AGAIN_MS: u64 = 30_000;
@@ -33,6 +33,7 @@ pub struct NamedSink {
     /// The source name that the consumer sees, if it differs.
     pub(super) source_alias: Option<String>,
     pub(super) name: String,
+    pub(super) decider: Decider,
     pub(super) sink: Sink,
     pub(super) shaper: Option<Shaper>,
     pub(super) rewriter: Option<Box<super::rewrite::Rewriter>>,
@@ -60,10 +61,9 @@ impl NamedSink {
         matches!(self.sink, Sink::Http(_) | Sink::Broker(_))
     }
 
-    /// Whether the hook is a decision for this sink. Either its name or its settings may have changed since.
+    /// Whether the hook is a decision for this sink.
     pub fn decides(&self, hook: &Envelope<'_>) -> bool {
-        deciding_sink(hook)
-            .is_some_and(|name| self.retry_options.handler.decides || name == self.name.as_bytes())
+        deciding_sink(hook).is_some_and(|name| self.decider.is(name))
     }
 
     pub(crate) fn is_unsigned_test(&self, hook: &Envelope<'_>) -> bool {

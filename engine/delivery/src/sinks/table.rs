@@ -23,6 +23,7 @@ use super::registry::{self, SinkKey};
 use super::shaping::{self, Shaper};
 use super::{Sink, SinkContext, SinkError};
 use crate::dispatch::{Plan, RetryOptions, RetryPolicy, SinkTable};
+use crate::reply::Decider;
 
 /// Added to an HTTP sink's timeout to get the attempt's deadline, so that the sink's timeout fires first.
 const GRACE_MS: u64 = 1_000;
@@ -191,6 +192,7 @@ impl CoreSinks {
                     source: source.name.clone(),
                     source_alias: source_alias.clone(),
                     name: sink.name.clone(),
+                    decider: Decider::new(source, sink),
                     health: context.registry.health(&key),
                     fingerprint,
                     pacing,

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ankusa_config::Config;
-use ankusa_delivery::reply::deciding_sink;
+use ankusa_config::resolved::Sink;
+use ankusa_delivery::reply::{Decider, deciding_sink};
 use ankusa_routing::Request;
 use ankusa_wal::state::{Row, RowState};
 use ankusa_wal::{Disk, Envelope, Host, Seq, SinkName, SinkNo, Store};
@@ -35,12 +36,13 @@ impl std::ops::AddAssign for Tally {
     }
 }
 
-/// Whether the sink has `decisions`. `None` if it is not configured.
-fn decides(config: &Config, sink: &SinkName) -> Option<bool> {
+/// Applies `test` to the settings of a sink. `None` if it is not configured.
+fn test_sink(config: &Config, sink: &SinkName, test: impl Fn(Sink<'_>) -> bool) -> Option<bool> {
     let source = config.source(&*sink.tenant, &*sink.source)?;
     let mut sinks = source.sinks();
-    let own = sinks.find(|own| *own.config.name.as_bytes() == *sink.name)?;
-    Some(own.config.handler.decides)
+    sinks
+        .find(|own| *own.config.name.as_bytes() == *sink.name)
+        .map(test)
 }
 
 /// Whether the hook is a decision for this sink. Other sinks get it as an event.
@@ -48,25 +50,34 @@ fn is_decided_by(config: &Config, envelope: &[u8], sink: &SinkName) -> bool {
     let name = Envelope::parse(envelope)
         .ok()
         .and_then(|hook| deciding_sink(&hook));
-    name.is_some_and(|name| *name == *sink.name || decides(config, sink) == Some(true))
+    name.is_some_and(|name| {
+        test_sink(config, sink, |own| {
+            Decider::new(own.source, own.config).is(name)
+        })
+        .unwrap_or(*name == *sink.name)
+    })
 }
 
-/// The sink whose `decisions` select a hook. Release 0.7.0 archived decisions without their mark, and like every
-/// decision they have no dedupe key.
-async fn decider_by_rule(host: &dyn Host, config: &Config, envelope: &[u8]) -> Option<String> {
+/// The sinks whose `decisions` select a hook that has no mark. Release 0.7.0 archived decisions without their mark, and
+/// like every decision they have no dedupe key.
+async fn deciders_by_rule(
+    host: &dyn Host,
+    config: &Config,
+    envelope: &[u8],
+) -> Option<Vec<String>> {
     let hook = Envelope::parse(envelope)
         .ok()
-        .filter(|hook| hook.dedupe_key.is_none())?;
+        .filter(|hook| hook.dedupe_key.is_none() && deciding_sink(hook).is_none())?;
     let source = config.source(hook.tenant, hook.source)?;
-    let reply = source.as_written().reply.as_ref()?;
+    let rules = &source.as_written().replies;
     let pause = || ankusa_routing::yield_if_due(host);
     ankusa_routing::is_decision(
-        reply.decisions.as_ref()?,
+        rules.first()?.decisions.as_ref()?,
         Request::stored(&hook).on(Some(host)),
         pause,
     )
     .await
-    .then(|| reply.sink_name.clone())
+    .then(|| rules.iter().map(|rule| rule.sink_name.clone()).collect())
 }
 
 /// Examines the dead letters of one shard.
@@ -94,12 +105,10 @@ impl<'a, D: Disk> Finder<'a, D> {
         envelope: &[u8],
         sinks: &[SinkNo],
     ) -> Vec<SinkNo> {
-        let by_rule = decider_by_rule(host, &self.config, envelope).await;
+        let by_rule = deciders_by_rule(host, &self.config, envelope).await;
         let is_decider = |sink: &SinkName| {
             is_decided_by(&self.config, envelope, sink)
-                || by_rule
-                    .as_ref()
-                    .is_some_and(|name| *name.as_bytes() == *sink.name)
+                || (by_rule.iter().flatten()).any(|name| *name.as_bytes() == *sink.name)
         };
         let state = self.store.state();
         sinks
@@ -112,10 +121,9 @@ impl<'a, D: Disk> Finder<'a, D> {
     pub fn may_decide(&mut self, sink: SinkNo) -> bool {
         *self.sinks.entry(sink).or_insert_with(|| {
             let state = self.store.state();
-            state
-                .names()
-                .get(sink)
-                .is_some_and(|name| decides(&self.config, name) != Some(false))
+            state.names().get(sink).is_some_and(|name| {
+                test_sink(&self.config, name, |own| own.config.handler.decides) != Some(false)
+            })
         })
     }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 use ankusa_config::reply::{DecisionRule, ReplyRule};
 use ankusa_delivery::reply::{Replier, Reply, ReplyTerms};
 use ankusa_net::server::{Request, Response};
+use ankusa_routing::{Decision, Skipped};
 use ankusa_runtime::metrics::{IngestOutcome as Outcome, ReplyResult};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Host, SinkNo};
@@ -93,10 +94,19 @@ impl Drop for PendingReply {
 }
 
 impl Source {
-    /// `None` for a test hook of the admin API, whose caller may not be allowed to read responses.
+    /// The first rule. `None` for a test hook of the admin API, whose caller may not be allowed to read responses.
     pub(in crate::ingest) fn reply_rule(&self) -> Option<&Arc<ReplyRule>> {
-        let rule = self.endpoint.config.reply.as_ref();
+        let rule = self.endpoint.config.replies.first();
         rule.filter(|_| self.test.is_none())
+    }
+
+    /// The rule of the first sink that receives a hook. If the filters leave it out of all, the first rule.
+    pub(in crate::ingest) fn reply_rule_for(&self, skipped: Skipped) -> Option<&Arc<ReplyRule>> {
+        let first = self.reply_rule()?;
+        let mut rules = self.endpoint.config.replies.iter();
+        rules
+            .find(|rule| !skipped.contains(rule.sink_index))
+            .or(Some(first))
     }
 }
 
@@ -145,13 +155,12 @@ impl<D: Disk> Ingest<D> {
     ) -> (Option<Outcome>, Response) {
         self.mark_decision(hook).await;
         let is_decision = hook.is_decision();
-        let gets_reply = is_decision
-            || hook
-                .source
-                .reply_rule()
-                .is_some_and(|rule| rule.replies_to_events);
-        let waits = gets_reply || self.is_awaited(&hook.source, &hook.request).await;
         let prepared = self.prepare(hook).await;
+        let skipped = (prepared.decision.as_ref().map(Decision::skipped)).unwrap_or_default();
+        let source = Rc::clone(&hook.source);
+        let rule = source.reply_rule_for(skipped);
+        let gets_reply = is_decision || rule.is_some_and(|rule| rule.replies_to_events);
+        let waits = gets_reply || self.is_awaited(&source, &hook.request).await;
         let submitted = match self.submit(hook, prepared).await {
             Ok(submitted) => submitted,
             Err(not_stored) => return self.answer(hook, not_stored),
@@ -159,14 +168,11 @@ impl<D: Disk> Ingest<D> {
         let item = &submitted.item;
         // A flagged request has failed verification. Anyone may have sent it, so it must not see the sink's response.
         // A mismatch is not delivered, so it gets none.
-        let rule = hook
-            .source
-            .reply_rule()
+        let rule = rule
             .filter(|_| waits && hook.verification != Verification::Flagged && !item.is_mismatch());
         let wanted_by = |rule: &ReplyRule| {
-            let sink = *item.source.sinks.get(rule.sink_index)?;
-            let mut kept = item.skipped.keep(&item.source.sinks);
-            kept.any(|own| *own == sink).then_some(sink)
+            let sink = source.sinks.get(rule.sink_index).copied();
+            sink.filter(|_| !skipped.contains(rule.sink_index))
         };
         // With `events: [user.create]`, the operator has not asked the handler to decide logins.
         let is_left_out =

@@ -151,3 +151,32 @@ fn a_handler_refuses_a_login_unless_it_was_not_asked_to_decide() {
         });
     }
 }
+
+#[test]
+fn the_first_handler_that_receives_a_login_decides_and_the_others_get_it_as_an_event() {
+    let (accounts, logins, audit) = (Sink::start(200), Sink::start(403), Sink::start(200));
+    let handler = |name: &str, sink: &Sink, events: &str| {
+        let mut handler = adopted(sink);
+        (handler["name"], handler["events"]) = (name.into(), events.into());
+        handler
+    };
+    let sinks = [
+        handler("accounts", &accounts, "user.create"),
+        handler("logins", &logins, "user.login.*"),
+        handler("audit", &audit, "*"),
+    ];
+    let source = json!({ "provider": "fusionauth", "secret": SECRET, "sinks": sinks });
+    let node = start(&accounts, &source);
+    assert_eq!(fusionauth(&node, "user.login.success"), 403);
+    assert_eq!(fusionauth(&node, "jwt.refresh"), 200);
+    node.until_is("/v1/status", "/queue/waiting", 0);
+    let hits = || [&accounts, &logins, &audit].map(|sink| sink.hits.load(Ordering::SeqCst));
+    assert_eq!(hits(), [0, 1, 2]);
+    assert_eq!(node.get("/v1/status").1["queue"]["dead"], 0);
+
+    // A resend leaves out each decision only for the sink that has answered it.
+    crate::commands::expect(&node, "hook resend --skip-decisions --yes --wait", 0, &[]);
+    node.until("the resent login", || hits()[2] == 3);
+    node.until_is("/v1/status", "/queue/waiting", 0);
+    assert_eq!(hits(), [0, 1, 3]);
+}

@@ -28,7 +28,7 @@ static PART: Rule = rule(
 pub(crate) const KEYS: &[Key] = &[
     Key::word("sources.*.sinks.#.sign_as", &["standard_webhooks", "provider"], "`provider` signs verified hooks in the source's scheme, with the source's secret unless the sink has its own.").or_computed("standard_webhooks").types(TYPES).live(),
     Key::text("sources.*.sinks.#.signed_url", &text::SINK_URL, "The URL that the handler verifies, if the provider signs one.").or_computed("url").types(TYPES).live(),
-    Key::texts("sources.*.sinks.#.forward", &PART, "The parts of the provider's request to pass on. [`credentials`](../guides/consumers.md#credentials) also makes the node store them. An unsigned sink with `transform` gets the sender's headers only with `headers`. A sink with `message: body` takes [`headers`, `sub_path` and `query`](deliveries.md#forwarding-the-request).").types(types_with!("forward")).live(),
+    Key::texts("sources.*.sinks.#.forward", &PART, "The parts of the provider's request to pass on. [`credentials`](../guides/consumers.md#credentials) also makes the node store them. An unsigned sink with `transform` gets the sender's headers only with `headers`, or if the source has `forward_headers`. A sink with `message: body` takes [`headers`, `sub_path` and `query`](deliveries.md#forwarding-the-request).").types(types_with!("forward")).live(),
     Key::text("sources.*.sinks.#.path_from", &EXPRESSION, "A path to append to the URL, such as `[\"users\", body.id]`.").types(TYPES).live(),
     Key::text("sources.*.sinks.#.query_from", &EXPRESSION, "Query parameters to add, such as `{\"id\": body.id}`.").types(TYPES).live(),
     Key::text("sources.*.sinks.#.headers_from", &EXPRESSION, "Headers to add, such as `{\"X-User\": body.id}`.").types(TYPES).live(),

@@ -8,8 +8,8 @@
 //! - For a sink with `transform`, the headers that describe or sign the original body.
 //!
 //! The source's `forward_headers` selects among the rest. An unsigned sink with `transform` is usually another company's
-//! service, such as a chat, and gets none of them unless it asks: any header may be a credential. The functions are pure, and run on a shard core for
-//! every hook and every delivery.
+//! service, such as a chat. Any header may be a credential, so such a sink gets the sender's headers only if it asks for
+//! them or `forward_headers` lists them. The functions are pure, and run on a shard core for every hook and every delivery.
 
 use ankusa_config::traces::Sampler;
 use ankusa_config::{Compat, SourceConfig, VerifyConfig};

@@ -65,7 +65,9 @@ pub(super) fn prepare(config: &Config, sink: &resolved::Sink<'_>) -> (ForwardRul
     let sink = &routing.sinks[index];
     if sink.transform.is_some() {
         forward.replace_body(&source.verify);
-        if is_unsigned && !rules.is_some_and(|rules| rules.forwards_headers) {
+        let has_chosen_headers =
+            source.forward_headers.is_some() || rules.is_some_and(|rules| rules.forwards_headers);
+        if is_unsigned && !has_chosen_headers {
             // The event type is no credential, and a consumer may ignore a request without it.
             let type_headers = routing.event_type.iter().filter_map(|part| match part {
                 TypePart::Header(name) => Some(name.clone()),

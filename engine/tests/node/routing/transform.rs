@@ -95,6 +95,26 @@ fn an_unsigned_sink_keeps_the_header_of_the_event_type() {
 }
 
 #[test]
+fn an_unsigned_sink_gets_the_headers_that_its_source_lists() {
+    let sink = Sink::start(200);
+    let sinks = [http_sink(&sink, "deploy", "transform: body.ref")];
+    let source = source("verify: none, forward_headers: [x-stage]", &sinks);
+    let node = Node::start_as(sink.address, &[], "", &source);
+    let headers = "x-stage: live\r\nx-auth-token: CANARY\r\n";
+    post_raw(
+        &node,
+        "pay?token=CANARY",
+        headers,
+        br#"{"id":1,"ref":"main"}"#,
+    );
+    until_finished(&node);
+
+    let (head, _) = requests(&sink, "deploy").remove(0);
+    assert_eq!(header(&head, "x-stage"), Some("live"));
+    assert!(!head.contains("CANARY"), "{head}");
+}
+
+#[test]
 fn an_unsigned_sink_gets_the_headers_and_the_query_only_if_it_asks() {
     let sink = Sink::start(200);
     let transform = "transform: headers.x_team";

@@ -184,7 +184,7 @@ async fn report_many(host: &dyn Host, set: &mut Set, problems: impl IntoIterator
     }
 }
 
-/// Adds to the advice to replay what that does to the order.
+/// For an ordered sink, adds what a replay does to the order, and that a retried hook holds back others.
 fn with_order_warning(
     config: &ankusa_config::Config,
     sink: &ankusa_operations::api::SinkStatus,
@@ -196,6 +196,19 @@ fn with_order_warning(
         && let Some(warning) = crate::replay_order::of_dead_letters(config, sink.names())
     {
         problem.advice = std::mem::take(&mut problem.advice).step(warning);
+    }
+    let routing = config.routing_of(sink.tenant.as_bytes(), sink.source.as_bytes());
+    let is_ordered = routing.is_some_and(|routing| {
+        (routing.sequence(sink.sink.as_bytes(), true)).is_some_and(|rules| rules.is_ordered)
+    });
+    let of_retries = problems.iter_mut().filter(|own| {
+        matches!(
+            own.code,
+            Code::SinkRetrying | Code::SinkRejecting | Code::SinkEventTypesFailing
+        )
+    });
+    for problem in of_retries.filter(|_| is_ordered && sink.waiting > 1) {
+        problem.message += " The sink is ordered, so a hook that is retried holds back the later hooks of its group.";
     }
     problems
 }

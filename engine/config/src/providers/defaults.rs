@@ -201,7 +201,9 @@ impl<'a> Defaults<'a> {
         if !(is_http && self.has_wal) {
             return;
         }
-        self.statuses(sink);
+        if !self.waits_for_every_hook(sink) {
+            self.statuses(sink);
+        }
         if let Some(rule) = self.about("success_when").filter(|_| reads_responses(sink)) {
             self.add(
                 sink,
@@ -211,6 +213,14 @@ impl<'a> Defaults<'a> {
             );
         }
         self.attempt_timeout(sink, HANDLER_TIMEOUT_MS, Cause::Adopted);
+    }
+
+    /// Whether all later hooks of the sink wait while one is retried, but not for a dead letter. Retrying an event that the
+    /// handler rejects on purpose would then stop the sink for days.
+    fn waits_for_every_hook(&self, sink: &Reader<'_>) -> bool {
+        sink.boolean("ordered")
+            && sink.text("on_dead_letter") != "block"
+            && !self.source.has("group_by")
     }
 
     /// Retries every 4xx that the provider would retry. A single status takes precedence over its class, so the

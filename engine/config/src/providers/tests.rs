@@ -156,6 +156,9 @@ fn an_adopted_handler_gets_what_conflicts_with_no_written_key() {
         | provider: okta | PLAIN, adopted: true, timeout_ms: 1s | sinks[0].permanent_statuses=[4xx] sinks[0].retry_statuses=[408,429]
         | provider: okta | PLAIN, adopted: true, timeout_ms: 1s, permanent_statuses: 429 |
         | provider: slack | HANDLER, timeout_ms: 1s, max_response_bytes: 0 | sinks[0].adopted=true sinks[0].retry_statuses=[4xx]
+        | provider: mailgun | HANDLER, timeout_ms: 1s, ordered: true | sinks[0].adopted=true
+        | provider: github | PLAIN, adopted: true, timeout_ms: 1s, ordered: true, on_dead_letter: block | sinks[0].retry_statuses=[4xx]
+        | provider: github, group_by: body.id | PLAIN, adopted: true, timeout_ms: 1s, ordered: true | sinks[0].retry_statuses=[4xx]
         | provider: telegram | HANDLER, adopted: false | sinks[0].timeout_ms=60000
         dispatch: { attempt_timeout_ms: 5s } | provider: github | HANDLER | sinks[0].adopted=true sinks[0].retry_statuses=[4xx]
         wal: { type: none } | provider: slack | HANDLER |",

@@ -180,3 +180,30 @@ fn the_first_handler_that_receives_a_login_decides_and_the_others_get_it_as_an_e
     node.until_is("/v1/status", "/queue/waiting", 0);
     assert_eq!(hits(), [0, 1, 3]);
 }
+
+#[test]
+fn a_rejected_event_does_not_stop_an_ordered_sink_and_status_says_what_holds_back_a_group() {
+    let sink = Sink::start(400);
+    let mut handler = adopted(&sink);
+    handler["ordered"] = true.into();
+    let mut source = json!({ "provider": "fusionauth", "secret": SECRET, "sinks": [handler] });
+    let node = start(&sink, &source);
+    assert_eq!(fusionauth(&node, "user.create"), 200);
+    node.until_is("/v1/status", "/queue/dead", 1);
+    sink.status.store(200, Ordering::SeqCst);
+    assert_eq!(fusionauth(&node, "user.update"), 200);
+    node.until_is("/v1/status", "/queue/waiting", 0);
+    assert_eq!(sink.hits.load(Ordering::SeqCst), 2);
+
+    sink.status.store(400, Ordering::SeqCst);
+    source["group_by"] = "body.event.id".into();
+    let node = start(&sink, &source);
+    for event_type in ["user.create", "user.update"] {
+        assert_eq!(fusionauth(&node, event_type), 200);
+    }
+    node.until("the problem", || {
+        let problems = node.get("/v1/status").1["problems"].to_string();
+        problems.contains("holds back the later hooks of its group")
+    });
+    assert_eq!(node.get("/v1/status").1["queue"]["dead"], 0);
+}

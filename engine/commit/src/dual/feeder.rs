@@ -1,6 +1,6 @@
 //! The *feeder* reads the stored hooks that may be missing from the intake log, and queues them for a republish as
 //! carried hooks. At startup, these are the hooks that the watermark does not cover and that recovery has not found
-//! in the log. After the log has lost records, they are all live hooks. Quarantined hooks are never published. A
+//! in the log. After the log has lost records, they are all live hooks. It leaves out quarantined hooks. A
 //! hook's *envelope* is its encoded request, which is the same in the WAL and in the log.
 //!
 //! The watermark must not advance until all these hooks are queued, because it would pass those that are not

@@ -17,7 +17,7 @@ use ankusa_runtime::http_client::{self, CONNECT_TIMEOUT, ExchangeError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::output::escape;
+use super::output::{block, escape};
 use super::scope;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,9 +90,12 @@ fn explain(code: &str, detail: Option<&str>) -> String {
         "unknown_key" => "; the node may be older than this command",
         _ => "",
     };
-    let detail = detail
-        .map(|detail| format!(" ({})", escape(detail)))
-        .unwrap_or_default();
+    let detail = match detail {
+        // It has one line for each error in the file.
+        Some(detail) if code == "reload_refused" => format!("\n{}", block(detail.as_bytes())),
+        Some(detail) => format!(" ({})", escape(detail)),
+        None => String::new(),
+    };
     format!(": {}{detail}{next}", code.escape_default())
 }
 

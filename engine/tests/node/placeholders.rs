@@ -141,6 +141,13 @@ fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
         "bad_secret"
     );
     assert_eq!(problem(&node, "source_closed")["severity"], "error");
+    node.until("the refusals", || {
+        !problem(&node, "hooks_unavailable").is_null()
+    });
+    assert_eq!(problem(&node, "hooks_unavailable")["redundant"], true);
+    let change = "source add-sink s5 --sink app --to http://127.0.0.1:1/";
+    let said = expect(&node, change, 1, &["s0.secret: looks like"]);
+    assert!(!said.contains("\\n"), "{said}");
     for command in ["check-config", "reload"] {
         let errors = ["s0.secret: looks like", "rotated.secret: looks like"];
         expect(&node, command, 78, &errors);

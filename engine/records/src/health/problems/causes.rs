@@ -64,6 +64,7 @@ impl Circumstances {
                 FleetDedupeDown,
                 CoreUnavailable,
                 TenantAtQuota,
+                SourceClosed,
             ],
         ]
         .concat()[..];

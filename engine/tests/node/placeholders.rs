@@ -142,6 +142,7 @@ fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
     );
     assert_eq!(problem(&node, "source_closed")["severity"], "error");
     node.until("the refusals", || {
+        assert_eq!(send_signed(&node, "s3", SECRET), 503);
         !problem(&node, "hooks_unavailable").is_null()
     });
     assert_eq!(problem(&node, "hooks_unavailable")["redundant"], true);

@@ -416,6 +416,24 @@ mod tests {
     }
 
     #[test]
+    fn the_leases_that_release_0_13_has_stored_at_a_stop_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = r#"{
+  "periods": [],
+  "open": null,
+  "warning": null,
+  "compared_store": "a185b361cde6000e7f787a490f1f85ff",
+  "stopped_leases": [
+    4144248250
+  ]
+}"#;
+        fs::write(dir.path().join(FILE), stored).unwrap();
+        let file = LostPeriods::read(dir.path());
+        assert_eq!(file.stopped_leases, [4_144_248_250]);
+        assert!(file.open.is_none());
+    }
+
+    #[test]
     fn only_the_first_start_extends_a_period_and_a_damaged_file_covers_all_keys() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = ankusa_config::testing::for_test("http: { ip: 127.0.0.1 }");

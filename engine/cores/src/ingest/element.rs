@@ -136,6 +136,11 @@ impl Element {
     }
 }
 
+/// Whether the method or the query of a request can be an event. `target` lacks the source's credential.
+pub(super) fn has_event_in_head(method: &[u8], target: &[u8]) -> bool {
+    method != b"POST" || target.contains(&b'?')
+}
+
 /// The media type of an element, given that of its request.
 pub fn content_type(of_request: &[u8], rule: &Split) -> &'static [u8] {
     let media_type = super::fields::split(of_request, b';').0.trim_ascii();
@@ -230,7 +235,7 @@ impl<'a> StoredBatch<'a> {
             rule,
             verification: hook.verification,
             content_encoding: encoding.map(|(_, value)| value),
-            has_event_in_head: hook.method != b"POST",
+            has_event_in_head: has_event_in_head(hook.method, hook.target),
             body: &Bytes::copy_from_slice(hook.body),
             head_bytes: header_bytes.sum::<usize>() + hook.target.len(),
         };

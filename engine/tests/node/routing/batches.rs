@@ -146,6 +146,17 @@ fn an_empty_batch_is_acknowledged_and_becomes_no_hook() {
 }
 
 #[test]
+fn an_empty_batch_with_a_query_is_delivered_whole() {
+    let sink = Sink::start(200);
+    let node = start_with(&sink, "", "verify: none, split: { json: events }", "");
+    post_raw(&node, "pay?deleted=7", "", br#"{"events":[]}"#);
+    until_finished(&node);
+    let (head, _) = requests(&sink, "out").remove(0);
+    assert_eq!(header(&head, "x-ankusa-query"), Some("deleted=7"));
+    assert!(problem(&node, "batch_unsplit").is_null());
+}
+
+#[test]
 fn each_valid_line_is_a_hook_and_a_cut_one_does_not_suppress_its_resend() {
     use std::io::Write;
     let sink = Sink::start(200);

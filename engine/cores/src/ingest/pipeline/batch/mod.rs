@@ -66,8 +66,13 @@ impl<D: Disk> Ingest<D> {
             rule,
             verification: hook.verification,
             content_encoding: hook.request.head().header("content-encoding"),
-            has_event_in_head: hook.request.head().method() != b"POST"
-                || hook.source.endpoint.query_as_body(&hook.request).is_some(),
+            has_event_in_head: element::has_event_in_head(
+                hook.request.head().method(),
+                &hook
+                    .source
+                    .endpoint
+                    .stored_target(hook.request.head().target()),
+            ),
             body: &hook.request.body,
             head_bytes: head.head_bytes().len(),
         };

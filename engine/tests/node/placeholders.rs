@@ -140,7 +140,9 @@ fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
         node.get("/v1/quarantine").1["items"][0]["reason"],
         "bad_secret"
     );
-    assert_eq!(problem(&node, "source_closed")["severity"], "error");
+    let closed = problem(&node, "source_closed");
+    assert_eq!(closed["severity"], "error");
+    assert!(closed["advice"].to_string().contains("resend"), "{closed}");
     node.until("the refusals", || {
         assert_eq!(send_signed(&node, "s3", SECRET), 503);
         !problem(&node, "hooks_unavailable").is_null()

@@ -10,7 +10,7 @@ use ankusa_runtime::names::SourceId;
 
 pub(super) fn of_source(source: &Source) -> Option<Problem> {
     let (why, names) = (source.as_written().closed.as_ref()?, source.id());
-    let advice = match source.is_managed() {
+    let advice: Advice = match source.is_managed() {
         true => "Correct the source in the console or with `ankusa source apply`.".into(),
         false => Advice::new()
             .run("Correct the source, and reload", "ankusa reload")
@@ -23,7 +23,7 @@ pub(super) fn of_source(source: &Source) -> Option<Problem> {
             "Source {} verifies no hook, because {why}.",
             names.full_name()
         ),
-        advice,
+        advice.step(super::traffic::RESEND),
     ))
 }
 

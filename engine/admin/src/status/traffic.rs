@@ -15,7 +15,7 @@ use ankusa_runtime::text::duration;
 
 const SOURCES_MAX: usize = 1000;
 const PATHS_MAX: usize = 20;
-const RESEND: &str = "Then resend what the provider does not retry.";
+pub(super) const RESEND: &str = "Then resend what the provider does not retry.";
 
 /// The `refusals` member of the view. Sources with the most refusals come first.
 pub(super) fn view(report: &Report) -> Refusals {

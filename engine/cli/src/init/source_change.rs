@@ -337,7 +337,7 @@ impl Current<'_> {
         let replying = self.replying_sinks();
         let asked = replying.split_inclusive(|own| *own == sink).next()?;
         let effect = match self.default_deciders().find(|own| !asked.contains(own)) {
-            Some(next) => format!("sink {} answers its decisions", sink_name(next)),
+            Some(next) => format!("sink {} answers its decisions, and the answered ones that still wait for a sink with `sign_as: provider` become dead letters", sink_name(next)),
             None if decides => "the node answers every decision with a success, and other sinks retry it like an event".into(),
             None => "the provider gets a fixed response".into(),
         };

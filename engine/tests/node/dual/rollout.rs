@@ -106,6 +106,10 @@ fn quarantined_requests_survive_a_host_loss_and_are_encrypted_in_the_log() {
     fs::write(dual.0.file(), &text).unwrap();
     dual.0.reload();
     for (round, successor) in ["n-1", "n-1", "n-2"].into_iter().enumerate() {
+        // Without a backup, a rescuer cannot know that the lost node's release logs such requests.
+        if successor != "n-1" {
+            expect(&dual.0, "backup now", 0, &[]);
+        }
         for _ in 0..3 {
             let (path, body) = ("/webhooks/signed?token=a-credential", json!({}));
             assert_eq!(dual.0.call(dual.0.ingest, "POST", path, Some(&body)).0, 202);

@@ -220,8 +220,11 @@ fn first_file_system(
     for path in &libraries {
         archive.file(path.to_str().context("a path")?, &fs::read(path)?);
     }
-    if let Ok(text) = fs::read("/etc/mke2fs.conf") {
-        archive.file("etc/mke2fs.conf", &text);
+    // The loader needs its cache to find a library outside the default directories.
+    for path in ["/etc/ld.so.cache", "/etc/mke2fs.conf"] {
+        if let Ok(content) = fs::read(path) {
+            archive.file(path, &content);
+        }
     }
     let mut load = String::new();
     for (number, path) in kernel.modules()?.iter().enumerate() {

@@ -158,7 +158,11 @@ pub fn run(rig: &mut Rig, checker: &Checker, case: Case, rng: &mut Rng) -> Resul
     let during = rig.cut(order(kind, Moment::Write, rng), true)?;
     end(rig, case)?;
     let ended = Instant::now();
-    if !rig.wait_ready_again(WAIT_TIMEOUT)? {
+    // A core can answer from its cache, with the readiness from before the fault.
+    if !rig.wait_ready_again(WAIT_TIMEOUT)? || rig.file_system_gave_up()? {
+        rig.wait("the node reports the abort", WAIT_TIMEOUT, |rig| {
+            Ok(rig.node()?.tells_trouble())
+        })?;
         report.hit_journal = true;
         rig.remount()?;
     }

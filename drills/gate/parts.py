@@ -28,7 +28,7 @@ SEED = int(os.environ.get("ANKUSA_SIM_SEED") or 1)
 DRILLS = "target/debug/ankusa-drills"
 BINARY = "--binary target/debug/ankusa"
 FEW_CUTS = "--cuts 4 --acked 200 --history 0"
-GUEST = f"{DRILLS} power-dm {BINARY} --guest --install --guest-timeout 2700"
+GUEST = f"{DRILLS} power-dm {BINARY} --guest --install"
 
 NODE = "node"
 WITHOUT_SERVERS = [Mark.NONE, Mark.SLOW, Mark.SECOND_TIER]

@@ -102,7 +102,7 @@ pub struct DmPlan {
     #[arg(long, default_value = "/var/tmp/ankusa-drills")]
     pub cache: PathBuf,
     /// Timeout of the guest, in seconds
-    #[arg(long, default_value_t = 900)]
+    #[arg(long, default_value_t = 2700)]
     pub guest_timeout: u64,
 }
 

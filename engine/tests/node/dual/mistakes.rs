@@ -589,8 +589,7 @@ fn only_the_loss_of_a_host_in_disk_mode_is_an_alarm_also_if_it_was_once_dual() {
 
 #[test]
 #[ignore = "slow: second tier"]
-fn the_backups_from_before_a_change_of_mode_are_not_stranded_but_a_discarded_event_fails_the_report()
- {
+fn the_backups_from_before_a_change_of_mode_are_not_stranded_but_a_mismatch_fails_the_report() {
     let mut site = Move::in_disk_mode();
     site.dual.0.stop();
     edit(site.node(), "type: disk", "type: dual");
@@ -601,5 +600,5 @@ fn the_backups_from_before_a_change_of_mode_are_not_stranded_but_a_discarded_eve
     for body in ["100", "101"] {
         assert!(post(site.node().ingest, "same", body).0 < 300);
     }
-    expect(site.node(), "report --check", 1, &["their body differed"]);
+    expect(site.node(), "report --check", 1, &["Not delivered: 1 dead"]);
 }

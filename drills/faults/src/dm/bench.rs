@@ -132,7 +132,8 @@ impl Bench {
         let env: Vec<(&str, &str)> = self
             .mutation
             .iter()
-            .map(|name| ("ANKUSA_MUTATION", *name))
+            // With FUA, the default is `dsync`, which has no separate sync for a control to skip.
+            .flat_map(|name| [("ANKUSA_MUTATION", *name), ("ANKUSA_WAL_SYNC", "fdatasync")])
             .chain(self.dual.then_some(DUAL))
             .collect();
         let plan = NodePlan {

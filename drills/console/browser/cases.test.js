@@ -348,6 +348,7 @@ const steps = {
 
   async "the form shows a pause, ends it, and warns of the hooks of a renamed sink"() {
     await press("Pause acme/shop/app");
+    await idle();
     await press("Pause acme/shop/mail");
     await idle();
     await postMany("acme/shop", 12);

@@ -100,7 +100,7 @@ fn a_changed_tenant_is_repaired_in_the_old_tenant() {
 
     node.post("beta/pay", &json!(4));
     until_dead(&node, 4);
-    expect(&node, "replay start", 0, &["3 skipped"]);
+    expect(&node, "replay start --wait", 0, &["3 skipped"]);
     edit(&node, "beta", "acme");
     expect(&node, "reload", 0, &[]);
     expect(

@@ -227,6 +227,18 @@ fn a_stop_under_traffic_leaves_no_acknowledged_hook() {
     assert_eq!(sender.join().unwrap(), sink.ids().len());
 }
 
+/// An exit handler of a C library can make a thread that is still running abort the process.
+#[test]
+fn a_stop_runs_no_exit_handlers() {
+    let mut node = Node::start(Sink::start(200).address);
+    node.stop();
+    node.start_again(&[("LD_DEBUG", "libs")]);
+    node.stop();
+    let log = node.log();
+    assert!(log.contains("calling init:"), "{log}");
+    assert!(!log.contains("calling fini:"), "{log}");
+}
+
 #[test]
 fn another_working_directory_gets_no_store_while_one_is_beside_the_file() {
     let sink = Sink::start(503);

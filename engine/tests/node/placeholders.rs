@@ -147,7 +147,12 @@ fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
         assert_eq!(send_signed(&node, "s3", SECRET), 503);
         !problem(&node, "hooks_unavailable").is_null()
     });
-    assert_eq!(problem(&node, "hooks_unavailable")["redundant"], true);
+    let refusals = problem(&node, "hooks_unavailable");
+    assert_eq!(refusals["redundant"], true);
+    assert!(
+        refusals["message"].to_string().contains("was closed"),
+        "{refusals}"
+    );
     let change = "source add-sink s5 --sink app --to http://127.0.0.1:1/";
     let said = expect(&node, change, 1, &["s0.secret: looks like"]);
     assert!(!said.contains("\\n"), "{said}");

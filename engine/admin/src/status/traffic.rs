@@ -129,8 +129,8 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
         ),
         Cause::Unavailable => (
             Code::HooksUnavailable,
-            "got 503 or 409, because the node could not commit them".into(),
-            "Look in the node's log for an outage or overload.".into(),
+            "got 503 or 409, because the source was closed or the node could not commit them".into(),
+            "Look in the node's log for a closed source, an outage or an overload.".into(),
         ),
     };
     let (name, refused) = (names.full_name(), found.refused);

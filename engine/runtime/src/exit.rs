@@ -1,7 +1,5 @@
 //! All exit codes of the process.
 
-use std::process::ExitCode;
-
 /// An exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -18,10 +16,4 @@ pub enum Exit {
     Config = 78,
     /// The node is retired and must not be restarted.
     Retired = 79,
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> ExitCode {
-        ExitCode::from(exit as u8)
-    }
 }

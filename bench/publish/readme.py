@@ -13,15 +13,16 @@ def row(run: Run, title: str, name: str) -> list[str]:
     return [title, median(run.figures[f"{name}: delivered"]), f"{number(cpu_us)} µs", median(p50), median(p99)]
 
 
+def limit(run: Run, name: str) -> str:
+    """What limited the rate of a mode. The run warns of every limit other than the node's core."""
+    prefix = f"{name}: "
+    causes = [warning.removeprefix(prefix) for warning in run.warnings if warning.startswith(prefix)]
+    return "; ".join(causes) or "the core was saturated"
+
+
 def limits(run: Run) -> list[str]:
-    """A list of the run's warnings about the modes in the table, which say what limited a rate."""
-    items = [
-        f"- {title}: {warning.removeprefix(f'{name}: ')}."
-        for title, name in MODES.items()
-        for warning in run.warnings
-        if warning.startswith(f"{name}: ")
-    ]
-    return ["The run shows what limited each rate:", "\n".join(items)] if items else []
+    items = [f"- {title}: {limit(run, name)}." for title, name in MODES.items()]
+    return ["The run shows what limited each rate:", "\n".join(items)]
 
 
 def regions(runs: dict[str, Run]) -> dict[str, list[str]]:

@@ -136,9 +136,14 @@ impl Element {
     }
 }
 
-/// Whether the method or the query of a request can be an event. `target` lacks the source's credential.
-pub(super) fn has_event_in_head(method: &[u8], target: &[u8]) -> bool {
-    method != b"POST" || target.contains(&b'?')
+/// Whether the method, the sub-path or the query of a request can be an event. `target` lacks the source's credential.
+pub(super) fn has_event_in_head(source: &Source, method: &[u8], target: &[u8]) -> bool {
+    let has_sub_path = || match source.endpoint.below(&String::from_utf8_lossy(target)) {
+        Some(sub_path) => !matches!(sub_path, "" | "/"),
+        // The source's path has changed since the hook was stored.
+        None => source.endpoint.config.sub_paths,
+    };
+    method != b"POST" || target.contains(&b'?') || has_sub_path()
 }
 
 /// The media type of an element, given that of its request.
@@ -235,7 +240,7 @@ impl<'a> StoredBatch<'a> {
             rule,
             verification: hook.verification,
             content_encoding: encoding.map(|(_, value)| value),
-            has_event_in_head: has_event_in_head(hook.method, hook.target),
+            has_event_in_head: has_event_in_head(source, hook.method, hook.target),
             body: &Bytes::copy_from_slice(hook.body),
             head_bytes: header_bytes.sum::<usize>() + hook.target.len(),
         };

@@ -157,6 +157,19 @@ fn an_empty_batch_with_a_query_is_delivered_whole() {
 }
 
 #[test]
+fn an_empty_batch_with_a_sub_path_is_delivered_whole() {
+    let sink = Sink::start(200);
+    let keys = "verify: none, sub_paths: true, split: { json: events }";
+    let node = start_with(&sink, "", keys, "");
+    for path in ["pay", "pay/", "pay/orders/7/deleted"] {
+        post_raw(&node, path, "", br#"{"events":[]}"#);
+    }
+    until_finished(&node);
+    assert_eq!(requests(&sink, "out").len(), 1);
+    assert!(requests(&sink, "out")[0].0.contains("/orders/7/deleted"));
+}
+
+#[test]
 fn each_valid_line_is_a_hook_and_a_cut_one_does_not_suppress_its_resend() {
     use std::io::Write;
     let sink = Sink::start(200);

@@ -67,6 +67,7 @@ impl<D: Disk> Ingest<D> {
             verification: hook.verification,
             content_encoding: hook.request.head().header("content-encoding"),
             has_event_in_head: element::has_event_in_head(
+                &hook.source,
                 hook.request.head().method(),
                 &hook
                     .source

@@ -33,6 +33,7 @@ pub(super) struct Ledger {
     open: HashMap<HookId, OpenClaim, foldhash::fast::RandomState>,
     backlog: VecDeque<Op>,
     backlog_max: usize,
+    is_abandoned: bool,
 }
 
 impl Ledger {
@@ -41,6 +42,7 @@ impl Ledger {
             open: HashMap::default(),
             backlog: VecDeque::new(),
             backlog_max,
+            is_abandoned: false,
         }
     }
 
@@ -96,6 +98,9 @@ impl Ledger {
 
     /// Queues a renewal for each claim that has stayed open since the previous call.
     pub(super) fn renew(&mut self) {
+        if self.is_abandoned {
+            return;
+        }
         for (id, claim) in &mut self.open {
             if std::mem::replace(&mut claim.is_old, true) && claim.is_sent {
                 // At the front: a long backlog must not let the claim expire.
@@ -105,11 +110,10 @@ impl Ledger {
         }
     }
 
-    /// Lets the open claims expire, because no core is left to promote or release them.
+    /// Lets the open claims expire, because the process may end before their commits do. A core can still promote or
+    /// release them during the final backup.
     pub(super) fn abandon(&mut self) {
-        self.open
-            .values_mut()
-            .for_each(|claim| claim.is_sent = false);
+        self.is_abandoned = true;
     }
 
     /// Takes the oldest queued writes.
@@ -194,12 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_claim_is_not_renewed_but_can_still_be_promoted() {
+    fn an_abandoned_claim_is_not_renewed_but_can_still_be_released_and_promoted() {
         let mut ledger = after(&[CLAIM], true);
         ledger.abandon();
         ledger.renew();
         ledger.renew();
         assert_eq!(writes(&mut ledger), []);
+        ledger.record(Suspend(ID), true, 0);
+        assert_eq!(writes(&mut ledger), [Action::Release]);
         ledger.record(Promote(ID, 7), true, 0);
         assert_eq!(writes(&mut ledger), [Action::Promote { expiry_ms: 7000 }]);
     }

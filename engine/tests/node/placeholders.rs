@@ -171,6 +171,20 @@ fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
 }
 
 #[test]
+fn a_closed_source_with_a_quarantine_needs_one_alert_which_advises_the_release() {
+    let source = shopify("kept", "secret: changeme, on_verify_failure: quarantine");
+    let node = Node::start_as(Sink::start(200).address, &[], "", &source);
+    node.until("the quarantined requests", || {
+        assert_eq!(send_signed(&node, "kept", SECRET), 202);
+        !problem(&node, "source_quarantining").is_null()
+    });
+    assert_eq!(problem(&node, "source_quarantining")["redundant"], true);
+    let advice = problem(&node, "source_closed")["advice"].to_string();
+    assert!(advice.contains("quarantine release"), "{advice}");
+    assert!(!advice.contains("resend"), "{advice}");
+}
+
+#[test]
 fn a_placeholder_opens_neither_the_admin_port_nor_a_queue() {
     const TOKEN: &str = "$(ANKUSA_ADMIN_TOKEN)";
     const QUEUE_SECRET: &str = "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx";

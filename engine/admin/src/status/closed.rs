@@ -1,7 +1,7 @@
 //! Reports the sources and sinks that can accept no hook until the operator acts. Pure.
 
-use ankusa_config::Config;
 use ankusa_config::resolved::Source;
+use ankusa_config::{Config, OnVerifyFailure};
 use ankusa_delivery::dispatch::AttemptCause;
 use ankusa_operations::api::SinkStatus;
 use ankusa_records::health::problems::{Code, Problem, Subject};
@@ -13,8 +13,16 @@ pub(super) fn of_source(source: &Source) -> Option<Problem> {
     let advice: Advice = match source.is_managed() {
         true => "Correct the source in the console or with `ankusa source apply`.".into(),
         false => Advice::new()
-            .run("Correct the source, and reload", "ankusa reload")
+            .run(
+                "Correct this source and any other that is closed, and reload",
+                "ankusa reload",
+            )
             .step("If you correct a variable in the node's environment, restart the node instead."),
+    };
+    let advice = match source.as_written().on_verify_failure {
+        OnVerifyFailure::Reject => advice.step(super::traffic::RESEND),
+        OnVerifyFailure::Quarantine => advice.then(super::quarantine::release(names)),
+        OnVerifyFailure::AcceptFlag => advice,
     };
     Some(Problem::error(
         Code::SourceClosed,
@@ -23,7 +31,7 @@ pub(super) fn of_source(source: &Source) -> Option<Problem> {
             "Source {} verifies no hook, because {why}.",
             names.full_name()
         ),
-        advice.step(super::traffic::RESEND),
+        advice,
     ))
 }
 

@@ -45,9 +45,12 @@ pub(super) fn failing_source(names: SourceId<&str>, traffic: &Report) -> Option<
                 format!("ankusa quarantine list {source_options}"),
             )
             .then(wrong_secret::steps(names))
-            .run(
-                "Then release the hooks",
-                format!("ankusa quarantine release {source_options}"),
-            ),
+            .then(release(names)),
     ))
+}
+
+/// The step that follows the repair of a source.
+pub(super) fn release(names: SourceId<&str>) -> Advice {
+    let command = format!("ankusa quarantine release {}", names.name_options());
+    Advice::new().run("Then release the hooks", command)
 }

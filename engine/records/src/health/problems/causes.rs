@@ -97,8 +97,10 @@ impl Circumstances {
                 ],
             ]
             .concat(),
-            UnknownSource | VerificationFailing | SourceQuarantining | PeerSourcesDiffer
-            | PeerSettingsDiffer => vec![ConfigurationOutdated],
+            UnknownSource | VerificationFailing | PeerSourcesDiffer | PeerSettingsDiffer => {
+                vec![ConfigurationOutdated]
+            }
+            SourceQuarantining => vec![ConfigurationOutdated, SourceClosed],
             Quarantined => vec![SourceQuarantining],
             SinkRejecting => vec![SinkFailing],
             SinkTimingOut

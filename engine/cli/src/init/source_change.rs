@@ -289,6 +289,10 @@ fn following_credentials(sink: &Value, to: &HandlerUrl) -> Option<String> {
     (!keys.is_empty()).then(|| format!("the new host gets the sink's {}. If those credentials were only for the old host, remove them from the sink and replace them", keys.join(", ")))
 }
 
+fn has_filter(sink: &Value) -> bool {
+    !(sink["events"].is_null() && sink["when"].is_null())
+}
+
 impl Current<'_> {
     fn provider(&self) -> String {
         let written = self.settings["provider"].as_str();
@@ -319,8 +323,7 @@ impl Current<'_> {
         let mut replying = Vec::new();
         for sink in self.sinks().iter().filter(is_chosen).chain(by_default) {
             replying.push(sink);
-            let has_filter = !(sink["events"].is_null() && sink["when"].is_null());
-            if !(has_filter && decides_by_default(sink) && sink["decisions"].is_null()) {
+            if !(has_filter(sink) && decides_by_default(sink) && sink["decisions"].is_null()) {
                 break;
             }
         }
@@ -337,7 +340,13 @@ impl Current<'_> {
         let replying = self.replying_sinks();
         let asked = replying.split_inclusive(|own| *own == sink).next()?;
         let effect = match self.default_deciders().find(|own| !asked.contains(own)) {
-            Some(next) => format!("sink {} answers its decisions, and the answered ones that still wait for a sink with `sign_as: provider` become dead letters", sink_name(next)),
+            Some(next) => {
+                let answer = match has_filter(next) {
+                    true => "the first remaining sink that receives a decision answers it. The node answers the others with a success".into(),
+                    false => format!("sink {} answers its decisions", sink_name(next)),
+                };
+                format!("{answer}. Answered decisions that still wait for a sink with `sign_as: provider` become dead letters")
+            }
             None if decides => "the node answers every decision with a success, and other sinks retry it like an event".into(),
             None => "the provider gets a fixed response".into(),
         };

@@ -394,6 +394,11 @@ fn a_change_names_the_credentials_and_the_answers_that_it_affects() {
     expect(&node, "source remove-sink bot --sink new", 0, &[lost]);
     let add = format!("source add-sink bot --sink app {handler}");
     expect(&node, &add, 0, &["the new sink answers commands"]);
+    expect(&node, &add.replace("--sink app", "--sink pay"), 0, &[]);
+    let filter = "- when: body.command == '/pay'\n        name: pay";
+    crate::reload::edit(&node, "- name: pay", filter);
+    let divided = "The node answers the others with a success";
+    expect(&node, "source remove-sink bot --sink app", 0, &[divided]);
     write(&node, "env", &format!("NEW_SECRET={NEW}\n"));
     assert!(
         !expect(&node, "source rotate-secret bot --env-file env", 0, &[])

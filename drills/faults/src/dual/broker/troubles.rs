@@ -208,18 +208,24 @@ impl Drill {
             }
             std::thread::sleep(Duration::from_millis(200));
         }
-        let harmed = self
-            .prober
-            .since(began)
-            .iter()
-            .filter(|s| s.status != 201)
-            .count();
+        let stuck = Instant::now();
+        std::thread::sleep(Duration::from_secs(3));
+        let (harmed, acked): (Vec<_>, Vec<_>) =
+            (self.prober.since(began).into_iter()).partition(|sample| sample.status != 201);
         self.topic.topic("set", "max.message.bytes=12000000")?;
         self.drained()?;
-        if harmed > 0 {
-            bail!("{harmed} other hooks were not acked");
+        // A broker rejects a whole request. The record is published twice before it is stuck, and the prober has one
+        // hook in flight, so at most two of its hooks share a request with the record.
+        if harmed.len() > 2 || harmed.iter().any(|sample| sample.sent > stuck) {
+            bail!("other hooks were not acked: {harmed:?}");
         }
-        Ok("503, stuck, other hooks unaffected, completed after the limit was restored".into())
+        if !acked.iter().any(|sample| sample.sent > stuck) {
+            bail!("no hook was acked while the record was stuck");
+        }
+        Ok(format!(
+            "503, stuck, {} other hooks rejected with it, completed after the limit was restored",
+            harmed.len()
+        ))
     }
 
     /// Kills the node and restarts it while two brokers are down.

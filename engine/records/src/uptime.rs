@@ -54,6 +54,9 @@ struct State {
     /// Whether the sources of the previous run are unknown.
     #[serde(skip)]
     lacks_sources: bool,
+    /// Whether this start has taken hooks from the intake log, which shows that the node has run before.
+    #[serde(skip)]
+    has_recovered_hooks: bool,
     #[serde(skip)]
     is_serving: bool,
     /// When this process began to serve.
@@ -279,6 +282,11 @@ impl Uptime {
         }
     }
 
+    /// Call it before the cores start their counts.
+    pub fn note_recovered_hooks(&self) {
+        lock(&self.state).has_recovered_hooks = true;
+    }
+
     /// Completes the record from the first shard, if the file was lost. `copy` has the gaps as of the last backup.
     pub(crate) fn note_store(&self, has_served: bool, copy: impl FnOnce() -> Option<Record>) {
         let mut state = lock(&self.state);
@@ -291,7 +299,7 @@ impl Uptime {
             (None, Some((backup_ms, Cause::Restore))) => record.kept_since_ms = backup_ms,
             (None, _) => {}
         }
-        let is_file_lost = has_served && state.served.is_none();
+        let is_file_lost = (has_served || state.has_recovered_hooks) && state.served.is_none();
         if is_file_lost {
             record.kept_since_ms = self.system.wall_ms();
         }

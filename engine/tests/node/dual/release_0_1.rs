@@ -59,3 +59,11 @@ fn log_alone_restores_every_hook_and_a_second_replay_changes_nothing() {
             .starts_with("records=12 applied=0 present=12 ")
     );
 }
+
+#[test]
+fn log_alone_gives_no_all_clear_for_the_time_before_the_start() {
+    let sink = Sink::start(200);
+    let node = start_without(&sink, &["data", "backup"]);
+    let strict = "report --check --strict";
+    crate::commands::expect(&node.0, strict, 75, &["are not recorded"]);
+}

@@ -138,8 +138,8 @@ impl Element {
 
 /// Whether the method, the sub-path or the query of a request can be an event. `target` lacks the source's credential.
 pub(super) fn has_event_in_head(source: &Source, method: &[u8], target: &[u8]) -> bool {
-    let has_sub_path = || match source.endpoint.below(&String::from_utf8_lossy(target)) {
-        Some(sub_path) => !matches!(sub_path, "" | "/"),
+    let has_sub_path = || match source.endpoint.sub_path(&String::from_utf8_lossy(target)) {
+        Some(sub_path) => !sub_path.is_empty(),
         // The source's path has changed since the hook was stored.
         None => source.endpoint.config.sub_paths,
     };

@@ -170,13 +170,14 @@ impl Endpoint {
         }
     }
 
-    /// The part of `path` after the source's own.
-    pub(super) fn below<'a>(&self, path: &'a str) -> Option<&'a str> {
+    /// The part of `path` after the source's own, or `None` for another path. A single slash counts as no sub-path.
+    pub(super) fn sub_path<'a>(&self, path: &'a str) -> Option<&'a str> {
         let mut rests = self
             .paths
             .iter()
             .filter_map(|own| path.strip_prefix(own.as_str()));
-        rests.find(|rest| rest.is_empty() || rest.starts_with('/'))
+        let rest = rests.find(|rest| rest.is_empty() || rest.starts_with('/'))?;
+        Some(if rest == "/" { "" } else { rest })
     }
 
     /// The spellings of the request's URL that the provider may have signed, the likeliest first.
@@ -184,9 +185,8 @@ impl Endpoint {
     pub(super) fn signed_urls(&self, head: &Head<'_>) -> Vec<String> {
         let path = String::from_utf8_lossy(head.path());
         let query = String::from_utf8_lossy(&head.target()[head.path().len()..]);
-        let below = self.below(&path);
-        let url = match (&self.config.public_url, below) {
-            (Some(url), None | Some("" | "/")) => url.clone(),
+        let url = match (&self.config.public_url, self.sub_path(&path)) {
+            (Some(url), None | Some("")) => url.clone(),
             (Some(url), Some(below)) => format!("{}{below}", url.trim_end_matches('/')),
             (None, _) => {
                 let host = String::from_utf8_lossy(head.header("host").unwrap_or_default());

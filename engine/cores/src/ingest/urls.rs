@@ -33,8 +33,7 @@ impl Url {
         let stored = source.endpoint.stored_target(target);
         let stored = String::from_utf8_lossy(&stored);
         let (path, query) = target::split(&stored);
-        let sub_path = source.endpoint.below(path).filter(|rest| *rest != "/");
-        let sub_path = sub_path.unwrap_or_default();
+        let sub_path = source.endpoint.sub_path(path).unwrap_or_default();
         if sub_path.is_empty() && query.is_empty() {
             return Url::default();
         }

@@ -170,6 +170,22 @@ fn an_empty_batch_with_a_sub_path_is_delivered_whole() {
 }
 
 #[test]
+fn an_empty_batch_with_a_sub_path_is_released_whole_after_the_prefix_has_changed() {
+    let sink = Sink::start(200);
+    let verify = "{ type: github, secret: a-wrong-secret-value }";
+    let keys =
+        format!("verify: {verify}, on_verify_failure: quarantine, sub_paths: true, split: $");
+    let mut node = start_with(&sink, "", &keys, "");
+    assert_eq!(post_raw(&node, "pay/orders/7/deleted", "", b"[]").0, 202);
+    edit(&node, verify, "none");
+    edit(&node, "http: { ", "http: { prefix: /hooks, ");
+    node.stop();
+    node.start_again(&[]);
+    replay(&node, &json!({ "kind": "quarantine" }));
+    assert_eq!(bodies(&sink, "out"), ["[]"]);
+}
+
+#[test]
 fn each_valid_line_is_a_hook_and_a_cut_one_does_not_suppress_its_resend() {
     use std::io::Write;
     let sink = Sink::start(200);

@@ -54,9 +54,9 @@ struct State {
     /// Whether the sources of the previous run are unknown.
     #[serde(skip)]
     lacks_sources: bool,
-    /// Whether this start has taken hooks from the intake log, which shows that the node has run before.
+    /// Whether a shard shows that the node has run before.
     #[serde(skip)]
-    has_recovered_hooks: bool,
+    has_run_before: bool,
     #[serde(skip)]
     is_serving: bool,
     /// When this process began to serve.
@@ -84,6 +84,11 @@ impl State {
     ) {
         self.is_serving = true;
         self.began_ms = Some(now_ms);
+        // The file was lost, so the node cannot tell when it was down.
+        if self.has_run_before && self.served.is_none() {
+            record.kept_since_ms = now_ms;
+            self.lacks_sources = true;
+        }
         let mut sources_seen_ms = now_ms;
         if let Some((served_ms, mut cause)) = self.served.replace((now_ms, Cause::Crash)) {
             // A source that seems new can have existed before a crash, or on another node.
@@ -282,13 +287,14 @@ impl Uptime {
         }
     }
 
-    /// Call it before the cores start their counts.
-    pub fn note_recovered_hooks(&self) {
-        lock(&self.state).has_recovered_hooks = true;
+    /// Notes that the node has run before. Call it before [`Uptime::set_serving`], which otherwise takes a node without
+    /// the file for a new one.
+    pub(crate) fn note_earlier_run(&self) {
+        lock(&self.state).has_run_before = true;
     }
 
     /// Completes the record from the first shard, if the file was lost. `copy` has the gaps as of the last backup.
-    pub(crate) fn note_store(&self, has_served: bool, copy: impl FnOnce() -> Option<Record>) {
+    pub(crate) fn note_store(&self, copy: impl FnOnce() -> Option<Record>) {
         let mut state = lock(&self.state);
         let mut record = self.gaps.record();
         if record.knows_sources() {
@@ -299,11 +305,7 @@ impl Uptime {
             (None, Some((backup_ms, Cause::Restore))) => record.kept_since_ms = backup_ms,
             (None, _) => {}
         }
-        let is_file_lost = (has_served || state.has_recovered_hooks) && state.served.is_none();
-        if is_file_lost {
-            record.kept_since_ms = self.system.wall_ms();
-        }
-        state.lacks_sources = is_file_lost || state.served.is_some() && !record.knows_sources();
+        state.lacks_sources = state.served.is_some() && !record.knows_sources();
     }
 
     /// Sets the validity of the ingest port's certificate. It is empty if there is none yet.

@@ -17,7 +17,6 @@ use ankusa_fleet::host_loss::recovery::{at_boot, log_reset};
 use ankusa_fleet::host_loss::takeover::{self, PrefixClient};
 use ankusa_fleet::startup;
 use ankusa_intake::{AskError, Asked, IntakeLog};
-use ankusa_records::uptime;
 use ankusa_recovery::Refusal;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::Host;
@@ -119,9 +118,6 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     let registry = core.observer.metrics.registry();
     registry.node_observe(Metric::IntakeReplayDuration, 0, us);
     tracing::info!("recovered: {summary}");
-    if summary.counts.applied > 0 {
-        uptime::get(&core.node).inspect(|uptime| uptime.note_recovered_hooks());
-    }
     same_partition(core.keeper.facts().intake_partition, partition)?;
     let warnings = warnings(intake).await;
     let position = match config

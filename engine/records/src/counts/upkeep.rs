@@ -35,10 +35,15 @@ pub fn start(core: &Rc<Core>) {
     for shard in core.shards.borrow().iter() {
         let mut state = shard.store.state_mut();
         // A shard that this process has created can already have hooks from the intake log.
-        let is_new =
-            shard.report.fresh || (state.live_hooks() == 0 && state.finished().parts() == 0);
-        if let Some(uptime) = uptime::get(&core.node).filter(|_| shard.id.0 == 0) {
-            uptime.note_store(marks::has_started(&state), || gaps::copy::read(&state));
+        let has_hooks = state.live_hooks() > 0 || state.finished().parts() > 0;
+        let is_new = shard.report.fresh || !has_hooks;
+        if let Some(uptime) = uptime::get(&core.node) {
+            if has_hooks || marks::has_started(&state) {
+                uptime.note_earlier_run();
+            }
+            if shard.id.0 == 0 {
+                uptime.note_store(|| gaps::copy::read(&state));
+            }
         }
         tally::add_live_sinks(&mut state);
         marks::start(

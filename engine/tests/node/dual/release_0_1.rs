@@ -67,3 +67,17 @@ fn log_alone_gives_no_all_clear_for_the_time_before_the_start() {
     let strict = "report --check --strict";
     crate::commands::expect(&node.0, strict, 75, &["are not recorded"]);
 }
+
+#[test]
+fn recover_into_an_empty_directory_gives_no_all_clear_either() {
+    let sink = Sink::start(200);
+    let mut node = start_without(&sink, &["data", "backup"]);
+    node.kill();
+    for name in ["data", "backup"] {
+        fs::remove_dir_all(node.0.dir.path().join(name)).unwrap();
+    }
+    assert!(node.replay_all().starts_with("records=12 applied=12 "));
+    node.restart();
+    let strict = "report --check --strict";
+    crate::commands::expect(&node.0, strict, 75, &["are not recorded"]);
+}

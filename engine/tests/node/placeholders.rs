@@ -182,6 +182,13 @@ fn a_closed_source_with_a_quarantine_needs_one_alert_which_advises_the_release()
     let advice = problem(&node, "source_closed")["advice"].to_string();
     assert!(advice.contains("quarantine release"), "{advice}");
     assert!(!advice.contains("resend"), "{advice}");
+
+    edit(&node, "changeme", SECRET);
+    expect(&node, "reload", 0, &[]);
+    expect(&node, "quarantine release --source kept --wait", 0, &[]);
+    node.until_is("/v1/wal", "/wal/hooks", 0);
+    assert_eq!(node.get("/v1/quarantine").1["items"], json!([]));
+    assert!(problem(&node, "source_closed").is_null());
 }
 
 #[test]

@@ -160,7 +160,8 @@ impl Fleet {
     }
 
     /// Lets the claims of incomplete commits expire. Otherwise the other nodes would refuse the retries of those
-    /// hooks throughout the final backup and a retirement. Call after the cores have stopped.
+    /// hooks throughout the final backup and a retirement. Call when the cores accept no more hooks. A core can
+    /// still release a claim afterwards.
     pub fn abandon_claims(&self) {
         let _ = self.inbox.send(Message::AbandonClaims);
     }

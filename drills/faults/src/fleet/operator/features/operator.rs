@@ -305,17 +305,23 @@ impl Operator {
         resume_restored(host)?;
         let status = host.status()?;
         let sinks = status["sinks"].as_array().into_iter().flatten();
+        let mut replayed_whole = Vec::new();
         for dead in sinks.filter(|sink| sink["dead"].as_u64() > Some(0)) {
             let [tenant, source, sink] =
                 ["tenant", "source", "sink"].map(|key| dead[key].as_str().unwrap_or_default());
+            if replayed_whole.contains(&(tenant, source)) {
+                continue;
+            }
             let mut words = format!("replay start --tenant {tenant} --source {source}");
             let orders = settings.source_name(Source::Orders);
             if source.starts_with("orders") && source != orders {
                 words += &format!(" --to-source {orders}");
             }
-            // A recovered hook of an unknown source has no sink yet.
-            if sink != "(no source)" {
-                words += &format!(" --sink {sink}");
+            // A recovered hook of an unknown source has no sink yet. Without `--sink`, the replay also
+            // takes the dead letters of the source's sinks, so their lines of `status` are out of date.
+            match sink {
+                "(no source)" => replayed_whole.push((tenant, source)),
+                _ => words += &format!(" --sink {sink}"),
             }
             let second = settings.sink_name(Source::Pay, SINKS[1]);
             if tenant == "default" && sink.starts_with(SINKS[1]) && sink != second {

@@ -50,11 +50,7 @@ pub(crate) struct KillArgs {
 /// Runs the drill, prints the results and returns whether it passed.
 pub(crate) fn run(args: &KillArgs) -> Result<bool> {
     let dir = tempfile::Builder::new().prefix("drill-kill-").tempdir()?;
-    println!(
-        "kill: seed {}, working in {}",
-        args.seed,
-        dir.path().display()
-    );
+    println!("kill: seed {}", args.seed);
     let holds = match args.dual {
         _ if args.only_state => Ok(true),
         true => dual(args, dir.path().into()),

@@ -342,8 +342,10 @@ impl Operator {
     fn replace_host(&mut self, step: Step) -> Result<()> {
         let status = self.fleet.main.status()?;
         let at_risk = status["at_risk"].as_str().unwrap_or_default();
+        // In `dual` mode, the intake log has the quarantined hooks too, so none may be lost.
         let exposed = status["queue"]["quarantined_not_backed_up"]
             .as_u64()
+            .filter(|_| self.wal == Wal::Disk)
             .unwrap_or(0);
         ensure!(
             exposed == 0 || !at_risk.starts_with("Nothing"),

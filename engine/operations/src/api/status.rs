@@ -152,7 +152,7 @@ responses! {
         pub dead: u64,
         pub quarantined: u64,
         pub oldest_age_ms: u64,
-        /// The quarantined hooks that no backup has. They are lost with the host.
+        /// The quarantined hooks that no backup has. In `disk` mode, they are lost with the host.
         pub quarantined_not_backed_up: u64,
     }
 

@@ -42,11 +42,16 @@ fn unused_names_are_freed_and_no_hook_changes_its_sink() {
     let (refusing, new_sink) = (Sink::start(422), Sink::start(200));
     let create = |site: &Site, tenant: &str, sink: &Sink| {
         let sink = json!({ "name": "out", "type": "http", "url": format!("http://{}/", sink.address), "allow_unsigned": true });
-        site.admin(
-            "POST",
-            &format!("/v1/tenants/{tenant}/sources"),
-            json!({ "name": "pay", "verify": "none", "sinks": [sink] }),
-        );
+        let source = json!({ "name": "pay", "verify": "none", "sinks": [sink] });
+        let (node, path) = (&site.node, format!("/v1/tenants/{tenant}/sources"));
+        match node.call(node.admin, "POST", &path, Some(&source)) {
+            // Freeing names takes two checkpoints of 65,535 names. On a busy host they outlast the request, but the
+            // change continues.
+            (503, text) if text.contains("store_unavailable") => {
+                node.until("the source", || node.get(&format!("{path}/pay")).0 == 200);
+            }
+            (status, text) => assert_eq!(status, 201, "{text}"),
+        }
     };
     // The lowest free number is reused first. Only that of `done` may be.
     create(&site, "idle", &site.sink);

@@ -1,7 +1,7 @@
 //! The value of a quarantined request's record in the intake log.
 //!
 //! Such a request is stored with its credentials, so the value is encrypted with a key that is derived from
-//! `backup.signing_key`. It starts with [`MARK`], followed by the AES-256-GCM-SIV ciphertext of the length of the index
+//! `backup.signing_key`. It starts with `MARK`, followed by the AES-256-GCM-SIV ciphertext of the length of the index
 //! entry (4), the entry and the envelope. The nonce is the end of the hook ID.
 //!
 //! A reader that cannot open the value takes the mark for the version of a newer envelope. It then delivers nothing, and

@@ -124,7 +124,7 @@ pub fn shared(core: &Core) -> Option<&Arc<Fleet>> {
     get(core).filter(|fleet| fleet.is_shared)
 }
 
-/// See [`Fleet::is_leader`]. A node without backups is its own leader.
+/// See `Fleet::is_leader`. A node without backups is its own leader.
 pub fn is_leader(core: &Core) -> bool {
     get(core).is_none_or(|fleet| fleet.is_leader())
 }

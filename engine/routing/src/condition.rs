@@ -38,7 +38,7 @@ impl Condition {
         }
     }
 
-    /// Like [`Condition::is_true`], and also examines the elements of a batch that is stored whole. There is no
+    /// Like `Condition::is_true`, and also examines the elements of a batch that is stored whole. There is no
     /// answer if only some of them match, or if it cannot be split. Blocks.
     pub fn selects(
         &self,

@@ -24,7 +24,7 @@ const SMALL_BYTES_MAX: usize = 64 << 10;
 /// The right to hold a large decompressed body. Dropping it lets the next reader begin.
 pub(super) type Turn = Box<dyn Any>;
 
-/// The requests of one core that wait for their [`Turn`], in the order of their arrival.
+/// The requests of one core that wait for their `Turn`, in the order of their arrival.
 #[derive(Default)]
 pub struct RequestTurns(Arc<Mutex<()>>);
 

@@ -60,7 +60,7 @@ pub enum Part {
     Url,
     /// The path and query of the URL.
     Path,
-    /// The same after [`target::escaped`].
+    /// The same after `target::escaped`.
     PathEscaped,
     /// `name:value` of each header that this header lists, sorted and joined with `;`.
     Headers(String),

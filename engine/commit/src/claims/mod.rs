@@ -5,7 +5,7 @@
 //! after the hook is durable everywhere that the mode requires. This module guarantees that no two hooks hold
 //! one key at the same time.
 //!
-//! Pure; the caller passes the time. Each core has one [`Claims`] for the keys that hash to it, and only that core uses
+//! Pure; the caller passes the time. Each core has one `Claims` for the keys that hash to it, and only that core uses
 //! it. Other cores send it messages. This state is only in memory: the shards store the keys with their hooks, and load
 //! them into it at startup. A *row* is one promoted key with its hook and its expiry.
 

@@ -232,7 +232,7 @@ impl ShardLog {
         self.closed.get()
     }
 
-    /// Queues a publish result for the commit task. The caller must then call [`ShardLog::wake`].
+    /// Queues a publish result for the commit task. The caller must then call `ShardLog::wake`.
     pub fn receive(&self, answer: LogAnswer) {
         if answer.seq == progress::SEQ {
             return self.answered_progress(&answer);

@@ -102,7 +102,7 @@ pub struct SourceConfig {
     pub retry: RetryConfig,
     /// The destinations of the source's hooks, with unique names. May be empty if the archive is enabled.
     pub sinks: Vec<SinkConfig>,
-    /// As it is set. [`Config::body_bytes`] returns the limit in effect.
+    /// As it is set. [`Config::body_bytes`](crate::Config::body_bytes) returns the limit in effect.
     pub max_body_bytes: Option<u64>,
     /// The largest body that the provider sends, unless `max_body_bytes` is set or the usual limit suffices.
     pub preset_body_bytes: Option<u64>,

@@ -100,7 +100,7 @@ pub(super) fn redact(settings: &Value) -> Value {
     redact_at(SOURCE, settings)
 }
 
-/// Like [`redact`] for a source of the file. A value that only names a variable or a file stays.
+/// Like `redact` for a source of the file. A value that only names a variable or a file stays.
 pub fn redact_literals(settings: &Value) -> Value {
     fn restore(written: &Value, shown: &mut Value) {
         let is_reference = |text: &str| {

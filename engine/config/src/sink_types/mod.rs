@@ -1,5 +1,5 @@
 //! The sink types. Each directory has the keys of one type, their validation and its message.
-//! [`ALL`] lists them. Their network clients are in `ankusa_delivery::sinks::clients`.
+//! `ALL` lists them. Their network clients are in `ankusa_delivery::sinks::clients`.
 //!
 //! `ankusa_delivery::sinks::broker` drives every [`SinkType`]. The HTTP, file and log sinks have variants of
 //! their own in `SinkKind`, so only their registration is here.

@@ -1,6 +1,6 @@
 //! Opens the node's intake log under `wal.type: dual` and holds its status.
 //!
-//! This module owns the adapter and the readiness [`Status`]. The state that the commit path needs
+//! This module owns the adapter and the readiness `Status`. The state that the commit path needs
 //! is in [`NodeLog`]. Publishing and the result of each hook belong to `ankusa_commit::dual`, and
 //! replay belongs to `ankusa_fleet::host_loss::recovery`.
 //!

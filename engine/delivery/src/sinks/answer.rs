@@ -60,7 +60,7 @@ pub(super) fn judge_with(
     }
 }
 
-/// Parses `Retry-After` into milliseconds from now, at most [`RETRY_AFTER_MS_MAX`]. A past date gives 0.
+/// Parses `Retry-After` into milliseconds from now, at most `RETRY_AFTER_MS_MAX`. A past date gives 0.
 /// Returns `None` if the value is neither a number of seconds nor an HTTP date.
 pub fn parse_retry_after(value: &[u8], now_ms: u64) -> Option<u64> {
     let text = std::str::from_utf8(value).ok()?.trim_ascii();

@@ -1,8 +1,8 @@
 //! Managed sources, rate limit overrides and sink pauses.
 //!
-//! A node serves from its own copy in shard 0 ([`local`]). In `dual` mode or with `fleet.shared`, a
-//! change first goes into a [`log`] in the backup store, and one thread keeps the copy equal to that
-//! log ([`replica`]).
+//! A node serves from its own copy in shard 0 (`local`). In `dual` mode or with `fleet.shared`, a
+//! change first goes into a `log` in the backup store, and one thread keeps the copy equal to that
+//! log (`replica`).
 
 mod local;
 mod log;

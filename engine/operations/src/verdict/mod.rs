@@ -1,6 +1,6 @@
 //! Decides whether every event has arrived. Pure.
 //!
-//! Each count, loss and gap of a report is a [`Reason`] that allows at best some verdict. A verdict is that of
+//! Each count, loss and gap of a report is a `Reason` that allows at best some verdict. A verdict is that of
 //! its worst reason. [`missed`] turns the gaps of a source into such a limit and a next step.
 
 pub mod advice;

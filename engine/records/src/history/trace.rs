@@ -53,7 +53,7 @@ pub struct Trace {
     pub released_at: Option<u64>,
     /// A [`ReleasedAs::state`].
     pub(crate) released_as: Option<String>,
-    /// Oldest first, after [`Trace::sort`].
+    /// Oldest first, after `Trace::sort`.
     pub events: Vec<Step>,
 }
 

@@ -82,7 +82,7 @@ fn install_ring() -> String {
     }
 }
 
-/// Like [`spawn_core`], on `system` and with a ring.
+/// Like `spawn_core`, on `system` and with a ring.
 pub fn start_core<F: Future<Output = ()> + 'static>(
     system: &System,
     backend: Backend,
@@ -172,7 +172,7 @@ pub fn check_memory_beside(name: &str, other_bytes: usize) -> Result<(), String>
     })
 }
 
-/// Like [`spawn_core`] for work without disk I/O: unpinned, with the smallest buffer pool.
+/// Like `spawn_core` for work without disk I/O: unpinned, with the smallest buffer pool.
 pub fn spawn_small<F: Future<Output = ()> + 'static>(
     backend: Backend,
     name: &str,

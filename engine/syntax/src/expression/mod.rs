@@ -2,8 +2,8 @@
 //!
 //! Tenants can supply expressions, so none may panic, overflow the stack or use unbounded time or
 //! memory. The fuel of `minijinja` does not ensure that: it charges a list for its slots and not for
-//! its contents, and many results only after they exist. An expression is therefore [rewritten](rewrite)
-//! to use only the operations in [`library`], under this invariant: every value has been paid for in
+//! its contents, and many results only after they exist. An expression is therefore rewritten
+//! to use only the operations in `library`, under this invariant: every value has been paid for in
 //! full, including its contents, and no operation does more than linear work on what was paid for.
 //!
 //! Pure.
@@ -164,7 +164,7 @@ impl Expression {
         Expression::compile_with(text, REQUEST, &ENVIRONMENT)
     }
 
-    /// Compiles a [`key`] of a request. Check its result with [`is_incomplete`].
+    /// Compiles a `key` of a request. Check its result with [`is_incomplete`].
     pub fn compile_key(text: &str) -> Result<Expression, SyntaxError> {
         Expression::compile_with(text, REQUEST, &KEY_ENVIRONMENT)
     }

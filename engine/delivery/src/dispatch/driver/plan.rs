@@ -136,7 +136,7 @@ impl Report {
         }
     }
 
-    /// [`Report::response_text`] on one line.
+    /// `Report::response_text` on one line.
     pub fn excerpt(&self) -> Option<String> {
         let bytes = self.response_text();
         let text = String::from_utf8_lossy(&bytes);

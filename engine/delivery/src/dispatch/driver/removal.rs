@@ -30,7 +30,7 @@ const FAILING_MS: u64 = 60_000;
 
 impl<B: Backlog + 'static> Dispatch<B> {
     /// Predicts whether the sink would finish its hooks if it were removed now. Hooks that wait for a rate, a
-    /// retry or their group could outlast [`GRACE_MS`], so at least half of them must be in flight. The
+    /// retry or their group could outlast `GRACE_MS`, so at least half of them must be in flight. The
     /// conditions for a grace period must hold too.
     pub fn keeps_up(&self, sink: SinkNo) -> bool {
         let (_, in_flight) = self.sink_load(sink);

@@ -12,7 +12,7 @@
 //! which confirms the delivery. A leased row is outside the scheduler, so it uses none of the limits on
 //! attempts, and its body is not in memory.
 //!
-//! Invariant: [`Leases`] has at most one lease per row, and each has exactly one entry in the index
+//! Invariant: `Leases` has at most one lease per row, and each has exactly one entry in the index
 //! by end time. A lease without one would never expire.
 //!
 //! It does no I/O and reads no clock. Runs on the shard's core.

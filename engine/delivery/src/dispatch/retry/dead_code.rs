@@ -7,7 +7,7 @@
 //! | 16 to 135 | `permanent`, plus the index of the failure |
 //! | 136 to 255 | `attempts_exhausted`, plus the index of the failure |
 //!
-//! [`AttemptCause::WITHOUT_STATUS`] and [`STATUSES`] define the indexes. They are part of the storage
+//! `AttemptCause::WITHOUT_STATUS` and `STATUSES` define the indexes. They are part of the storage
 //! format, so a byte must never change its meaning. The functions are pure, so any thread may call
 //! them.
 

@@ -107,7 +107,7 @@ pub trait Backlog: Rows {
     }
 }
 
-/// The [`Backlog`] of a shard's store. It notifies the *commit task*, which builds the shard's commit
+/// The `Backlog` of a shard's store. It notifies the *commit task*, which builds the shard's commit
 /// groups, of each queued record.
 pub struct StoreBacklog<D: Disk> {
     store: Store<D>,
@@ -144,7 +144,7 @@ impl<D: Disk> StoreBacklog<D> {
         StoreBacklog { delivered, ..self }
     }
 
-    /// Lets `sync` implement [`Backlog::sync`].
+    /// Lets `sync` implement `Backlog::sync`.
     pub fn on_sync(self, sync: Box<dyn Fn() -> LocalFuture<bool>>) -> StoreBacklog<D> {
         StoreBacklog {
             sync: Some(sync),

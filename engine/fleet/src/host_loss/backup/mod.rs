@@ -1,7 +1,7 @@
 //! Takes backups of a running node, and restores an empty data directory.
 //!
 //! Each backup store has its own worker thread, schedule and state, so one store never waits for the
-//! other. A core only takes a checkpoint and pins its segments ([`pins`]). Other threads read the
+//! other. A core only takes a checkpoint and pins its segments (`pins`). Other threads read the
 //! state through [`Backups`]. The age of a backup counts from its start, because hooks acknowledged
 //! later may not be in it. The backup format is defined in `ankusa-recovery`.
 

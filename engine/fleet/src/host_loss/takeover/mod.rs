@@ -1,8 +1,8 @@
 //! Handles two live processes that use one `intake.node_id`.
 //!
 //! The owner of the node's prefix in the primary backup store is the survivor. The other process
-//! stops acking and leaves a note there with the log position of its hooks ([`ownership`]). The
-//! survivor reads the log while it serves ([`watch`]) and stores the hooks it lacks ([`adopt`]).
+//! stops acking and leaves a note there with the log position of its hooks (`ownership`). The
+//! survivor reads the log while it serves (`watch`) and stores the hooks it lacks (`adopt`).
 //!
 //! An unavailable backup store never stops acks. The tasks run on core 0.
 

@@ -105,7 +105,7 @@ impl PrefixClient {
         }
     }
 
-    /// See [`last_run::register`].
+    /// See `last_run::register`.
     pub async fn register(&self, host: &dyn Host, config: Arc<Config>) -> Result<(), PrefixError> {
         let own = Arc::clone(&config);
         self.call(host, &config, move |folder, _| {

@@ -1,7 +1,7 @@
 //! Durable, paced jobs that resend dead letters, release quarantined hooks or resend archived ones.
 //!
 //! A job has one [`Part`] in every shard, so that its progress is in the same WAL as the hooks that
-//! it moves. A part holds the state, rate and counts in the shard's counters, from [`COUNTER_FIRST`].
+//! it moves. A part holds the state, rate and counts in the shard's counters, from `COUNTER_FIRST`.
 //! Filters and cursors that do not fit there are keyed rows; see `job`.
 //!
 //! `runner` starts a `task` for each job. The task runs the steps of a `Replayer`, such as `dead_letters`,

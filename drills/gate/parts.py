@@ -205,8 +205,8 @@ FLEET_DRILLS = Lane([
     Part("fleet, JetStream", LONG, "full_fleet --intake jetstream", needs=f"{FLEET} nats-server"),
     Part("tests on the OTLP receiver", LONG, "installing drills/servers/collector/install && vet drills/servers/collector && run_tests",
          ignored("with_collector"), needs="go"),
-    Part("comparison with 0.12.0", LONG, f"with_release 8b9e644f compare_with_release --seed {SEED} --seeds 20", needs="nginx", reads_manual=True),
-    Part("rolling upgrade, 0.12.0", LONG, "with_release 8b9e644f run_tests", ignored("with_old_release")),
+    Part("comparison with 0.13.0", LONG, f"with_release 7c44eea3 compare_with_release --seed {SEED} --seeds 20", needs="nginx", reads_manual=True),
+    Part("rolling upgrade, 0.13.0", LONG, "with_release 7c44eea3 run_tests", ignored("with_old_release")),
 ])
 
 BUSY = Lane([
@@ -250,7 +250,7 @@ LAST = Lane([
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
     Part("install, routine", LONG, f"drills/packages/install routine {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
-    Part("install, routine, from 0.12.0", LONG, f"drills/packages/install upgraded --seed 2 {BINARY}",
+    Part("install, routine, from 0.13.0", LONG, f"drills/packages/install upgraded --seed 2 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS}", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),
     Part("install, routine, two hosts", LONG, f"drills/packages/install pair --seed 3 {BINARY}",
          needs=f"sudo minio pebble {CONTAINERS} iproute2", permits=[Permit.MOUNTS, Permit.INSTALLING], reads_manual=True),

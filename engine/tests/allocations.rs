@@ -25,6 +25,9 @@ type Cost = [usize; 2];
 
 /// The hook's shared state, and for its group: the write task, two handles of the buffer, and a list of sinks.
 const HOOK_MAX: Cost = [5, 2_000];
+/// aws-lc-rs allocates the context of an HMAC of several parts, to verify the hook and to sign its delivery. Its call
+/// without allocation would need a copy of the body.
+const HMAC_MAX: Cost = [2, 2_600];
 /// The timer after which delivery results get a group of their own. It restarts at most once per hook.
 const RESULT_TIMER_MAX: Cost = [2, 200];
 /// That group. The slower the host, the more hooks have one.
@@ -225,7 +228,7 @@ fn a_hook_needs_few_allocations() {
     let with_one_group = (COUNTED_HOOKS * 4 / 5).saturating_sub(result_groups);
     for (second_group, hooks) in [([0, 0], with_one_group), (RESULT_GROUP_MAX, COUNTED_HOOKS)] {
         let is_cheap = |hook: &&Counted| {
-            let mut limits = vec![HOOK_MAX, second_group];
+            let mut limits = vec![HOOK_MAX, HMAC_MAX, second_group];
             limits.extend(hook.has_result_timer().then_some(RESULT_TIMER_MAX));
             is_within(&hook.own, &limits) && is_within(&hook.executor, &[EXECUTOR_MAX])
         };

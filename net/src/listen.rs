@@ -160,7 +160,7 @@ async fn accept_when_ready(
 /// glommio has no call for this, but a new stream waits until its socket is readable before its first
 /// read. On a listening socket, that read fails and consumes nothing.
 async fn readable_on_glommio(listening: &Socket) -> io::Result<()> {
-    let mut stream = glommio::net::TcpStream::from(listening.try_clone()?);
+    let mut stream = ankusa_ring::glommio_stream(listening.try_clone()?);
     match stream.read(&mut [0]).await {
         Err(error) if error.kind() != io::ErrorKind::NotConnected => Err(error),
         _ => Ok(()),
@@ -308,7 +308,7 @@ pub fn listen(address: SocketAddr) -> Result<(Socket, SocketAddr), ListenError> 
     socket
         .set_reuse_address(true)
         .map_err(fail("SO_REUSEADDR"))?;
-    socket.set_nodelay(true).map_err(fail("TCP_NODELAY"))?;
+    socket.set_tcp_nodelay(true).map_err(fail("TCP_NODELAY"))?;
     socket.bind(&address.into()).map_err(fail("bind"))?;
     socket.listen(BACKLOG).map_err(fail("listen"))?;
     let bound = socket.local_addr().map_err(fail("getsockname"))?;

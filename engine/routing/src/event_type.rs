@@ -15,7 +15,7 @@ static NO_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::new([]));
 
 /// Printable text. The usual length needs no allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EventType(SmallVec<[u8; 48]>);
+pub struct EventType(SmallVec<u8, 48>);
 
 impl EventType {
     /// Reads the body only as far as the fields.
@@ -79,8 +79,8 @@ impl EventType {
         if !fits || !str::from_utf8(part).is_ok_and(is_event_type) {
             return Err(Unreadable::InvalidType);
         }
-        self.0.extend_from_slice(dot);
-        self.0.extend_from_slice(part);
+        self.0.extend_from_slice_copy(dot);
+        self.0.extend_from_slice_copy(part);
         Ok(())
     }
 

@@ -22,11 +22,11 @@ const BUCKET_MASK: u16 = 0x0FFF;
 
 /// The text of a group. Hooks without a group have the empty key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GroupKey(SmallVec<[u8; 40]>);
+pub struct GroupKey(SmallVec<u8, 40>);
 
 impl GroupKey {
     pub fn new(text: &str) -> GroupKey {
-        GroupKey(SmallVec::from_slice(text.as_bytes()))
+        GroupKey(SmallVec::from(text.as_bytes()))
     }
 
     pub fn as_str(&self) -> &str {
@@ -158,5 +158,5 @@ fn plain_key(body: &[u8], span: Range<usize>) -> Option<GroupKey> {
     let is_near = position < bom_len(body) + SCAN_STEP_BYTES;
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\\';
     (is_near && (1..=KEY_BYTES_MAX).contains(&text.len()) && text.iter().all(is_plain))
-        .then(|| GroupKey(SmallVec::from_slice(text)))
+        .then(|| GroupKey(SmallVec::from(text)))
 }

@@ -54,7 +54,7 @@ struct Waiters {
 }
 
 /// The results for one task, in the order of its inputs.
-pub type Digests = SmallVec<[Digest; 2]>;
+pub type Digests = SmallVec<Digest, 2>;
 
 impl Hasher {
     pub fn new(method: Method, turn: Rc<dyn Turn>) -> Rc<Hasher> {
@@ -179,7 +179,7 @@ impl Future for Joined {
         };
         if let Some(digests) = waiters.digests.get() {
             let digests = &digests[own.places.clone()];
-            return Poll::Ready((!digests.is_empty()).then(|| Digests::from_slice(digests)));
+            return Poll::Ready((!digests.is_empty()).then(|| Digests::from(digests)));
         }
         let mut wakers = waiters.wakers.borrow_mut();
         match own.waker_at {

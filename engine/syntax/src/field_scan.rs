@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::skip::Skipper;
 use super::tokens::{skip_string, word_len};
@@ -80,9 +80,9 @@ enum Expect {
 pub struct FieldScan<'a> {
     fields: &'a FieldSet,
     /// Where each node's value is. Empty if the value has not ended, `0..0` if it was not seen.
-    spans: SmallVec<[Range<usize>; 8]>,
+    spans: SmallVec<Range<usize>, 8>,
     /// The first value of each node that is not a container. `0..0` if there was none.
-    firsts: SmallVec<[Range<usize>; 8]>,
+    firsts: SmallVec<Range<usize>, 8>,
     /// The node after whose value the current step ends.
     last: Option<usize>,
     at: usize,
@@ -93,7 +93,7 @@ pub struct FieldScan<'a> {
     open: u128,
     depth: usize,
     /// The open containers that are nodes, each with the index of its current element.
-    trail: SmallVec<[(usize, usize); 6]>,
+    trail: SmallVec<(usize, usize), 6>,
     /// The node of the value that is expected.
     current: Option<usize>,
     fault: Option<Absence>,
@@ -102,8 +102,8 @@ pub struct FieldScan<'a> {
 /// The result of a scan that has reached the end of a valid body.
 #[derive(Clone)]
 pub struct FoundFields {
-    spans: SmallVec<[Range<usize>; 8]>,
-    firsts: SmallVec<[Range<usize>; 8]>,
+    spans: SmallVec<Range<usize>, 8>,
+    firsts: SmallVec<Range<usize>, 8>,
     pub body_bytes: usize,
 }
 
@@ -112,8 +112,8 @@ impl<'a> FieldScan<'a> {
     pub fn whole(fields: &'a FieldSet) -> FieldScan<'a> {
         FieldScan {
             fields,
-            spans: smallvec![0..0; fields.0.len()],
-            firsts: smallvec![0..0; fields.0.len()],
+            spans: SmallVec::from_elem(0..0, fields.0.len()),
+            firsts: SmallVec::from_elem(0..0, fields.0.len()),
             last: None,
             at: 0,
             expect: Expect::Value,

@@ -19,7 +19,7 @@ use rustix::time::{self, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerF
 use socket2::{SockAddr, Socket};
 
 use crate::disk_threads::DiskThreads;
-use crate::kernel::{Completion, Kind, Operation, Unavailable, code, descriptor, failed};
+use crate::kernel::{Completion, Kind, Operation, Unavailable, code, failed};
 
 /// Limit on the events of one system call. The next call returns the others.
 const EVENTS_MAX: usize = 1024;
@@ -122,12 +122,7 @@ impl Epoll {
         let place = &mut self.streams[index as usize];
         let edges = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
         if place.is_none()
-            && let Err(error) = epoll::add(
-                &self.epoll,
-                descriptor(socket),
-                token(Kind::Readable, index),
-                edges,
-            )
+            && let Err(error) = epoll::add(&self.epoll, socket, token(Kind::Readable, index), edges)
         {
             // Nothing would ever wake the stream, so it ends.
             let _ = socket.shutdown(Shutdown::Both);
@@ -173,7 +168,7 @@ impl Epoll {
 
     /// Closing is not enough: a socket stays registered while a copy of its descriptor is open.
     fn unregister(&self, socket: &Socket) {
-        let removed = epoll::delete(&self.epoll, descriptor(socket));
+        let removed = epoll::delete(&self.epoll, socket);
         assert_eq!(removed, Ok(()), "the socket was registered");
     }
 
@@ -217,12 +212,7 @@ impl Epoll {
     }
 
     fn watch(&mut self, socket: &Rc<Socket>, events: EventFlags, index: u32) -> io::Result<()> {
-        epoll::add(
-            &self.epoll,
-            descriptor(socket),
-            token(Kind::Operation, index),
-            events,
-        )?;
+        epoll::add(&self.epoll, socket, token(Kind::Operation, index), events)?;
         self.operations.insert(index, Rc::clone(socket));
         Ok(())
     }

@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{self, IoSlice, Write};
 use std::mem::ManuallyDrop;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -318,12 +318,6 @@ pub(crate) fn receive_now(socket: &Socket, into: &mut [u8]) -> io::Result<usize>
     // SAFETY: the kernel writes at most `into.len()` bytes, before the call returns.
     let count = unsafe { libc::recv(fd, to, into.len(), libc::MSG_DONTWAIT) };
     usize::try_from(count).map_err(|_| io::Error::last_os_error())
-}
-
-/// This version of `socket2` does not implement `AsFd`.
-pub(crate) fn descriptor(socket: &Socket) -> BorrowedFd<'_> {
-    // SAFETY: the descriptor stays open while the socket is borrowed.
-    unsafe { BorrowedFd::borrow_raw(socket.as_raw_fd()) }
 }
 
 /// Creates the eventfd with which other threads end a core's wait. It is never read.

@@ -28,7 +28,7 @@ mod uring;
 
 pub use driver::{EpollCore, Ring, install, is_epoll, probe_ring, reactor_turn, with_glommio};
 pub use kernel::{ClockId, Unavailable, clock_us};
-pub use stream::TcpStream;
+pub use stream::{TcpStream, glommio_stream};
 pub use tasks::{Class, lock, must_yield, run_detached, spawn, yield_if_needed};
 pub use timers::{Timer, sleep};
 pub use uring::probe_io_uring;

@@ -124,7 +124,7 @@ impl Ring {
     pub(crate) async fn connect(&'static self, address: SocketAddr) -> io::Result<Socket> {
         let domain = Domain::for_address(address);
         let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
-        socket.set_nodelay(true)?;
+        socket.set_tcp_nodelay(true)?;
         let socket = Rc::new(socket);
         self.run(Operation::Connect(
             Rc::clone(&socket),

@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::{FromRawFd, IntoRawFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -45,11 +46,18 @@ impl TcpStream {
     }
 }
 
+/// Hands a socket to glommio, which uses an older `socket2` and therefore takes it only as a descriptor.
+#[expect(unsafe_code, reason = "glommio has no safe conversion for this type")]
+pub fn glommio_stream(socket: Socket) -> glommio::net::TcpStream {
+    // SAFETY: the descriptor was just taken out of a socket, so it is open and has no other owner.
+    unsafe { glommio::net::TcpStream::from_raw_fd(socket.into_raw_fd()) }
+}
+
 impl From<Socket> for TcpStream {
     fn from(socket: Socket) -> TcpStream {
         match Ring::current() {
             Some(ring) => TcpStream(Inner::Ring(ring, ring.with_io(|io| io.sockets.add(socket)))),
-            None => glommio::net::TcpStream::from(socket).into(),
+            None => glommio_stream(socket).into(),
         }
     }
 }

@@ -266,7 +266,7 @@ impl Uring {
                 .flags(FsyncFlags::DATASYNC)
                 .build(),
             Operation::Connect(socket, address) => {
-                opcode::Connect::new(fd(&**socket), address.as_ptr(), address.len()).build()
+                opcode::Connect::new(fd(&**socket), address.as_ptr().cast(), address.len()).build()
             }
             Operation::Readable(socket) => {
                 opcode::PollAdd::new(fd(&**socket), libc::POLLIN as u32).build()

@@ -187,7 +187,7 @@ struct HeaderSpan {
 pub struct ParsedHead {
     method: Span,
     target: Span,
-    headers: SmallVec<[HeaderSpan; HEADERS_INLINE]>,
+    headers: SmallVec<HeaderSpan, HEADERS_INLINE>,
     /// HTTP version.
     pub version: Version,
     /// How the body is framed.

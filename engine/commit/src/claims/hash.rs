@@ -18,10 +18,10 @@ pub fn dedupe_hash(
     source: &[u8],
     key: &[u8],
 ) -> [u8; DEDUPE_HASH_BYTES] {
-    let mut input = SmallVec::<[u8; 512]>::new();
+    let mut input = SmallVec::<u8, 512>::new();
     for part in [tenant, source, key] {
-        input.extend_from_slice(&(part.len() as u64).to_le_bytes());
-        input.extend_from_slice(part);
+        input.extend_from_slice_copy(&(part.len() as u64).to_le_bytes());
+        input.extend_from_slice_copy(part);
     }
     SipHasher24::new_with_key(hash_key).hash(&input).as_bytes()
 }

@@ -13,7 +13,7 @@ use ankusa_net::dns::{ResolveError, Resolver};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::HeaderValue;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::{EgressRefusal, decide, lists_address, lists_host};
@@ -21,7 +21,7 @@ use crate::areas::delivery::ProxyConfig;
 use crate::{EgressConfig, SinkUrl, UrlHost};
 
 /// The addresses of a host. The usual number needs no allocation.
-pub type AddressList = SmallVec<[IpAddr; 4]>;
+pub type AddressList = SmallVec<IpAddr, 4>;
 
 /// Why a request has no route.
 #[derive(Debug, Error)]
@@ -55,7 +55,7 @@ impl Router {
     /// name, the result is one placeholder, for which [`Router::proxy`] always returns the proxy.
     pub async fn addresses(&self, url: &SinkUrl) -> Result<AddressList, RouteError> {
         if self.proxy_resolves(&url.host) {
-            return Ok(smallvec![Ipv4Addr::UNSPECIFIED.into()]);
+            return Ok(SmallVec::from([Ipv4Addr::UNSPECIFIED.into()]));
         }
         let (mut allowed, mut refused) = (AddressList::new(), None);
         for ip in self.resolve(&url.host).await?.iter() {
@@ -115,7 +115,7 @@ impl Router {
 
     async fn resolve(&self, host: &UrlHost) -> Result<AddressList, RouteError> {
         match host {
-            UrlHost::Ip(ip) => Ok(smallvec![*ip]),
+            UrlHost::Ip(ip) => Ok(SmallVec::from([*ip])),
             UrlHost::Name(name) => {
                 let resolved = self.resolver.resolve(name).await;
                 resolved

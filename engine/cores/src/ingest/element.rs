@@ -121,10 +121,10 @@ impl Element {
         if self.flaw().is_some() {
             return;
         }
-        let mut item = smallvec::SmallVec::<[u8; 16]>::new();
-        item.extend_from_slice(itoa::Buffer::new().format(self.number).as_bytes());
+        let mut item = smallvec::SmallVec::<u8, 16>::new();
+        item.extend_from_slice_copy(itoa::Buffer::new().format(self.number).as_bytes());
         item.push(b'/');
-        item.extend_from_slice(itoa::Buffer::new().format(self.count).as_bytes());
+        item.extend_from_slice_copy(itoa::Buffer::new().format(self.count).as_bytes());
         each(BATCH_ID, &self.batch);
         each(BATCH_ITEM, &item);
         if self.piece.is_single {

@@ -230,7 +230,7 @@ impl Item for IngestItem {
             tags: self.tags.as_deref(),
             deciding_sink: self.deciding_sink(),
         };
-        let kept: SmallVec<[SinkNo; 64]>;
+        let kept: SmallVec<SinkNo, 64>;
         let sinks = if self.skipped.is_empty() {
             &self.source.sinks[..]
         } else {

@@ -330,7 +330,7 @@ impl Signer<'_> {
     }
 
     async fn hmacs_in_batch(&self, keys: &[Secret], pieces: &[Cow<'_, [u8]>]) -> Option<Digests> {
-        let parts = SmallVec::<[_; 8]>::from_iter(pieces.iter().map(|piece| &piece[..]));
+        let parts = SmallVec::<_, 8>::from_iter(pieces.iter().map(|piece| &piece[..]));
         hasher::join_hmacs(self.hasher, keys.iter().map(Secret::expose), &parts).await
     }
 

@@ -35,7 +35,7 @@ impl Addresses {
     /// Orders the `resolved` addresses for an attempt with a timeout of `timeout_ms`.
     pub(super) fn dial(&self, resolved: &[IpAddr], timeout_ms: u64) -> Dial {
         if resolved.len() == 1 {
-            let all = AddressList::from_slice(resolved);
+            let all = AddressList::from(resolved);
             return Dial { all, timeout_ms };
         }
         let is_first_family = |ip: &&IpAddr| ip.is_ipv4() == resolved[0].is_ipv4();

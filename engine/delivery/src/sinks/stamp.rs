@@ -42,10 +42,10 @@ impl Signer {
 }
 
 /// What a signature covers before the body.
-fn signed_prefix(id: &[u8], timestamp_s: u64) -> SmallVec<[u8; 64]> {
-    let mut prefix = SmallVec::from_slice(id);
+fn signed_prefix(id: &[u8], timestamp_s: u64) -> SmallVec<u8, 64> {
+    let mut prefix = SmallVec::from(id);
     prefix.push(b'.');
-    prefix.extend_from_slice(itoa::Buffer::new().format(timestamp_s).as_bytes());
+    prefix.extend_from_slice_copy(itoa::Buffer::new().format(timestamp_s).as_bytes());
     prefix.push(b'.');
     prefix
 }
@@ -76,7 +76,7 @@ fn join(
 pub(super) struct Digests {
     pub(super) sha256: [u8; 32],
     /// The value of `webhook-signature`; empty without secrets.
-    pub(super) signature: SmallVec<[u8; 96]>,
+    pub(super) signature: SmallVec<u8, 96>,
 }
 
 impl Digests {
@@ -142,8 +142,8 @@ impl Digests {
             if !digests.signature.is_empty() {
                 digests.signature.push(b' ');
             }
-            digests.signature.extend_from_slice(b"v1,");
-            digests.signature.extend_from_slice(&text[..len]);
+            digests.signature.extend_from_slice_copy(b"v1,");
+            digests.signature.extend_from_slice_copy(&text[..len]);
         }
         digests
     }

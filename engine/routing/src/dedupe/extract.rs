@@ -147,12 +147,12 @@ fn append_part(joined: &mut KeyBytes, part: &DedupeKey) {
     }
     let bytes = part.as_bytes();
     if all_bytes(bytes, |byte| (byte != b':') & (byte != b'%')) {
-        return joined.extend_from_slice(bytes);
+        return joined.extend_from_slice_copy(bytes);
     }
     for byte in bytes {
         match byte {
-            b':' => joined.extend_from_slice(b"%3A"),
-            b'%' => joined.extend_from_slice(b"%25"),
+            b':' => joined.extend_from_slice_copy(b"%3A"),
+            b'%' => joined.extend_from_slice_copy(b"%25"),
             _ => joined.push(*byte),
         }
     }

@@ -156,7 +156,7 @@ fn join_present(values: &[Lookup<'_>]) -> Option<DedupeKey> {
     for value in values {
         match value {
             Lookup::Absent => continue,
-            Lookup::One(value) => joined.extend_from_slice(value),
+            Lookup::One(value) => joined.extend_from_slice_copy(value),
             Lookup::Many => return None,
         }
         joined.push(b':');
@@ -170,7 +170,7 @@ fn join_present(values: &[Lookup<'_>]) -> Option<DedupeKey> {
 pub struct DedupeKey(KeyBytes);
 
 /// An id and a hash fit without an allocation.
-pub(super) type KeyBytes = smallvec::SmallVec<[u8; 112]>;
+pub(super) type KeyBytes = smallvec::SmallVec<u8, 112>;
 
 impl DedupeKey {
     /// The normal form of `raw`; `None` when it is empty.
@@ -180,7 +180,7 @@ impl DedupeKey {
         }
         let sha256 = || digest::digest(&digest::SHA256, raw);
         Some(if raw.len() <= KEY_BYTES_MAX && passes_unchanged(raw) {
-            DedupeKey(KeyBytes::from_slice(raw))
+            DedupeKey(KeyBytes::from(raw))
         } else {
             DedupeKey::of_digest(sha256().as_ref())
         })

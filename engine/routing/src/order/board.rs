@@ -46,7 +46,7 @@ pub struct Others {
     has_turn: bool,
 }
 
-type GroupHeads = SmallVec<[(u64, GroupHead); 1]>;
+type GroupHeads = SmallVec<(u64, GroupHead), 1>;
 
 struct Occupant {
     /// Its shard has removed the sink.

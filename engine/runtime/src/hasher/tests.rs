@@ -8,7 +8,7 @@ use crate::testing::ManualTurn;
 
 fn sha256(message: &[u8]) -> Option<Digests> {
     let digest = digest(&SHA256, message).as_ref().try_into().unwrap();
-    Some(Digests::from_slice(&[digest]))
+    Some(Digests::from([digest]))
 }
 
 #[test]

@@ -229,7 +229,7 @@ impl Expression {
         mut read: impl FnMut(&Input, &mut InputBudget) -> Result<Value, E>,
     ) -> Result<Value, E> {
         let mut budget = InputBudget(DATA_BYTES_MAX);
-        let mut inputs = SmallVec::<[Value; 4]>::new();
+        let mut inputs = SmallVec::<Value, 4>::new();
         for input in &self.inputs {
             let value = read(input, &mut budget)?;
             // The interpreter turns an invalid value into its error.

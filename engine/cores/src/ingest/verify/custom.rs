@@ -325,7 +325,7 @@ impl<'a> Scope<'a> {
         message: &[Text<'_>],
     ) -> Option<Digests> {
         let hasher = self.hasher.filter(|_| hash == HmacHash::Sha256);
-        let parts = SmallVec::<[_; 8]>::from_iter(message.iter().map(|piece| &piece[..]));
+        let parts = SmallVec::<_, 8>::from_iter(message.iter().map(|piece| &piece[..]));
         hasher::join_hmacs(hasher, std::iter::once(secret.expose()), &parts).await
     }
 

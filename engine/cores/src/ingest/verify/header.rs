@@ -84,7 +84,7 @@ pub(super) struct Wanted {
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     /// Each is padded with zeros after `wanted.bytes`.
-    decoded: SmallVec<[[u8; SIGNATURE_BYTES_MAX]; 1]>,
+    decoded: SmallVec<[u8; SIGNATURE_BYTES_MAX], 1>,
     wanted: Wanted,
     malformed: bool,
     other_scheme: bool,

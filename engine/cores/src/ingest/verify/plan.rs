@@ -47,7 +47,7 @@ enum TimestampFrom {
 }
 
 /// A timestamp and an id fit without an allocation.
-type SignedBytes = SmallVec<[u8; 64]>;
+type SignedBytes = SmallVec<u8, 64>;
 
 /// What a plan read from one request.
 pub(super) struct Reading {
@@ -156,9 +156,9 @@ fn fill<'h>(
     let mut out = SignedBytes::new();
     for part in parts {
         match part {
-            SignedPart::Literal(text) => out.extend_from_slice(text.as_bytes()),
-            SignedPart::Timestamp => out.extend_from_slice(timestamp),
-            SignedPart::Header(name) => out.extend_from_slice(required(headers(name))?),
+            SignedPart::Literal(text) => out.extend_from_slice_copy(text.as_bytes()),
+            SignedPart::Timestamp => out.extend_from_slice_copy(timestamp),
+            SignedPart::Header(name) => out.extend_from_slice_copy(required(headers(name))?),
             // The body is hashed separately, between the two lists of parts.
             SignedPart::Body => {}
         }

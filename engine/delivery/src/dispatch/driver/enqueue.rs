@@ -38,7 +38,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     /// accepted, may wait a few milliseconds, so that several start as one batch.
     pub(super) fn schedule_reported(&self) -> bool {
         // The rows are collected first, because the store's index is borrowed while it lists them.
-        let mut found = SmallVec::<[_; 8]>::new();
+        let mut found = SmallVec::<_, 8>::new();
         let now = self.clocks();
         let is_batch_due = self.unscheduled.borrow_mut().take_batch_if_due(now.mono_ms);
         for _ in 0..SLICE_ROWS {

@@ -18,10 +18,10 @@ PACKAGE_OF_PROGRAM = {
 }
 # These go to target/python.
 PYTHON_LIBRARIES = {
-    "django": "6.1.4", "fastapi": "0.171.0", "h2": "4.4.1", "httpcore": "1.0.9", "kafka-python": "3.0.13", "matplotlib": "3.11.2",
+    "django": "6.1.4", "fastapi": "0.172.0", "h2": "4.4.1", "httpcore": "1.0.9", "kafka-python": "3.0.13", "matplotlib": "3.11.2",
     "nats-py": "2.17.0", "stripe": "17.2.0", "twilio": "9.14.1", "uvicorn": "0.59.1",
 }
-PYTHON_VERSIONS = {**PYTHON_LIBRARIES, "gunicorn": "27.0.1", "mypy": "2.5.0", "ruff": "0.17.8"}
+PYTHON_VERSIONS = {**PYTHON_LIBRARIES, "gunicorn": "27.0.1", "mypy": "2.5.0", "ruff": "0.17.9"}
 IMPLIED = {"kafka": ["java", "mvn"], "postgres": ["tzdata"], **{name: ["python3-venv"] for name in PYTHON_VERSIONS}}
 
 

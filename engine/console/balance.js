@@ -199,7 +199,7 @@ const SERIES = {
  * @param {Status} status
  * @param {Names} names
  * @param {import("./counts.js").Bar[]} counts
- * @param {keyof SERIES} part
+ * @param {keyof typeof SERIES} part
  * @param {Child} [note]
  */
 function countChart(status, names, counts, part, note) {

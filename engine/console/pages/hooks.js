@@ -67,9 +67,10 @@ export async function activity(context) {
 /** @type {Page} */
 export async function waiting(context) {
   const filters = new Filters("waiting", context, ["source", "sink", "tenant"]);
-  /** @type {PagedList<Waiting>} */
+  /** @type {(cursor?: string) => Promise<Paged<Waiting>>} */
+  const load = snapshotOf(context, "hooks", { ...filters.values, details: true });
   const list = new PagedList({
-    load: snapshotOf(context, "hooks", { ...filters.values, details: true }),
+    load,
     columns: [
       ["Hook", hookLink],
       ["Sink", fullName],

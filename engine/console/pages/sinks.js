@@ -98,7 +98,7 @@ function failureOf({ last_failure, last_error, last_response, last_failure_at })
  * The button for one change of a sink.
  * @param {Context} context
  * @param {Names} sink
- * @param {keyof CHANGES} label
+ * @param {keyof typeof CHANGES} label
  */
 export function changeSink(context, sink, label) {
   const [name, { change, result }] = [fullName(sink), CHANGES[label]];

@@ -22,6 +22,8 @@ const FEATURES: &[(&str, u64)] = &[
     ("quota", 20),
     ("rate_limit", 10),
     ("small_queue", 15),
+    ("small_groups", 15),
+    ("large_hooks", 15),
     ("small_quarantine", 15),
     ("frequent_backups", 20),
     ("slow_backups", 20),

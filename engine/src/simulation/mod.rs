@@ -40,6 +40,7 @@ mod report;
 mod searches;
 mod settle;
 mod setup;
+mod sizes;
 mod small_volume;
 mod spares;
 mod store;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::ledger::{Ack, Attempt, Event, Ledger, Request, Shape};
 use super::process::Process;
-use super::setup::SECRET;
+use super::setup::{GROUP_BYTES, SECRET};
 use super::{World, world};
 
 /// How often a request is sent before the provider leaves it to the end of the run.
@@ -70,6 +70,10 @@ pub(super) fn events_in(body: &[u8]) -> Vec<usize> {
 impl World {
     /// Adds a request with new events to the ledger, and returns its number.
     pub(super) fn new_request(&self) -> usize {
+        if self.setup.choices.has("large_hooks") && self.below(4) == 0 {
+            // With its envelope, the hook is a little smaller or a little larger than a group.
+            return self.request_with(1, (GROUP_BYTES - self.below(1_200)) as usize);
+        }
         self.request_with(4, 0)
     }
 

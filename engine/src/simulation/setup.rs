@@ -15,6 +15,7 @@ pub(super) const REDIS_TIMEOUT_MS: u64 = 200;
 pub(super) const CLAIM_TTL_MS: u64 = 1_200;
 /// Below the limit of the configuration, because every start fills segments with zeros.
 pub(super) const SEGMENT_BYTES: u64 = 128 << 10;
+pub(super) const GROUP_BYTES: u64 = 64 << 10;
 /// A due time up to an hour ahead is kept, because it may come from `Retry-After`. The offsets avoid that
 /// range, in which a delivery is late but not lost.
 pub(super) const SKEWS_MS: [i64; 6] = [0, 0, -2_000, 2_000, -7_200_000, 7_200_000];
@@ -116,7 +117,7 @@ pub(super) fn node_settings(at: usize, is_dual: bool, is_shared: bool) -> Value 
     let mut file = json!({
         "node": { "name": id, "data_dir": "/unused", "cores": 1, "shutdown_ms": 1000 },
         "http": { "ip": "127.0.0.1", "max_body_bytes": "56 KiB" },
-        "wal": { "type": mode, "segment_bytes": "1 MiB", "group_max_bytes": "64 KiB" },
+        "wal": { "type": mode, "segment_bytes": "1 MiB", "group_max_bytes": GROUP_BYTES },
         "backup": {
             "enabled": true, "wait_for_owner": false, "interval_ms": "20s", "max_age_ms": "30d", "bytes_per_s": "512 MiB",
             "signing_key": "a-key-of-some-length", "store": { "type": "local", "root": "/unused" },
@@ -233,6 +234,16 @@ impl Setup {
             &mut all,
             choices.has("small_queue"),
             json!({ "queue": { "max_records": 3 } }),
+        );
+        add(
+            &mut all["wal"],
+            choices.has("small_groups"),
+            json!({ "group_max_records": choices.pick("group records", &[1, 2, 5]) }),
+        );
+        add(
+            &mut all["http"],
+            choices.has("large_hooks"),
+            json!({ "max_body_bytes": "72 KiB" }),
         );
         add(
             &mut all,

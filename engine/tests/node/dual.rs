@@ -22,6 +22,8 @@ mod rollout;
 
 mod site;
 
+mod sizes;
+
 mod takeover;
 
 mod topic;

@@ -20,7 +20,7 @@ mod resume;
 
 pub use resume::{Resumed, Subject};
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -364,7 +364,8 @@ impl<D: Disk> ShardApply<D> {
         self.write(records).await
     }
 
-    /// Writes records in one group, retrying after each fence, and returns when it is durable.
+    /// Writes records in one group, whatever the limits of a group are, and returns when it is durable. It retries
+    /// after a fence, and if queued records have taken the rest of the segment.
     pub async fn write(&self, records: Vec<Record>) -> Result<(), PortError> {
         let bytes: usize = records.iter().map(record_len).sum();
         let room = Room {
@@ -373,13 +374,15 @@ impl<D: Disk> ShardApply<D> {
             has_hooks: false,
         };
         loop {
-            let records = records.clone();
+            let (records, has_room) = (records.clone(), Rc::new(Cell::new(false)));
+            let reserved = Rc::clone(&has_room);
             let encode: Encode<D> = Box::new(move |group| {
-                for record in records {
-                    group.record(record);
+                reserved.set(group.reserve(bytes));
+                if reserved.get() {
+                    records.into_iter().for_each(|record| group.record(record));
                 }
             });
-            if self.0.groups.write(room, encode).await? == Outcome::Durable {
+            if self.0.groups.write(room, encode).await? == Outcome::Durable && has_room.get() {
                 return Ok(());
             }
         }

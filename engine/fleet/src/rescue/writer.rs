@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_runtime::states::PeerState;
+use ankusa_runtime::system::Size;
 
 use super::held::Held;
 use super::record::{Missing, Stage, Step};
@@ -20,7 +21,11 @@ use crate::host_loss::{lost_periods, recent_losses};
 
 /// A group of copies is small, so that it delays a group of new hooks only briefly.
 const GROUP_HOOKS: usize = 8;
-const GROUP_BYTES: usize = 128 << 10;
+/// The group must fit into the smallest segment.
+const GROUP_BYTES: Size<usize> = Size {
+    real: 128 << 10,
+    small: 32 << 10,
+};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the progress is backed up and stored, in heartbeats.
 const SAVE_HEARTBEATS: u32 = 3;
@@ -129,7 +134,8 @@ impl<'a, 'f> Writer<'a, 'f> {
     fn is_full(&self, group: &[Copy], next_bytes: usize) -> bool {
         let per_second = self.lease.fleet.config().sharing.rescue_per_second;
         let bytes: usize = group.iter().map(|copy| copy.envelope.len()).sum();
-        let is_large = !group.is_empty() && bytes + next_bytes > GROUP_BYTES;
+        let is_large =
+            !group.is_empty() && bytes + next_bytes > self.lease.fleet.system.size(GROUP_BYTES);
         is_large || group.len() >= GROUP_HOOKS.min(per_second.div_ceil(10) as usize)
     }
 

@@ -281,7 +281,8 @@ impl<D: Disk> Inner<D> {
             true => group.fits(len),
             false => group.fits(len + AFTER_BYTES),
         };
-        if !fits || !cells.routes.names_due.is_empty() {
+        // The row in the index must be in the hook's group, even if the hook has reached a limit of that group.
+        if !fits || !cells.routes.names_due.is_empty() || !group.reserve(len) {
             return Err(Stop::Full);
         }
         let is_collision = matches!(row, Row::Resequence | Row::ResequenceUnroutable);

@@ -130,6 +130,7 @@ impl Dual {
             allow_gap: false,
             dry_run: false,
             chunk_records: 16,
+            ended_bytes_max: 1 << 20,
             chunk_bytes: 8 << 10,
             inflight: 4,
         };
@@ -328,6 +329,7 @@ impl SimTarget {
                 damaged: Vec::new(),
                 lost: Vec::new(),
                 group_bytes: 16 << 10,
+                subject_bytes_max: 1 << 10,
                 patience: None,
             };
             Rc::new(ShardRecovery::new(shard, host, Rc::new(sources), part))

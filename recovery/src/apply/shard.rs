@@ -18,7 +18,10 @@ mod extra_records;
 
 mod resume;
 
-pub use resume::{Resumed, Subject};
+mod subjects;
+
+pub use resume::Resumed;
+pub use subjects::Subject;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -36,6 +39,7 @@ use ankusa_wal::{
     Outcome, Record, Resequenced, Seq, ShardId, State, Store, Watermark, mutations,
 };
 
+use self::subjects::Subjects;
 use super::lookup::is_present;
 use super::routes::{CurrentSources, Routes};
 use super::{Applied, Batch, lower};
@@ -105,6 +109,8 @@ pub struct Settings {
     pub give_up: bool,
     /// The size limit of a group.
     pub group_bytes: usize,
+    /// The memory for the [`Subject`] of stored hooks. The others are read from the disk when they are needed.
+    pub subject_bytes_max: usize,
 }
 
 /// The seqs that a replay found in the log for a shard that lost data.
@@ -152,7 +158,7 @@ struct Cells {
     restored: SeqSet,
     named: u64,
     /// The details of the hooks that this run has stored, which save reading them again.
-    subjects: HashMap<Seq, Subject, foldhash::fast::RandomState>,
+    subjects: Subjects,
     /// The quarantined requests that this run has stored. The limits of the quarantine bound their number.
     quarantined: HashSet<HookId>,
     /// See [`ShardApply::apply_while_serving`].
@@ -182,6 +188,7 @@ impl<D: Disk> ShardApply<D> {
         settings: Settings,
     ) -> Self {
         let seq_end = groups.store().state().next_seq();
+        let subject_bytes_max = settings.subject_bytes_max;
         ShardApply(Rc::new(Inner {
             groups,
             sources,
@@ -201,7 +208,7 @@ impl<D: Disk> ShardApply<D> {
                 seq_end,
                 restored: SeqSet::new(),
                 named: 0,
-                subjects: HashMap::default(),
+                subjects: Subjects::new(subject_bytes_max),
                 quarantined: HashSet::new(),
                 is_serving: false,
             }),

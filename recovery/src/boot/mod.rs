@@ -67,6 +67,8 @@ pub struct Options {
     pub chunk_bytes: usize,
     /// The maximum number of batches that have been passed to shards and are not durable yet.
     pub inflight: usize,
+    /// The memory for the ends that progress records name.
+    pub ended_bytes_max: usize,
     /// Opens the records of quarantined requests.
     pub keys: crate::quarantine::QuarantineKeys,
 }

@@ -59,7 +59,7 @@ pub async fn run_with(
         marks: Vec::new(),
         turns: Vec::new(),
         hold: None,
-        ended: resumes.then(Ended::default),
+        ended: resumes.then(|| Ended::new(options.ended_bytes_max)),
         incarnation: 0,
         summary: Summary::default(),
         history,

@@ -13,8 +13,8 @@ pub use ankusa_intake::record::progress::{DELIVERED, SinkNames};
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, WriterId, mutations};
 
-/// When the records that were added reach this size, they are forgotten, and their deliveries are repeated.
-const RECORD_BYTES_MAX: usize = 64 << 20;
+/// The memory for a range of seqs in a tree.
+const RANGE_BYTES: usize = 36;
 
 /// Identifies a hook among all that a node ID has ever had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,10 +74,12 @@ struct Entry {
 type OfSink = BTreeMap<(u16, u32), Vec<Entry>>;
 
 /// The deliveries that the progress records of a node name.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Ended {
     sinks: BTreeMap<SinkNames, OfSink>,
-    record_bytes: usize,
+    /// The approximate memory that the ends take.
+    bytes: usize,
+    bytes_max: usize,
 }
 
 fn writer_key(shard: u16, writer: u32) -> (u16, u32) {
@@ -88,6 +90,21 @@ fn writer_key(shard: u16, writer: u32) -> (u16, u32) {
 }
 
 impl Ended {
+    /// When the ends take `bytes_max` of memory, they are forgotten, and their deliveries are repeated.
+    pub fn new(bytes_max: usize) -> Ended {
+        Ended {
+            sinks: BTreeMap::new(),
+            bytes: 0,
+            bytes_max,
+        }
+    }
+
+    /// Forgets all ends, so that their deliveries are repeated.
+    pub fn clear(&mut self) {
+        self.sinks.clear();
+        self.bytes = 0;
+    }
+
     /// Whether no record has named a delivery.
     pub fn is_empty(&self) -> bool {
         self.sinks.is_empty()
@@ -102,15 +119,15 @@ impl Ended {
                 return tracing::warn!(position, "skipped a progress record: {error}");
             }
         };
-        if self.record_bytes >= RECORD_BYTES_MAX {
+        if self.bytes >= self.bytes_max {
             tracing::warn!(
                 "the intake log has too many progress records, so the deliveries before position {} are repeated",
                 record.position
             );
-            *self = Ended::default();
+            self.clear();
         }
-        self.record_bytes += record.value.len();
         for ends in progress.ends {
+            self.bytes += ends.seqs.ranges().count() * RANGE_BYTES;
             let of_sink = self.sinks.entry(ends.names).or_default();
             let entries = (of_sink.entry(writer_key(record.shard, ends.writer))).or_default();
             let end = End {

@@ -29,4 +29,5 @@ use ankusa_wal::{HookId, Host, Seq};
 
 use crate::apply::{Applied, Batch};
 use crate::boot::{Options, Refusal};
+pub(crate) use rig::draft;
 use rig::*;

@@ -95,3 +95,19 @@ fn a_run_that_is_killed_at_any_operation_repeats_the_same_hooks_of_an_ordered_gr
         }
     }
 }
+
+#[test]
+fn ends_that_exceed_the_memory_are_forgotten_and_later_ones_still_count() {
+    let log = TestLog::new();
+    let (lost, backup) = with_backup(&log, 1);
+    let seqs = lost.ingest(0, 0..6);
+    report(&lost, 0, "first", &[seqs[0], seqs[2], seqs[4]]);
+    report(&lost, 0, "first", &[seqs[5]]);
+    let node = Node::reopen_seeded(9, &log, &backup);
+    let options = Options {
+        ended_bytes_max: 100,
+        ..options()
+    };
+    node.run_with(options).unwrap();
+    assert_eq!(due(&node, "first"), [0, 1, 2, 3, 4]);
+}

@@ -62,6 +62,7 @@ pub(crate) fn options() -> Options {
         chunk_records: 7,
         chunk_bytes: 1 << 20,
         inflight: 3,
+        ended_bytes_max: 1 << 20,
     }
 }
 
@@ -209,6 +210,8 @@ impl Node {
             lost: vec![(Seq(0), Seq(u64::MAX))],
             give_up: false,
             group_bytes: 16 << 10,
+            // Room for three hooks, so that the others are read from the disk.
+            subject_bytes_max: 400,
         };
         let today = Rc::clone(&self.today) as Rc<dyn CurrentSources>;
         let shard = ShardApply::new(pump, today, settings);

@@ -29,6 +29,9 @@ const INDEX_PERCENT: u64 = 30;
 const KEYS_PERCENT: u64 = 25;
 const QUEUE_PERCENT: u64 = 10;
 const PENDING_PERCENT: u64 = 5;
+/// The shares of the queue, the pending hooks and the deliveries, which are unused until recovery has ended.
+const RECOVERY_PERCENT: u64 = 20;
+const RECOVERY_BYTES_MAX: u64 = 1024 * MIB;
 /// After a restart, the node publishes its pending hooks before it accepts new ones.
 const PENDING_BYTES_MAX: u64 = 1024 * MIB;
 /// About the ratio of the defaults of the two pending limits.
@@ -108,6 +111,14 @@ impl Config {
             .memory_limit()
             .map_or(u64::MAX, |limit| self.share_bytes(limit, TRANSFER_PERCENT));
         share.min(FILE_TRANSFERS_MAX * FILE_TRANSFER_BYTES)
+    }
+
+    /// The memory in which a recovery or a rescue works out which deliveries a lost host has made.
+    pub fn recovery_bytes(&self) -> usize {
+        let share = self
+            .memory_limit()
+            .map_or(u64::MAX, |limit| self.share_bytes(limit, RECOVERY_PERCENT));
+        share.min(RECOVERY_BYTES_MAX) as usize
     }
 
     /// How many files a task copies at once.

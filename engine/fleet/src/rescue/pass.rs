@@ -212,7 +212,7 @@ fn copy_all(
             .check_memory(hooks.saturating_mul(HOOK_BYTES))?;
     }
     // The log is read first, because its retention continues while the copying is paced or paused.
-    let mut survey = Survey::new(Router::of(fleet.config()));
+    let mut survey = Survey::new(fleet.config());
     let mut total = backup.map_or(lease.record.copied, |backup| backup.manifest.hooks());
     for (intake, range) in intake
         .iter()

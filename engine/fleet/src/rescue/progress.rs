@@ -2,8 +2,10 @@
 //! others go into this node's history. Blocking.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_config::Config;
 use ankusa_delivery::dispatch::EarlierEnd;
 use ankusa_intake::Replayed;
 use ankusa_recovery::CurrentSources;
@@ -19,9 +21,10 @@ use super::router::Router;
 use super::scratch::BackupShard;
 use super::store::Copy;
 use crate::Fleet;
+use crate::host_loss::recovery::ended_bytes_max;
 
-/// The limit on the deliveries whose order is kept in memory. Beyond it, no progress is applied.
-const CANDIDATES_MAX: usize = 1 << 21;
+/// The memory for a delivery while its order is checked.
+const CANDIDATE_BYTES: usize = size_of::<Candidate>() + 2 * size_of::<Member>();
 /// The ends that one call adds to the history.
 const HISTORY_SLICE: usize = 256;
 
@@ -41,6 +44,8 @@ pub(super) struct Survey {
     /// `None` for a sink without groups.
     sinks: BTreeMap<SinkNames, Option<(Grouping, Vec<Candidate>)>>,
     candidates: usize,
+    /// Beyond this many, no progress is applied.
+    candidates_max: usize,
 }
 
 fn key_of(record: &Replayed) -> HookKey {
@@ -63,10 +68,11 @@ fn unfinished(state: &State, seq: Seq) -> Vec<(SinkNames, Row)> {
 }
 
 impl Survey {
-    pub(super) fn new(router: Router) -> Survey {
+    pub(super) fn new(config: Arc<Config>) -> Survey {
         Survey {
-            ended: Ended::default(),
-            router,
+            ended: Ended::new(ended_bytes_max(&config)),
+            candidates_max: config.recovery_bytes() / CANDIDATE_BYTES,
+            router: Router::of(config),
             sinks: BTreeMap::new(),
             candidates: 0,
         }
@@ -87,7 +93,7 @@ impl Survey {
         envelope: Option<&Envelope<'_>>,
         is_dead: bool,
     ) {
-        if self.candidates < CANDIDATES_MAX
+        if self.candidates < self.candidates_max
             && let Some((grouping, candidates)) = self.of_sink(sink)
         {
             candidates.push(Candidate {
@@ -151,11 +157,11 @@ impl Survey {
     /// Takes back the ends of the deliveries that follow a repeated one in their group.
     pub(super) fn finish(self, fleet: &Fleet) -> Progress<'_> {
         let mut ended = self.ended;
-        if self.candidates >= CANDIDATES_MAX {
+        if self.candidates >= self.candidates_max {
             tracing::warn!(
                 "the rescue repeats deliveries, because there are too many to check their order"
             );
-            ended = Ended::default();
+            ended.clear();
         }
         for (sink, grouped) in self.sinks {
             let candidates = grouped.into_iter().flat_map(|(_, candidates)| candidates);

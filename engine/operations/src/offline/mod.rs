@@ -31,6 +31,7 @@ use ankusa_fleet::host_loss::lost_periods;
 use ankusa_fleet::host_loss::recovery::heal::{self, Healing};
 use ankusa_fleet::host_loss::recovery::{
     ConfiguredSources, DryPort, LocalParts, LocalPort, OpenShard, Part, ShardRecovery, options,
+    subject_bytes_max,
 };
 use ankusa_fleet::host_loss::takeover::{PrefixClient, Survey};
 use ankusa_fleet::rescue::BackupHooks;
@@ -551,6 +552,7 @@ fn part_of(
 ) -> Box<dyn Fn(ShardId) -> Part> {
     let (origin, give_up) = (facts.origin, request.allow_gap);
     let group_bytes = config.wal.group_max_bytes as usize;
+    let subject_bytes_max = subject_bytes_max(config, facts.shards);
     let attempt = Duration::from_millis(intake.publish_timeout_ms + intake.probe_ms);
     Box::new(move |shard| {
         let (damaged, lost) = heal::watched(&healing, shard);
@@ -561,6 +563,7 @@ fn part_of(
             damaged,
             lost,
             group_bytes,
+            subject_bytes_max,
             patience: Some(attempt * ATTEMPTS),
         }
     })

@@ -15,8 +15,7 @@ use ankusa_wal::{
 };
 
 use super::extra_records::ends_at_s;
-use super::resume::SUBJECTS_MAX;
-use super::{AFTER_BYTES, Cells, Inner, Part, Subject, next_offset};
+use super::{AFTER_BYTES, Cells, Inner, Part, next_offset};
 use crate::apply::lookup::{self, Read, count, place};
 use crate::apply::routes::Route;
 use crate::apply::{Batch, Place, Readable, Row, decide, lower};
@@ -328,9 +327,7 @@ impl<D: Disk> Inner<D> {
             });
         }
         cells.in_group.insert(seq, read.id);
-        if cells.subjects.len() < SUBJECTS_MAX || cells.subjects.contains_key(&seq) {
-            cells.subjects.insert(seq, Subject::of(&read.envelope));
-        }
+        cells.subjects.remember(seq, &read.envelope);
         cells.seen.insert(seq);
         part.follow.extend(self.adopt_incarnation(cells, record));
         put(&mut part.follow, group);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use ankusa_wal::state::{Row, RowState};
 use ankusa_wal::{Delivery, Disk, Envelope, HookId, Record, Seq, SinkNo};
 
-use super::ShardApply;
+use super::{ShardApply, Subject};
 use crate::apply::Grouping;
 use crate::port::PortError;
 use crate::resume::order::Member;
@@ -16,27 +16,6 @@ use crate::resume::{Ended, HookKey, SinkNames};
 const SLICE_HOOKS: usize = 2_048;
 /// The limit on the records of one group, which is far below the size of the smallest segment.
 const GROUP_RECORDS: usize = 1_024;
-/// The limit on the hooks whose [`Subject`] a replay remembers. The others are read from the disk.
-pub(super) const SUBJECTS_MAX: usize = 1 << 20;
-
-/// What the history needs to know of a hook.
-#[derive(Clone, Debug, Default)]
-pub struct Subject {
-    /// The hook's dedupe key, or nothing.
-    pub dedupe_key: Box<[u8]>,
-    /// The size of its body.
-    pub body_bytes: u32,
-}
-
-impl Subject {
-    /// Copies it from a hook.
-    pub fn of(hook: &Envelope<'_>) -> Subject {
-        Subject {
-            dedupe_key: hook.dedupe_key.unwrap_or_default().into(),
-            body_bytes: hook.body.len() as u32,
-        }
-    }
-}
 
 /// A delivery that recovery has ended.
 #[derive(Clone, Debug)]
@@ -125,7 +104,7 @@ impl<D: Disk> ShardApply<D> {
     }
 
     async fn subject(&self, seq: Seq) -> Subject {
-        let known = self.0.cells.borrow().subjects.get(&seq).cloned();
+        let known = self.0.cells.borrow().subjects.get(seq);
         match known {
             Some(subject) => subject,
             None => self.read(seq, &Subject::of).await.unwrap_or_default(),

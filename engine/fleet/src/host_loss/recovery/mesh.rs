@@ -25,8 +25,8 @@ use ankusa_wal::{Host, ShardId, TaskClass};
 use super::adapter::{Facts, RecoveryPort, RecoveryTarget};
 use super::current_sources::serving_sources;
 use super::heal::{self, Healing};
-use super::options;
 use super::shard::{Part, ShardRecovery};
+use super::{options, subject_bytes_max};
 
 /// The interval between progress log lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -137,6 +137,7 @@ pub(crate) fn new_part(
         damaged,
         lost,
         group_bytes: config.wal.group_max_bytes as usize,
+        subject_bytes_max: subject_bytes_max(&config, core.keeper.facts().shards),
         patience: None,
     };
     Ok(ShardRecovery::new(

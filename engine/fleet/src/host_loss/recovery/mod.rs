@@ -62,8 +62,19 @@ pub fn options(config: &Config, intake: &IntakeConfig, shards: usize) -> Options
         // Leave room for per-record overhead, so that a batch fits in one group.
         chunk_bytes: config.wal.group_max_bytes as usize / 4 * 3,
         inflight: BATCHES_PER_SHARD * shards.max(1),
+        ended_bytes_max: ended_bytes_max(config),
         keys: quarantine_keys(config),
     }
+}
+
+/// The memory for the ends that the progress records of a lost host name.
+pub(crate) fn ended_bytes_max(config: &Config) -> usize {
+    config.recovery_bytes() / 2
+}
+
+/// The memory in which one of `shards` remembers the dedupe keys of the hooks that it recovers, for the history.
+pub fn subject_bytes_max(config: &Config, shards: u16) -> usize {
+    config.recovery_bytes() / 4 / usize::from(shards.max(1))
 }
 
 /// The audit row for a gap that the operator accepted.

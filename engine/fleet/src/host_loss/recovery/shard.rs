@@ -40,6 +40,8 @@ pub struct Part {
     pub lost: Vec<(Seq, Seq)>,
     /// The size limit of a group.
     pub group_bytes: usize,
+    /// See [`subject_bytes_max`](super::subject_bytes_max).
+    pub subject_bytes_max: usize,
     /// How long republishing waits while the log confirms no hook. `None` waits forever.
     pub patience: Option<Duration>,
 }
@@ -83,6 +85,7 @@ impl<D: Disk> ShardRecovery<D> {
             lost: part.lost,
             give_up: part.give_up,
             group_bytes: part.group_bytes,
+            subject_bytes_max: part.subject_bytes_max,
         };
         ShardRecovery {
             apply: ShardApply::new(groups, sources, settings),

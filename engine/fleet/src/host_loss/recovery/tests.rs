@@ -91,6 +91,7 @@ impl Rig {
             damaged: Vec::new(),
             lost: Vec::new(),
             group_bytes: 32 << 10,
+            subject_bytes_max: 1 << 10,
             patience: None,
         };
         let host = host as Rc<dyn Host>;

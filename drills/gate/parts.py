@@ -215,7 +215,7 @@ BUSY = Lane([
     Part("sim, long", LONG, f"optimized simulate sim --from {SEED} --seeds 2000"),
     Part("sim, dual, long", LONG, f"optimized simulate sim --from {SEED} --dual --seeds 1000"),
     Part("sim, fleet, long", LONG, "ANKUSA_FLEET_SEEDS=2000 with_optimized_engine run_tests", FLEET_SEEDS),
-    Part("sim, groups, every step", LONG, "ANKUSA_SIM_STRIDE=1 with_optimized_engine run_tests", Tests("ankusa_engine", "simulation::groups", marks=WITHOUT_SERVERS)),
+    Part("sim, groups, every step", LONG, "ANKUSA_SIM_STRIDE=1 with_optimized_engine run_tests", Tests("ankusa_engine", "simulation::groups simulation::second_loss", marks=WITHOUT_SERVERS)),
     Part("sim, enumerated", LONG, "optimized simulate sim --enumerate"),
     Part("sim, enumerated, dual", LONG, "optimized simulate sim --enumerate --dual"),
     Part("mutations", LONG, "optimized simulate mutations"),

@@ -46,6 +46,8 @@ pub(super) struct Consumers {
     confirmed: RefCell<BTreeMap<String, Vec<(usize, u64)>>>,
     has_failed: Cell<bool>,
     is_hanging: Cell<bool>,
+    /// How long a consumer works on each event.
+    pub(super) work_ms: Cell<u64>,
     /// The events that a sink does not confirm, with its status. For `None` it does not respond.
     pub(super) refusals: RefCell<BTreeMap<(&'static str, u64), Option<u16>>>,
     pub(super) in_order: super::order::Consumer,
@@ -76,6 +78,9 @@ impl Consumers {
         }
         let travel = async || world().sim.sleep_us(1_000 + world().below(3_000)).await;
         travel().await;
+        if self.work_ms.get() > 0 {
+            world().sleep_ms(self.work_ms.get()).await;
+        }
         if sink == "ordered" && number == 0 && !self.has_failed.replace(true) {
             return 500;
         }

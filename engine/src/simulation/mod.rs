@@ -38,6 +38,7 @@ mod refusals;
 mod replacements;
 mod report;
 mod searches;
+mod second_loss;
 mod settle;
 mod setup;
 mod sizes;

@@ -3,7 +3,7 @@
 //! The value is JSON. A reader ignores members that it does not know:
 //!
 //! ```json
-//! {"at_ms":1800000000000,"ends":[
+//! {"at_ms":1800000000000,"incarnation":2,"ends":[
 //!   {"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}
 //! ```
 //!
@@ -21,7 +21,7 @@ pub const BYTES_MAX: usize = 256 << 10;
 pub const DELIVERED: u8 = 0;
 
 /// Upper bounds on the JSON of a record without entries, and of an entry without names and seqs.
-const RECORD_BYTES: usize = 48;
+const RECORD_BYTES: usize = 80;
 const ENTRY_BYTES: usize = 96;
 
 /// The names of a sink.
@@ -71,6 +71,8 @@ pub struct Ends {
 pub struct Progress {
     /// The deliveries had ended by this time, in Unix milliseconds.
     pub at_ms: u64,
+    /// The incarnation of the store that has ended them, which rises with every replacement. 0 if it is not known.
+    pub incarnation: u32,
     /// The deliveries.
     pub ends: Vec<Ends>,
 }
@@ -92,6 +94,8 @@ pub enum InvalidProgress {
 #[derive(Serialize, Deserialize)]
 struct Stored {
     at_ms: u64,
+    #[serde(default)]
+    incarnation: u32,
     ends: Vec<StoredEnds>,
 }
 
@@ -116,6 +120,7 @@ impl Progress {
         let mut room = bytes_max.saturating_sub(RECORD_BYTES);
         let mut stored = Stored {
             at_ms: self.at_ms,
+            incarnation: self.incarnation,
             ends: Vec::new(),
         };
         for ends in self.ends {
@@ -161,6 +166,7 @@ impl Progress {
         });
         Ok(Progress {
             at_ms: stored.at_ms,
+            incarnation: stored.incarnation,
             ends: ends.collect::<Result<_, InvalidProgress>>()?,
         })
     }
@@ -201,6 +207,7 @@ mod tests {
         }
         Progress {
             at_ms: 1_800_000_000_000,
+            incarnation: 2,
             ends: vec![ends],
         }
     }
@@ -209,7 +216,7 @@ mod tests {
         Vec::from_iter(progress.ends.iter().flat_map(|ends| ends.seqs.ranges()))
     }
 
-    const EXAMPLE: &str = r#"{"at_ms":1800000000000,"ends":[{"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}"#;
+    const EXAMPLE: &str = r#"{"at_ms":1800000000000,"incarnation":2,"ends":[{"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}"#;
 
     #[test]
     fn the_stored_form_does_not_change() {
@@ -217,6 +224,14 @@ mod tests {
         assert_eq!(example.clone().encode(BYTES_MAX), EXAMPLE);
         let parsed = Progress::parse(EXAMPLE.as_bytes()).unwrap();
         assert_eq!(ranges(&parsed), ranges(&example));
+    }
+
+    #[test]
+    fn a_record_of_release_0_13_is_read() {
+        let stored = r#"{"at_ms":1800000000000,"ends":[{"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}"#;
+        let parsed = Progress::parse(stored.as_bytes()).unwrap();
+        assert_eq!(ranges(&parsed), ranges(&progress([900, 901, 902, 905])));
+        assert_eq!(parsed.incarnation, 0);
     }
 
     #[test]

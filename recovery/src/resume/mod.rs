@@ -4,6 +4,7 @@
 //! earlier hook of their group is. A replacement and a rescue both use them. No I/O.
 
 pub mod order;
+mod ranges;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,8 @@ use ankusa_intake::record::progress::Progress;
 pub use ankusa_intake::record::progress::{DELIVERED, SinkNames};
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, WriterId, mutations};
+
+use self::ranges::Ranges;
 
 /// The memory for a range of seqs in a tree.
 const RANGE_BYTES: usize = 36;
@@ -43,8 +46,13 @@ impl HookKey {
 pub struct End {
     /// The number under which a store records it, such as [`DELIVERED`].
     pub number: u8,
-    /// The time of the newest record with such ends, in Unix milliseconds.
+    /// The time of its progress record, in Unix milliseconds.
     pub by_ms: u64,
+    /// The incarnation of the host that has ended it.
+    incarnation: u32,
+    /// A later host has purged or erased a delivery to the same sink. It may have begun to repeat the hook's group
+    /// because of that delivery.
+    precedes_removal: bool,
 }
 
 impl End {
@@ -64,19 +72,30 @@ impl End {
     }
 }
 
-#[derive(Clone, Debug)]
-struct Entry {
-    end: End,
-    seqs: SeqSet,
+/// The ends at one sink of the hooks that one writer has stored in one shard.
+#[derive(Clone, Debug, Default)]
+struct OfWriter {
+    /// By the incarnation that has ended them. The values are indexes of [`Ended::ends`].
+    ranges: BTreeMap<u32, Ranges>,
+    /// The hooks that are delivered again.
+    repeated: SeqSet,
 }
 
-/// The entries of one sink, by shard and writer id. There is one for each kind of end.
-type OfSink = BTreeMap<(u16, u32), Vec<Entry>>;
+#[derive(Clone, Debug, Default)]
+struct OfSink {
+    /// By shard and writer id.
+    writers: BTreeMap<(u16, u32), OfWriter>,
+    /// The highest incarnation that has purged or erased a delivery.
+    removed_in: u32,
+}
 
 /// The deliveries that the progress records of a node name.
 #[derive(Clone, Debug)]
 pub struct Ended {
     sinks: BTreeMap<SinkNames, OfSink>,
+    ends: Vec<End>,
+    /// The highest incarnation of any record.
+    incarnation: u32,
     /// The approximate memory that the ends take.
     bytes: usize,
     bytes_max: usize,
@@ -94,6 +113,8 @@ impl Ended {
     pub fn new(bytes_max: usize) -> Ended {
         Ended {
             sinks: BTreeMap::new(),
+            ends: Vec::new(),
+            incarnation: 0,
             bytes: 0,
             bytes_max,
         }
@@ -102,6 +123,7 @@ impl Ended {
     /// Forgets all ends, so that their deliveries are repeated.
     pub fn clear(&mut self) {
         self.sinks.clear();
+        self.ends.clear();
         self.bytes = 0;
     }
 
@@ -126,27 +148,41 @@ impl Ended {
             );
             self.clear();
         }
+        self.incarnation = self.incarnation.max(progress.incarnation);
+        let incarnation = match mutations::is("progress_joins_hosts") {
+            true => 0,
+            false => progress.incarnation,
+        };
         for ends in progress.ends {
-            self.bytes += ends.seqs.ranges().count() * RANGE_BYTES;
-            let of_sink = self.sinks.entry(ends.names).or_default();
-            let entries = (of_sink.entry(writer_key(record.shard, ends.writer))).or_default();
             let end = End {
                 number: ends.end,
                 by_ms: progress.at_ms,
+                incarnation,
+                precedes_removal: false,
             };
-            match entries.iter_mut().find(|own| own.end.number == end.number) {
-                Some(entry) => {
-                    entry.end.by_ms = entry.end.by_ms.max(end.by_ms);
-                    for (first, last) in ends.seqs.ranges() {
-                        entry.seqs.insert_range(first, last);
-                    }
-                }
-                None => entries.push(Entry {
-                    end,
-                    seqs: ends.seqs,
-                }),
+            if self.ends.last() != Some(&end) {
+                self.ends.push(end);
+                self.bytes += size_of::<End>();
+            }
+            let of_sink = self.sinks.entry(ends.names).or_default();
+            if end.number != DELIVERED {
+                of_sink.removed_in = of_sink.removed_in.max(incarnation);
+            }
+            let of_writer = of_sink.writers.entry(writer_key(record.shard, ends.writer));
+            let ranges = of_writer
+                .or_default()
+                .ranges
+                .entry(incarnation)
+                .or_default();
+            for (first, last) in ends.seqs.ranges() {
+                self.bytes += RANGE_BYTES * ranges.fill(first, last, self.ends.len() as u32 - 1);
             }
         }
+    }
+
+    /// The highest incarnation that has written a record. A replacement must take a higher one.
+    pub fn incarnation(&self) -> u32 {
+        self.incarnation
     }
 
     /// The sinks that the records name.
@@ -159,11 +195,16 @@ impl Ended {
         self.sinks.contains_key(sink)
     }
 
-    /// How the delivery of a hook to a sink has ended, if a record names it.
+    /// How the delivery of a hook to a sink has ended, according to the last host whose records name it.
     pub fn of(&self, sink: &SinkNames, hook: HookKey) -> Option<End> {
-        let key = writer_key(hook.shard, hook.writer?.get());
-        let mut entries = self.sinks.get(sink)?.get(&key)?.iter();
-        Some(entries.find(|entry| entry.seqs.contains(hook.seq))?.end)
+        let of_sink = self.sinks.get(sink)?;
+        let of_writer = (of_sink.writers).get(&writer_key(hook.shard, hook.writer?.get()))?;
+        let mut newest_first = of_writer.ranges.values().rev();
+        let end = self.ends[newest_first.find_map(|ranges| ranges.get(hook.seq))? as usize];
+        (!of_writer.repeated.contains(hook.seq)).then_some(End {
+            precedes_removal: end.incarnation < of_sink.removed_in,
+            ..end
+        })
     }
 
     /// Forgets that a hook was delivered to a sink, so that it is delivered again.
@@ -171,11 +212,9 @@ impl Ended {
         let key = hook
             .writer
             .map(|writer| writer_key(hook.shard, writer.get()));
-        let entries = key.and_then(|key| self.sinks.get_mut(sink)?.get_mut(&key));
-        for entry in entries.into_iter().flatten() {
-            if entry.end.number == DELIVERED {
-                entry.seqs.remove(hook.seq);
-            }
+        if let Some(of_writer) = key.and_then(|key| self.sinks.get_mut(sink)?.writers.get_mut(&key))
+        {
+            of_writer.repeated.insert(hook.seq);
         }
     }
 }

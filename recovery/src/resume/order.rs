@@ -4,9 +4,14 @@
 //! intake log. If `paid` alone were repeated, the consumer would end on the older state. Every later hook of the group is
 //! therefore repeated too.
 //!
+//! The same holds if a replacement has repeated `paid`, and was lost before it repeated `shipped`. Both ends are then in
+//! the log, but that of the earlier hook is from the later host. The *turn* of a delivery is the incarnation of the
+//! host that has made it last, and the turns in a group must never fall.
+//!
 //! A hook is *later* than another if it has a higher stamp, or a higher seq in the same shard. The two orders can
 //! disagree for requests that overlapped. A *cut* divides the hooks so that none before it is later than one after it.
-//! The hooks are repeated from the last cut before the first one that has not ended. No I/O.
+//! The hooks are repeated from the last cut before the first one that has not ended, or whose turn is higher than that
+//! of the next. No I/O.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,6 +19,9 @@ use std::ops::Range;
 use ankusa_wal::{HookId, mutations};
 
 use super::{DELIVERED, End, HookKey};
+
+/// The turn of a delivery that this host will make.
+const NEXT_TURN: u32 = u32::MAX;
 
 /// An unfinished delivery to the sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +31,7 @@ pub struct Member {
     /// The first half of the hook's ID, which orders the hooks of all shards.
     stamp: u64,
     is_delivered: bool,
+    turn: u32,
     /// A hash of the hook's group, once it is known. A collision only causes more repeats.
     pub group: Option<u64>,
 }
@@ -36,6 +45,8 @@ impl Member {
             hook,
             stamp: (u128::from_be_bytes(id.0) >> 64) as u64,
             is_delivered: end.is_some(),
+            turn: (end.filter(|end| !end.precedes_removal))
+                .map_or(NEXT_TURN, |end| end.incarnation),
             group: None,
         })
     }
@@ -66,18 +77,41 @@ fn sort_and_cut(members: &mut [Member]) -> Vec<usize> {
     cuts
 }
 
-/// Sorts the members, and returns the range of those whose groups matter. All before it are delivered, and none after
-/// it is. Finding a group takes a read of the hook, and this range is usually short.
+/// Sorts the members, and returns the range of those whose groups matter. All before it were delivered in the lowest
+/// turn, and none after it is delivered. Finding a group takes a read of the hook, and this range is usually short.
 pub fn undecided(members: &mut [Member]) -> Range<usize> {
     let cuts = sort_and_cut(members);
-    let first_open = members.iter().position(|member| !member.is_delivered);
+    let lowest = members.iter().map(|member| member.turn).min();
+    let is_in_doubt = |member: &Member| member.turn == NEXT_TURN || Some(member.turn) > lowest;
+    let first_in_doubt = members.iter().position(is_in_doubt);
     let last_delivered = members.iter().rposition(|member| member.is_delivered);
-    let (Some(first_open), Some(last_delivered)) = (first_open, last_delivered) else {
+    let (Some(first_in_doubt), Some(last_delivered)) = (first_in_doubt, last_delivered) else {
         return 0..0;
     };
-    let start = cuts[cuts.partition_point(|cut| *cut <= first_open) - 1];
+    let start = cuts[cuts.partition_point(|cut| *cut <= first_in_doubt) - 1];
     let end = cuts[cuts.partition_point(|cut| *cut <= last_delivered)];
     start..end.max(start)
+}
+
+/// Sorts the members of one group, and returns the cut from which they are repeated.
+///
+/// IMPORTANT: where the turn falls, the hook with the higher turn is repeated too. If it ended, a recovery that is
+/// interrupted and starts again would find no reason to repeat the later ones.
+fn first_repeated(group: &mut [Member]) -> usize {
+    let cuts = sort_and_cut(group);
+    let (mut previous_cut, mut previous_turn) = (0, 0);
+    for &[cut, next_cut] in cuts.array_windows() {
+        let turn = group[cut].turn;
+        let turns = || group[cut..next_cut].iter().map(|member| member.turn);
+        if turns().any(|own| own < previous_turn) {
+            return previous_cut;
+        }
+        if turn == NEXT_TURN || turns().any(|own| own != turn) {
+            return cut;
+        }
+        (previous_cut, previous_turn) = (cut, turn);
+    }
+    group.len()
 }
 
 /// The delivered hooks that must be repeated. If the group of a member is not known, all count as one group.
@@ -93,8 +127,8 @@ pub fn repeated(members: &[Member]) -> Vec<HookKey> {
     }
     let mut hooks = Vec::new();
     for mut group in groups.into_values() {
-        let range = undecided(&mut group);
-        let delivered = group[range].iter().filter(|member| member.is_delivered);
+        let first = first_repeated(&mut group);
+        let delivered = group[first..].iter().filter(|member| member.is_delivered);
         hooks.extend(delivered.map(|member| member.hook));
     }
     hooks
@@ -107,46 +141,64 @@ mod tests {
 
     use super::*;
 
-    /// Repeats hooks one at a time, until no delivered hook is later than one that is not.
-    fn model(members: &[Member]) -> Vec<HookKey> {
-        let mut now = members.to_vec();
+    /// A hook of shard 0. It has a turn if it was delivered.
+    fn member(number: u64, turn: Option<u32>, group: Option<u64>) -> Member {
+        Member {
+            hook: HookKey {
+                shard: 0,
+                writer: None,
+                seq: Seq(number),
+            },
+            stamp: number,
+            is_delivered: turn.is_some(),
+            turn: turn.unwrap_or(NEXT_TURN),
+            group,
+        }
+    }
+
+    /// Up to 30 hooks in three groups and three shards, of which `hosts` have delivered most.
+    fn drawn(seed: u64, hosts: u64) -> Vec<Member> {
+        let world = SimWorld::new(seed);
+        let below = |limit| world.random() % limit;
+        let (count, jitter, open_one_in) = (below(30), 1 + below(4), 2 + below(12));
+        Vec::from_iter((0..count).map(|number| {
+            let turn = (below(open_one_in) > 0).then(|| below(hosts) as u32);
+            let mut member = member(number, turn, Some(below(3)));
+            member.hook.shard = below(3) as u16;
+            member.stamp = (number + below(jitter)) * 100 + number;
+            member
+        }))
+    }
+
+    fn decide(members: &[Member]) -> Vec<HookKey> {
+        let mut members = members.to_vec();
+        let range = undecided(&mut members);
+        let mut found = repeated(&members[range]);
+        found.sort_by_key(|hook| hook.seq);
+        found
+    }
+
+    /// The position of a delivered hook that the consumer gets before an earlier one of its group.
+    fn first_ahead(members: &[Member]) -> Option<usize> {
         let follows = |a: &Member, b: &Member| {
             let is_later_in_shard = a.hook.shard == b.hook.shard && a.hook.seq > b.hook.seq;
             a.group == b.group && (a.stamp > b.stamp || is_later_in_shard)
         };
-        let is_ahead = |now: &[Member], a: &Member| {
-            a.is_delivered && now.iter().any(|b| !b.is_delivered && follows(a, b))
-        };
-        let mut hooks = Vec::new();
-        while let Some(at) = now.iter().position(|a| is_ahead(&now, a)) {
-            now[at].is_delivered = false;
-            hooks.push(now[at].hook);
-        }
-        hooks
+        let is_ahead = |a: &Member| members.iter().any(|b| b.turn > a.turn && follows(a, b));
+        members.iter().position(is_ahead)
     }
 
     #[test]
     fn exactly_the_hooks_after_a_repeated_one_of_their_group_are_repeated() {
         let mut with_repeats = 0;
         for seed in 0..500 {
-            let world = SimWorld::new(seed);
-            let below = |limit| world.random() % limit;
-            let (count, jitter, open_one_in) = (below(30), 1 + below(4), 2 + below(12));
-            let mut members = Vec::from_iter((0..count).map(|number| Member {
-                hook: HookKey {
-                    shard: below(3) as u16,
-                    writer: None,
-                    seq: Seq(number),
-                },
-                stamp: (number + below(jitter)) * 100 + number,
-                is_delivered: below(open_one_in) > 0,
-                group: Some(below(3)),
-            }));
-            let mut expected = model(&members);
-            let range = undecided(&mut members);
-            let mut found = repeated(&members[range]);
+            let mut members = drawn(seed, 1);
+            let (found, mut expected) = (decide(&members), Vec::new());
+            while let Some(at) = first_ahead(&members) {
+                members[at].turn = NEXT_TURN;
+                expected.push(members[at].hook);
+            }
             expected.sort_by_key(|hook| hook.seq);
-            found.sort_by_key(|hook| hook.seq);
             assert_eq!(found, expected, "seed {seed}");
             with_repeats += u32::from(!found.is_empty());
         }
@@ -154,21 +206,40 @@ mod tests {
     }
 
     #[test]
+    fn after_several_hosts_the_repeats_restore_the_order_also_if_recovery_is_interrupted() {
+        for seed in 0..500 {
+            let members = drawn(seed, 3);
+            let found = decide(&members);
+            // The first run has ended the other deliveries of two shards.
+            let mut left = members.clone();
+            left.retain(|own| {
+                !own.is_delivered || found.contains(&own.hook) || own.hook.shard == 2
+            });
+            for hooks in [&found, &decide(&left)] {
+                let mut after = members.clone();
+                for own in after.iter_mut().filter(|own| hooks.contains(&own.hook)) {
+                    own.turn = NEXT_TURN;
+                }
+                assert_eq!(first_ahead(&after), None, "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_group_is_repeated_from_the_last_hook_of_the_later_host() {
+        let turns = [1, 2, 2, 1, 1].into_iter().zip(0..);
+        let members =
+            Vec::from_iter(turns.map(|(turn, number)| member(number, Some(turn), Some(0))));
+        assert_eq!(decide(&members), [2, 3, 4].map(|at| members[at].hook));
+        assert_eq!(decide(&members[..3]), []);
+    }
+
+    #[test]
     fn a_hook_of_an_unknown_group_is_followed_by_all_groups() {
-        let member = |number, is_delivered, group| Member {
-            hook: HookKey {
-                shard: 0,
-                writer: None,
-                seq: Seq(number),
-            },
-            stamp: number,
-            is_delivered,
-            group,
-        };
         let members = [
-            member(1, true, Some(1)),
-            member(2, false, None),
-            member(3, true, Some(1)),
+            member(1, Some(1), Some(1)),
+            member(2, None, None),
+            member(3, Some(1), Some(1)),
         ];
         assert_eq!(repeated(&members), [members[2].hook]);
     }

@@ -10,17 +10,27 @@ use super::*;
 
 /// Appends the record with which a shard of `node` reports these deliveries.
 fn report(node: &Node, shard: u16, sink: &str, delivered: &[Seq]) {
+    report_end(node, node, shard, sink, DELIVERED, delivered);
+}
+
+/// Appends the record with which `node` reports an end of hooks that `writer` has stored.
+fn report_end(node: &Node, writer: &Node, shard: u16, sink: &str, end: u8, ended: &[Seq]) {
     let mut seqs = SeqSet::new();
-    for seq in delivered {
+    for seq in ended {
         seqs.insert(*seq);
     }
     let ends = vec![Ends {
-        writer: node.shard(shard.into()).store().writer_id().get(),
+        writer: writer.shard(shard.into()).store().writer_id().get(),
         names: SinkNames::new(b"acme", b"github", sink.as_bytes()),
-        end: DELIVERED,
+        end,
         seqs,
     }];
-    let value = Progress { at_ms: 1, ends }.encode(BYTES_MAX);
+    let progress = Progress {
+        at_ms: 1,
+        incarnation: node.facts.borrow().incarnation,
+        ends,
+    };
+    let value = progress.encode(BYTES_MAX);
     node.log.push(Entry::Progress(shard, value.into()));
 }
 
@@ -110,4 +120,32 @@ fn ends_that_exceed_the_memory_are_forgotten_and_later_ones_still_count() {
     };
     node.run_with(options).unwrap();
     assert_eq!(due(&node, "first"), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn a_third_host_repeats_what_the_second_had_begun_to_repeat() {
+    const PURGED: u8 = 5;
+    for (end, expected) in [(DELIVERED, &[1, 3, 5][..]), (PURGED, &[0, 2, 3, 4, 5])] {
+        let log = TestLog::new();
+        let (first, backup) = with_backup(&log, 2);
+        let [early, late] = [first.ingest(0, 0..2), first.ingest(1, 2..6)];
+        report(&first, 0, "second", &early[..1]);
+        report(&first, 1, "second", &late);
+        let second = Node::reopen_seeded(9, &log, &backup);
+        second.run().unwrap();
+        assert_eq!(due(&second, "second"), [1, 3, 5]);
+        report_end(&second, &first, 0, "second", end, &early[1..]);
+        for ops in 0.. {
+            let (killed, is_finished) = killed_after(&log, &backup, ops);
+            let left = killed.remains(&CrashMode::drawn(ops));
+            killed.world.crash();
+            let third = Node::reopen(&log, &left);
+            third.run().unwrap();
+            assert_eq!(due(&third, "second"), expected, "after {ops} operations");
+            assert!(third.facts.borrow().incarnation > second.facts.borrow().incarnation);
+            if is_finished {
+                break;
+            }
+        }
+    }
 }

@@ -325,6 +325,13 @@ const MUTATIONS: &[Mutation] = &[
         "repeats a hook of an ordered group without the later ones",
     ),
     of(
+        "progress_joins_hosts",
+        Test(
+            "simulation::second_loss::a_group_ends_on_its_newest_hook_whenever_the_replacement_is_lost",
+        ),
+        "counts a hook as delivered although a later host has repeated an earlier one of its group",
+    ),
+    of(
         "backup_outruns_a_copy",
         FINAL_BACKUP,
         "ends a backup while a shard is still being copied",

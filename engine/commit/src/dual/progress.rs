@@ -55,6 +55,8 @@ pub(super) struct ShardProgress {
     recent: BTreeMap<Key, Ends>,
     named: BTreeMap<(SinkNames, u32, u8), SeqSet>,
     ranges: usize,
+    /// The store's incarnation.
+    incarnation: u32,
     /// When a tick first found ends that are in no record.
     collected_since_us: Option<u64>,
     stage: Stage,
@@ -70,6 +72,10 @@ impl ShardProgress {
         let Some(writer) = writer.and_then(|_| state.meta().writer_of(seq)) else {
             return;
         };
+        if self.recent.is_empty() {
+            let known = state.meta().incarnations().map(|row| row.incarnation);
+            self.incarnation = known.max().unwrap_or(0);
+        }
         self.add((sink, writer.get(), end), seq, || {
             state.names().get(sink).map(SinkNames::of)
         });
@@ -123,6 +129,7 @@ impl ShardProgress {
         let ends = std::mem::take(&mut self.named).into_iter();
         let progress = Progress {
             at_ms: wall_ms,
+            incarnation: self.incarnation,
             ends: Vec::from_iter(ends.map(|((names, writer, end), seqs)| Ends {
                 writer,
                 names,

@@ -112,6 +112,7 @@ impl Run<'_> {
             return false;
         };
         chunk.progress.iter().for_each(|record| ended.add(record));
+        self.incarnation = self.incarnation.max(ended.incarnation());
         !ended.is_empty()
     }
 

@@ -71,6 +71,9 @@ pub(super) enum Command {
         /// The backup ID, in the primary store unless --from names another [default: the newest]
         #[arg(long, value_name = "ID")]
         manifest: Option<u64>,
+        /// Do not repeat what the node has delivered or purged since that backup (dual mode)
+        #[arg(long, requires = "manifest")]
+        resume: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -213,10 +213,12 @@ fn command(
         Command::Restore {
             from,
             manifest,
+            resume,
             json,
         } => match loaded().and_then(prepare_offline) {
             Ok(loaded) => {
-                let result = restore_command::restore(&loaded.config, from, manifest, json, out);
+                let result =
+                    restore_command::restore(&loaded.config, from, manifest, resume, json, out);
                 backup_commands::exit(&loaded.config, result)
             }
             Err(exit) => Ok(exit),

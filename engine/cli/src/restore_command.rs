@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use ankusa_config::Config;
+use ankusa_fleet::host_loss::backup::Stores;
 use ankusa_fleet::host_loss::backup::restore::{self, Choice, Request, Restored};
-use ankusa_fleet::host_loss::backup::{Role, Stores};
 use ankusa_runtime::system::System;
 use ankusa_runtime::{eprintln, text};
 use ankusa_wal::data_dir::{HomeError, Restoring};
@@ -15,11 +15,15 @@ use super::args::From;
 use super::backup_commands::{Failure, no_backup, selection};
 use super::progress::Progress;
 
+const REPEATS: &str = "the next start brings back the hooks that were delivered or purged after this backup, and repeats \
+    those deliveries. To leave them out, move the data directory away, and restore again with --resume";
+
 /// Runs `restore`.
 pub(super) fn restore(
     config: &Config,
     from: From,
     asked: Option<u64>,
+    resumes: bool,
     as_json: bool,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
@@ -31,10 +35,18 @@ pub(super) fn restore(
             error => restore::Error::Restore(error.into()).into(),
         })?;
     }
-    let only = (stores.list.len() == 1).then(|| stores.list[0].role);
-    let restored = run(config, only, "ankusa restore", choice)?;
+    let request = Request {
+        only: (stores.list.len() == 1).then(|| stores.list[0].role),
+        // Whoever names a backup wants its hooks, and not the state in which the node has left them since.
+        repeats_deliveries: asked.is_some() && !resumes,
+        ..request("ankusa restore", choice)
+    };
+    let restored = run(config, request)?;
     let restored = restored.ok_or_else(|| no_backup(&stores, asked))?;
     ankusa_fleet::host_loss::lost_periods::announce(config);
+    if request.repeats_deliveries && config.intake.is_some() {
+        eprintln!("note: {REPEATS}");
+    }
     if as_json {
         writeln!(out, "{:#}", view(config, &restored))?;
     } else {
@@ -55,19 +67,25 @@ pub(super) fn before_recover(config: &Config, dry_run: bool) -> Result<(), Failu
         eprintln!("ankusa: {}", config.in_commands(note));
         return Ok(());
     }
-    if let Some(restored) = run(config, None, "ankusa recover", Choice::NewestValid)? {
+    if let Some(restored) = run(config, request("ankusa recover", Choice::NewestValid))? {
         eprintln!("{restored}");
     }
     Ok(())
 }
 
-fn run(
-    config: &Config,
-    only: Option<Role>,
-    actor: &'static str,
-    choice: Choice,
-) -> Result<Option<Restored>, restore::Error> {
-    let restored = attempt(config, only, actor, choice)?;
+/// A restore from any store that answers.
+pub(super) fn request(actor: &'static str, choice: Choice) -> Request {
+    Request {
+        actor,
+        choice,
+        only: None,
+        may_fall_back: true,
+        repeats_deliveries: false,
+    }
+}
+
+fn run(config: &Config, request: Request) -> Result<Option<Restored>, restore::Error> {
+    let restored = attempt(config, request)?;
     if let Some(warning) = restored.as_ref().and_then(|r| r.quarantine_warning(config)) {
         eprintln!("warning: {warning}");
     }
@@ -77,17 +95,9 @@ fn run(
 /// Restores the data directory, and shows the progress.
 pub(super) fn attempt(
     config: &Config,
-    only: Option<Role>,
-    actor: &'static str,
-    choice: Choice,
+    request: Request,
 ) -> Result<Option<Restored>, restore::Error> {
     let stores = Stores::open(&System::REAL, config, None)?;
-    let request = Request {
-        actor,
-        choice,
-        only,
-        may_fall_back: true,
-    };
     // A terminal gets a progress bar. A pipe gets a line every few seconds.
     let is_piped = !io::stderr().is_terminal();
     let (mut bar, mut shown) = (Progress::new("restoring"), Instant::now());

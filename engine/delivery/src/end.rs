@@ -33,6 +33,9 @@ pub enum End {
     PurgedCancelled = 10,
 }
 
+const _: () = assert!(End::Delivered as u8 == ankusa_intake::record::progress::DELIVERED);
+const _: () = assert!(End::Erased as u8 == ankusa_intake::record::progress::ERASED);
+
 /// What ends.
 #[derive(Clone, Copy)]
 pub enum Ending<'a> {

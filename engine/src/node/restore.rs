@@ -131,6 +131,7 @@ fn restore_with_retries(
             choice: Choice::NewestValid,
             only: None,
             may_fall_back: waited >= config.backup.fallback_after,
+            repeats_deliveries: false,
         };
         let mut progress = |step: &str, done, total| set_status(text::progress(step, done, total));
         let asked = match must_ask {

@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 pub const BYTES_MAX: usize = 256 << 10;
 /// The number of the end "delivered".
 pub const DELIVERED: u8 = 0;
+/// The number of the end "erased".
+pub const ERASED: u8 = 6;
 
 /// Upper bounds on the JSON of a record without entries, and of an entry without names and seqs.
 const RECORD_BYTES: usize = 80;

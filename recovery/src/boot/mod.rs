@@ -86,6 +86,9 @@ pub struct History {
     pub is_retired: bool,
     /// Other nodes have copied the hooks of these logs and partitions below these positions.
     pub rescued: Vec<(String, u32, u64)>,
+    /// The operator has restored a backup in order to get its hooks back, so the deliveries and purges since that
+    /// backup do not count. Erasures do.
+    pub repeats_deliveries: bool,
 }
 
 /// A range of records that the store needs and the log does not have.

@@ -52,6 +52,10 @@ pub async fn run_with(
     let node = port.node().await?;
     // A store that delivers during its recovery has recorded its own ends.
     let resumes = !may_deliver(&node, &options.node) && !options.dry_run;
+    let ended = match history.repeats_deliveries && node.origin == StoreOrigin::Restored {
+        true => Ended::of_erasures(options.ended_bytes_max),
+        false => Ended::new(options.ended_bytes_max),
+    };
     let mut run = Run {
         log,
         port,
@@ -59,7 +63,7 @@ pub async fn run_with(
         marks: Vec::new(),
         turns: Vec::new(),
         hold: None,
-        ended: resumes.then(|| Ended::new(options.ended_bytes_max)),
+        ended: resumes.then_some(ended),
         incarnation: 0,
         summary: Summary::default(),
         history,

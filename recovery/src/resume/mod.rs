@@ -9,8 +9,8 @@ mod ranges;
 use std::collections::BTreeMap;
 
 use ankusa_intake::ProgressRecord;
-use ankusa_intake::record::progress::Progress;
 pub use ankusa_intake::record::progress::{DELIVERED, SinkNames};
+use ankusa_intake::record::progress::{ERASED, Progress};
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, WriterId, mutations};
 
@@ -99,6 +99,7 @@ pub struct Ended {
     /// The approximate memory that the ends take.
     bytes: usize,
     bytes_max: usize,
+    has_only_erasures: bool,
 }
 
 fn writer_key(shard: u16, writer: u32) -> (u16, u32) {
@@ -117,6 +118,15 @@ impl Ended {
             incarnation: 0,
             bytes: 0,
             bytes_max,
+            has_only_erasures: false,
+        }
+    }
+
+    /// Like [`Ended::new`], but it ignores every end except an erasure.
+    pub fn of_erasures(bytes_max: usize) -> Ended {
+        Ended {
+            has_only_erasures: true,
+            ..Ended::new(bytes_max)
         }
     }
 
@@ -154,6 +164,9 @@ impl Ended {
             false => progress.incarnation,
         };
         for ends in progress.ends {
+            if self.has_only_erasures && ends.end != ERASED {
+                continue;
+            }
             let end = End {
                 number: ends.end,
                 by_ms: progress.at_ms,

@@ -1,12 +1,14 @@
 //! Progress records: a new or restored store ends the deliveries that they name, and no others.
 
-use ankusa_intake::record::progress::{BYTES_MAX, DELIVERED, Ends, Progress, SinkNames};
+use ankusa_intake::record::progress::{BYTES_MAX, DELIVERED, ERASED, Ends, Progress, SinkNames};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::CrashMode;
 use ankusa_wal::state::SeqSet;
 
 use super::killed::killed_after;
 use super::*;
+
+const PURGED: u8 = 5;
 
 /// Appends the record with which a shard of `node` reports these deliveries.
 fn report(node: &Node, shard: u16, sink: &str, delivered: &[Seq]) {
@@ -124,7 +126,6 @@ fn ends_that_exceed_the_memory_are_forgotten_and_later_ones_still_count() {
 
 #[test]
 fn a_third_host_repeats_what_the_second_had_begun_to_repeat() {
-    const PURGED: u8 = 5;
     for (end, expected) in [(DELIVERED, &[1, 3, 5][..]), (PURGED, &[0, 2, 3, 4, 5])] {
         let log = TestLog::new();
         let (first, backup) = with_backup(&log, 2);
@@ -148,4 +149,23 @@ fn a_third_host_repeats_what_the_second_had_begun_to_repeat() {
             }
         }
     }
+}
+
+#[test]
+fn a_store_that_repeats_its_deliveries_still_ends_the_erased_ones() {
+    let log = TestLog::new();
+    let (lost, backup) = with_backup(&log, 1);
+    let seqs = lost.ingest(0, 0..3);
+    for (seq, end) in seqs.iter().zip([DELIVERED, PURGED, ERASED]) {
+        report_end(&lost, &lost, 0, "first", end, &[*seq]);
+    }
+    let node = Node::reopen_seeded(9, &log, &backup);
+    let history = crate::boot::History {
+        repeats_deliveries: true,
+        ..Default::default()
+    };
+    let options = options();
+    let run = crate::boot::run_with(&node.log, &*node, &options, &history);
+    assert_eq!(node.world.block_on(run).unwrap().unwrap().resumed, 1);
+    assert_eq!(due(&node, "first"), [0, 1]);
 }

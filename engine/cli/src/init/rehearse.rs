@@ -225,7 +225,8 @@ fn load_local(file: Option<&Path>) -> Result<Config, InitError> {
 
 /// Returns the result to print.
 fn recover(config: Config, node: &str) -> Result<String, RehearsalError> {
-    let restored = restore_command::attempt(&config, None, "ankusa rehearse", Choice::NewestValid)?;
+    let request = restore_command::request("ankusa rehearse", Choice::NewestValid);
+    let restored = restore_command::attempt(&config, request)?;
     let manifest = restored
         .ok_or_else(|| RehearsalError::NoBackup(node.into()))?
         .plan

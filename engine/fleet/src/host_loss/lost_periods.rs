@@ -79,6 +79,12 @@ pub struct LostPeriods {
     /// The number and start time of the backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<(u64, u64)>,
+    /// The choice that the operator has made for that restore; see [`Request::repeats_deliveries`]. It applies until
+    /// the store has recovered.
+    ///
+    /// [`Request::repeats_deliveries`]: super::backup::restore::Request::repeats_deliveries
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeats_deliveries: bool,
     /// What a planned replacement has lost if the node ran again after its clean stop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned: Option<RecentLoss>,

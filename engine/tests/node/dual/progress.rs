@@ -8,6 +8,28 @@ use super::*;
 use crate::commands::expect;
 
 impl Dual {
+    /// Takes a backup, and returns its ID.
+    fn back_up(&self) -> u64 {
+        self.0.ask(&["backup", "now"]);
+        let list = self.0.ask(&["backup", "list"]).to_string();
+        let numbers = list.split("\"number\":").skip(1);
+        let number = |rest: &str| {
+            rest.split([',', '}'])
+                .next()
+                .unwrap()
+                .parse::<u64>()
+                .unwrap()
+        };
+        numbers
+            .map(number)
+            .max()
+            .unwrap_or_else(|| panic!("{list}"))
+    }
+
+    fn dead_letters(&self) -> usize {
+        self.0.get("/v1/dlq").1["items"].as_array().unwrap().len()
+    }
+
     /// The number of deliveries that the progress records in a copy of the node's log name.
     fn reported(&self) -> u64 {
         let copy = tempfile::tempdir().unwrap();
@@ -58,4 +80,66 @@ fn only_waiting_hooks_are_delivered_and_the_others_show_as_delivered() {
         ];
         assert_eq!(counts, [4, 4], "{successor}: {report}");
     }
+}
+
+/// Backs up three dead letters. Then erases one, purges the others, and loses the host.
+fn purged_after_a_backup(sink: &Sink) -> (Dual, u64) {
+    let mut dual = Dual::start(sink.address, MEMORY);
+    let ids = ["a", "b", "c"].map(|key| dual.accepted(key));
+    dual.0
+        .until("the dead letters", || dual.dead_letters() == 3);
+    let backup = dual.back_up();
+    expect(&dual.0, &format!("hook erase {} --yes", ids[0]), 0, &[]);
+    expect(&dual.0, "dlq purge --all --yes", 0, &[]);
+    dual.0.until("the progress", || dual.reported() == 3);
+    dual.0.lose_disk();
+    (dual, backup)
+}
+
+#[test]
+fn a_named_backup_brings_purged_hooks_back_but_no_erased_one() {
+    let sink = Sink::start(422);
+    let (mut dual, backup) = purged_after_a_backup(&sink);
+    let restore = format!("restore --manifest {backup}");
+    expect(
+        &dual.0,
+        &restore,
+        0,
+        &["3 hooks", "repeats those deliveries"],
+    );
+    dual.restart();
+    assert_eq!(dual.dead_letters(), 2);
+}
+
+#[test]
+fn a_named_backup_brings_delivered_hooks_back_unless_it_resumes() {
+    for (option, repeats) in [("", 3), (" --resume", 0)] {
+        let sink = Sink::start(200);
+        let mut dual = Dual::start(sink.address, MEMORY);
+        let backup = dual.back_up();
+        let ids = ["a", "b", "c"].map(|key| dual.accepted(key));
+        dual.0.until("the progress", || dual.reported() == 3);
+        dual.0.lose_disk();
+        expect(
+            &dual.0,
+            &format!("restore --manifest {backup}{option}"),
+            0,
+            &[],
+        );
+        // The choice outlasts the command that made it.
+        expect(&dual.0, "recover", 0, &["applied=3"]);
+        dual.restart();
+        dual.drain_and_stop();
+        assert_eq!(sink.ids().len(), ids.len() + repeats, "{option}");
+    }
+}
+
+#[test]
+fn the_newest_backup_brings_no_purged_hook_back() {
+    let sink = Sink::start(422);
+    let (mut dual, _) = purged_after_a_backup(&sink);
+    let text = expect(&dual.0, "restore", 0, &[]);
+    assert!(!text.contains("repeats"), "{text}");
+    dual.restart();
+    assert_eq!(dual.dead_letters(), 0);
 }

@@ -41,6 +41,8 @@ pub struct Request {
     pub only: Option<Role>,
     /// Whether to restore from one store although the other is unavailable.
     pub may_fall_back: bool,
+    /// Whether recovery ignores the deliveries and purges that the intake log has recorded since the backup.
+    pub repeats_deliveries: bool,
 }
 
 /// Receives the current step, the bytes done and the total bytes.
@@ -78,7 +80,7 @@ pub enum Error {
     NoneValid(Vec<String>),
     #[error(
         "{}. List the other backups with `ankusa backup list`, and select one with `ankusa restore \
-         --manifest ID`",
+         --manifest ID --resume`",
         .0.join("; ")
     )]
     Rejected(Vec<String>),
@@ -291,7 +293,7 @@ impl Job<'_> {
             &self.stores.system,
             self.config,
             &restored,
-            self.request.actor,
+            self.request,
             &into,
         )?;
         into.finish(&restored.plan.facts)?;

@@ -19,7 +19,7 @@ use ankusa_wal::open::read_only;
 use ankusa_wal::{Host, ShardId};
 use serde_json::{Value, json};
 
-use super::restore::Restored;
+use super::restore::{Request, Restored};
 use crate::dedupe::Successor;
 use crate::host_loss::lost_periods::{Loss, LostPeriods, newest_quarantined_ms};
 
@@ -32,7 +32,7 @@ pub(super) fn stamp_shards(
     system: &System,
     config: &Config,
     restored: &Restored,
-    actor: &str,
+    request: Request,
     into: &Restoring,
 ) -> Result<(), RestoreError> {
     let (config, facts) = (config.clone(), restored.plan.facts.clone());
@@ -50,7 +50,7 @@ pub(super) fn stamp_shards(
     let body = |value: Value| Some(value.to_string().into_bytes().into_boxed_slice());
     let mut trail = Trail {
         event: body(event(&restored.plan, system.wall_ms())),
-        audit: body(audit_record(restored, actor)),
+        audit: body(audit_record(restored, request.actor)),
     };
     let is_in_log = !is_lossy && restored.plan.manifest.logs_quarantine();
     let mut quarantine = (!is_lossy && !is_in_log).then(|| QuarantineLoss {
@@ -100,6 +100,7 @@ pub(super) fn stamp_shards(
         let mut file = LostPeriods::read(dir);
         let had_loss = file.is_open();
         file.restored_from = Some(backup);
+        file.repeats_deliveries = request.repeats_deliveries;
         if is_lossy {
             let node = config.store_prefix();
             file = file.with_host(&node, Successor::Restore, loss, own.wall_ms());

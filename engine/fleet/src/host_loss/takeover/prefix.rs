@@ -15,12 +15,13 @@ use ankusa_recovery::boot::History;
 use ankusa_runtime::system::System;
 use ankusa_runtime::{FlagFile, Pool};
 use ankusa_wal::Host;
-use ankusa_wal::data_dir::StoreFacts;
+use ankusa_wal::data_dir::{StoreFacts, StoreOrigin};
 
 use super::advice::{self, Newest};
 use super::verdict::{Superseded, judge};
 use crate::host_loss::backup::last_run::{self, RunInfo, was_dual};
 use crate::host_loss::backup::stores::{Role, Stores};
+use crate::host_loss::lost_periods::LostPeriods;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -251,6 +252,8 @@ impl Survey {
             && (self.is_unused() || is_ours);
         history.backup_offset =
             newest.and_then(|backup| backup.store.intake_log.clone().zip(backup.offset()));
+        history.repeats_deliveries = store.origin == StoreOrigin::Restored
+            && LostPeriods::read(&config.node.data_dir).repeats_deliveries;
         history
     }
 

@@ -19,7 +19,7 @@ const DOWN = {
   restart: "restarted, and requests waited",
   stop: "was stopped",
   crash: "crashed",
-  restore: "was restored from a backup",
+  restore: "was lost after its last backup",
   certificate: "had no valid certificate",
   stall: "was suspended",
 };

@@ -27,6 +27,7 @@ use crate::losses::WARNING_MS;
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_SAVE: u64 = 60;
 const SECTOR_BYTES: usize = 512;
+const FILE: &str = "uptime.json";
 /// Gaps are kept a day longer than the counts.
 pub const RETENTION_MS: u64 = (RETENTION_HOURS as u64 + 24) * 3_600_000;
 /// A tick that is this late shows that the process or its host was suspended.
@@ -44,6 +45,23 @@ struct Stored {
     #[serde(default)]
     kept_since_ms: u64,
     gaps: Option<Record>,
+}
+
+impl Stored {
+    /// The content for a directory without the file. Its history can show a later time than `trusted_ms`.
+    fn first(data_dir: &Path, trusted_ms: u64) -> Stored {
+        let state = State {
+            trusted: TrustedTime {
+                now_ms: trusted_ms.max(super::history::last_seal_ms(data_dir)),
+                doubted_ms: None,
+            },
+            ..State::default()
+        };
+        Stored {
+            state,
+            ..Stored::default()
+        }
+    }
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -151,34 +169,32 @@ pub fn get(node: &NodeState) -> Option<&Arc<Uptime>> {
     node.services.get()
 }
 
-/// Gives the node its trusted time. Call it before anything can expire. `backup_ms` is set if the store
-/// has just been restored, and `restart_hold` if requests wait on the socket of the previous process.
+/// Records that the store was restored from a backup that began at `backup_ms`. The next start then reports the time
+/// since as a gap. A file that the directory has kept knows better when the node last served, and stays. Blocking.
+pub fn note_restore(data_dir: &Path, backup_ms: u64) -> io::Result<()> {
+    let file = data_dir.join(FILE);
+    if fs::read(&file).is_ok_and(|bytes| serde_json::from_slice::<Stored>(&bytes).is_ok()) {
+        return Ok(());
+    }
+    let mut stored = Stored::first(data_dir, backup_ms);
+    stored.state.served = Some((backup_ms, Cause::Restore));
+    replace(&file, &serde_json::to_vec(&stored)?)
+}
+
+/// Gives the node its trusted time. Call it before anything can expire. `restart_hold` is set if requests wait on the socket of the previous process.
 pub fn start(
     node: &mut NodeState,
     data_dir: &Path,
-    backup_ms: Option<u64>,
     restart_hold: Option<Duration>,
 ) -> io::Result<()> {
-    let file = data_dir.join("uptime.json");
+    let file = data_dir.join(FILE);
     let read: io::Result<Stored> =
         fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     let stored = read.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(%error, "cannot read {}; it is replaced", file.display());
         }
-        let sealed_ms = super::history::last_seal_ms(data_dir);
-        let state = State {
-            trusted: TrustedTime {
-                now_ms: backup_ms.unwrap_or(node.system.wall_ms()).max(sealed_ms),
-                doubted_ms: None,
-            },
-            served: backup_ms.map(|at_ms| (at_ms, Cause::Restore)),
-            ..State::default()
-        };
-        Stored {
-            state,
-            ..Stored::default()
-        }
+        Stored::first(data_dir, node.system.wall_ms())
     });
     let mut state = stored.state;
     let mut record = Record::default();

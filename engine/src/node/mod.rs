@@ -198,10 +198,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
     state.gaps = gaps;
     state.services.insert(refusals);
     state.hashing = ankusa_runtime::hasher::choose_method();
-    let data_dir = &config.node.data_dir;
-    let backup = was_empty.then(|| LostPeriods::read(data_dir).restored_from);
-    let backup_ms = backup.flatten().map(|(_, at_ms)| at_ms);
-    uptime::start(&mut state, data_dir, backup_ms, port.restart_hold)
+    uptime::start(&mut state, &config.node.data_dir, port.restart_hold)
         .map_err(|error| format!("cannot start the uptime thread: {error}"))?;
     ankusa_records::health::memory::start(&mut state, &config, &registry)
         .map_err(|error| format!("cannot start the thread that watches the memory: {error}"))?;

@@ -10,7 +10,7 @@ use ankusa_cores::log::Intake;
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Event, Message, Network, NodeState, Outside};
 use ankusa_delivery::sinks::{Endpoints, FileWriters};
-use ankusa_fleet::host_loss::lost_periods::{self, LostPeriods};
+use ankusa_fleet::host_loss::lost_periods;
 use ankusa_net::dns::ResolverThreads;
 use ankusa_records::uptime;
 use ankusa_runtime::exit::Exit;
@@ -66,10 +66,7 @@ pub(crate) fn serve(
     let (mut state, config) = (NodeState::new(system, &config, shards), Arc::new(config));
     state.was_empty = was_empty;
     let data_dir = &config.node.data_dir;
-    let backup = LostPeriods::read(data_dir)
-        .restored_from
-        .filter(|_| was_empty);
-    if let Err(error) = uptime::start(&mut state, data_dir, backup.map(|(_, at_ms)| at_ms), None) {
+    if let Err(error) = uptime::start(&mut state, data_dir, None) {
         return fail(&error.to_string());
     }
     // The simulated host has its own trusted time.

@@ -448,7 +448,7 @@ fn down(period: &DownPeriod) -> String {
     let cause = match period.cause {
         Cause::Restart => "restarted, and requests waited",
         Cause::Crash => "crashed",
-        Cause::Restore => "was restored from a backup",
+        Cause::Restore => "was lost after its last backup",
         Cause::Certificate => "had no valid certificate",
         Cause::Stall => "was suspended",
         _ => "was stopped",

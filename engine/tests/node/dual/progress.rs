@@ -143,3 +143,26 @@ fn the_newest_backup_brings_no_purged_hook_back() {
     dual.restart();
     assert_eq!(dual.dead_letters(), 0);
 }
+
+#[test]
+fn the_time_since_the_backup_is_a_gap_whichever_command_restores_it() {
+    for command in [None, Some("restore"), Some("recover")] {
+        let sink = Sink::start(200);
+        let mut dual = Dual::start(sink.address, MEMORY);
+        let github =
+            "  pushes: { provider: github, secret: sixteen-byte-key, sinks: [{ type: log }] }\n";
+        crate::reload::edit(&dual.0, "sources:\n", &format!("sources:\n{github}"));
+        dual.0.reload();
+        dual.0.stop();
+        dual.restart();
+        dual.back_up();
+        dual.accepted("a");
+        dual.0.lose_disk();
+        if let Some(command) = command {
+            expect(&dual.0, command, 0, &[]);
+        }
+        dual.restart();
+        let parts = ["No record from", "was lost after its last backup"];
+        expect(&dual.0, crate::missed::STRICT, 1, &parts);
+    }
+}

@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use ankusa_config::Config;
 use ankusa_cores::shard::store_config;
-use ankusa_records::QuarantineLoss;
 use ankusa_records::jobs::redrive::restored::pause_all;
+use ankusa_records::{QuarantineLoss, uptime};
 use ankusa_recovery::restore::{Plan, RestoreError, Trail, stamp};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::executor;
@@ -97,6 +97,11 @@ pub(super) fn stamp_shards(
             stamp(disk, host, store, facts.incarnation, trail, pause_all).await?;
         }
         let dir = &config.node.data_dir;
+        uptime::note_restore(dir, backup.1).map_err(|source| RestoreError::Io {
+            doing: "writing",
+            path: dir.display().to_string(),
+            source,
+        })?;
         let mut file = LostPeriods::read(dir);
         let had_loss = file.is_open();
         file.restored_from = Some(backup);

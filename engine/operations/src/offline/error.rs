@@ -46,6 +46,12 @@ pub enum RecoverError {
         "{0}. The backups may hold the damaged hooks, so do not start the node yet. Correct the cause and run `ankusa recover` again, or add --allow-gap to use only the intake log"
     )]
     Backup(#[from] ankusa_fleet::rescue::RescueError),
+    /// The log starts after the position up to which the other node's backup has the hooks.
+    #[error(
+        "the intake log now starts at position {earliest}, and the other node's newest backup does not reach that far. \
+         Run `ankusa backup now` on the other host, stop its node, and repeat `ankusa take-over`"
+    )]
+    Overtaken { earliest: u64 },
     #[error("cannot copy the hooks of the other node's backup: {0}")]
     OtherBackup(ankusa_fleet::rescue::RescueError),
     #[error(

@@ -36,6 +36,7 @@ use ankusa_fleet::host_loss::recovery::{
 use ankusa_fleet::host_loss::takeover::{PrefixClient, Survey};
 use ankusa_fleet::rescue::BackupHooks;
 use ankusa_fleet::{managed, settings, startup};
+use ankusa_intake::AskError;
 use ankusa_records::counts;
 use ankusa_recovery::boot::run_with;
 use ankusa_recovery::port::Progress;
@@ -104,7 +105,9 @@ pub(crate) fn recover_from(
     request: Request,
     out: &mut impl Write,
 ) -> io::Result<Exit> {
-    run(open_log, config, request, Goal::Recover, out)
+    run(config, request, out, |config, intake, request| {
+        work(open_log, config, intake, request, Goal::Recover)
+    })
 }
 
 /// Runs `ankusa take-over` on a stopped store.
@@ -113,7 +116,18 @@ pub fn take_over(config: Config, out: &mut impl Write) -> io::Result<Exit> {
         start: Start::Earliest,
         ..Request::default()
     };
-    run(Adapter::open, config, request, Goal::TakeOver, out)
+    run(config, request, out, |config, intake, request| {
+        take_over::repeat_while_overtaken(|| {
+            let (config, intake) = (Arc::clone(&config), intake.clone());
+            work(
+                Adapter::open,
+                config,
+                intake,
+                request.clone(),
+                Goal::TakeOver,
+            )
+        })
+    })
 }
 
 /// Counts what a start would recover from the intake log. Writes nothing.
@@ -148,12 +162,12 @@ pub fn count(config: Config) -> Result<Summary, RecoverError> {
     .summary)
 }
 
+/// Checks the request, does the `work`, and prints its result.
 fn run(
-    open_log: impl FnOnce(&Config, &IntakeConfig) -> Result<Adapter, String>,
     config: Config,
     request: Request,
-    goal: Goal,
     out: &mut impl Write,
+    work: impl FnOnce(Arc<Config>, IntakeConfig, Request) -> Result<Report, RecoverError>,
 ) -> io::Result<Exit> {
     let Some(intake) = config.intake.clone() else {
         eprintln!("ankusa: there is no intake log to recover from: wal.type is not dual");
@@ -173,7 +187,7 @@ fn run(
     let log = Log::start(LevelFilter::WARN, format);
     let config = Arc::new(config);
     let may_lose = request.allow_gap && !request.dry_run;
-    let done = work(open_log, Arc::clone(&config), intake, request, goal);
+    let done = work(Arc::clone(&config), intake, request);
     if let Ok(log) = log {
         log.close(LOG_FLUSH_TIMEOUT);
     }
@@ -475,6 +489,12 @@ async fn recover_store(
     let summary = done.map_err(|refusal| {
         for line in healing.iter().flat_map(Healing::found) {
             eprintln!("{line}");
+        }
+        if goal == Goal::TakeOver
+            && let Refusal::Truncated { earliest, .. }
+            | Refusal::Log(AskError::Truncated { earliest, .. }) = refusal
+        {
+            return RecoverError::Overtaken { earliest };
         }
         let why = survey.explain(&refusal, &topic, &facts);
         match healing.is_empty() {

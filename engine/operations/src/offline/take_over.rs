@@ -8,11 +8,36 @@ use ankusa_fleet::host_loss::takeover::Survey;
 use ankusa_fleet::rescue::BackupHooks;
 use ankusa_recovery::Stamp;
 use ankusa_recovery::boot::History;
+use ankusa_runtime::eprintln;
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::{Disk, ShardId};
 
 use super::error::RecoverError;
 use super::from_backup;
+
+/// The limit on the attempts of one command.
+const ATTEMPTS_MAX: usize = 10;
+
+/// Repeats `attempt` if the other node has trimmed the intake log during it. That node deletes only what a newer backup
+/// has, so the next attempt copies that backup and continues from there.
+pub(super) fn repeat_while_overtaken<T>(
+    mut attempt: impl FnMut() -> Result<T, RecoverError>,
+) -> Result<T, RecoverError> {
+    let mut log_start = None;
+    for _ in 1..ATTEMPTS_MAX {
+        match attempt() {
+            Err(RecoverError::Overtaken { earliest })
+                if log_start.replace(earliest) != Some(earliest) =>
+            {
+                eprintln!(
+                    "the other node has trimmed the intake log; continuing from its newer backup"
+                );
+            }
+            result => return result,
+        }
+    }
+    attempt()
+}
 
 /// Copies the hooks of the other node's newest backup, which the intake log may no longer have, and notes in
 /// `history` which records that replaces. `target` prepares the shard with the given index.
@@ -50,4 +75,36 @@ pub(super) async fn outrank(keeper: &HomeKeeper, survey: &Survey) -> Result<(), 
         ..Stamp::default()
     };
     Ok(keeper.stamp(stamp).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each attempt finds the log starting at the next of `starts`, and succeeds if there is none. Returns the
+    /// number of attempts, and the error.
+    fn attempts(mut starts: impl Iterator<Item = u64>) -> (usize, Option<String>) {
+        let mut count = 0;
+        let result = repeat_while_overtaken(|| {
+            count += 1;
+            (starts.next()).map_or(Ok(()), |earliest| Err(RecoverError::Overtaken { earliest }))
+        });
+        (count, result.err().map(|error| error.to_string()))
+    }
+
+    #[test]
+    fn an_attempt_is_repeated_while_the_log_moves_and_no_error_advises_a_loss() {
+        assert_eq!(attempts(5..8), (4, None));
+        for ((count, error), expected) in [
+            (attempts(std::iter::repeat(5)), 2),
+            (attempts(5..), ATTEMPTS_MAX),
+        ] {
+            assert_eq!(count, expected);
+            assert!(
+                error.is_some_and(
+                    |text| text.contains("stop its node") && !text.contains("allow-gap")
+                )
+            );
+        }
+    }
 }

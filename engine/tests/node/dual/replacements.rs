@@ -367,18 +367,15 @@ fn a_late_start_after_take_over_is_told_to_repeat_it() {
     site.dual.0.stop();
     let mut spare = site.start_spare(&[]);
     spare.until_ready();
-    let ack_and_trim = |site: &mut Move| {
-        let id = spare.0.post("app", &json!(site.acked));
-        site.acked += 1;
-        spare.0.until("a trimmed log", || {
-            spare.run_command(&["backup", "now"]);
-            site.log_object("backup", &id).is_none()
-        });
-    };
-    // The command fails if the log is trimmed while it reads it.
-    ack_and_trim(&mut site);
+    // The trimming that follows this backup can overlap the command.
+    spare.run_command(&["backup", "now"]);
     site.dual.run_command(&["take-over"]);
-    ack_and_trim(&mut site);
+    let id = spare.0.post("app", &json!(site.acked));
+    site.acked += 1;
+    spare.0.until("a trimmed log", || {
+        spare.run_command(&["backup", "now"]);
+        site.log_object("backup", &id).is_none()
+    });
     spare.kill();
     let message = site.refused_start("intake_truncated");
     site.follow(&message, "take-over");

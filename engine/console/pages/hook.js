@@ -225,6 +225,7 @@ function timeline({ state, received_at, events, deliveries, refusal_reason, quar
     if (result === "expired") return step("muted", at, "Expired in quarantine");
     if (result === "handed_over") return step("muted", at, `Handed to another node for ${sink}`);
     const answer = [status ? `HTTP ${status}` : failure && words(failure), duration(duration_ms)].filter(Boolean);
+    if (event.within_ms) answer.push("by a host that was lost, so the time is approximate");
     const text = result === "delivered" ? `Delivered to ${sink}` : `Attempt ${ordinal(event)} to ${sink} failed`;
     return step(result === "delivered" ? "good" : "bad", at, `${text}: ${answer.join(", ")}`, code(response || error));
   };

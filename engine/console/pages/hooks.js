@@ -16,7 +16,7 @@ const ITEMS_MAX = 500;
 /** @type {Column<Attempt>[]} */
 const ATTEMPT_COLUMNS = [
   ["Hook", hookLink],
-  ["Time", (event) => time(event.at)],
+  ["Time", (event) => [event.within_ms ? "about " : null, time(event.at)]],
   ["Sink", fullName],
   ["Result", (event) => badge(event.result)],
   ["Duration", (event) => duration(event.duration_ms)],

@@ -3,7 +3,7 @@
 //! The value is JSON. A reader ignores members that it does not know:
 //!
 //! ```json
-//! {"at_ms":1800000000000,"incarnation":2,"ends":[
+//! {"at_ms":1800000000000,"since_ms":1799999999600,"incarnation":2,"ends":[
 //!   {"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}
 //! ```
 //!
@@ -23,7 +23,7 @@ pub const DELIVERED: u8 = 0;
 pub const ERASED: u8 = 6;
 
 /// Upper bounds on the JSON of a record without entries, and of an entry without names and seqs.
-const RECORD_BYTES: usize = 80;
+const RECORD_BYTES: usize = 112;
 const ENTRY_BYTES: usize = 96;
 
 /// The names of a sink.
@@ -73,6 +73,8 @@ pub struct Ends {
 pub struct Progress {
     /// The deliveries had ended by this time, in Unix milliseconds.
     pub at_ms: u64,
+    /// None had ended before this time. 0 if it is not known.
+    pub since_ms: u64,
     /// The incarnation of the store that has ended them, which rises with every replacement. 0 if it is not known.
     pub incarnation: u32,
     /// The deliveries.
@@ -96,6 +98,8 @@ pub enum InvalidProgress {
 #[derive(Serialize, Deserialize)]
 struct Stored {
     at_ms: u64,
+    #[serde(default)]
+    since_ms: u64,
     #[serde(default)]
     incarnation: u32,
     ends: Vec<StoredEnds>,
@@ -122,6 +126,7 @@ impl Progress {
         let mut room = bytes_max.saturating_sub(RECORD_BYTES);
         let mut stored = Stored {
             at_ms: self.at_ms,
+            since_ms: self.since_ms,
             incarnation: self.incarnation,
             ends: Vec::new(),
         };
@@ -168,6 +173,7 @@ impl Progress {
         });
         Ok(Progress {
             at_ms: stored.at_ms,
+            since_ms: stored.since_ms,
             incarnation: stored.incarnation,
             ends: ends.collect::<Result<_, InvalidProgress>>()?,
         })
@@ -209,6 +215,7 @@ mod tests {
         }
         Progress {
             at_ms: 1_800_000_000_000,
+            since_ms: 1_799_999_999_600,
             incarnation: 2,
             ends: vec![ends],
         }
@@ -218,7 +225,7 @@ mod tests {
         Vec::from_iter(progress.ends.iter().flat_map(|ends| ends.seqs.ranges()))
     }
 
-    const EXAMPLE: &str = r#"{"at_ms":1800000000000,"incarnation":2,"ends":[{"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}"#;
+    const EXAMPLE: &str = r#"{"at_ms":1800000000000,"since_ms":1799999999600,"incarnation":2,"ends":[{"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}"#;
 
     #[test]
     fn the_stored_form_does_not_change() {
@@ -233,7 +240,7 @@ mod tests {
         let stored = r#"{"at_ms":1800000000000,"ends":[{"writer":7,"tenant":"default","source":"payments","sink":"app","end":0,"seqs":[900,3,2,1]}]}"#;
         let parsed = Progress::parse(stored.as_bytes()).unwrap();
         assert_eq!(ranges(&parsed), ranges(&progress([900, 901, 902, 905])));
-        assert_eq!(parsed.incarnation, 0);
+        assert_eq!((parsed.since_ms, parsed.incarnation), (0, 0));
     }
 
     #[test]

@@ -48,6 +48,8 @@ pub struct End {
     pub number: u8,
     /// The time of its progress record, in Unix milliseconds.
     pub by_ms: u64,
+    /// It has not ended before this time.
+    pub since_ms: u64,
     /// The incarnation of the host that has ended it.
     incarnation: u32,
     /// A later host has purged or erased a delivery to the same sink. It may have begun to repeat the hook's group
@@ -170,6 +172,7 @@ impl Ended {
             let end = End {
                 number: ends.end,
                 by_ms: progress.at_ms,
+                since_ms: progress.since_ms,
                 incarnation,
                 precedes_removal: false,
             };

@@ -29,6 +29,7 @@ fn report_end(node: &Node, writer: &Node, shard: u16, sink: &str, end: u8, ended
     }];
     let progress = Progress {
         at_ms: 1,
+        since_ms: 0,
         incarnation: node.facts.borrow().incarnation,
         ends,
     };

@@ -198,9 +198,12 @@ fn event(row: Row) -> Event {
                 && matches!(step.result.as_str(), "delivered" | "failed")
         });
         let (attempts, last) = (own.clone().count() as u64, own.clone().next_back());
+        let delivered = trace.delivered_at(Some(&sink)).max_by_key(|own| *own.end());
         EventDelivery {
             outcome: outcome.into(),
-            delivered_at: trace.delivered_at(Some(&sink)).max(),
+            delivered_at: delivered.as_ref().map(|own| *own.end()),
+            delivered_within_ms: (delivered.map(|own| own.end() - own.start()))
+                .filter(|ms| *ms > 0),
             superseded_by: (trace.events.iter().rev())
                 .filter(|step| outcome == "superseded" && step.sink.as_ref() == Some(&sink))
                 .find_map(|step| step.by.clone()),

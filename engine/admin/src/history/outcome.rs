@@ -73,6 +73,7 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
         (_, Some(end)) if end.failure.is_none() => {
             delivery.attempts = Some(end.attempt);
             delivery.finished_at = Some(end.at);
+            delivery.finished_within_ms = end.within_ms;
             delivery.superseded_by.clone_from(&end.superseded_by);
             end.result.as_str()
         }

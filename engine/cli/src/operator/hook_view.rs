@@ -122,7 +122,7 @@ fn delivery_row(delivery: &Delivery) -> [String; 5] {
             let dead = delivery.dead.clone().unwrap_or_default();
             format!("{}, {}", date(dead.died_at), text(dead.reason))
         }
-        _ => date(delivery.finished_at),
+        _ => marked(date(delivery.finished_at), delivery.finished_within_ms),
     };
     [
         text(&delivery.sink),
@@ -133,9 +133,17 @@ fn delivery_row(delivery: &Delivery) -> [String; 5] {
     ]
 }
 
+/// Marks a time that is approximate.
+fn marked(time: String, within_ms: Option<u32>) -> String {
+    match within_ms {
+        Some(_) => format!("about {time}"),
+        None => time,
+    }
+}
+
 fn event_row(event: &HistoryEvent) -> [String; 6] {
     [
-        date(event.at),
+        marked(date(event.at), event.within_ms),
         text(&event.sink),
         text(&event.result),
         event.status.map_or_else(|| text(&event.failure), text),

@@ -57,6 +57,8 @@ pub(super) struct ShardProgress {
     ranges: usize,
     /// The store's incarnation.
     incarnation: u32,
+    /// The wall-clock time of the last tick that left no end collected.
+    since_ms: u64,
     /// When a tick first found ends that are in no record.
     collected_since_us: Option<u64>,
     stage: Stage,
@@ -120,6 +122,7 @@ impl ShardProgress {
             }
         }
         if self.named.is_empty() {
+            self.since_ms = wall_ms;
             return;
         }
         let since_us = *self.collected_since_us.get_or_insert(now_us);
@@ -129,6 +132,7 @@ impl ShardProgress {
         let ends = std::mem::take(&mut self.named).into_iter();
         let progress = Progress {
             at_ms: wall_ms,
+            since_ms: std::mem::replace(&mut self.since_ms, wall_ms),
             incarnation: self.incarnation,
             ends: Vec::from_iter(ends.map(|((names, writer, end), seqs)| Ends {
                 writer,
@@ -219,6 +223,17 @@ mod tests {
         add(&mut progress, "app", [5, 1, 2, 7]);
         let expected = vec![(1, 2), (5, 5), (7, 7)];
         assert_eq!(publish(&mut progress), [("app".into(), expected)]);
+    }
+
+    #[test]
+    fn a_record_has_the_period_in_which_its_ends_were_noted() {
+        let mut progress = ShardProgress::default();
+        progress.tick(0, 1_000, usize::MAX);
+        add(&mut progress, "app", [1]);
+        progress.tick(0, 1_100, usize::MAX);
+        progress.tick(COLLECT_US, 1_400, usize::MAX);
+        let record = Progress::parse(&progress.take().unwrap().value).unwrap();
+        assert_eq!((record.since_ms, record.at_ms), (1_000, 1_400));
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod arrival;
 pub(crate) mod feed;
 
 use std::collections::VecDeque;
+use std::num::NonZeroU32;
 use std::rc::Rc;
 
 use ankusa_wal::{HookId, Seq, SinkNo};
@@ -60,10 +61,18 @@ pub struct Event {
     /// The HTTP status; 0 if there was no response.
     pub status: u16,
     pub duration_ms: u32,
+    /// Set for an event on a lost host. It occurred at most this long before `at_ms`, and its duration is not known.
+    pub within_ms: Option<NonZeroU32>,
     pub body_bytes: u32,
 }
 
 impl Event {
+    /// How long the attempt took. `None` for another event, and if it is not known.
+    pub fn known_duration_ms(&self) -> Option<u32> {
+        let is_attempt = matches!(self.kind, EventKind::Delivered | EventKind::Failed(_));
+        (is_attempt && self.within_ms.is_none()).then_some(self.duration_ms)
+    }
+
     /// An event without the details of an attempt.
     pub fn new(id: HookId, at_ms: u64, kind: EventKind) -> Event {
         Event {
@@ -75,6 +84,7 @@ impl Event {
             attempt: 0,
             status: 0,
             duration_ms: 0,
+            within_ms: None,
             body_bytes: 0,
         }
     }

@@ -307,7 +307,7 @@ impl Progress<'_> {
                         sink,
                         sinks: own.sinks,
                         end: own.end.number,
-                        at_ms: own.end.by_ms,
+                        period_ms: own.end.since_ms..=own.end.by_ms,
                         dedupe_key: &own.subject.dedupe_key,
                         body_bytes: own.subject.body_bytes,
                     });

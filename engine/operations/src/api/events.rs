@@ -79,6 +79,9 @@ responses! {
         /// The time of the last successful attempt.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub delivered_at: Option<u64>,
+        /// Set if that time is approximate, because a lost host made the delivery. It was at most this much earlier.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub delivered_within_ms: Option<u64>,
         /// The attempts that the history has.
         pub attempts: u64,
         #[serde(flatten)]

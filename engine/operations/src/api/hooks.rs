@@ -178,6 +178,9 @@ responses! {
         /// Only in a hook's history.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub finished_at: Option<u64>,
+        /// Set if that time is approximate, because the delivery ended on a lost host. It was at most this much earlier.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub finished_within_ms: Option<u32>,
         /// Only in a hook's history.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[schemars(extend("enum" = ["waiting", "delivered", "dead", "purged", "superseded", "discarded", "handed_over", "unknown"]))]

@@ -170,7 +170,6 @@ impl Named {
     }
 
     fn step(&self, event: &Event, text: &[u8], json: &mut Json<'_>) {
-        let is_attempt = matches!(event.kind, EventKind::Delivered | EventKind::Failed(_));
         json.raw(b"{\"result\":\"");
         json.raw(event.kind.word().as_bytes());
         json.raw(b"\"");
@@ -197,7 +196,8 @@ impl Named {
         if let EventKind::Ended(_) = event.kind {
             json.text(",\"by\":", text);
         }
-        json.number(",\"ms\":", is_attempt.then_some(event.duration_ms));
+        json.number(",\"ms\":", event.known_duration_ms());
+        json.number(",\"within_ms\":", event.within_ms.map(u32::from));
         let after_ms = event.at_ms as i64 - received_ms(&event.id.0) as i64;
         json.number(",\"after_ms\":", Some(after_ms));
         json.raw(b"}");

@@ -522,7 +522,7 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
         && (!selection.reads_requests() || trace.refused.is_none())
         && selection.delivered_period().is_none_or(|period| {
             let mut times = trace.delivered_at(selection.sink.as_deref());
-            times.any(|ms| period.contains(&ms))
+            times.any(|own| own.start() <= period.end() && period.start() <= own.end())
         })
         && selection.status.is_none_or(|status| {
             attempts.any(|step| {

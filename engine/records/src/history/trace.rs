@@ -1,6 +1,7 @@
 //! What the history knows about one hook, merged from its lines. Pure.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use ankusa_delivery::history::ReleasedAs;
 use ankusa_wal::HookId;
@@ -74,6 +75,8 @@ pub struct Step {
     pub ms: Option<u32>,
     /// From the time in the hook's id to the end of the attempt.
     pub after_ms: i64,
+    /// Set if that time is approximate: the end was at most this much earlier.
+    pub within_ms: Option<u32>,
 }
 
 /// The value of a member. `None` if it is empty.
@@ -159,18 +162,22 @@ impl Trace {
                 response: None,
                 error: event.error,
                 ms: event.duration_ms,
+                within_ms: event.within_ms,
                 by: event.superseded_by,
                 after_ms: event.at as i64 - received_ms(&self.id.0) as i64,
             });
         }
     }
 
-    /// The times of the successful deliveries to `sink`, or to any sink.
-    pub fn delivered_at(&self, sink: Option<&str>) -> impl Iterator<Item = u64> {
+    /// The earliest and the latest possible time of each successful delivery to `sink`, or to any sink.
+    pub fn delivered_at(&self, sink: Option<&str>) -> impl Iterator<Item = RangeInclusive<u64>> {
         let delivered = self.events.iter().filter(|step| step.result == "delivered");
         delivered
             .filter(move |step| sink.is_none() || step.sink.as_deref() == sink)
-            .map(|step| received_ms(&self.id.0).saturating_add_signed(step.after_ms))
+            .map(|step| {
+                let at_ms = received_ms(&self.id.0).saturating_add_signed(step.after_ms);
+                at_ms.saturating_sub(step.within_ms.unwrap_or(0).into())..=at_ms
+            })
     }
 
     /// The last event of each sink.
@@ -256,6 +263,7 @@ impl Trace {
             result: step.result.clone(),
             attempt: step.attempt,
             duration_ms: step.ms,
+            within_ms: step.within_ms,
             superseded_by: step.by.clone(),
             status: step.status,
             failure: step.failure.clone(),

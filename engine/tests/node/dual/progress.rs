@@ -166,3 +166,42 @@ fn the_time_since_the_backup_is_a_gap_whichever_command_restores_it() {
         expect(&dual.0, crate::missed::STRICT, 1, &parts);
     }
 }
+
+#[test]
+fn a_delivery_of_the_lost_host_keeps_its_approximate_time() {
+    let now_ms = || jiff::Timestamp::now().as_millisecond();
+    for successor in ["n-1", "n-2"] {
+        let sink = Sink::start(200);
+        let mut dual = Dual::start(sink.address, MEMORY);
+        dual.back_up();
+        // Each hook, and a period that ends as soon as the sink has it.
+        let hooks = [1, 2, 3].map(|count| {
+            let (since, id) = (now_ms(), dual.accepted(&count.to_string()));
+            let path = format!("/v1/hooks/{id}/history");
+            dual.0.until_is(&path, "/state", "delivered");
+            let until = now_ms();
+            dual.0.until("the progress", || dual.reported() == count);
+            (id, since, until)
+        });
+        dual.0.lose_disk();
+        crate::reload::edit(&dual.0, "n-1", successor);
+        dual.restart();
+        if successor == "n-2" {
+            expect(&dual.0, "node rescue n-1", 0, &[]);
+        }
+        for (id, since, until) in &hooks {
+            let query = format!("/v1/events?delivered_since={since}&delivered_until={until}");
+            let found = dual.0.get(&query).1;
+            let ids = Vec::from_iter(
+                found["items"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|hook| &hook["id"]),
+            );
+            assert_eq!(ids, [id], "{successor}: {found}");
+            let text = expect(&dual.0, &format!("hook show {id}"), 0, &["about "]);
+            assert!(!text.contains("0 ms"), "{text}");
+        }
+    }
+}

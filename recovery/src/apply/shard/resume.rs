@@ -22,6 +22,8 @@ const GROUP_RECORDS: usize = 1_024;
 pub struct Resumed {
     /// The record of its end.
     pub delivery: Delivery,
+    /// It has ended between this time and that in `delivery`.
+    pub since_ms: u64,
     /// The ID of its hook.
     pub id: HookId,
     /// How many sinks the hook has.
@@ -86,6 +88,7 @@ impl<D: Disk> ShardApply<D> {
                 if let Some(end) = ended.of(&sinks[&row.sink], own.hook) {
                     resumed.push(Resumed {
                         delivery: end.delivery(seq, row.sink, row.attempts),
+                        since_ms: end.since_ms,
                         id: own.id,
                         sinks: own.sinks,
                         subject: self.subject(seq).await,

@@ -1,6 +1,9 @@
 //! Reports the ends of deliveries that a replacement must not repeat, and records in the history those that a lost host
 //! has reported. Runs on the shard's core.
 
+use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
+
 use ankusa_wal::{HookId, Seq, SinkNo, mutations};
 
 use super::{Dispatch, Dispatcher};
@@ -20,7 +23,8 @@ pub struct EarlierEnd<'a> {
     pub sinks: u16,
     /// The number of its [`End`].
     pub end: u8,
-    pub at_ms: u64,
+    /// It has ended at some time in this period.
+    pub period_ms: RangeInclusive<u64>,
     pub dedupe_key: &'a [u8],
     pub body_bytes: u32,
 }
@@ -39,12 +43,17 @@ impl<B: Backlog + 'static> Dispatch<B> {
             () if is(End::Purged) || is(End::PurgedCancelled) => EventKind::Ended(End::Purged),
             () => return,
         };
+        let at_ms = *earlier.period_ms.end();
+        // The ID starts with the time of receipt.
+        let received_ms = (u128::from_be_bytes(earlier.id.0) >> 80) as u64;
+        let within_ms = at_ms.saturating_sub(received_ms.max(*earlier.period_ms.start()));
         let event = Event {
+            within_ms: NonZeroU32::new(within_ms.clamp(1, u32::MAX.into()) as u32),
             sink: earlier.sink,
             sinks: earlier.sinks,
             attempt: u16::from(kind == EventKind::Delivered),
             body_bytes: earlier.body_bytes,
-            ..Event::new(earlier.id, earlier.at_ms, kind)
+            ..Event::new(earlier.id, at_ms, kind)
         };
         self.inner.record_event(event, earlier.dedupe_key, &[]);
     }

@@ -95,6 +95,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 attempt: made.number as u16,
                 status: response.status,
                 duration_ms: (made.took_us / 1000) as u32,
+                within_ms: None,
                 body_bytes: hook.body_bytes,
             };
             (self.history.borrow_mut()).record_for(Some(hook.seq), event, hook.key, &text);

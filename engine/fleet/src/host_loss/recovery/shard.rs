@@ -158,7 +158,7 @@ impl<D: Disk> Groups<D> for CommitGroups<D> {
                 sink: resumed.delivery.sink,
                 sinks: resumed.sinks,
                 end: resumed.delivery.reason,
-                at_ms: resumed.delivery.due_ms,
+                period_ms: resumed.since_ms..=resumed.delivery.due_ms,
                 dedupe_key: &resumed.subject.dedupe_key,
                 body_bytes: resumed.subject.body_bytes,
             });

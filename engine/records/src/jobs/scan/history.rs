@@ -26,6 +26,9 @@ pub struct EventView {
     pub dedupe_key: Option<String>,
     pub size: Option<u32>,
     pub at: u64,
+    /// Set if `at` is approximate, because the event occurred on a host that was lost. It was at most this much earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub within_ms: Option<u32>,
     #[schemars(extend("enum" = ["delivered", "failed", "purged", "skipped", "superseded", "discarded", "expired", "handed_over"]))]
     pub result: String,
     pub attempt: u16,
@@ -64,9 +67,10 @@ impl EventView {
             dedupe_key: (!entry.key.is_empty()).then(|| text(entry.key)),
             size: (is_attempt || result == "skipped").then_some(event.body_bytes),
             at: event.at_ms,
+            within_ms: event.within_ms.map(u32::from),
             result: result.into(),
             attempt: event.attempt,
-            duration_ms: is_attempt.then_some(event.duration_ms),
+            duration_ms: event.known_duration_ms(),
             status: has_response.then_some(event.status),
             failure,
             superseded_by: (result == "superseded").then(|| text(entry.text)),

@@ -43,7 +43,8 @@ enum Stage {
     Idle,
     Waiting {
         record: Unconfirmed,
-        since_us: u64,
+        /// From this time on, it is published without hooks.
+        due_us: u64,
     },
     InFlight(Unconfirmed),
 }
@@ -149,7 +150,8 @@ impl ShardProgress {
         };
         self.stage = Stage::Waiting {
             record,
-            since_us: now_us,
+            // Ends that have waited for the previous record do not wait again.
+            due_us: since_us + COLLECT_US + WAIT_FOR_HOOKS_US,
         };
     }
 
@@ -161,7 +163,7 @@ impl ShardProgress {
 
     /// Whether a record has waited so long that it must be published without hooks.
     pub(super) fn is_overdue(&self, now_us: u64) -> bool {
-        matches!(self.stage, Stage::Waiting { since_us, .. } if now_us >= since_us + WAIT_FOR_HOOKS_US)
+        matches!(self.stage, Stage::Waiting { due_us, .. } if now_us >= due_us)
     }
 
     /// Returns the waiting record, which the caller must publish.
@@ -183,7 +185,7 @@ impl ShardProgress {
             Ok(()) | Err(Class::Permanent(PermanentAbout::Record)) => Stage::Idle,
             Err(_) => Stage::Waiting {
                 record: record.clone(),
-                since_us: now_us,
+                due_us: now_us + WAIT_FOR_HOOKS_US,
             },
         };
     }

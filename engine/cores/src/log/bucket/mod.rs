@@ -76,6 +76,8 @@ struct State {
     queue: VecDeque<Queued>,
     /// The progress records that wait for hooks, at most one for each shard and publish timeout.
     progress: Vec<Queued>,
+    /// When `progress` is written although no hook has come. `None` while it is empty.
+    progress_due_at: Option<Instant>,
     /// A thread will write `progress` if no hook comes.
     has_progress_timer: bool,
     /// When progress records were last queued without a hook.

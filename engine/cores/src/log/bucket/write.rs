@@ -22,6 +22,9 @@ use super::{BucketLog, State};
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The shortest time between two writes that have only progress records, of whichever shards.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a progress record waits here for a hook, after it has waited in its shard. Together that is a little over
+/// a second, so that at one hook a second it needs no request of its own.
+const PROGRESS_WAIT: Duration = Duration::from_millis(600);
 /// An object of this size is full, and is signed while earlier ones are written.
 const FULL_BYTES: Size<usize> = Size {
     real: 8 << 20,
@@ -59,11 +62,17 @@ impl Appender for BucketLog {
             return self.enqueue(|state| {
                 state.queue.extend(records);
                 state.queue.extend(state.progress.drain(..));
+                state.progress_due_at = None;
             });
         }
         let mut state = self.state();
         state.progress.extend(records);
-        if !state.progress.is_empty() && !std::mem::replace(&mut state.has_progress_timer, true) {
+        if state.progress.is_empty() || state.progress_due_at.is_some() {
+            return;
+        }
+        let allowed_at = state.progress_written_at.map(|at| at + PROGRESS_INTERVAL);
+        state.progress_due_at = allowed_at.max(Some(self.client.system.now() + PROGRESS_WAIT));
+        if !std::mem::replace(&mut state.has_progress_timer, true) {
             drop(state);
             self.spawn(BucketLog::write_progress_alone);
         }
@@ -71,16 +80,17 @@ impl Appender for BucketLog {
 }
 
 impl BucketLog {
-    /// Writes the progress records that no object of hooks has taken along, as soon as the limit on such writes
-    /// allows. Blocking.
+    /// Writes the progress records that no object of hooks has taken along, when they are due. Blocking.
     fn write_progress_alone(&self) {
         let system = &self.client.system;
-        let written_at = self.state().progress_written_at;
-        if let Some(at) = written_at {
-            system.sleep(system.until(at + PROGRESS_INTERVAL));
-        }
         let mut state = self.state();
-        state.has_progress_timer = false;
+        // A hook can take the records along during the sleep, and later ones are due later.
+        while let Some(due_at) = state.progress_due_at.filter(|at| *at > system.now()) {
+            drop(state);
+            system.sleep(system.until(due_at));
+            state = self.state();
+        }
+        (state.has_progress_timer, state.progress_due_at) = (false, None);
         let records = std::mem::take(&mut state.progress);
         if !records.is_empty() {
             state.progress_written_at = Some(system.now());

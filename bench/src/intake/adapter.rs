@@ -49,6 +49,7 @@ pub fn rate(topic: &str, bytes: usize, warmup: u64, records: u64) -> anyhow::Res
         sasl_extensions: Vec::new(),
         compression: Default::default(),
         memory_bytes: None,
+        learned: Default::default(),
     })?;
     let publisher = wait_for(log.publisher(0, 0))?;
     let group = (GROUP_BYTES / bytes.max(1)).clamp(1, 1024);

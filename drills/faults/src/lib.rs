@@ -27,6 +27,7 @@ pub mod mutations;
 pub mod node;
 pub mod oracle;
 pub mod power;
+mod relay;
 pub mod rng;
 pub mod shutdown;
 pub mod sink;

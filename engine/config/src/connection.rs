@@ -67,5 +67,6 @@ pub fn kafka(kafka: &KafkaConfig, node: &str, timeout_ms: u64) -> KafkaSettings 
         }),
         compression: Default::default(),
         memory_bytes: None,
+        learned: Default::default(),
     }
 }

@@ -70,7 +70,7 @@ struct ClientError {
 /// An admin client and its most informative recent error. Used by one thread.
 pub(super) struct Admin {
     pub(super) client: AdminClient<DefaultClientContext>,
-    settings: Arc<KafkaSettings>,
+    pub(super) settings: Arc<KafkaSettings>,
     /// The most informative error since the last successful request. It is kept because the client reports it only
     /// once.
     last_error: RefCell<Option<ClientError>>,
@@ -92,7 +92,10 @@ impl Admin {
             last_error: RefCell::default(),
         };
         // SAFETY: the client lives as long as `admin`.
-        let _ = unsafe { token::give(admin.native(), settings) };
+        let _ = unsafe {
+            bootstrap::add_brokers(admin.native(), settings);
+            token::give(admin.native(), settings)
+        };
         Ok(admin)
     }
 
@@ -158,7 +161,7 @@ impl Admin {
 
     /// Turns a request's error code into an error for the operator. The recorded client error tells
     /// a broker that denies access from one that does not respond. If no broker was reached, the
-    /// next request also tries the bootstrap brokers.
+    /// next request also tries the configured and the learned brokers.
     pub(super) fn error(&self, code: i32) -> AskError {
         if code == TRANSPORT {
             // SAFETY: the client lives as long as `self`.

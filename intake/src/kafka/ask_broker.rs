@@ -5,7 +5,7 @@
 //! connection that it used last, so the next one goes there, and not to a leader that has stopped answering.
 //!
 //! Only an admin request can be directed to a given broker. The result does not matter, but the choice of request does,
-//! because librdkafka 2.12.1 aborts the process on a valid response to several of them:
+//! because librdkafka can abort the process on a valid response to several of them:
 //!
 //! | Request | Fatal response |
 //! |---|---|

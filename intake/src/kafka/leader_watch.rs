@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
+use rdkafka::metadata::Metadata;
 
 use super::ask_broker;
 use super::stall::StallClock;
@@ -120,21 +121,25 @@ impl LeaderWatch {
     }
 
     /// Requests metadata, through the chosen broker if there is one, and updates the list of brokers. Returns
-    /// whether a response came. Blocking.
-    pub(super) fn refresh(&self, client: &Client<impl ClientContext>, refresh: Refresh) -> bool {
+    /// the response if one came. Blocking.
+    pub(super) fn refresh(
+        &self,
+        client: &Client<impl ClientContext>,
+        refresh: Refresh,
+    ) -> Option<Metadata> {
         let answers = |broker| ask_broker::answers(client.native_client(), broker, ANSWER_TIMEOUT);
         // This goes to the connection that was used last.
         let fetch = || client.fetch_metadata(Some(&refresh.topic), ANSWER_TIMEOUT);
         let Some(Ok(metadata)) = refresh.broker.is_none_or(answers).then(fetch) else {
             let brokers = &mut lock(&self.state).brokers;
             brokers.rotate_left(brokers.len().min(1));
-            return false;
+            return None;
         };
         let mut brokers = Vec::from_iter(metadata.brokers().iter().map(|broker| broker.id()));
         brokers.sort_by_key(|id| Some(*id) != refresh.broker);
         let mut state = lock(&self.state);
         state.brokers = brokers.into();
         state.listed_us = self.now_us();
-        true
+        Some(metadata)
     }
 }

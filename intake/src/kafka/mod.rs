@@ -46,6 +46,7 @@ mod topic_id;
 mod turns;
 mod watcher;
 
+pub use bootstrap::LearnedBrokers;
 pub use publisher::KafkaPublisher;
 pub use settings::{KafkaSettings, Sasl, SaslMechanism, Tls};
 

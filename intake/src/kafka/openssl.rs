@@ -49,6 +49,7 @@ mod tests {
                 sasl_extensions: Vec::new(),
                 compression: Default::default(),
                 memory_bytes: None,
+                learned: Default::default(),
             };
             let _client: BaseProducer = settings.common("test").create().unwrap();
             return;

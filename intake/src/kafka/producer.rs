@@ -309,6 +309,7 @@ fn check_topic(
         let cause = native.context().connection_error();
         SendError::Connect(cause.unwrap_or_else(|| native.context().with_hint(&error.to_string())))
     })?;
+    settings.learned.note(&metadata);
     let Some(topic) = metadata.topics().first() else {
         return Err(explain(native, Code::UnknownTopic));
     };

@@ -137,6 +137,7 @@ impl RawClient {
             }
             // A missing token is not fatal, because the client requests one again.
             let _ = token::give(rk, settings);
+            bootstrap::add_brokers(rk, settings);
             let queue = sys::rd_kafka_queue_get_main(rk);
             sys::rd_kafka_queue_cb_event_enable(
                 queue,

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use rdkafka::ClientConfig;
 
+use super::bootstrap::{LearnedBrokers, all_brokers};
 use crate::compression::Compression;
 
 /// The configurable settings of the Kafka clients.
@@ -35,6 +36,8 @@ pub struct KafkaSettings {
     pub compression: Compression,
     /// The node's memory limit, which sizes the fetches when recovery reads the log back.
     pub memory_bytes: Option<u64>,
+    /// The brokers that the clients with these settings have learned. It starts empty.
+    pub learned: LearnedBrokers,
 }
 
 /// The PEM files for TLS.
@@ -209,6 +212,8 @@ impl KafkaSettings {
         let mut set = |key: &str, value: &str| {
             config.set(key, value);
         };
+        // The consumer serves one read, so these brokers do not become outdated.
+        set("bootstrap.servers", &all_brokers(self));
         // The client requires a group id, but never joins the group or commits to it.
         set("group.id", "ankusa-replay");
         set("enable.auto.commit", "false");

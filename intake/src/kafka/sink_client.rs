@@ -163,6 +163,7 @@ pub(super) fn open(settings: &Arc<KafkaSettings>, kind: Kind) -> Result<Native, 
                 other => other.to_string(),
             })
         })?;
+    add_bootstrap_brokers(&native, settings);
     if token::is_used(settings) {
         let native = Arc::downgrade(&native);
         let settings = Arc::clone(settings);
@@ -191,10 +192,9 @@ async fn watch(native: Weak<ThreadedProducer<Context>>, settings: Arc<KafkaSetti
             native.purge(PurgeConfig::default().queue().non_blocking());
         } else if let Some(due) = native.context().watch.due() {
             let settings = Arc::clone(&settings);
-            let refresh = move || {
-                if !native.context().watch.refresh(native.client(), due) {
-                    add_bootstrap_brokers(&native, &settings);
-                }
+            let refresh = move || match native.context().watch.refresh(native.client(), due) {
+                Some(metadata) => settings.learned.note(&metadata),
+                None => add_bootstrap_brokers(&native, &settings),
             };
             // It fails only when the runtime stops.
             let _ = tokio::task::spawn_blocking(refresh).await;

@@ -53,6 +53,7 @@ pub(super) fn layout(admin: &Admin, wait: Duration) -> Result<Layout, AskError> 
         .fetch_metadata(Some(topic), wait)
         .map_err(|error| admin.kafka_error(&error))?;
     admin.clear_error();
+    admin.settings.learned.note(&metadata);
     let found = metadata.topics().iter().find(|t| t.name() == topic);
     let found = found.ok_or_else(|| AskError::NotFound(topic.to_owned()))?;
     if let Some(code) = found.error() {

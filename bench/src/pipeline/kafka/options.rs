@@ -106,6 +106,7 @@ impl KafkaArgs {
             sasl_extensions: Vec::new(),
             compression: Default::default(),
             memory_bytes: None,
+            learned: Default::default(),
         })
     }
 

@@ -9,6 +9,7 @@
 //! brokers are down.
 
 mod access;
+mod network;
 mod troubles;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,6 +100,7 @@ const TROUBLES: &[(&str, Trouble)] = &[
     ("broker-full", Drill::broker_full),
     ("reassigned", Drill::reassigned),
     ("address-changed", Drill::address_changed),
+    ("bootstrap-gone", Drill::bootstrap_gone),
     ("follower-hung", Drill::follower_hung),
     ("all-paused", Drill::all_paused),
     ("throttled", Drill::throttled),
@@ -113,6 +115,7 @@ const TROUBLES: &[(&str, Trouble)] = &[
 const SHORT: &[&str] = &[
     "one-down",
     "two-down",
+    "bootstrap-gone",
     "follower-hung",
     "boot-without-brokers",
     "retention-passed",

@@ -31,6 +31,7 @@ pub(super) fn settings(sasl: Option<Sasl>) -> KafkaSettings {
         sasl_extensions: Vec::new(),
         compression: Default::default(),
         memory_bytes: None,
+        learned: Default::default(),
     }
 }
 

@@ -3,6 +3,7 @@
 mod batches;
 mod compacted;
 mod foreign_header;
+mod learned_brokers;
 mod missing_acl;
 mod no_brokers;
 mod no_group;

@@ -90,8 +90,12 @@ pub struct State {
     ports: Vec<u16>,
     /// The brokers with a lower ID have left the cluster.
     pub leader: i32,
+    /// The brokers up to this ID close every new connection.
+    pub removed: i32,
     /// This broker reads requests, and answers none.
     pub silent: Option<i32>,
+    /// The brokers close every connection.
+    pub is_cut_off: bool,
     /// The brokers do not offer this request.
     pub missing_api: Option<i16>,
     pub batches_per_fetch: usize,
@@ -113,7 +117,9 @@ impl Scripted {
         let cluster = Scripted(Arc::new(Mutex::new(State {
             ports: ports.collect(),
             leader: 1,
+            removed: 0,
             silent: None,
+            is_cut_off: false,
             missing_api: None,
             batches_per_fetch: usize::MAX,
             rule: Box::new(|_| None),
@@ -169,7 +175,12 @@ impl Scripted {
     }
 
     fn serve(&self, broker: i32, mut client: TcpStream) -> io::Result<()> {
-        self.state().connections.push(client.try_clone()?);
+        let mut state = self.state();
+        if state.is_cut_off || broker <= state.removed {
+            return Ok(());
+        }
+        state.connections.push(client.try_clone()?);
+        drop(state);
         client.set_nodelay(true)?;
         loop {
             let mut length = [0; 4];

@@ -56,6 +56,7 @@ pub fn settings(topic: &str, node: &str) -> KafkaSettings {
         sasl_extensions: Vec::new(),
         compression: Default::default(),
         memory_bytes: None,
+        learned: Default::default(),
     }
 }
 

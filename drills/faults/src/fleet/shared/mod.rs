@@ -4,7 +4,6 @@
 
 mod consumer;
 mod copies;
-mod relay;
 mod steps;
 mod team;
 

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 use super::consumer::{Consumer, REJECTED};
 use super::copies::{Event, repeats_max};
-use super::relay::Relay;
 use super::steps::{Script, Step};
 use crate::fleet::brokers::{Brokers, is_bucket};
 use crate::fleet::host::Host;
@@ -19,6 +18,7 @@ use crate::fleet::refusals::{LOG_RECOVERY, Refusals};
 use crate::fleet::servers::minio::Minio;
 use crate::fleet::servers::valkey::Single;
 use crate::fleet::{TIMEOUT, Wal, until};
+use crate::relay::Relay;
 
 const SECRET: &str = "secret-of-the-shared-drill";
 const SOURCES: &str = "/v1/tenants/acme/sources";

@@ -7,14 +7,18 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 /// The relayed connections, or `None` while the relay is cut.
 type Links = Arc<Mutex<Option<Vec<Weak<TcpStream>>>>>;
 
-pub(super) struct Relay {
-    pub(super) address: SocketAddr,
+pub(crate) struct Relay {
+    pub(crate) address: SocketAddr,
     links: Links,
 }
 
 impl Relay {
-    pub(super) fn start(to: SocketAddr) -> io::Result<Relay> {
-        let listener = TcpListener::bind(ankusa_harness::free_address()?)?;
+    pub(crate) fn start(to: SocketAddr) -> io::Result<Relay> {
+        Relay::start_at(ankusa_harness::free_address()?, to)
+    }
+
+    pub(crate) fn start_at(address: SocketAddr, to: SocketAddr) -> io::Result<Relay> {
+        let listener = TcpListener::bind(address)?;
         let relay = Relay {
             address: listener.local_addr()?,
             links: Arc::new(Mutex::new(Some(Vec::new()))),
@@ -42,12 +46,21 @@ impl Relay {
     }
 
     /// A cut relay closes every connection.
-    pub(super) fn set_cut(&self, is_cut: bool) {
+    pub(crate) fn set_cut(&self, is_cut: bool) {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let old = std::mem::replace(&mut *links, (!is_cut).then(Vec::new));
         for link in old.iter().flatten().filter_map(Weak::upgrade) {
             let _ = link.shutdown(Shutdown::Both);
         }
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.set_cut(true);
+        self.links = Links::default();
+        // The thread closes the port at its next connection.
+        let _ = TcpStream::connect(self.address);
     }
 }
 

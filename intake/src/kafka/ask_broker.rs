@@ -25,7 +25,14 @@ use rdkafka::client::NativeClient;
 use rdkafka::types::RDKafkaErrorCode as Code;
 
 const UNSUPPORTED: i32 = Code::UnsupportedFeature as i32;
-const UNKNOWN_TOPIC: i32 = Code::UnknownTopicOrPartition as i32;
+/// The errors with which every further request for a topic's settings would fail too: the client lacks the permission,
+/// or the broker lacks the request.
+const REFUSALS: [i32; 4] = [
+    Code::TopicAuthorizationFailed as i32,
+    Code::ClusterAuthorizationFailed as i32,
+    Code::UnsupportedVersion as i32,
+    UNSUPPORTED,
+];
 
 /// Returns whether the broker has answered. A refusal is an answer. So is a lack of `ListGroups`, which the client has
 /// learned from that broker when it connected.
@@ -34,10 +41,10 @@ pub(super) fn answers(client: &NativeClient, broker: i32, timeout: Duration) -> 
     is_answer(Request::new(client, operation, broker, timeout).list_groups())
 }
 
-/// The broker has not answered, or does not know the topic yet.
+/// The request has failed, and a later one may succeed.
 pub(super) struct Unanswered;
 
-/// The topic's `cleanup.policy`. `None` if the broker does not tell it, for example for lack of a permission.
+/// The topic's `cleanup.policy`. `None` if the broker refuses the request, or has no such setting.
 pub(super) fn cleanup_policy(
     client: &NativeClient,
     broker: i32,
@@ -48,8 +55,7 @@ pub(super) fn cleanup_policy(
     let request = Request::new(client, operation, broker, timeout);
     match request.topic_setting(topic, c"cleanup.policy") {
         Ok(policy) => Ok(policy),
-        Err(UNKNOWN_TOPIC) => Err(Unanswered),
-        Err(code) if is_answer(code) => Ok(None),
+        Err(code) if REFUSALS.contains(&code) => Ok(None),
         Err(_) => Err(Unanswered),
     }
 }
@@ -134,7 +140,7 @@ impl Request<'_> {
             let result = sys::rd_kafka_event_DescribeConfigs_result(self.result);
             let resources = sys::rd_kafka_DescribeConfigs_result_resources(result, &mut count);
             if count == 0 {
-                return Ok(None);
+                return Err(Code::BadMessage as i32);
             }
             checked(sys::rd_kafka_ConfigResource_error(*resources) as i32)?;
             let entries = sys::rd_kafka_ConfigResource_configs(*resources, &mut count);

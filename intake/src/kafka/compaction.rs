@@ -3,7 +3,8 @@
 //!
 //! The first records for a topic wait until its `cleanup.policy` is read, on the connection that they need anyway.
 //! Later records never wait: the policy is read again in the background. A topic whose policy the sink may not read
-//! counts as not compacted.
+//! counts as not compacted. After any other failure the known policy stays. If there is none, the records get their own
+//! keys but stay in one partition, which is safe on either kind of topic.
 //!
 //! The cores read what is known. Everything else runs on the producer's thread, or on a thread that may block.
 
@@ -21,9 +22,11 @@ use crate::producer::CHECK_TIMEOUT;
 
 /// While records are sent, the policy is read again after this time.
 const AGE_MAX: Duration = Duration::from_secs(60);
+/// The same while no read has succeeded.
+const UNKNOWN_AGE_MAX: Duration = Duration::from_secs(5);
 /// How long a broker may take to answer the request for the policy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this many requests without an answer, the records are sent without the policy.
+/// After this many failed requests, the records are sent without the policy.
 const UNANSWERED_MAX: u32 = 2;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -32,8 +35,22 @@ pub(super) enum Policy {
     Compacted {
         partitions: i32,
     },
-    /// The topic is not compacted, or its policy is unknown.
+    /// No request for the policy has succeeded yet.
+    Unknown {
+        partitions: i32,
+    },
+    /// The topic is not compacted, or the brokers do not let the sink know.
     Other,
+}
+
+impl Policy {
+    fn expires(self) -> Instant {
+        Instant::now()
+            + match self {
+                Policy::Unknown { .. } => UNKNOWN_AGE_MAX,
+                Policy::Compacted { .. } | Policy::Other => AGE_MAX,
+            }
+    }
 }
 
 /// The policies of the topics to which a client has sent.
@@ -64,7 +81,9 @@ enum ReadError {
     NoMetadata,
     /// For example, the topic does not exist. Its records would fail in the same way.
     Topic(Code),
-    Unanswered,
+    Unanswered {
+        partitions: i32,
+    },
 }
 
 impl Policies {
@@ -107,7 +126,7 @@ impl Topic {
         let mut known = lock(&self.known);
         let known = known.as_mut()?;
         if known.expires <= Instant::now() {
-            known.expires = Instant::now() + AGE_MAX;
+            known.expires = known.policy.expires();
             let (topic, native, name) = (Arc::clone(self), Arc::clone(native), Arc::clone(name));
             tokio::task::spawn_blocking(move || {
                 if let Ok(policy) = read(&native, &name) {
@@ -119,7 +138,7 @@ impl Topic {
     }
 
     fn set(&self, policy: Policy) {
-        let expires = Instant::now() + AGE_MAX;
+        let expires = policy.expires();
         *lock(&self.known) = Some(Known { policy, expires });
     }
 
@@ -130,11 +149,17 @@ impl Topic {
         let record = watch.sent(name);
         let result = read(native, name);
         watch.reported(record, false);
-        state.unanswered += u32::from(matches!(result, Err(ReadError::Unanswered)));
+        state.unanswered += u32::from(matches!(result, Err(ReadError::Unanswered { .. })));
         match result {
             Ok(policy) => self.set(policy),
             Err(ReadError::Topic(code)) => state.topic_error = Some((Instant::now(), code)),
-            Err(_) if state.unanswered >= UNANSWERED_MAX => self.set(Policy::Other),
+            Err(ReadError::Unanswered { partitions }) if state.unanswered >= UNANSWERED_MAX => {
+                tracing::warn!(
+                    topic = &**name,
+                    "cannot read cleanup.policy; until a later request succeeds, each record has its idempotency key as its key"
+                );
+                self.set(Policy::Unknown { partitions });
+            }
             Err(_) => std::thread::sleep(RETRY_PAUSE),
         }
     }
@@ -155,10 +180,13 @@ fn read(native: &Native, name: &str) -> Result<Policy, ReadError> {
     let leaders = topic.partitions().iter().map(|own| own.leader());
     let mut brokers = std::iter::once(metadata.orig_broker_id()).chain(leaders);
     let broker = brokers.find(|id| *id >= 0).ok_or(ReadError::NoMetadata)?;
-    let policy = ask_broker::cleanup_policy(client.native_client(), broker, name, ANSWER_TIMEOUT);
-    let policy = policy.map_err(|Unanswered| ReadError::Unanswered)?;
     let partitions = topic.partitions().len() as i32;
-    Ok(match is_compacted(policy.as_deref()) && partitions > 0 {
+    if partitions == 0 {
+        return Err(ReadError::NoMetadata);
+    }
+    let policy = ask_broker::cleanup_policy(client.native_client(), broker, name, ANSWER_TIMEOUT);
+    let policy = policy.map_err(|Unanswered| ReadError::Unanswered { partitions })?;
+    Ok(match is_compacted(policy.as_deref()) {
         true => Policy::Compacted { partitions },
         false => Policy::Other,
     })

@@ -258,9 +258,11 @@ fn enqueue(
         .payload(&message.value[..])
         .headers(headers);
     record.key = message.key.as_deref();
-    if let Policy::Compacted { partitions } = policy {
-        // Only a partition has an order, so the records of an ordered sink stay in that of their shared key.
-        let shared_key = record.key.filter(|_| is_ordered);
+    if let Policy::Compacted { partitions } | Policy::Unknown { partitions } = policy {
+        // Only a partition has an order, so the records of an ordered sink stay in that of their shared key. So do all
+        // records for a topic that may turn out not to be compacted.
+        let keeps_partition = is_ordered || matches!(policy, Policy::Unknown { .. });
+        let shared_key = record.key.filter(|_| keeps_partition);
         record.partition = shared_key.map(|key| partition_of_key(key, partitions));
         let unique = message
             .headers()

@@ -90,3 +90,45 @@ fn a_record_that_waits_for_the_brokers_waits_for_the_policy_too() {
     assert!(cluster.batches_with("unique") > 0);
     assert_eq!(cluster.batches_with(SHARED), 0);
 }
+
+const UNKNOWN_SERVER_ERROR: i16 = -1;
+const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+
+fn failure(code: i16) -> Vec<u8> {
+    [
+        fields![0i32, 1i32, code, -1i16, 2u8],
+        string(TOPIC),
+        fields![0i32],
+    ]
+    .concat()
+}
+
+#[test]
+fn only_a_refusal_counts_as_not_compacted() {
+    for (response, shared_keys) in [
+        (failure(TOPIC_AUTHORIZATION_FAILED), 3),
+        (failure(UNKNOWN_SERVER_ERROR), 0),
+        // A response without the topic.
+        (fields![0i32, 0i32], 0),
+    ] {
+        let cluster = answering(response);
+        let sink = ordered_sink(cluster.settings());
+        for _ in 0..3 {
+            assert_eq!(send(&sink, Some("id")), Ok(()));
+        }
+        assert_eq!(cluster.batches_with(SHARED), shared_keys);
+    }
+}
+
+#[test]
+fn a_policy_that_could_not_be_read_is_read_again_soon() {
+    let cluster = answering(failure(UNKNOWN_SERVER_ERROR));
+    let sink = ordered_sink(cluster.settings());
+    assert_eq!(send(&sink, Some("id")), Ok(()));
+    cluster.set_rule(|request| {
+        (request.api == scripted::DESCRIBE_CONFIGS).then(|| with_policy("delete"))
+    });
+    crate::driver::eventually("the shared key", || {
+        send(&sink, Some("id")).is_ok() && cluster.batches_with(SHARED) > 0
+    });
+}

@@ -219,6 +219,15 @@ impl Node {
         self.until_ready();
     }
 
+    /// Like `start_again`, with the program in `ANKUSA_OLD_BINARY`.
+    pub(crate) fn start_old_release(&mut self) {
+        let binary = PathBuf::from(std::env::var_os("ANKUSA_OLD_BINARY").unwrap());
+        let dir = self.dir.path();
+        let mut command = node::serve(&binary, dir, &dir.join("log")).unwrap();
+        self.child = command.current_dir(dir).spawn().unwrap();
+        self.until_ready();
+    }
+
     pub(crate) fn run(dir: impl AsRef<std::path::Path>, env: &[(&str, &str)]) -> Child {
         let dir = dir.as_ref();
         let binary = env!("CARGO_BIN_EXE_ankusa").as_ref();

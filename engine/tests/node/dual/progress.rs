@@ -11,19 +11,17 @@ impl Dual {
     /// Takes a backup, and returns its ID.
     fn back_up(&self) -> u64 {
         self.0.ask(&["backup", "now"]);
-        let list = self.0.ask(&["backup", "list"]).to_string();
-        let numbers = list.split("\"number\":").skip(1);
-        let number = |rest: &str| {
-            rest.split([',', '}'])
-                .next()
-                .unwrap()
-                .parse::<u64>()
-                .unwrap()
-        };
-        numbers
-            .map(number)
+        self.newest_backup()
+    }
+
+    fn newest_backup(&self) -> u64 {
+        let list = self.run_command(&["backup", "list", "--json"]);
+        let list: Value = serde_json::from_str(&list).unwrap();
+        let items = list["items"].as_array().unwrap().iter();
+        items
+            .filter_map(|item| item["backup"].as_u64())
             .max()
-            .unwrap_or_else(|| panic!("{list}"))
+            .unwrap()
     }
 
     fn dead_letters(&self) -> usize {
@@ -203,5 +201,55 @@ fn a_delivery_of_the_lost_host_keeps_its_approximate_time() {
             let text = expect(&dual.0, &format!("hook show {id}"), 0, &["about "]);
             assert!(!text.contains("0 ms"), "{text}");
         }
+    }
+}
+
+mod with_old_release {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs the program of an earlier release"]
+    fn both_releases_read_the_progress_the_restore_and_the_history_of_the_other() {
+        let sink = Sink::start(200);
+        let mut dual = Dual::start(sink.address, MEMORY);
+        let backup = dual.back_up();
+        let mut ids = vec![dual.accepted("new")];
+        let are_delivered = |dual: &Dual, ids: &[String]| {
+            for id in ids {
+                dual.0
+                    .until_is(&format!("/v1/hooks/{id}/history"), "/state", "delivered");
+            }
+        };
+        dual.0.until("the progress", || dual.reported() == 1);
+        dual.0.lose_disk();
+        expect(
+            &dual.0,
+            &format!("restore --manifest {backup} --resume"),
+            0,
+            &[],
+        );
+        dual.0.start_old_release();
+        are_delivered(&dual, &ids);
+        expect(&dual.0, "report", 0, &["No record from"]);
+
+        dual.back_up();
+        ids.push(dual.accepted("old"));
+        dual.0.until("the progress", || dual.reported() == 2);
+        dual.0.lose_disk();
+        dual.restart();
+        are_delivered(&dual, &ids[1..]);
+        dual.0.stop();
+        dual.0.start_old_release();
+        are_delivered(&dual, &ids[1..]);
+        assert_eq!(Vec::from_iter(sink.ids()), ids);
+
+        dual.0.lose_disk();
+        expect(
+            &dual.0,
+            &format!("restore --manifest {}", dual.newest_backup()),
+            0,
+            &[],
+        );
+        dual.0.start_old_release();
     }
 }

@@ -3,19 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use ankusa_harness::node;
-
 use super::super::commands::expect;
 use super::rescue::delivered;
 use super::*;
-
-fn run_old(node: &mut Node) {
-    let binary = PathBuf::from(std::env::var_os("ANKUSA_OLD_BINARY").unwrap());
-    let dir = node.dir.path();
-    let mut command = node::serve(&binary, dir, &dir.join("log")).unwrap();
-    node.child = command.current_dir(dir).spawn().unwrap();
-    node.until_ready();
-}
 
 #[test]
 #[ignore = "needs the program of an earlier release"]
@@ -25,7 +15,7 @@ fn nodes_of_both_releases_see_answer_and_rescue_each_other() {
     nodes.iter_mut().for_each(remove_host);
     fs::remove_dir_all(fleet.path("")).unwrap();
     fs::create_dir(fleet.path("")).unwrap();
-    nodes.iter_mut().for_each(run_old);
+    nodes.iter_mut().for_each(Node::start_old_release);
     let mut ids: BTreeSet<_> = nodes
         .iter()
         .flat_map(|node| make_dead_letters(node, 2))

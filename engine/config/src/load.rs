@@ -249,9 +249,12 @@ pub(super) fn build_where(
     let mut warnings = warnings::warnings(&config, sources, &values, env);
     let mut notes = notes::notes(&config, sources, &values, env);
     notes.extend(inline::ignored_variable(file.as_deref(), env));
-    for warning in warnings.iter_mut().chain(&mut notes) {
+    let mut unsafe_settings = super::unsafe_settings::find(&config, &values, env);
+    let of_unsafe = unsafe_settings.iter_mut().map(|own| &mut own.warning);
+    for warning in warnings.iter_mut().chain(&mut notes).chain(of_unsafe) {
         written.restore(&mut warning.path);
     }
+    config.runtime.unsafe_settings = unsafe_settings;
     match crate::areas::traces::TracesConfig::read(env, &config) {
         Ok(traces) => config.traces = traces.map(Into::into),
         Err(warning) => warnings.push(warning),

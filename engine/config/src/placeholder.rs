@@ -5,6 +5,7 @@
 //! These values verify nothing, so a generated secret must practically never match. Pure.
 
 use super::problem::Place;
+use super::{Env, Secret, Warning};
 
 const TEMPLATE: &str = "a variable or template that was not expanded";
 
@@ -81,6 +82,28 @@ pub struct Placeholder {
     pub origin: Option<String>,
     /// False for a header that may be meant literally.
     pub is_secret: bool,
+    /// The value, or those entries of a list that look like placeholders.
+    pub values: Vec<Secret>,
+}
+
+impl Placeholder {
+    /// `effect` continues the sentence that says what the value looks like.
+    pub(super) fn warning(&self, effect: &str, env: &Env) -> Warning {
+        let advice = match &self.origin {
+            Some(origin) => &format!("; put the real value into {origin}"),
+            None if env.is_literal() => "",
+            None => "; to read the value from elsewhere, write ${NAME} or ${file:/absolute/path}",
+        };
+        Warning {
+            path: self.path.clone(),
+            place: self.place.clone(),
+            text: format!("looks like {}, {effect}{advice}", self.form),
+        }
+    }
+}
+
+pub(super) fn is_placeholder(secret: &Secret) -> bool {
+    in_secret(secret.expose_str()).is_some()
 }
 
 /// What a secret looks like, if it is a placeholder.

@@ -20,6 +20,7 @@ pub struct Runtime {
     pub(super) fit: super::fit::Fit,
     pub(super) sources: super::resolved::LazySources,
     pub(super) snapshot: Arc<super::snapshot::Snapshot>,
+    pub(super) unsafe_settings: Vec<super::unsafe_settings::UnsafeSetting>,
     /// Set by a reload.
     pub pending_restart: PendingRestart,
 }

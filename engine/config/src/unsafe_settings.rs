@@ -1,18 +1,68 @@
 //! Settings with which anyone could pass a verification, such as a placeholder in place of a secret. Pure.
 //!
-//! Such a setting verifies nothing. It is an error for `check-config` and for a reload, because the operator can then
-//! correct it while the old configuration stays in effect. At a start it is only a warning, so that it does not stop
-//! the other sources. A source that has no other way to verify a request is *closed*.
+//! Such a setting verifies nothing. It is an error for `check-config`, and for the reload that would introduce it, because
+//! the operator can then correct it while the old configuration stays in effect. At a start it is only a warning, so that
+//! it does not stop the other sources. A source that has no other way to verify a request is *closed*.
 
-use super::placeholder;
+use super::placeholder::{self, Placeholder};
 use super::values::{Reader, Values};
-use super::{ConfigError, Fault, Loaded, Origin, Problem};
+use super::{Config, ConfigError, Env, Fault, Loaded, Origin, Problem, Secret, Warning};
 
-/// The words by which the warning about such a setting is recognized.
-pub(super) const VERIFIES_NOTHING: &str = "so it verifies nothing";
+const VERIFIES_NOTHING: &str = "so it verifies nothing";
 
 const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
-pub(super) const ANY_GOOGLE_ACCOUNT: &str = "every Google account can get a token with its issuer and audience, and verify.claims names no account";
+const ANY_GOOGLE_ACCOUNT: &str = "every Google account can get a token with its issuer and audience, and verify.claims names no account";
+
+#[derive(Clone, Debug)]
+pub(super) struct UnsafeSetting {
+    /// The path of the key, with the name of a sink in place of its position.
+    key: String,
+    placeholders: Vec<Secret>,
+    pub(super) warning: Warning,
+}
+
+impl UnsafeSetting {
+    /// Whether it has no fault beyond those of `old`. The real secrets of a list may differ.
+    fn adds_nothing_to(&self, old: &UnsafeSetting) -> bool {
+        let is_old = |placeholder| old.placeholders.contains(placeholder);
+        self.key == old.key && self.placeholders.iter().all(is_old)
+    }
+}
+
+/// The unsafe settings of a configuration file.
+pub(super) fn find(config: &Config, values: &Values, env: &Env) -> Vec<UnsafeSetting> {
+    let placeholders = values.placeholders.iter().filter_map(|found| {
+        Some(UnsafeSetting {
+            warning: found.warning(danger(found, values)?, env),
+            key: with_sink_name(&found.path, values),
+            placeholders: found.values.clone(),
+        })
+    });
+    let open_sources = config.sources.iter().filter_map(|source| {
+        let warning = any_google_account_warning(&source.name, values)?;
+        Some(UnsafeSetting {
+            key: warning.path.clone(),
+            placeholders: Vec::new(),
+            warning,
+        })
+    });
+    placeholders.chain(open_sources).collect()
+}
+
+fn with_sink_name(path: &str, values: &Values) -> String {
+    let named = || {
+        let (source, _) = path.split_once(".sinks[")?;
+        let (sink, key) = path.rsplit_once('.')?;
+        let name = Reader::new(values).text_opt(&format!("{sink}.name"))?;
+        Some(format!("{source}.sinks[{name}].{key}"))
+    };
+    named().unwrap_or_else(|| path.into())
+}
+
+/// Why a placeholder is unsafe, as the end of a sentence.
+pub(super) fn danger(found: &Placeholder, values: &Values) -> Option<&'static str> {
+    admits_callers(&found.path, values).then_some(VERIFIES_NOTHING)
+}
 
 /// Whether the key at `path` has the secrets with which a source verifies requests.
 pub(super) fn is_source_secret(path: &str) -> bool {
@@ -22,7 +72,7 @@ pub(super) fn is_source_secret(path: &str) -> bool {
 
 /// Whether the secret at `path` lets its holder in. The node only sends most other secrets. `backup.signing_key` is
 /// left out, because existing backups need it whatever its value is.
-pub(super) fn admits_callers(path: &str, values: &Values) -> bool {
+fn admits_callers(path: &str, values: &Values) -> bool {
     let is_pull_sink = |sink: &str| Reader::new(values).text(&format!("{sink}.type")) == "pull";
     is_source_secret(path)
         || (path.starts_with("admin.") && path.ends_with("token"))
@@ -30,12 +80,23 @@ pub(super) fn admits_callers(path: &str, values: &Values) -> bool {
 }
 
 /// Whether the section `verify` accepts the ID token of any Google account, which can have any audience.
-pub(super) fn accepts_any_google_account(verify: &Reader<'_>) -> bool {
+fn accepts_any_google_account(verify: &Reader<'_>) -> bool {
     let is_google = |issuer: &String| GOOGLE_ISSUERS.contains(&issuer.as_str());
     let mut claims = verify.pairs("claims").into_iter();
     verify.texts("issuer").iter().flatten().any(is_google)
         && !verify.has("body_hash_claim")
         && claims.all(|(name, _)| name == "email_verified")
+}
+
+pub(super) fn any_google_account_warning(source: &str, values: &Values) -> Option<Warning> {
+    let verify = Reader::new(values).at("sources").named(source).at("verify");
+    accepts_any_google_account(&verify).then(|| Warning {
+        place: values.place(&verify.path),
+        path: verify.path.clone(),
+        text: format!(
+            "{ANY_GOOGLE_ACCOUNT}, {VERIFIES_NOTHING}; add the sender's email or sub to claims"
+        ),
+    })
 }
 
 /// Why the source with the section `verify` is closed, as the end of a sentence.
@@ -52,16 +113,23 @@ pub(super) fn why_closed(verify: &Reader<'_>) -> Option<String> {
 impl Loaded {
     /// Turns the warnings about unsafe settings into errors.
     pub fn refuse_unsafe(self) -> Result<Loaded, ConfigError> {
-        let mut problems = Vec::new();
-        for warning in &self.warnings {
-            if warning.text.contains(VERIFIES_NOTHING) {
-                problems.push(Problem {
-                    path: warning.path.clone(),
-                    place: warning.place.clone(),
-                    fault: Fault::Rule(warning.text.clone()),
-                });
-            }
-        }
+        self.refuse_unsafe_except(&[])
+    }
+
+    /// Like [`Loaded::refuse_unsafe`], but accepts those that `running` has too. Otherwise one closed source would keep
+    /// the operator from revoking the secret of another.
+    pub fn refuse_newly_unsafe(self, running: &Config) -> Result<Loaded, ConfigError> {
+        self.refuse_unsafe_except(&running.runtime.unsafe_settings)
+    }
+
+    fn refuse_unsafe_except(self, known: &[UnsafeSetting]) -> Result<Loaded, ConfigError> {
+        let settings = self.config.runtime.unsafe_settings.iter();
+        let new = settings.filter(|new| !known.iter().any(|old| new.adds_nothing_to(old)));
+        let problems = Vec::from_iter(new.map(|UnsafeSetting { warning, .. }| Problem {
+            path: warning.path.clone(),
+            place: warning.place.clone(),
+            fault: Fault::Rule(warning.text.clone()),
+        }));
         if problems.is_empty() {
             return Ok(self);
         }

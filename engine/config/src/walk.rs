@@ -390,16 +390,18 @@ impl<'a> Walker<'a> {
             self.values.published.push(published);
         }
         if matches!(key.kind, Kind::Secret | Kind::Secrets)
-            && let Some((given, form)) = given
+            && let Some((first, form)) = given
                 .iter()
                 .find_map(|g| Some((g, placeholder::in_secret(&g.text)?)))
         {
+            let secrets = given.iter().map(|given| Secret::from(given.text.as_str()));
             self.values.placeholders.push(Placeholder {
                 path: path.to_string(),
                 place: place.clone(),
                 form,
-                origin: given.reference(),
+                origin: first.reference(),
                 is_secret: true,
+                values: secrets.filter(placeholder::is_placeholder).collect(),
             });
         }
         if matches!(key.kind, Kind::Secret | Kind::Secrets)
@@ -425,7 +427,7 @@ impl<'a> Walker<'a> {
             Err(fault) => return self.values.fault(path.to_string(), place, fault),
         };
         // The real secrets of a list keep working.
-        let is_real = |secret: &Secret| placeholder::in_secret(secret.expose_str()).is_none();
+        let is_real = |secret: &Secret| !placeholder::is_placeholder(secret);
         if let Data::Secrets(secrets) = &mut data
             && super::unsafe_settings::is_source_secret(path)
             && secrets.iter().any(is_real)
@@ -482,6 +484,7 @@ impl<'a> Walker<'a> {
                                 form,
                                 origin: given.reference(),
                                 is_secret,
+                                values: vec![given.text.as_str().into()],
                             });
                         }
                         let why = match given.text.as_str() {

@@ -15,8 +15,8 @@ use super::expand::Env;
 use super::load::FILE_VARIABLE;
 use super::problem::Place;
 use super::resolved::Source;
-use super::unsafe_settings::{self, ANY_GOOGLE_ACCOUNT, VERIFIES_NOTHING, admits_callers};
-use super::values::{Reader, Values};
+use super::unsafe_settings;
+use super::values::Values;
 use super::{Compat, Config, IntakeType, Secret, Warning, cpus, egress, suggest, table};
 use crate::areas::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
 
@@ -44,22 +44,9 @@ const PROCESS_VARIABLES: &[&str] = &[
 /// Collects all warnings about the settings of a valid node, and about `sources`.
 pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &Env) -> Vec<Warning> {
     let mut out = values.warnings.clone();
-    out.extend(values.placeholders.iter().map(|found| Warning {
-        path: found.path.clone(),
-        place: found.place.clone(),
-        text: format!(
-            "looks like {}, {}{}",
-            found.form,
-            match admits_callers(&found.path, values) {
-                true => VERIFIES_NOTHING,
-                false => "but is used literally",
-            },
-            match &found.origin {
-                Some(origin) => format!("; put the real value into {origin}"),
-                None if env.is_literal() => String::new(),
-                None => "; to read the value from elsewhere, write ${NAME} or ${file:/absolute/path}".into(),
-            }
-        ),
+    out.extend(values.placeholders.iter().map(|found| {
+        let danger = unsafe_settings::danger(found, values);
+        found.warning(danger.unwrap_or("but is used literally"), env)
     }));
     let mut warn = |path: String, text: String| {
         let place = values.place(&path);
@@ -144,17 +131,8 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
                 "serves only the tenant `default`, and URLs with other tenants get 404; create a managed source for each tenant".into(),
             );
         }
-        let verify = Reader::new(values)
-            .at("sources")
-            .named(&source.name)
-            .at("verify");
-        if unsafe_settings::accepts_any_google_account(&verify) {
-            warn(
-                verify.path,
-                format!(
-                    "{ANY_GOOGLE_ACCOUNT}, {VERIFIES_NOTHING}; add the sender's email or sub to claims"
-                ),
-            );
+        if let Some(open) = unsafe_settings::any_google_account_warning(&source.name, values) {
+            warn(open.path, open.text);
         }
         if let Some(text) = super::areas::dedupe_key::preset_mismatch(source) {
             warn(format!("sources.{}.dedupe", source.name), text);

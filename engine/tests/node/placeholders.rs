@@ -153,13 +153,8 @@ fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
         refusals["message"].to_string().contains("was closed"),
         "{refusals}"
     );
-    let change = "source add-sink s5 --sink app --to http://127.0.0.1:1/";
-    let said = expect(&node, change, 1, &["s0.secret: looks like"]);
-    assert!(!said.contains("\\n"), "{said}");
-    for command in ["check-config", "reload"] {
-        let errors = ["s0.secret: looks like", "rotated.secret: looks like"];
-        expect(&node, command, 78, &errors);
-    }
+    let errors = ["s0.secret: looks like", "rotated.secret: looks like"];
+    expect(&node, "check-config", 78, &errors);
 
     node.config(&shopify("s3", &format!("secret: '{SECRET}'")));
     expect(&node, "reload", 0, &[]);
@@ -168,6 +163,62 @@ fn a_placeholder_verifies_nothing_and_the_other_sources_are_served() {
     edit(&node, SECRET, "changeme");
     expect(&node, "reload", 78, &["verifies nothing"]);
     assert_eq!(send_signed(&node, "s3", SECRET), 200);
+}
+
+const LEAKED: &str = "a-secret-that-has-leaked";
+
+/// A node with a closed source of each kind, and with [`LEAKED`] alone and beside a placeholder.
+fn with_unsafe_settings() -> Node {
+    let keys = format!("http://{}/keys", free_port());
+    let sources = [
+        shopify("closed", "secret: changeme"),
+        shopify("alone", &format!("secret: {LEAKED}")),
+        shopify("listed", &format!("secret: [todo, {LEAKED}]")),
+        format!(
+            "  any: {{ verify: {{ type: jwt, jwks_url: '{keys}', issuer: accounts.google.com, audience: a }}, sinks: [ {{ type: log }} ] }}\n"
+        ),
+        format!(
+            "  q: {{ verify: none, sinks: [ {{ name: dev, type: pull, secret: [{}, {SECRET}] }} ] }}\n",
+            "x".repeat(32)
+        ),
+    ];
+    let settings = format!("pull: {{ port: {} }}\n", free_port().port());
+    Node::start_as(Sink::start(200).address, &[], &settings, &sources.concat())
+}
+
+#[test]
+fn an_unchanged_placeholder_blocks_no_revocation() {
+    let node = with_unsafe_settings();
+    edit(&node, LEAKED, SECRET);
+    edit(&node, "{ name: dev,", "{ type: log }, { name: dev,");
+    expect(&node, "reload", 0, &["closed.secret: looks like"]);
+    for source in ["alone", "listed"] {
+        assert_eq!(send_signed(&node, source, LEAKED), 401);
+        assert_eq!(send_signed(&node, source, SECRET), 200);
+    }
+    assert_eq!(send_signed(&node, "closed", "changeme"), 503);
+    let change = "source add-sink alone --sink app --to http://127.0.0.1:1/";
+    expect(&node, change, 0, &[]);
+    expect(&node, "check-config", 78, &["closed.secret: looks like"]);
+}
+
+#[test]
+fn a_new_or_changed_placeholder_fails_a_reload() {
+    let node = with_unsafe_settings();
+    let running = std::fs::read_to_string(node.file()).unwrap();
+    for (from, to, key) in [
+        ("secret: changeme", "secret: replaceme", "closed.secret"),
+        ("[todo,", "[todo, changeme,", "listed.secret"),
+        ("  closed:", "  renamed:", "renamed.secret"),
+        ("  any:", "  other:", "other.verify"),
+        ("name: dev", "name: prod", "q.sinks[0].secret"),
+    ] {
+        std::fs::write(node.file(), running.replace(from, to)).unwrap();
+        expect(&node, "reload", 78, &[key]);
+    }
+    let change = "source add-sink alone --sink app --to http://127.0.0.1:1/";
+    let said = expect(&node, change, 1, &["q.sinks[0].secret: looks like"]);
+    assert!(!said.contains("\\n"), "{said}");
 }
 
 #[test]

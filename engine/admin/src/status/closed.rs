@@ -13,10 +13,7 @@ pub(super) fn of_source(source: &Source) -> Option<Problem> {
     let advice: Advice = match source.is_managed() {
         true => "Correct the source in the console or with `ankusa source apply`.".into(),
         false => Advice::new()
-            .run(
-                "Correct this source and any other that is closed, and reload",
-                "ankusa reload",
-            )
+            .run("Correct the source, and reload", "ankusa reload")
             .step("If you correct a variable in the node's environment, restart the node instead."),
     };
     let advice = match source.as_written().on_verify_failure {

@@ -62,7 +62,7 @@ pub fn read(current: &Config, body_bytes_held_max: u64, env: &Env) -> Result<Nex
     });
     let edited = env_file.as_ref().map(|file| file.apply(env.clone()));
     let env = edited.as_ref().unwrap_or(env);
-    let loaded = ankusa_config::load(file, env).and_then(Loaded::refuse_unsafe);
+    let loaded = ankusa_config::load(file, env).and_then(|new| new.refuse_newly_unsafe(current));
     let loaded = loaded.map_err(|mut error| {
         error
             .problems

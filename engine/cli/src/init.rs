@@ -198,6 +198,10 @@ pub(super) enum InitError {
     OwnFleet,
     #[error("the node has not stored its configuration. `ankusa status` shows the cause")]
     NotStored,
+    #[error(
+        "nothing was changed, because backup.signing_key is a placeholder, with which anyone could decrypt the stored secrets. Put a random key in front of it, and restart the node"
+    )]
+    GuessableKey,
     #[error("cancelled; nothing was changed")]
     Cancelled,
     #[error(

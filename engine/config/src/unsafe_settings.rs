@@ -3,12 +3,15 @@
 //! Such a setting verifies nothing. It is an error for `check-config`, and for the reload that would introduce it, because
 //! the operator can then correct it while the old configuration stays in effect. At a start it is only a warning, so that
 //! it does not stop the other sources. A source that has no other way to verify a request is *closed*.
+//!
+//! The keys that sign and encrypt stored data are treated alike. But they stay in use, because that data needs them.
 
 use super::placeholder::{self, Placeholder};
 use super::values::{Reader, Values};
 use super::{Config, ConfigError, Env, Fault, Loaded, Origin, Problem, Secret, Warning};
 
 const VERIFIES_NOTHING: &str = "so it verifies nothing";
+const PROTECTS_NOTHING: &str = "so it protects nothing. Keep it as the second entry of a list, because stored data needs it, and rotate the stored secrets. The first entry must be a real key";
 
 const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
 const ANY_GOOGLE_ACCOUNT: &str = "every Google account can get a token with its issuer and audience, and verify.claims names no account";
@@ -33,7 +36,7 @@ impl UnsafeSetting {
 pub(super) fn find(config: &Config, values: &Values, env: &Env) -> Vec<UnsafeSetting> {
     let placeholders = values.placeholders.iter().filter_map(|found| {
         Some(UnsafeSetting {
-            warning: found.warning(danger(found, values)?, env),
+            warning: found.warning(danger(found, config, values)?, env),
             key: with_sink_name(&found.path, values),
             placeholders: found.values.clone(),
         })
@@ -60,8 +63,18 @@ fn with_sink_name(path: &str, values: &Values) -> String {
 }
 
 /// Why a placeholder is unsafe, as the end of a sentence.
-pub(super) fn danger(found: &Placeholder, values: &Values) -> Option<&'static str> {
-    admits_callers(&found.path, values).then_some(VERIFIES_NOTHING)
+pub(super) fn danger(
+    found: &Placeholder,
+    config: &Config,
+    values: &Values,
+) -> Option<&'static str> {
+    match found.path.as_str() {
+        "backup.signing_key" => config
+            .has_guessable_signing_key()
+            .then_some(PROTECTS_NOTHING),
+        "secrets.kek" => config.has_guessable_kek().then_some(PROTECTS_NOTHING),
+        path => admits_callers(path, values).then_some(VERIFIES_NOTHING),
+    }
 }
 
 /// Whether the key at `path` has the secrets with which a source verifies requests.
@@ -70,8 +83,7 @@ pub(super) fn is_source_secret(path: &str) -> bool {
         && (path.ends_with(".verify.secret") || path.ends_with(".verify.password"))
 }
 
-/// Whether the secret at `path` lets its holder in. The node only sends most other secrets. `backup.signing_key` is
-/// left out, because existing backups need it whatever its value is.
+/// Whether the secret at `path` lets its holder in. The node only sends most other secrets.
 fn admits_callers(path: &str, values: &Values) -> bool {
     let is_pull_sink = |sink: &str| Reader::new(values).text(&format!("{sink}.type")) == "pull";
     is_source_secret(path)
@@ -108,6 +120,28 @@ pub(super) fn why_closed(verify: &Reader<'_>) -> Option<String> {
     let secret = verify.secret("secret").or(verify.secret("password"))?;
     let form = placeholder::in_secret(secret.expose_str())?;
     Some(format!("its secret looks like {form}"))
+}
+
+impl Config {
+    /// Whether the node signs and encrypts with a placeholder, which is the first entry of `backup.signing_key`.
+    pub fn has_guessable_signing_key(&self) -> bool {
+        let first = self.backup.signing_key.as_ref();
+        self.backup.enabled && first.is_some_and(placeholder::is_placeholder)
+    }
+
+    /// Whether the node encrypts with a placeholder, which is the first entry of `secrets.kek`.
+    pub fn has_guessable_kek(&self) -> bool {
+        let first = self.secrets.keys.first();
+        self.secrets.encrypts && first.is_some_and(placeholder::is_placeholder)
+    }
+
+    /// The entries of `backup.signing_key` by which the nodes of a fleet recognize each other. There are none if this
+    /// node signs with a placeholder.
+    pub fn peer_keys(&self) -> impl Iterator<Item = &Secret> {
+        let has_peers = !self.has_guessable_signing_key();
+        let keys = self.backup_signing_keys();
+        keys.filter(move |key| has_peers && !placeholder::is_placeholder(key))
+    }
 }
 
 impl Loaded {

@@ -45,7 +45,7 @@ const PROCESS_VARIABLES: &[&str] = &[
 pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &Env) -> Vec<Warning> {
     let mut out = values.warnings.clone();
     out.extend(values.placeholders.iter().map(|found| {
-        let danger = unsafe_settings::danger(found, values);
+        let danger = unsafe_settings::danger(found, c, values);
         found.warning(danger.unwrap_or("but is used literally"), env)
     }));
     let mut warn = |path: String, text: String| {

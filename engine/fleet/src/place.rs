@@ -20,6 +20,8 @@ pub const SHARED: &str = "fleet=shared";
 pub struct Place {
     pub stores: Stores,
     pub(super) keys: Keys,
+    /// See [`Config::peer_keys`].
+    pub(super) peer_keys: Option<Keys>,
 }
 
 /// The content of an encrypted and signed object.
@@ -88,6 +90,7 @@ impl Place {
         let keys = Keys::derive(config.backup_signing_keys().map(Secret::expose));
         Ok(Place {
             keys: keys.ok_or(SetupError::Missing("backup.signing_key"))?,
+            peer_keys: Keys::derive(config.peer_keys().map(Secret::expose)),
             stores: Stores::open(system, config, None)?,
         })
     }

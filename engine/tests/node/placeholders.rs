@@ -279,24 +279,6 @@ fn a_placeholder_opens_neither_the_admin_port_nor_a_queue() {
 }
 
 #[test]
-fn a_placeholder_as_the_signing_key_still_restores() {
-    let sink = Sink::start(503);
-    let backups = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let settings = format!(
-        "backup: {{ enabled: true, signing_key: changeme, store: {{ type: local, root: {:?} }} }}\n",
-        backups.path()
-    );
-    let mut node = Node::start_as(sink.address, &[], &settings, "");
-    expect(&node, "check-config", 0, &["is used literally"]);
-    let id = node.post("app", &json!({}));
-    node.stop();
-    node.lose_disk();
-    expect(&node, "restore", 0, &[]);
-    node.start_again(&[]);
-    assert_eq!(node.get(&format!("/v1/hooks/{id}")).0, 200);
-}
-
-#[test]
 fn a_source_that_accepts_any_google_account_is_closed() {
     let keys = format!("http://{}/keys", free_port());
     let verify = json!({ "type": "jwt", "jwks_url": keys, "issuer": "accounts.google.com", "audience": "a" });

@@ -72,6 +72,8 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(ankusa_operations::erasure::bytes::problem(core));
     set.extend(admin.issuer.problem(&config));
     set.extend(super::credentials::problems(&config, now_ms));
+    let fleet_state = ankusa_fleet::get(core).map(Arc::as_ref);
+    set.extend(super::guessable_keys::problem(&config, fleet_state));
     set.extend(history::problems(core));
     set.extend(loss::problems(core, &nodes));
     set.extend(fleet::problem(registry, now_ms));

@@ -17,6 +17,7 @@ mod filters;
 pub(super) mod findings;
 mod fleet;
 mod groups;
+mod guessable_keys;
 mod history;
 mod host_loss;
 mod intake;

@@ -54,6 +54,9 @@ pub(crate) fn run(
         return Err(InitError::NoBackups);
     }
     match command {
+        ConfigCommand::Push | ConfigCommand::Share { .. } if config.has_guessable_signing_key() => {
+            Err(InitError::GuessableKey)
+        }
         ConfigCommand::Push => push(file, &config, out),
         ConfigCommand::Pull => super::pull::run(file, &config, out),
         ConfigCommand::Keep => keep(&config, out),

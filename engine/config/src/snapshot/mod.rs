@@ -88,6 +88,14 @@ impl Snapshot {
         snapshot
     }
 
+    /// The digests and the retentions alone.
+    pub fn without_bundle(&self) -> Snapshot {
+        Snapshot {
+            bundle: None,
+            ..self.clone()
+        }
+    }
+
     /// The retentions that a node with another configuration must not shorten, by key.
     pub fn held_days(&self) -> BTreeMap<String, u64> {
         let mut days = self.retention_days.clone();

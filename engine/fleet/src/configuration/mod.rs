@@ -5,12 +5,14 @@
 
 pub mod record;
 
+use std::borrow::Cow;
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ankusa_config::Config;
+use ankusa_config::snapshot::Snapshot;
 use ankusa_cores::{Hold, RetentionHold};
 use ankusa_records::health::problems::{Code, Problem, Subject};
 use ankusa_recovery::backup::owner;
@@ -42,6 +44,7 @@ pub struct Service {
     pub(super) shared_number: AtomicU64,
     outdated: Mutex<Option<Problem>>,
     failure: Mutex<Option<Problem>>,
+    exposed: Mutex<Option<Vec<String>>>,
     pub(super) wake: Signal,
 }
 
@@ -69,6 +72,11 @@ impl Service {
         [&self.outdated, &self.failure]
             .into_iter()
             .filter_map(|problem| lock(problem).clone())
+    }
+
+    /// If the stored configuration is encrypted with a placeholder, the names of its files and variables.
+    pub fn exposed(&self) -> Option<Vec<String>> {
+        lock(&self.exposed).clone()
     }
 
     fn set_outdated(&self, hold: Hold, cause: String, remedy: Advice) {
@@ -207,6 +215,11 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
         }
         stored => stored?,
     };
+    let is_guessable = config.has_guessable_signing_key();
+    *lock(&service.exposed) = (stored.as_ref())
+        .filter(|stored| is_guessable && stored.has_current_key)
+        .and_then(|stored| stored.value.snapshot.bundle.as_ref())
+        .map(|bundle| Vec::from_iter(bundle.files.keys().chain(bundle.variables.keys()).cloned()));
     let own = stored.as_ref().map(|stored| &stored.value);
     let shared = match is_shared(snapshot) {
         true => Record::newest_shared(&place, &other_nodes(&place)?)?,
@@ -228,6 +241,19 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
     if !config.runtime.pending_restart.unsafe_keys.is_empty() {
         return Ok(());
     }
+    let mut storable = Cow::Borrowed(snapshot);
+    // IMPORTANT: every reader of the store could decrypt the secrets. But a copy that is stored already stays, because
+    // a replacement may have no other.
+    if is_guessable && config.stores_configuration() {
+        if let Some(own) = own.filter(|own| own.snapshot.bundle.is_some()) {
+            if own.number > known {
+                fs::write(number_file, own.number.to_string())?;
+            }
+            return Ok(());
+        }
+        storable = Cow::Owned(snapshot.without_bundle());
+    }
+    let snapshot = &*storable;
     let number = record::next_number(snapshot, known, own, shared.as_ref());
     let is_stored = stored.is_some_and(|stored| {
         let own = &stored.value;
@@ -237,7 +263,7 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
             && own.release == RELEASE
     });
     if !is_stored {
-        store(fleet, &place, config, number)?;
+        store(fleet, &place, config, snapshot, number)?;
     }
     if number != known {
         fs::write(number_file, number.to_string())?;
@@ -250,7 +276,7 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
 }
 
 /// Tells the record of gaps which sources and sinks only the `newer` configuration has.
-fn note_missing(fleet: &Fleet, own: &ankusa_config::snapshot::Snapshot, newer: Option<&Record>) {
+fn note_missing(fleet: &Fleet, own: &Snapshot, newer: Option<&Record>) {
     let mut missing = Missing::default();
     if let Some(newer) = newer {
         missing = own.missing(&newer.snapshot);
@@ -273,7 +299,13 @@ fn other_nodes(place: &Place) -> Result<Vec<String>, StoreError> {
     Ok(nodes)
 }
 
-fn store(fleet: &Fleet, place: &Place, config: &Config, number: u64) -> Result<(), UpdateError> {
+fn store(
+    fleet: &Fleet,
+    place: &Place,
+    config: &Config,
+    snapshot: &Snapshot,
+    number: u64,
+) -> Result<(), UpdateError> {
     let owner = owner::read(&*place.folder(0, &fleet.id)).ok().flatten();
     if owner.is_none_or(|owner| Some(&owner.writer) != fleet.node.backups.shared.writer.get()) {
         return Err(UpdateError::NotOwner);
@@ -284,11 +316,11 @@ fn store(fleet: &Fleet, place: &Place, config: &Config, number: u64) -> Result<(
         at_ms: fleet.system.wall_ms(),
         release: RELEASE.into(),
         address: config.admin.ip,
-        snapshot: config.snapshot().clone(),
+        snapshot: snapshot.clone(),
     };
     place.write_sealed(&fleet.id, OBJECT, &record)?;
     tracing::info!(
-        with_secrets = config.stores_configuration(),
+        with_secrets = snapshot.bundle.is_some(),
         "recorded configuration {number} in backup.store"
     );
     Ok(())

@@ -20,7 +20,7 @@ pub(super) struct Clock {
 }
 
 /// The signed parts of a request.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub struct Message<'a> {
     pub method: &'a str,
     pub target: &'a str,

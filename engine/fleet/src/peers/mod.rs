@@ -22,7 +22,8 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 
 use self::auth::{Clock, Nonces};
-use super::keys::random_id;
+use super::keys::{Keys, random_id};
+use super::place::Place;
 use super::registry::Heartbeat;
 use super::{Fleet, within};
 
@@ -33,6 +34,12 @@ const CONNECT_MS: u64 = 2000;
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// How long a change waits until other nodes have applied it.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(4);
+/// Asks whether a node still runs, before it is rescued.
+const HEALTH_CHECK: Message<'static> = Message {
+    method: "GET",
+    target: "/health",
+    body: b"",
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
@@ -58,6 +65,8 @@ pub enum PeerError {
         "the response ({0}) is not signed by it; check backup.signing_key and fleet.advertise_url"
     )]
     Unsigned(StatusCode),
+    #[error("this node trusts no other, because its backup.signing_key is a placeholder")]
+    GuessableKey,
 }
 
 pub struct Peers {
@@ -94,6 +103,15 @@ impl Peers {
     }
 }
 
+/// The keys that authenticate a request and its response. A health check reveals and changes nothing, so a placeholder
+/// is enough for it. Otherwise a running node whose heartbeats fail would be rescued, and its hooks delivered twice.
+fn keys_for<'a>(place: &'a Place, message: Message<'_>) -> Option<&'a Keys> {
+    match message == HEALTH_CHECK {
+        true => Some(&place.keys),
+        false => place.peer_keys.as_ref(),
+    }
+}
+
 impl Fleet {
     fn clock(&self) -> Clock {
         Clock {
@@ -104,7 +122,8 @@ impl Fleet {
 
     /// The claim in a request's header if its signature is valid, and whether the request is new.
     pub fn authenticate(&self, header: &str, message: Message<'_>) -> Option<(Claim, bool)> {
-        let claim = Claim::verify(&self.place().keys, &self.id, header, message)?;
+        let place = self.place();
+        let claim = Claim::verify(keys_for(&place, message)?, &self.id, header, message)?;
         let is_new = lock(&self.peers.nonces).admit(&claim, &self.clock());
         Some((claim, is_new))
     }
@@ -192,6 +211,7 @@ impl Peer {
         timeout: Duration,
     ) -> Result<(StatusCode, Bytes), PeerError> {
         let (place, peers) = (fleet.place(), &fleet.peers);
+        let keys = keys_for(&place, message).ok_or(PeerError::GuessableKey)?;
         let known = lock(&peers.clocks).get(&self.id).cloned();
         let claim = Claim {
             is_admin,
@@ -210,7 +230,7 @@ impl Peer {
             ("host", authority.as_str()),
             ("connection", "close"),
             ("content-type", "application/json"),
-            (HEADER, &claim.sign(&place.keys, &self.id, message)),
+            (HEADER, &claim.sign(keys, &self.id, message)),
         ] {
             headers.insert(
                 name,
@@ -233,7 +253,7 @@ impl Peer {
         let header = header
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
-        let clock = claim.verify_response(&place.keys, header, status.as_u16(), &body);
+        let clock = claim.verify_response(keys, header, status.as_u16(), &body);
         let clock = clock.ok_or(PeerError::Unsigned(status))?;
         lock(&peers.clocks).insert(self.id.clone(), (clock, fleet.system.now()));
         Ok((status, body))
@@ -300,18 +320,13 @@ pub(super) async fn answers(core: &Core, id: &str, url: &str) -> bool {
     let Some(fleet) = super::get(core) else {
         return false;
     };
-    let message = Message {
-        method: "GET",
-        target: "/health",
-        body: b"",
-    };
     let (id, url) = (id.into(), url.into());
     let answer = Peer {
         id,
         url,
         holds_nothing: false,
     }
-    .call(core, fleet, (false, None), message, SYNC_TIMEOUT)
+    .call(core, fleet, (false, None), HEALTH_CHECK, SYNC_TIMEOUT)
     .await;
     answer.is_ok_and(|(status, _)| status.is_success())
 }

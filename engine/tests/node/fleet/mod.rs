@@ -4,6 +4,7 @@ mod backfill;
 mod batches;
 mod events;
 mod groups;
+mod guessable_keys;
 mod problems;
 mod pull;
 mod report;

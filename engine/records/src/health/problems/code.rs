@@ -128,6 +128,7 @@ codes! {
     IntakeStuck = "intake_stuck", Node, Own, Counted;
     IntakeUnavailable = "intake_unavailable", Node, Own, Gap(Unready);
     IssuerUnavailable = "issuer_unavailable", Node, General, Harmless;
+    KeyIsPlaceholder = "key_is_placeholder", Node, General, Harmless;
     MemoryLow = "memory_low", Node, General, Gap(Refused);
     NotReady = "not_ready", Node, Own, Gap(Unready);
     NotificationTest = "notification_test", Node, General, Harmless;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ankusa_config::access::{Credential, Role};
 use ankusa_config::{Config, Secret, placeholder};
 use ankusa_net::types::{HeaderMap, Request, StatusCode};
-use ankusa_net::web::LocalUser;
+use ankusa_runtime::local_users::Standing;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 
@@ -95,7 +95,10 @@ fn check_local_user<B>(request: &Request<B>, is_read: bool) -> Result<Principal,
     if is_read && OPEN_PATHS.contains(&request.uri().path()) {
         return Ok(Principal::unlimited(LOCAL_ACTOR, Role::Viewer));
     }
-    let reason = match extensions.get::<LocalUser>() {
+    let reason = match extensions.get::<Standing>() {
+        Some(Standing::Unmapped) => {
+            "the node runs in a user namespace, in which all unmapped users have this user's ID; set admin.token"
+        }
         Some(_) => "without admin.token, only root and the node's own user are admins; use sudo",
         None => "the kernel did not name the user of this connection; set admin.token",
     };

@@ -68,6 +68,7 @@ use ankusa_net::web::{WebLimits, WebService};
 use ankusa_operations::api;
 use ankusa_operations::backfill::Backfills;
 use ankusa_records::health::traffic::TrafficMonitor;
+use ankusa_runtime::local_users::LocalUsers;
 use ankusa_runtime::names::SourceId;
 use ankusa_wal::{Host, TaskClass};
 use bytes::Bytes;
@@ -96,8 +97,7 @@ pub struct Admin {
     watch: status::Watch,
     trail: Trail,
     issuer: access::Issuer,
-    /// The user ID of the process.
-    own_user: u32,
+    local_users: LocalUsers,
     tickets: RefCell<sign_in::Tickets>,
     is_changing: Cell<bool>,
     /// Held while a managed source is changed.
@@ -127,7 +127,7 @@ impl Admin {
             watch: status::Watch::default(),
             trail: Trail::default(),
             issuer: access::Issuer::default(),
-            own_user: rustix::process::geteuid().as_raw(),
+            local_users: LocalUsers::of_process(),
             tickets: RefCell::default(),
             is_changing: Cell::new(false),
             sources_lock: Default::default(),

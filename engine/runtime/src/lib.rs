@@ -22,6 +22,7 @@ pub mod gaps;
 pub mod hasher;
 pub mod http_client;
 mod io_task;
+pub mod local_users;
 pub mod logging;
 pub mod mesh;
 pub mod metrics;

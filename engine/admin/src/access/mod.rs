@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use ankusa_net::types::{Request, StatusCode};
 use ankusa_net::web::LocalUser;
+use ankusa_runtime::local_users::Standing;
 use ankusa_wal::Host;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -89,10 +90,12 @@ impl Admin {
         let config = Arc::clone(&self.core.config.borrow());
         let now_ms = self.core.host.steady_ms();
         self.tickets.borrow_mut().resolve(request, now_ms);
-        if let Some(&LocalUser(user)) = request.extensions().get()
-            && (user == 0 || user == self.own_user)
-        {
-            request.extensions_mut().insert(guard::Owner);
+        if let Some(&LocalUser(user)) = request.extensions().get() {
+            let standing = self.local_users.standing(user);
+            request.extensions_mut().insert(standing);
+            if standing == Standing::Owner {
+                request.extensions_mut().insert(guard::Owner);
+            }
         }
         let known = guard::check(request, guard::Tokens::of(&config));
         let (oidc, token) = (

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use ankusa_config::Origin;
 use ankusa_cores::Event;
+use ankusa_runtime::local_users::{LocalUsers, Standing};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +44,7 @@ enum Denial {
 /// Starts the thread that serves the socket. It ends with the process.
 pub fn listen(origin: &Origin, queue: requests::Requests, events: Sender<Event>) -> io::Result<()> {
     let listener = UnixListener::bind_addr(&address(std::process::id())?)?;
-    let own_uid = peer(&UnixStream::pair()?.0)?.uid;
+    let users = LocalUsers::of_process();
     let file = match origin {
         Origin::File(file) => Some(file.clone()),
         Origin::Tryout => None,
@@ -52,7 +53,7 @@ pub fn listen(origin: &Origin, queue: requests::Requests, events: Sender<Event>)
         for stream in listener.incoming() {
             match stream {
                 Ok(stream) => {
-                    if let Err(error) = answer(&stream, own_uid, &file, &queue, &events) {
+                    if let Err(error) = answer(&stream, users, &file, &queue, &events) {
                         tracing::debug!(%error, "cannot answer a reload request");
                     }
                 }
@@ -67,12 +68,12 @@ pub fn listen(origin: &Origin, queue: requests::Requests, events: Sender<Event>)
 
 fn answer(
     stream: &UnixStream,
-    own_uid: u32,
+    users: LocalUsers,
     file: &Option<PathBuf>,
     queue: &requests::Requests,
     events: &Sender<Event>,
 ) -> io::Result<()> {
-    if ![0, own_uid].contains(&peer(stream)?.uid) {
+    if users.standing(peer(stream)?.uid) != Standing::Owner {
         return send(stream, &Err::<Outcome, _>(Denial::OtherUser));
     }
     let request: Request = receive(stream, IO_TIMEOUT)?;

@@ -32,6 +32,50 @@ mod with_root {
         (status.into(), body.into())
     }
 
+    /// Restarts the node as `user` in a user namespace that maps no other.
+    fn restart_in_namespace(node: &mut Node, user: u32) {
+        node.stop();
+        let mut unshare = Command::new("unshare");
+        unshare.args([format!("--map-user={user}"), format!("--map-group={user}")]);
+        unshare.args([env!("CARGO_BIN_EXE_ankusa"), "serve", "-c", "ankusa.yml"]);
+        ankusa_harness::process::log_to(&mut unshare, &node.dir.path().join("log")).unwrap();
+        node.child = unshare.current_dir(&node.dir).spawn().unwrap();
+        node.until_ready();
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_owner_of_a_node_in_a_user_namespace_needs_no_token() {
+        let mut node = Node::start(Sink::start(200).address);
+        restart_in_namespace(&mut node, 1000);
+        assert_eq!(node.get("/v1/dlq").0, 200);
+        assert_eq!(curl(&node, "/v1/dlq", &[]).0, "401");
+        expect(&node, &format!("reload --pid {}", node.child.id()), 0, &[]);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn an_unmapped_user_is_no_admin_of_a_node_that_runs_as_nobody() {
+        let mut node = Node::start(Sink::start(200).address);
+        restart_in_namespace(&mut node, NOBODY);
+        let (status, body) = curl(&node, "/v1/dlq", &[]);
+        assert!(
+            status == "401" && body.contains("set admin.token"),
+            "{body}"
+        );
+        assert_eq!(curl(&node, "/health", &[]).0, "200");
+        // The node cannot tell its own user from the others, so that user stands for them here.
+        let reload = format!("reload --pid {}", node.child.id());
+        expect(&node, &reload, 1, &["may reload it"]);
+
+        edit(&node, "admin: {", "admin: { token: a-token-of-some-length,");
+        node.signal("-HUP");
+        node.until("the token", || {
+            let header = "-Hauthorization: Bearer a-token-of-some-length";
+            curl(&node, "/v1/dlq", &[header]).0 == "200"
+        });
+    }
+
     #[test]
     #[ignore = "needs root"]
     fn another_user_reads_only_the_probes_unless_the_owner_gives_it_a_link() {

@@ -19,14 +19,19 @@ const NETLINK_SOCK_DIAG: i32 = 4;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
 const IPPROTO_TCP: u8 = 6;
-const TCP_ESTABLISHED: u8 = 1;
+/// The states of a client that waits for a response: `ESTABLISHED`, and `FIN_WAIT1` and `FIN_WAIT2` after it has
+/// closed its sending side.
+const RECEIVING_STATES: [u8; 3] = [1, 4, 5];
+/// The index of `lo` in every network namespace. A lookup with it finds the sockets that are bound to that interface,
+/// and those that are bound to none.
+const LOOPBACK_INTERFACE: u32 = 1;
 /// The size of `struct nlmsghdr`, which starts every message.
 const HEADER_BYTES: usize = 16;
 /// The header and `struct inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
 
-/// The user ID that owns the socket at `client`, which is connected to `server`. `None` if that socket is not
-/// established, or not on this host.
+/// The user ID that owns the socket at `client`, which is connected to `server`. `None` if that socket is closed,
+/// or not on this host.
 pub(super) fn user_of(client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
     let socket = Socket::new(
         Domain::from(AF_NETLINK),
@@ -46,7 +51,7 @@ fn request(client: SocketAddr, server: SocketAddr) -> Vec<u8> {
     };
     let family = if client.is_ipv4() { AF_INET } else { AF_INET6 };
     let (sequence_and_sender, any_state) = ([0; 8], [0xff; 4]);
-    let (any_interface, no_cookie) = ([0; 4], [0xff; 8]);
+    let no_cookie = [0xff; 8];
     let request = [
         &REQUEST_BYTES.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
@@ -58,7 +63,7 @@ fn request(client: SocketAddr, server: SocketAddr) -> Vec<u8> {
         &server.port().to_be_bytes(),
         &address(client),
         &address(server),
-        &any_interface,
+        &LOOPBACK_INTERFACE.to_ne_bytes(),
         &no_cookie,
     ]
     .concat();
@@ -73,6 +78,6 @@ fn parse(response: &[u8]) -> Option<u32> {
     let (state, user, inode) = (*socket.get(1)?, word(64)?, word(68)?);
     // IMPORTANT: the kernel reports user 0 for a socket that its process has closed, and answers with a listener on
     // the same port if the socket is gone.
-    let is_open = state == TCP_ESTABLISHED && inode != 0;
+    let is_open = RECEIVING_STATES.contains(&state) && inode != 0;
     (header[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && is_open).then_some(user)
 }

@@ -1,5 +1,6 @@
 //! Who is an admin on a node without `admin.token`.
 
+use std::net::{Shutdown, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -15,6 +16,31 @@ fn the_owner_needs_no_token_on_either_loopback_address() {
     node.admin.set_ip(std::net::Ipv6Addr::LOCALHOST.into());
     node.start_again(&[]);
     assert_eq!(node.get("/v1/access").1["role"], "admin");
+}
+
+const READ_DEAD_LETTERS: &[u8] = b"GET /v1/dlq HTTP/1.1\r\nhost: localhost\r\n\r\n";
+
+#[test]
+fn the_owner_may_close_its_sending_side() {
+    let node = Node::start(Sink::start(200).address);
+    // The stopped node accepts the connection only after that.
+    node.signal("-STOP");
+    let mut stream = connect(node.admin);
+    stream.write_all(READ_DEAD_LETTERS).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    node.signal("-CONT");
+    assert_eq!(read_answer(&mut stream).unwrap().0, 200);
+}
+
+#[test]
+fn the_owner_may_bind_its_socket_to_the_loopback_interface() {
+    let node = Node::start(Sink::start(200).address);
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind_device(Some(b"lo")).unwrap();
+    socket.connect(&node.admin.into()).unwrap();
+    let mut stream = TcpStream::from(socket);
+    stream.write_all(READ_DEAD_LETTERS).unwrap();
+    assert_eq!(read_answer(&mut stream).unwrap().0, 200);
 }
 
 mod with_root {

@@ -22,7 +22,7 @@ pub enum WriteCache {
     WriteThrough,
     /// Completed writes are volatile until a flush.
     WriteBack {
-        /// Whether the device supports writes that bypass the cache (force unit access).
+        /// Whether writes can bypass the cache (force unit access), on every disk that the device consists of.
         has_fua: bool,
     },
 }
@@ -46,18 +46,33 @@ impl WriteCache {
 
     fn from_sysfs(device: &Path) -> WriteCache {
         // A partition uses the queue of its disk.
-        let queue = match device.join("partition").exists() {
-            true => device.join("../queue"),
-            false => device.join("queue"),
+        let disk = match device.join("partition").exists() {
+            true => device.join(".."),
+            false => device.into(),
         };
-        let read = |name| fs::read_to_string(queue.join(name)).unwrap_or_default();
+        let read = |name| fs::read_to_string(disk.join("queue").join(name)).unwrap_or_default();
         match read("write_cache").trim() {
             "write through" => WriteCache::WriteThrough,
             "write back" => WriteCache::WriteBack {
-                has_fua: read("fua").trim() == "1",
+                has_fua: read("fua").trim() == "1" && lower_devices_honour_fua(&disk),
             },
             _ => WriteCache::Unknown,
         }
+    }
+}
+
+/// Whether each device below `disk` has FUA or no volatile cache. md always declares FUA, and device-mapper does if
+/// any device below it has it. The others then get a flush in its place.
+fn lower_devices_honour_fua(disk: &Path) -> bool {
+    let honours_fua = |device: fs::DirEntry| {
+        matches!(
+            WriteCache::from_sysfs(&device.path()),
+            WriteCache::WriteThrough | WriteCache::WriteBack { has_fua: true }
+        )
+    };
+    match fs::read_dir(disk.join("slaves")) {
+        Ok(mut devices) => devices.all(|device| device.is_ok_and(honours_fua)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 
@@ -116,6 +131,39 @@ mod tests {
         ] {
             let found = ignores_flush_errors(is_xfs, release, cache);
             assert_eq!(found, ignores, "{is_xfs} {release} {cache:?}");
+        }
+    }
+
+    #[test]
+    fn a_stacked_device_has_fua_only_if_every_volatile_disk_below_it_has() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let add = |name: &str, mode: &str, fua: &str, slaves: &[&str]| {
+            let device = sysfs.path().join(name);
+            for dir in ["queue", "slaves", "p1"] {
+                fs::create_dir_all(device.join(dir)).unwrap();
+            }
+            fs::write(device.join("p1/partition"), "1\n").unwrap();
+            fs::write(device.join("queue/write_cache"), mode).unwrap();
+            fs::write(device.join("queue/fua"), fua).unwrap();
+            for slave in slaves {
+                let link = device.join("slaves").join(slave.replace('/', ""));
+                std::os::unix::fs::symlink(sysfs.path().join(slave), link).unwrap();
+            }
+            device
+        };
+        add("fua", "write back", "1", &[]);
+        add("flushed", "write back", "0", &[]);
+        add("protected", "write through", "0", &[]);
+        for (name, slaves, has_fua) in [
+            ("md0", &["fua", "fua/p1"][..], true),
+            ("md1", &["fua", "protected"], true),
+            ("md2", &["fua", "flushed/p1"], false),
+            ("md3", &["fua", "undescribed"], false),
+            ("dm-0", &["md0/p1", "md1"], true),
+            ("dm-1", &["md0", "md2/p1"], false),
+        ] {
+            let found = WriteCache::from_sysfs(&add(name, "write back", "1", slaves));
+            assert_eq!(found, WriteCache::WriteBack { has_fua }, "{name}");
         }
     }
 

@@ -111,13 +111,14 @@ async fn run(admin: Rc<Admin>) {
 }
 
 pub(super) fn notice(node: &str, listed: Listed) -> Notice {
-    let count = listed.problem.count;
+    let (count, members) = (listed.problem.count, listed.problem.members.clone());
     let is_harmless = listed.problem.code.effect() == Effect::Harmless;
     let server = listed.problem.server.clone();
     let is_muted = listed.acknowledged_until.is_some() || listed.problem.may_be_repaired;
     let problem = api::Problem::from(listed);
     Notice {
         count,
+        members,
         is_error: problem.severity == Severity::Error,
         is_muted,
         is_harmless,

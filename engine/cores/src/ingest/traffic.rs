@@ -144,9 +144,8 @@ impl UnservedCounts {
     }
 }
 
-/// The cause and the number of each client's connections that failed before their first request. The cause is `Other`
-/// if there were several.
-pub type ConnectFailures = BTreeMap<IpAddr, (ConnectFailure, u64)>;
+/// The number of each client's connections that failed before their first request, with one entry for each cause.
+pub type ConnectFailures = BTreeMap<IpAddr, Vec<(ConnectFailure, u64)>>;
 
 /// What one core counted since the last collection.
 #[derive(Debug, Default)]
@@ -208,11 +207,11 @@ impl Traffic {
     pub(super) fn connect_failed(&self, failure: ConnectFailure, client: IpAddr) {
         let mut failures = self.connect_failures.borrow_mut();
         if failures.len() < CLIENTS_MAX || failures.contains_key(&client) {
-            let (cause, count) = failures.entry(client).or_insert((failure, 0));
-            if *cause != failure {
-                *cause = ConnectFailure::Other;
+            let counts = failures.entry(client).or_default();
+            match counts.iter_mut().find(|(cause, _)| *cause == failure) {
+                Some((_, count)) => *count += 1,
+                None => counts.push((failure, 1)),
             }
-            *count += 1;
         }
     }
 

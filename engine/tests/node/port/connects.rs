@@ -111,6 +111,53 @@ fn senders_that_keep_failing_are_a_problem_until_a_hook_arrives_and_scanners_are
 }
 
 #[test]
+#[ignore = "slow: second tier"]
+fn a_failing_monitor_hides_no_other_cause_or_client() {
+    const URL: &str = "https://hooks.test/webhooks/app";
+    let temp = certificates();
+    let dir = temp.path();
+    let [cert, key] = ["leaf.pem", "leaf.key"].map(|name| dir.join(name));
+    let env = [
+        ("ANKUSA_HTTP_TLS_CERT", cert.to_str().unwrap()),
+        ("ANKUSA_HTTP_TLS_KEY", key.to_str().unwrap()),
+    ];
+    // The monitor is client 2. Behind a TCP balancer, the provider has its address.
+    let providers = [
+        (2, "http://hooks.test/webhooks/app", "without TLS"),
+        (3, URL, "127.0.0.3"),
+    ];
+    let sites = providers.map(|provider| {
+        let chat = Sink::start(200);
+        let settings = format!(
+            "lifecycle: {{ problem_delay_ms: 300, sinks: [ {{ type: http, url: 'http://{}/', allow_unsigned: true, events: [io.ankusa.problem.*] }} ] }}\n",
+            chat.address
+        );
+        (Node::start_as(chat.address, &env, &settings, ""), chat, provider)
+    });
+    let alerts = |chat: &Sink| {
+        let seen = chat.seen.lock().unwrap();
+        let bodies = seen
+            .iter()
+            .map(|(_, body)| String::from_utf8_lossy(body).into_owned());
+        Vec::from_iter(bodies.filter(|body| body.contains("connections_failing")))
+    };
+    for count in [1, 2] {
+        sites[0].0.until("the alerts", || {
+            for (node, _, (client, line, _)) in &sites {
+                assert!(!curl(dir, node, 2, URL));
+                assert!(count == 1 || !curl(dir, node, *client, line));
+            }
+            std::thread::sleep(Duration::from_millis(500));
+            sites.iter().all(|(_, chat, _)| alerts(chat).len() == count)
+        });
+    }
+    for (_, chat, (_, _, news)) in &sites {
+        let told = Vec::from_iter(alerts(chat).iter().map(|alert| alert.contains(news)));
+        assert_eq!(told, [false, true], "{news}");
+    }
+}
+
+#[test]
 fn doctor_checks_the_chain_and_the_name() {
     let temp = certificates();
     let dir = temp.path();

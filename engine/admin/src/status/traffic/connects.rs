@@ -1,5 +1,7 @@
 //! The problem of senders that cannot connect to the ingest port. Pure.
 
+use std::collections::BTreeSet;
+
 use ankusa_net::server::ConnectFailure;
 use ankusa_records::health::problems::{Code, Problem, Subject};
 use ankusa_records::health::traffic::FailedRun;
@@ -13,6 +15,7 @@ pub(super) fn problem(runs: &[FailedRun]) -> Option<Problem> {
         "Connections to the ingest port keep failing, and no hook has arrived since they began.",
     );
     let mut advice = Advice::new();
+    let (mut members, mut explained) = (BTreeSet::new(), BTreeSet::new());
     for run in runs {
         let (cause, step) = explain(run.cause);
         let FailedRun {
@@ -21,6 +24,13 @@ pub(super) fn problem(runs: &[FailedRun]) -> Option<Problem> {
             ..
         } = run;
         message += &format!(" {connections} failed because {cause}, the last from {client}.");
+        members.insert(match run.is_of_others {
+            true => cause.into(),
+            false => format!("{client}: {cause}"),
+        });
+        if !explained.insert(cause) {
+            continue;
+        }
         advice = match run.cause {
             ConnectFailure::CertificateRejected | ConnectFailure::WrongName => {
                 advice
@@ -32,12 +42,10 @@ pub(super) fn problem(runs: &[FailedRun]) -> Option<Problem> {
         };
     }
     let advice = advice.step("Then resend what the provider does not retry.");
-    Some(Problem::error(
-        Code::ConnectionsFailing,
-        Subject::Node,
-        message,
-        advice,
-    ))
+    Some(Problem {
+        members,
+        ..Problem::error(Code::ConnectionsFailing, Subject::Node, message, advice)
+    })
 }
 
 /// The cause, and the step that repairs it.

@@ -96,11 +96,12 @@ impl Ledger {
 
     /// Records the current problems. A change that is new is sent at `due_ms`, if it lasts until then.
     pub(super) fn observe(&mut self, current: &Notices, at_ms: u64, due_ms: u64) {
-        // Growth is measured from the lowest count since the last event.
+        // Growth is measured from the smallest extent since the last event.
         for (id, (old, _)) in &mut self.known {
-            old.count = current
-                .get(id)
-                .map_or(old.count, |new| new.count.min(old.count));
+            if let Some(new) = current.get(id) {
+                old.count = old.count.min(new.count);
+                old.members.retain(|member| new.members.contains(member));
+            }
         }
         let open = LazyCell::new(|| Open::new(current));
         let named = BTreeSet::from_iter(

@@ -9,7 +9,7 @@ mod sharing;
 pub mod test;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +62,9 @@ pub struct Notice {
     /// The number of affected hooks, or 0.
     #[serde(default)]
     pub count: u64,
+    /// See [`Problem::members`](super::problems::Problem::members).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub members: BTreeSet<String>,
     /// The `data` of its events.
     pub data: Value,
 }
@@ -69,7 +72,7 @@ pub struct Notice {
 impl Notice {
     /// Whether the problem has grown enough since `old` to be raised again.
     fn has_outgrown(&self, old: &Notice) -> bool {
-        self.count / old.count.max(1) >= GROWTH_FACTOR
+        self.count / old.count.max(1) >= GROWTH_FACTOR || !self.members.is_subset(&old.members)
     }
 
     /// Whether the alert of its cause says enough.

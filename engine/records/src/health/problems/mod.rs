@@ -7,6 +7,8 @@ pub mod drops;
 mod set;
 mod subject;
 
+use std::collections::BTreeSet;
+
 use ankusa_runtime::advice::Advice;
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +64,8 @@ pub struct Problem {
     pub former_id: Option<String>,
     /// The number of affected hooks, if its growth causes another notification. Otherwise 0.
     pub count: u64,
+    /// The separate faults that it stands for, if a new one causes another notification.
+    pub members: BTreeSet<String>,
     /// Its cause may have been repaired. It keeps an alert open, but raises none.
     pub may_be_repaired: bool,
     /// The events should arrive without the operator.
@@ -102,6 +106,7 @@ impl Problem {
             advice: advice.into(),
             loss: None,
             count: 0,
+            members: BTreeSet::new(),
             may_be_repaired: false,
             is_note: false,
             server: None,

@@ -16,8 +16,10 @@ const FAILURES_MIN: u64 = 10;
 const SPAN_MS_MIN: u64 = 30_000;
 /// At this limit, the client that failed longest ago is forgotten.
 const CLIENTS_MAX: usize = 1024;
+/// The limit on the clients that are reported singly for one cause. The later ones are reported together.
+const NAMED_MAX: usize = 8;
 
-/// Failures with one cause, and no other between them.
+/// Failures with one cause.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Run {
     pub cause: ConnectFailure,
@@ -26,6 +28,8 @@ pub struct Run {
     pub last_ms: u64,
     /// The client that failed last.
     pub client: IpAddr,
+    /// It is the sum of the clients that are not reported singly.
+    pub is_of_others: bool,
 }
 
 impl Run {
@@ -56,31 +60,69 @@ impl Run {
     }
 }
 
-/// The last run of each client.
+/// The failures at one address. Behind a TCP balancer, those of all senders, monitors and scanners.
 #[derive(Debug, Default)]
-pub(super) struct FailedConnects(BTreeMap<IpAddr, Run>);
+struct Client {
+    /// At most one for each cause. Other failures do not end them.
+    lasting: Vec<Run>,
+    /// The latest failures with a further cause. Yet another cause replaces them.
+    latest: Option<Run>,
+}
+
+impl Client {
+    fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.lasting.iter().chain(&self.latest)
+    }
+
+    fn last_ms(&self) -> Option<u64> {
+        self.runs().map(|run| run.last_ms).max()
+    }
+
+    fn add(&mut self, new: Run) {
+        let mut runs = self.lasting.iter_mut().chain(&mut self.latest);
+        match runs.find(|run| run.cause == new.cause) {
+            Some(run) => run.join(&new),
+            None => self.latest = Some(new),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FailedConnects(BTreeMap<IpAddr, Client>);
 
 impl FailedConnects {
     pub(super) fn record(&mut self, now_ms: u64, failures: &ConnectFailures) {
-        self.0.retain(|_, run| now_ms < run.last_ms + WINDOW_MS);
-        for (&client, &(cause, connections)) in failures {
-            let new = Run {
-                cause,
-                connections,
-                first_ms: now_ms,
-                last_ms: now_ms,
-                client,
-            };
-            match self.0.get_mut(&client) {
-                Some(run) if run.cause == cause => run.join(&new),
-                // Behind a proxy, a scanner has the address of the senders, and must not end their problem.
-                Some(run) if run.is_lasting() => {}
-                _ => drop(self.0.insert(client, new)),
+        let is_recent = |run: &Run| now_ms < run.last_ms + WINDOW_MS;
+        self.0.retain(|_, own| {
+            own.lasting.retain(is_recent);
+            own.latest = own.latest.filter(is_recent);
+            own.last_ms().is_some()
+        });
+        for (&client, counts) in failures {
+            let own = self.0.entry(client).or_default();
+            let is_further = |cause| own.lasting.iter().all(|run| run.cause != cause);
+            let further_causes = counts
+                .iter()
+                .filter(|(cause, _)| is_further(*cause))
+                .count();
+            for &(cause, connections) in counts {
+                own.add(Run {
+                    cause,
+                    connections,
+                    first_ms: now_ms,
+                    last_ms: now_ms,
+                    client,
+                    is_of_others: false,
+                });
             }
+            // The order of several causes is not known, so any of them may have interrupted the others.
+            own.latest.take_if(|_| further_causes > 1);
+            own.lasting
+                .extend(own.latest.take_if(|run| run.is_lasting()));
         }
         while self.0.len() > CLIENTS_MAX {
-            let oldest = self.0.values().min_by_key(|run| run.last_ms);
-            let oldest = oldest.expect("the map is not empty").client;
+            let oldest = self.0.iter().min_by_key(|(_, own)| own.last_ms());
+            let oldest = *oldest.expect("the map is not empty").0;
             self.0.remove(&oldest);
         }
     }
@@ -89,19 +131,28 @@ impl FailedConnects {
         self.0.clear();
     }
 
-    /// One run for each cause that keeps senders out, the most frequent first.
+    /// The runs that keep senders out, the newest first.
     pub(super) fn lasting(&self) -> Vec<Run> {
-        let mut sums = Vec::<Run>::new();
-        let runs = self.0.values();
-        for run in runs.filter(|run| run.adds_up() || run.is_lasting()) {
-            match sums.iter_mut().find(|sum| sum.cause == run.cause) {
-                Some(sum) => sum.join(run),
-                None => sums.push(*run),
+        let runs = self.0.values().flat_map(Client::runs);
+        let mut runs = Vec::from_iter(runs.filter(|run| run.adds_up() || run.is_lasting()));
+        runs.sort_by_key(|run| run.first_ms);
+        let (mut named, mut others) = (Vec::<Run>::new(), Vec::<Run>::new());
+        for run in runs {
+            let has_room = named.iter().filter(|own| own.cause == run.cause).count() < NAMED_MAX;
+            if run.is_lasting() && has_room {
+                named.push(*run);
+            } else if let Some(sum) = others.iter_mut().find(|sum| sum.cause == run.cause) {
+                sum.join(run);
+            } else {
+                others.push(Run {
+                    is_of_others: true,
+                    ..*run
+                });
             }
         }
-        sums.retain(Run::is_lasting);
-        sums.sort_by_key(|sum| std::cmp::Reverse(sum.connections));
-        sums
+        named.extend(others.into_iter().filter(Run::is_lasting));
+        named.sort_by_key(|run| std::cmp::Reverse(run.first_ms));
+        named
     }
 }
 
@@ -110,12 +161,14 @@ mod tests {
     use super::*;
     use ConnectFailure::{CertificateRejected, Other, TlsOnPlainPort};
 
+    type Failure<'a> = &'a dyn Fn(u8) -> (u8, ConnectFailure);
+
     /// Records 40 failures. `failure` gives the client and the cause of each.
     fn after(every_ms: u64, failure: impl Fn(u8) -> (u8, ConnectFailure)) -> FailedConnects {
         let mut failed = FailedConnects::default();
         for n in 0..40 {
             let (client, cause) = failure(n);
-            let failures = [(IpAddr::from([192, 0, 2, client]), (cause, 1))];
+            let failures = [(IpAddr::from([192, 0, 2, client]), vec![(cause, 1)])];
             failed.record(u64::from(n) * every_ms, &failures.into());
         }
         failed
@@ -151,6 +204,33 @@ mod tests {
             ("noise", after(1_000, |_| (1, Other)), false),
         ] {
             assert_eq!(failed.lasting().len(), usize::from(is_sender), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_monitor_hides_no_other_cause_or_client() {
+        let address = |client: u8| IpAddr::from([192, 0, 2, client]);
+        let varied = [TlsOnPlainPort, Other];
+        let cases: [(&str, Failure<'_>, usize); 5] = [
+            ("behind a balancer", &|_| (1, TlsOnPlainPort), 2),
+            ("another client", &|_| (2, CertificateRejected), 2),
+            ("a pool", &|n| (2 + n, CertificateRejected), 2),
+            ("a scanner", &|n| (1, varied[usize::from(n / 5) % 2]), 1),
+            ("many scanners", &|n| (2 + n, TlsOnPlainPort), 1),
+        ];
+        for (name, failure, expected) in cases {
+            let mut failed = after(1_000, |_| (1, CertificateRejected));
+            for n in 0..40 {
+                let mut failures = ConnectFailures::new();
+                for (client, cause) in [(1, CertificateRejected), failure(n)] {
+                    failures
+                        .entry(address(client))
+                        .or_default()
+                        .push((cause, 1));
+                }
+                failed.record(40_000 + u64::from(n) * 1_000, &failures);
+            }
+            assert_eq!(failed.lasting().len(), expected, "{name}");
         }
     }
 

@@ -1,5 +1,6 @@
 //! The archive, checked with `zstd`, `jq` and `sha256sum`.
 
+mod shared_rewrites;
 mod with_minio;
 
 use std::collections::BTreeSet;

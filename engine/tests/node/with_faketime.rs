@@ -18,7 +18,7 @@ fn set_clock(node: &Node, offset: &str) {
     shell(node, &format!("echo {offset} >next && mv next clock"));
 }
 
-fn restart_at(node: &mut Node, offset: &str) {
+pub(crate) fn restart_at(node: &mut Node, offset: &str) {
     node.stop();
     set_clock(node, offset);
     node.start_again(&[

@@ -58,6 +58,28 @@ pub trait BackupStore: Send + Sync {
     fn keeps_versions(&self) -> bool {
         false
     }
+
+    /// Replaces an existing object, on the condition that `is_expected` accepts it and that it does not change from
+    /// the start of that call.
+    fn replace_if(
+        &self,
+        _path: &str,
+        _bytes: &[u8],
+        _is_expected: &dyn Fn() -> io::Result<bool>,
+    ) -> io::Result<Replaced> {
+        Ok(Replaced::Unsupported)
+    }
+}
+
+/// The result of [`BackupStore::replace_if`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replaced {
+    /// The object has the new content.
+    Done,
+    /// The object has changed or is gone. A repeated attempt of the same write can be the cause.
+    Conflict,
+    /// The store cannot make the write conditional.
+    Unsupported,
 }
 
 /// The names that a listing must include. The default is all.

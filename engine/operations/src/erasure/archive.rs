@@ -2,6 +2,11 @@
 //!
 //! An erasure has a row in shard 0 for each hour of its hooks, so the work continues after a crash or a restore. The key
 //! is the hour, the time of the erasure and a random number. The value is the period of the hooks.
+//!
+//! Another node can have read an object before the erasure, and store its content afterwards. A rewrite is conditional
+//! where the store allows that, but an upload and an eviction are not. That node may be lost before it notices, so
+//! this one checks the period again later. The row of that *recheck* has the time of the last pass, and a
+//! random number of only 32 bits.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -31,11 +36,15 @@ const RETRY: Backoff = Backoff {
 };
 /// The limit on the rows of one hour that a pass completes.
 const ROWS_MAX: usize = 4096;
+/// Longer than a write to a bucket can take with its retries, and within the deadline of an erasure.
+const RECHECK_DELAY_MS: u64 = 300_000;
+const RECHECK_NUMBER_MAX: u64 = u32::MAX as u64;
 
 struct Row {
     key: Vec<u8>,
     hour: u64,
     erased_ms: u64,
+    is_recheck: bool,
     period: Period,
 }
 
@@ -54,13 +63,19 @@ fn decode<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
 impl Row {
     /// `None` for the other rows of the table, whose keys are shorter.
     fn read((key, value): (&[u8], &[u8])) -> Option<Row> {
-        let ([hour, erased_ms, _], [first_ms, last_ms]) = (decode(key)?, decode(value)?);
+        let ([hour, erased_ms, number], [first_ms, last_ms]) = (decode(key)?, decode(value)?);
         Some(Row {
             key: key.into(),
             hour,
             erased_ms,
+            is_recheck: number <= RECHECK_NUMBER_MAX,
             period: first_ms..=last_ms,
         })
+    }
+
+    /// A clock that is set back does not delay a recheck.
+    fn is_due(&self, wall_ms: u64) -> bool {
+        !self.is_recheck || wall_ms.abs_diff(self.erased_ms) >= RECHECK_DELAY_MS
     }
 }
 
@@ -71,7 +86,11 @@ pub(super) fn request(core: &Core, ids: &[HookId], batch: &mut Batch) {
     }
     let hour_of = |id: &HookId| received_ms(&id.0) / HOUR_MS;
     for ids in ids.chunk_by(|a, b| hour_of(a) == hour_of(b)) {
-        let key = [hour_of(&ids[0]), core.host.wall_ms(), core.host.random()];
+        let key = [
+            hour_of(&ids[0]),
+            core.host.wall_ms(),
+            core.host.random() | 1 << 63,
+        ];
         let period = [ids[0], ids[ids.len() - 1]].map(|id| received_ms(&id.0));
         batch.put(ERASURES, encode(&key), encode(&period));
     }
@@ -103,13 +122,14 @@ pub(super) fn delay(core: &Core) -> String {
     }
 }
 
-/// The rows of the first hour from `from` on that has any.
-fn next_rows(home: &Shard<NodeDisk>, from: u64) -> Vec<Row> {
+/// The due rows of the first hour from `from` on that has any.
+fn next_rows(home: &Shard<NodeDisk>, from: u64, wall_ms: u64) -> Vec<Row> {
     let (state, start) = (home.store.state(), from.to_be_bytes());
     let mut rows = state
         .table(ERASURES)
         .after(Some(&start[..]))
         .filter_map(Row::read)
+        .filter(|row| row.is_due(wall_ms))
         .peekable();
     let hour = rows.peek().map(|row| row.hour);
     rows.take_while(|row| Some(row.hour) == hour)
@@ -124,7 +144,7 @@ pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
     while !core.is_stopping() {
         next_tick(&*core.host, POLL_INTERVAL).await;
         let mut from = 0;
-        while let rows = next_rows(&home, from)
+        while let rows = next_rows(&home, from, core.host.wall_ms())
             && let Some(hour) = rows.first().map(|row| row.hour)
             && !core.is_stopping()
         {
@@ -133,31 +153,54 @@ pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
             if now_ms() < due_ms {
                 continue;
             }
-            if let Err(error) = clear(&core, hour, &rows).await {
-                ankusa_runtime::log_limited!(warn, Duration::from_secs(60), %error, "cannot remove erased hooks from the archive; this is retried");
-                set_error(&core, Some(error.to_string()));
-                failed.insert(
-                    hour,
-                    (failures + 1, now_ms() + RETRY.delay_ms(failures + 1)),
-                );
-                continue;
-            }
+            let has_changed = match clear(&core, hour, &rows).await {
+                Ok(has_changed) => has_changed,
+                Err(error) => {
+                    ankusa_runtime::log_limited!(warn, Duration::from_secs(60), %error, "cannot remove erased hooks from the archive; this is retried");
+                    set_error(&core, Some(error.to_string()));
+                    failed.insert(
+                        hour,
+                        (failures + 1, now_ms() + RETRY.delay_ms(failures + 1)),
+                    );
+                    continue;
+                }
+            };
             failed.remove(&hour);
-            let mut batch = Batch::default();
-            for row in rows {
-                batch.delete(ERASURES, row.key);
-            }
+            let is_final = !has_changed && rows.iter().all(|row| row.is_recheck);
+            let batch = completion(&core, hour, rows, has_changed);
             // After a failure, the next round repeats the work.
-            if home.commit.write_rows(batch).await.is_ok() && next_rows(&home, 0).is_empty() {
+            if home.commit.write_rows(batch).await.is_ok()
+                && next_rows(&home, 0, core.host.wall_ms()).is_empty()
+            {
                 set_error(&core, None);
-                tracing::info!("erased hooks are removed from the archive");
+                if !is_final {
+                    tracing::info!("erased hooks are removed from the archive");
+                }
             }
         }
     }
 }
 
-/// Rewrites the objects of the rows' periods until a pass finds nothing to remove.
-async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<(), ArchiveError> {
+/// Deletes the rows of a pass, and adds their recheck unless the pass was one and has changed nothing.
+fn completion(core: &Core, hour: u64, rows: Vec<Row>, has_changed: bool) -> Batch {
+    let mut batch = Batch::default();
+    for row in rows {
+        if has_changed || !row.is_recheck {
+            let period = [*row.period.start(), *row.period.end()];
+            let key = [
+                hour,
+                core.host.wall_ms(),
+                core.host.random() & RECHECK_NUMBER_MAX,
+            ];
+            batch.put(ERASURES, encode(&key), encode(&period));
+        }
+        batch.delete(ERASURES, row.key);
+    }
+    batch
+}
+
+/// Rewrites the objects of the rows' periods until a pass finds nothing to remove. Returns whether any had found something.
+async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<bool, ArchiveError> {
     let readers = core
         .archive
         .borrow()
@@ -167,6 +210,7 @@ async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<(), ArchiveError>
     let index = archive
         .and_then(|own| own.index.clone())
         .ok_or(ArchiveError::Disabled)?;
+    let mut has_repeated = false;
     loop {
         // An upload or an eviction that has already chosen its hooks can still store an erased one.
         let writes = readers.store.running_writes();
@@ -210,7 +254,8 @@ async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<(), ArchiveError>
             }
         }
         if !has_changed || failure.is_some() {
-            return failure.map_or(Ok(()), Err);
+            return failure.map_or(Ok(has_repeated), Err);
         }
+        has_repeated = true;
     }
 }

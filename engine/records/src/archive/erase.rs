@@ -7,6 +7,7 @@ use ankusa_cores::Core;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::element_id::ErasedSet;
 use ankusa_wal::HookId;
+use aws_lc_rs::digest;
 
 use super::ArchiveError;
 use super::blank::{self, Blanked};
@@ -36,6 +37,8 @@ pub enum Rewrite {
     /// The object has no content of an erased hook.
     Needless,
     Done,
+    /// Another node has changed the object since it was read.
+    Conflict,
     /// The object is unchanged, because it would grow. Call [`replace`].
     TooLarge,
 }
@@ -43,8 +46,8 @@ pub enum Rewrite {
 /// Replaces an object by one with the same name, size and index, in which the erased hooks are blank.
 /// `marked` are the markers of its hour, and `writer` names this node. Blocking.
 ///
-/// Another node may replace the object at the same time, and one of them then undoes the other's work. The caller must
-/// therefore list the markers and call this again until it is needless.
+/// Other nodes may rewrite the object at the same time. The caller must therefore list the markers and call this again
+/// until it is needless.
 pub fn rewrite(
     store: &dyn BackupStore,
     mut entry: Entry,
@@ -56,9 +59,11 @@ pub fn rewrite(
     let is_erased = |id| marked.contains(&id) || is_erased(id);
     let (mut bytes, mut unmarked) = (Vec::new(), Vec::new());
     let (mut has_changed, mut pacer) = (false, Pacer::new());
+    let mut old_hash = digest::Context::new(&digest::SHA256);
     for frame in entry.frames(store)? {
         pacer.pause();
         let old = entry.compressed(store, &frame)?;
+        old_hash.update(&old);
         // This verifies the checksum, so that a read which overlaps another node's write is not stored.
         let lines = entry.parse(&frame, &old)?;
         let ids = lines.iter().map(|line| line.id);
@@ -80,8 +85,11 @@ pub fn rewrite(
     }
     let index_at = bytes.len() as u64;
     bytes.extend(entry.read(store, index_at, (entry.size - index_at) as u32)?);
-    layout::replace(store, &entry.path, &bytes, writer)?;
-    Ok(Rewrite::Done)
+    old_hash.update(&bytes[index_at as usize..]);
+    match layout::replace_unchanged(store, &entry.path, old_hash.finish(), &bytes, writer)? {
+        true => Ok(Rewrite::Done),
+        false => Ok(Rewrite::Conflict),
+    }
 }
 
 /// Replaces an object by one with another name that lacks the erased hooks, as an eviction does. A running replay then

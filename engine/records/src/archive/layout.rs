@@ -4,13 +4,14 @@
 //! directory. The name contains the SHA-256 of the content: writers need no coordination, and a
 //! write can only replace an identical object. Only an erasure changes an object, and it keeps the name.
 
+use std::fs::File;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
 use ankusa_recovery::backup::folder::WriteFile;
-use ankusa_recovery::objects::BackupStore;
+use ankusa_recovery::objects::{BackupStore, Replaced};
 use ankusa_runtime::element_id::ErasedSet;
 use ankusa_wal::HookId;
 use aws_lc_rs::digest;
@@ -28,6 +29,8 @@ const ERASED_PREFIX: &str = ".erased-";
 const SUFFIX: &str = ".ndjson.zst";
 /// In a local store, the directory of files that are being written.
 pub(crate) const TEMP_DIR: &str = ".tmp";
+/// In a local store, the file that a node locks while it changes an object.
+const LOCK_FILE: &str = ".rewrite-lock";
 const SIZE_UNKNOWN: u64 = u64::MAX;
 
 /// Milliseconds since 1970, both ends included.
@@ -241,6 +244,53 @@ pub(super) fn replace(
 ) -> io::Result<()> {
     let temp_suffix = format!(".{writer:.64}");
     write(store, path, Some(&temp_suffix), |file| file.write(bytes))
+}
+
+/// Like [`replace`], but only if the object still has the SHA-256 `old`. Returns whether it had.
+///
+/// On a store without conditional writes or locks, another node's write can still come between the check and this one.
+pub(super) fn replace_unchanged(
+    store: &dyn BackupStore,
+    path: &str,
+    old: digest::Digest,
+    bytes: &[u8],
+    writer: &str,
+) -> io::Result<bool> {
+    let is_unchanged = || Ok(sha256(store, path)?.as_ref() == old.as_ref());
+    match store.replace_if(path, bytes, &is_unchanged)? {
+        Replaced::Done => return Ok(true),
+        Replaced::Conflict => return Ok(false),
+        Replaced::Unsupported => {}
+    }
+    let _lock = lock_directory(store);
+    if !is_unchanged()? {
+        return Ok(false);
+    }
+    replace(store, path, bytes, writer).map(|()| true)
+}
+
+/// Waits for the lock of a local store. `None` if the store is a bucket, or the lock is not available, as on some
+/// network file systems. An erasure must not fail for that.
+fn lock_directory(store: &dyn BackupStore) -> Option<File> {
+    if is_bucket(store) {
+        return None;
+    }
+    let path = Path::new(&store.describe()).join(LOCK_FILE);
+    let file = File::options().create(true).append(true).open(path).ok()?;
+    file.lock().ok().map(|()| file)
+}
+
+fn sha256(store: &dyn BackupStore, path: &str) -> io::Result<digest::Digest> {
+    let (mut file, mut hash) = (
+        store.folder("").open(path)?,
+        digest::Context::new(&digest::SHA256),
+    );
+    let (mut buffer, mut offset) = (vec![0; 1 << 20], 0);
+    while let length @ 1.. = file.read_at(offset, &mut buffer)? {
+        hash.update(&buffer[..length]);
+        offset += length as u64;
+    }
+    Ok(hash.finish())
 }
 
 /// Like [`put`], for an object that `fill` writes piece by piece.

@@ -89,6 +89,8 @@ pub(super) enum Cause {
     )]
     Throttled(String),
     #[error("the request failed ({0})")]
+    NotImplemented(String),
+    #[error("the request failed ({0})")]
     Other(String),
 }
 
@@ -139,7 +141,7 @@ impl Service {
     fn next_step(self, cause: &Cause) -> Option<&'static str> {
         use Cause::{
             Connection, Credentials, Denied, NoCredentials, NoSuchBucket, NoSuchContainer, NoToken,
-            Other, Unusable,
+            NotImplemented, Other, Unusable,
         };
         use Service::{Azure, Google, S3};
         Some(match (self, cause) {
@@ -172,18 +174,19 @@ impl Service {
             (Azure, Denied(_)) => "The identity needs the role Storage Blob Data Contributor",
             (S3, Connection(_)) => "Check s3.endpoint, the network and the store",
             (_, Connection(_)) => "Check the url of the store and the network",
-            (S3, Other(_)) => "Check s3.endpoint and the log of the store",
+            (S3, NotImplemented(_) | Other(_)) => "Check s3.endpoint and the log of the store",
             _ => return None,
         })
     }
 }
 
+pub(super) fn cause_of(error: &io::Error) -> Option<&Cause> {
+    Some(&error.get_ref()?.downcast_ref::<BucketError>()?.cause)
+}
+
 /// Whether a read failed because a lifecycle rule has moved the object to a class such as Glacier.
 pub fn is_in_cold_storage(error: &io::Error) -> bool {
-    let own = error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<BucketError>());
-    own.is_some_and(|own| matches!(own.cause, Cause::Cold(_)))
+    matches!(cause_of(error), Some(Cause::Cold(_)))
 }
 
 impl Cause {
@@ -240,6 +243,7 @@ impl Cause {
             "NotImplemented" if text.contains(super::WRITE_CHECK) => {
                 Cause::NoConditionalWrites(detail)
             }
+            "NotImplemented" => Cause::NotImplemented(detail),
             _ if is_connection => Cause::Connection(detail),
             _ => Cause::Other(detail),
         }

@@ -34,7 +34,7 @@ use self::transfer::{CHUNK_BYTES, Download, Upload};
 use super::{BackupStore, set_aside_dir};
 use crate::backup::folder::{Bucket, Condition, Folder, ReadFile, WriteFile};
 use crate::backup::layout::{MANIFESTS, OWNER, OWNER_BYTES_MAX};
-use crate::objects::{ListedRange, NameRange};
+use crate::objects::{ListedRange, NameRange, Replaced};
 
 /// The object used to test conditional writes.
 const WRITE_CHECK: &str = "write-check";
@@ -291,6 +291,41 @@ impl BackupStore for S3Store {
 
     fn keeps_versions(&self) -> bool {
         self.client.shared.keeps_versions.load(Ordering::Relaxed)
+    }
+
+    fn replace_if(
+        &self,
+        path: &str,
+        bytes: &[u8],
+        is_expected: &dyn Fn() -> io::Result<bool>,
+    ) -> io::Result<Replaced> {
+        let lacks_conditions = &self.client.shared.lacks_conditional_writes;
+        if lacks_conditions.load(Ordering::Relaxed) {
+            return Ok(Replaced::Unsupported);
+        }
+        let key = self.key(path);
+        let version = || io::Result::Ok(self.read_versioned(&key)?.map(|(_, version)| version));
+        let Some(old) = version()? else {
+            return Ok(Replaced::Conflict);
+        };
+        if !is_expected()? {
+            return Ok(Replaced::Conflict);
+        }
+        match self.replace(&key, bytes, old.clone()) {
+            Ok(true) => Ok(Replaced::Done),
+            // Some stores refuse even a condition that holds.
+            Ok(false) if version()? == Some(old) => Ok(Replaced::Unsupported),
+            Ok(false) => Ok(Replaced::Conflict),
+            Err(error) => match error::cause_of(&error) {
+                Some(Cause::NotImplemented(_)) => {
+                    lacks_conditions.store(true, Ordering::Relaxed);
+                    Ok(Replaced::Unsupported)
+                }
+                // No error code for an unknown header is common to all stores.
+                Some(Cause::Other(_)) => Ok(Replaced::Unsupported),
+                _ => Err(error),
+            },
+        }
     }
 
     fn set_aside(&self, node: &str, label: &str) -> io::Result<String> {

@@ -51,6 +51,8 @@ pub(super) struct Shared {
     resolver: Arc<Resolver>,
     /// Whether a response has had a version ID.
     pub(super) keeps_versions: AtomicBool,
+    /// Whether the store has answered that it does not implement a conditional write.
+    pub(super) lacks_conditional_writes: AtomicBool,
     /// Counts the files that were removed from a series.
     pub(super) removals: AtomicU64,
     /// The last series that had no start for its listings, and when that was read.

@@ -53,7 +53,12 @@ export async function erase(context, items, remainder = false) {
     }
     const erased = new Set(responses.flatMap(({ ids }) => ids));
     const left = items.filter(({ id }) => !erased.has(id)).length;
-    const shortfall = [left > 0 && `Not found, and so not erased: ${plural(left, "hook")}.`, remainder];
+    const batches = new Set(responses.flatMap(({ whole_batches }) => whole_batches).filter((id) => !erased.has(id)));
+    const shortfall = [
+      left > 0 && `Not found, and so not erased: ${plural(left, "hook")}.`,
+      batches.size > 0 && `These whole batches still have an erased element: ${[...batches].join(", ")}.`,
+      remainder,
+    ];
     const text = `Erased ${plural(items.length - left, "hook")}.`;
     return { text, responses, shortfall: shortfall.filter(Boolean).join(" ") };
   });

@@ -1,6 +1,6 @@
 //! `POST /v1/erasures`: permanently erases hooks by id. `ankusa_records::erase` turns a selection into ids.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use super::reply::{self, Refused, Reply};
 
 /// Each id is one write to the archive, and the audit record lists all of them.
 pub(super) const IDS_MAX: usize = 100;
+/// One page has room for every id and the request of each.
+const PAGE_HOOKS: usize = 2 * IDS_MAX + 1;
 const ACTION: &str = "hook.erase";
 /// The newest audit rows in which a repeated erasure finds the tenants of its hooks.
 const REPEAT_ROWS: usize = 1000;
@@ -34,8 +36,13 @@ const ELEMENT_DELAY_MS: u64 = 600_000;
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const ELEMENTS_TIME: Duration = Duration::from_secs(10);
 
-/// What is known of the hook with each id, or of one of its elements.
-type Found = BTreeMap<HookId, Trace>;
+#[derive(Default)]
+struct Found {
+    /// What is known of the hook with each id, or of one of its elements.
+    hooks: BTreeMap<HookId, Trace>,
+    /// The requests that are kept whole, and of which an id names an element. A replay has split them.
+    whole_batches: BTreeSet<HookId>,
+}
 
 impl From<Incomplete> for Refused {
     fn from(error: Incomplete) -> Refused {
@@ -61,7 +68,7 @@ pub(super) async fn erase(
     let has_batches =
         has_batches.ok_or_else(|| invalid_because("batches", "expected a boolean"))?;
     let who = &caller.principal;
-    let mut found = Found::new();
+    let mut found = Found::default();
     let mut searched = find(core, &ids, who, Reach::Node, &mut found).await;
     if searched.is_ok() && (who.is_limited() || has_batches) && core.archive.borrow().is_some() {
         searched = find(core, &ids, who, Reach::Archive, &mut found).await;
@@ -74,12 +81,12 @@ pub(super) async fn erase(
     if has_batches && ankusa_records::history::status(core).is_some() {
         response.incomplete =
             searched.is_err() || add_old_elements(core, &ids, who, &mut found).await != Ok(true);
-        ids.extend(found.keys());
+        ids.extend(found.hooks.keys());
         ids.sort();
         ids.dedup();
     }
     let owner = |(id, trace): (HookId, Trace)| Some((id, trace.tenant?));
-    let mut owners = BTreeMap::from_iter(found.into_iter().filter_map(owner));
+    let mut owners = BTreeMap::from_iter(found.hooks.into_iter().filter_map(owner));
     if who.is_limited() && owners.len() < ids.len() {
         add_erased(core, &ids, &mut owners).await?;
     }
@@ -98,6 +105,13 @@ pub(super) async fn erase(
         response.marked = erased.has_markers;
         response.debounced.extend(debounced.iter().map(describe));
     }
+    // Erasing such a request would also erase the events of others, so that is left to the operator.
+    let is_left = |batch: &&HookId| {
+        element_id::has_element_of(&ids, **batch) && !core.node.erased.contains(**batch)
+    };
+    let left = found.whole_batches.iter().filter(is_left);
+    response.whole_batches = left.map(HookId::to_string).collect();
+    response.incomplete |= !response.whole_batches.is_empty();
     if !ids.is_empty() {
         let deadline_ms = erasure::bytes::deadline_ms(&core.config.borrow());
         response.cleared_by = Some(core.host.wall_ms() + deadline_ms);
@@ -123,7 +137,7 @@ fn audit_rows(ids: &[HookId], owners: &BTreeMap<HookId, String>) -> Vec<AuditedA
     }))
 }
 
-/// Searches for those of `ids` that are not in `found` yet.
+/// Searches for those of `ids` that are not in `found` yet, and for the requests of the elements among them.
 async fn find(
     core: &Rc<Core>,
     ids: &[HookId],
@@ -131,19 +145,32 @@ async fn find(
     reach: Reach,
     found: &mut Found,
 ) -> Result<(), Refused> {
+    let has_archive = core.archive.borrow().is_some();
     let mut before = Some(HookId([u8::MAX; 16]));
-    while before.is_some() && found.len() < ids.len() {
-        let missing = ids.iter().filter(|id| !found.contains_key(id));
-        let mut selection = Selection::of_ids(missing.copied().collect());
+    while before.is_some() {
+        let is_wanted = |id: &HookId| element_id::is_derived(*id) || !found.hooks.contains_key(id);
+        let mut selection = Selection::of_ids(ids.iter().copied().filter(is_wanted).collect());
+        if selection.ids.is_empty() {
+            break;
+        }
         selection.with_elements = true;
         let search = compile(core, selection, who, Purpose::Erase)?.with_reach(reach.clone());
-        let page = search.find(core, before, IDS_MAX, PAGE_TIME).await?;
-        for Row { trace, .. } in page.rows {
+        let page = search.find(core, before, PAGE_HOOKS, PAGE_TIME).await?;
+        for row in page.rows {
+            let Row { trace, .. } = &row;
             for &id in ids
                 .iter()
                 .filter(|id| element_id::covers(&[**id], trace.id))
             {
-                found.insert(id, trace.clone());
+                found.hooks.insert(id, trace.clone());
+            }
+            let has_body = matches!(row.state, "waiting" | "dead" | "quarantined")
+                || (has_archive && row.is_accepted());
+            if has_body
+                && !element_id::is_derived(trace.id)
+                && element_id::has_element_of(ids, trace.id)
+            {
+                found.whole_batches.insert(trace.id);
             }
         }
         before = page.next;
@@ -164,6 +191,7 @@ async fn add_old_elements(
     for &id in ids.iter().filter(|id| !element_id::is_derived(**id)) {
         // A request from the quarantine may have been split later.
         if found
+            .hooks
             .get(&id)
             .is_some_and(|trace| trace.quarantined.is_none())
         {
@@ -184,8 +212,8 @@ async fn add_old_elements(
             before = page.next;
             for Row { trace, .. } in page.rows {
                 if !element_id::covers(&[id], trace.id) {
-                    found.insert(id, trace.clone());
-                    found.insert(trace.id, trace);
+                    found.hooks.insert(id, trace.clone());
+                    found.hooks.insert(trace.id, trace);
                 }
             }
         }

@@ -105,13 +105,23 @@ pub fn covers(erased: &[HookId], id: HookId) -> bool {
         })
 }
 
+/// The range that has the IDs of all elements of `request`, among others.
+pub fn elements_of(request: HookId) -> RangeInclusive<HookId> {
+    let first = bits(request) & !LOWER_HALF & !REQUEST_BIT;
+    HookId(first.to_be_bytes())..=HookId((first | LOWER_HALF).to_be_bytes())
+}
+
 /// Whether the sorted `ids` have an element of `request`.
 pub fn has_element_of(ids: &[HookId], request: HookId) -> bool {
-    let upper = bits(request) & !LOWER_HALF & !REQUEST_BIT;
-    let from = ids.partition_point(|id| bits(*id) < upper);
-    let mut near = ids[from..]
-        .iter()
-        .take_while(|id| bits(**id) & !LOWER_HALF == upper);
+    let range = elements_of(request);
+    let from = ids.partition_point(|id| id < range.start());
+    let mut near = ids[from..].iter().take_while(|id| range.contains(id));
+    near.any(|id| covers(&[request], *id))
+}
+
+/// Like [`has_element_of`], for a set.
+pub fn set_has_element_of(ids: &BTreeSet<HookId>, request: HookId) -> bool {
+    let mut near = ids.range(elements_of(request));
     near.any(|id| covers(&[request], *id))
 }
 

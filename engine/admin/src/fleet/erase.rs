@@ -63,7 +63,11 @@ impl Admin {
             };
         }
         let is_partial = |response: &Value| response["scope"]["unanswered"][0].is_object();
-        erased["incomplete"] = (found.has_gap() || is_partial(&page) || is_partial(&erased)).into();
+        erased["incomplete"] = (erased["incomplete"] == true
+            || found.has_gap()
+            || is_partial(&page)
+            || is_partial(&erased))
+        .into();
         erased["search"] = page;
         Ok(reply::ok(&erased))
     }

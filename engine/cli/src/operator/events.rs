@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use ankusa_operations::api::{Erasure, Event, Events};
 use ankusa_runtime::text::counted;
-use ankusa_runtime::{eprintln, escape};
+use ankusa_runtime::{element_id, eprintln, escape};
+use ankusa_wal::HookId;
 use serde_json::{Value, json};
 
 use super::filters::{Page, confirm_deletion};
@@ -211,8 +212,9 @@ pub(super) fn erase(
     let (mut progress, total) = (Progress::new("erasing"), ids.len() as u64);
     let mut debounced = Vec::new();
     let mut expiry = String::new();
-    // The last response then has the latest expiry.
-    ids.sort();
+    let mut whole_batches = BTreeSet::new();
+    // Requests come before elements, so that the node does not report one that is about to be erased.
+    ids.sort_by_cached_key(|id| HookId::parse(id).map(|id| (element_id::is_derived(id), id)));
     for ids in ids.chunks(ERASE_BATCH) {
         progress.show(erased.len() as u64, total);
         let request = json!({ "ids": ids, "batches": batches });
@@ -220,6 +222,7 @@ pub(super) fn erase(
         is_complete &= !done.incomplete;
         expiry = describe_expiry(&done).unwrap_or(expiry);
         erased.extend(done.body.ids);
+        whole_batches.extend(done.body.whole_batches);
         debounced.extend(done.body.debounced);
         (json, removed) = (done.json, removed + done.body.removed);
     }
@@ -237,14 +240,24 @@ pub(super) fn erase(
     let has_unknown = ids.iter().any(|id| !known.contains(id));
     (json["ids"], json["removed"]) = (erased.into(), removed.into());
     json["debounced"] = json!(debounced);
+    json["whole_batches"] = json!(whole_batches);
     json["incomplete"] = (!is_complete || scope::is_partial()).into();
     context.print(args.format, &json, summary)?;
     super::stranded::warn(context, &debounced);
+    for batch in &whole_batches {
+        eprintln!(
+            "warning: the batch {} is kept whole, and still has an erased element",
+            text(batch)
+        );
+    }
     match is_complete {
         _ if has_unknown => Err(Failure::Failed(
             "some hooks were not erased, because they were not found in this credential's tenants",
         )),
         true => Ok(()),
+        false if !whole_batches.is_empty() => Err(Failure::Failed(
+            "the erasure is incomplete. Give the ID of each batch above to erase it with all its elements, and repeat this command",
+        )),
         false => Err(Failure::Failed(
             "the search was incomplete, so other matching hooks may remain",
         )),

@@ -103,7 +103,9 @@ responses! {
         pub kept_by: Vec<String>,
         /// The erased deliveries to sinks with `debounce`. Nothing is delivered for the hooks that they superseded.
         pub debounced: Vec<DebouncedDelivery>,
-        /// A search could not examine every hook, so matching hooks or elements of a batch may remain.
+        /// The requests that are kept whole, and still have the content of an erased element. Erase them too.
+        pub whole_batches: Vec<String>,
+        /// A search could not examine every hook, so matching hooks or elements of a batch may remain, or there are `whole_batches`.
         pub incomplete: bool,
         /// With filters, the hooks of this step and the gaps of their search. Its `next` is the `cursor` of the next step.
         #[serde(skip_serializing_if = "Option::is_none")]

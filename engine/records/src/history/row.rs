@@ -79,7 +79,7 @@ impl Row {
         }
     }
 
-    pub(super) fn is_accepted(&self) -> bool {
+    pub fn is_accepted(&self) -> bool {
         self.trace.sinks.is_some() || self.trace.is_archived
     }
 

@@ -2,6 +2,7 @@
 
 mod batch_presets;
 mod batches;
+mod erased_elements;
 mod filters;
 mod groups;
 mod large_batches;

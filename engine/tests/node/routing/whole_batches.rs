@@ -76,7 +76,12 @@ fn every_kind_of_replay_splits_a_whole_batch_under_the_current_settings() {
     assert!(head.contains("default:pay:3"), "{head}");
     assert_eq!(received(), "[1][2][3][4]");
 
-    expect(&node, &format!("hook erase {} --yes", id_of(&head)), 0, &[]);
+    expect(
+        &node,
+        &format!("hook erase {} --yes", id_of(&head)),
+        1,
+        &[&second],
+    );
     replay(&node, &resend);
     assert_eq!(received(), "[4]");
     replay_archive(&node);

@@ -135,7 +135,7 @@ pub struct Selection {
     pub text: Option<String>,
     /// The name of an indexed field, or `*` for any, and its value.
     pub field: Option<(String, String)>,
-    /// The id of a request in `ids` also selects its elements. Not stored.
+    /// The id of a request in `ids` also selects its elements, and that of an element its request. Not stored.
     pub with_elements: bool,
     /// The tenants to which the caller of a search is limited. Not stored: a job of such a caller has `tenant`.
     pub visible: Option<BTreeSet<String>>,
@@ -402,7 +402,9 @@ impl Selection {
     pub fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
         (self.ids.is_empty()
             || self.ids.contains(&id)
-            || (self.with_elements && element_id::set_covers(&self.ids, id)))
+            || (self.with_elements
+                && (element_id::set_covers(&self.ids, id)
+                    || element_id::set_has_element_of(&self.ids, id))))
             && self.since.is_none_or(|since| since <= time_ms)
             && self.until.is_none_or(|until| time_ms <= until)
     }

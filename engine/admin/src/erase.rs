@@ -154,6 +154,9 @@ async fn find(
             break;
         }
         selection.with_elements = true;
+        // The period excludes a stored hook at less cost than the ids do.
+        selection.since = selection.ids.first().map(|id| received_ms(&id.0));
+        selection.until = selection.ids.last().map(|id| received_ms(&id.0));
         let search = compile(core, selection, who, Purpose::Erase)?.with_reach(reach.clone());
         let page = search.find(core, before, PAGE_HOOKS, PAGE_TIME).await?;
         for row in page.rows {

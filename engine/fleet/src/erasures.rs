@@ -199,7 +199,7 @@ impl Fleet {
 pub(super) fn run(fleet: &Fleet) {
     fleet.wait_until_open();
     let (service, prefix) = (&fleet.erasures, fleet.erasure_prefix());
-    let (mut applied, mut is_first, mut known) = (0, true, None);
+    let (mut applied, mut is_first, mut known) = (Arc::default(), true, None);
     loop {
         let place = fleet.place();
         let read = || {
@@ -243,17 +243,24 @@ pub(super) fn run(fleet: &Fleet) {
     }
 }
 
-/// Removes the erased hooks from the shards, unless the list still has `applied` ids.
-fn apply(fleet: &Fleet, ids: Arc<[HookId]>, applied: &mut usize) -> Result<(), ErasuresError> {
-    let count = ids.len();
-    if count > *applied {
+/// Removes from the shards those of the erased hooks that are not in `applied` yet.
+fn apply(
+    fleet: &Fleet,
+    ids: Arc<[HookId]>,
+    applied: &mut Arc<[HookId]>,
+) -> Result<(), ErasuresError> {
+    if ids.len() > applied.len() {
+        // Both lists are sorted, and the list only grows.
+        let mut old = applied.iter().peekable();
+        let new = ids.iter().filter(|id| old.next_if_eq(id).is_none());
+        let new: Arc<[HookId]> = new.copied().collect();
         let removed = fleet.on_core(Duration::MAX, move |core| {
-            Box::pin(async move { erase::remove(&core, Some(ids)).await })
+            Box::pin(async move { erase::remove(&core, Some(new)).await })
         });
         if let hooks @ 1.. = removed?.map_err(Box::new)?.len() {
             tracing::info!(hooks, "removed hooks that the backup store lists as erased");
         }
-        *applied = count;
+        *applied = ids;
     }
     Ok(())
 }

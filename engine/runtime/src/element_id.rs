@@ -96,6 +96,12 @@ fn has_request<'a, I: Iterator<Item = &'a HookId>>(
 
 /// Whether the sorted list `erased` has the hook `id`, or the request of which it is an element.
 pub fn covers(erased: &[HookId], id: HookId) -> bool {
+    // An erasure asks this of every stored hook, and the time alone excludes most. An element has that of its request.
+    let time = |id: &HookId| bits(*id) >> 80;
+    let span = erased.first().zip(erased.last());
+    if !span.is_some_and(|(first, last)| (time(first)..=time(last)).contains(&time(&id))) {
+        return false;
+    }
     erased.binary_search(&id).is_ok()
         || has_request(id, |range| {
             let from = erased.partition_point(|id| id < range.start());

@@ -412,3 +412,26 @@ fn an_erasure_removes_a_hook_that_differs_from_the_others_in_one_byte() {
         assert_eq!(status, [404, 200][at % 2], "{line}");
     }
 }
+
+#[test]
+fn an_erasure_of_several_requests_marks_and_removes_exactly_its_hooks() {
+    let node = start(
+        &Sink::start(200),
+        DISK,
+        &format!("{FOLDER}, roll_ms: 100"),
+        NO_SINKS,
+    );
+    let erased = post_many(&node, "audit", 0..250);
+    let kept = post_many(&node, "app", 0..5);
+    until_wal_is_empty(&node);
+    node.ask(&["hook", "erase", "--source", "audit", "--yes"]);
+    let markers = shell(&node, "ls archive/*/*/.erased-* | sed 's/.*erased-//'");
+    assert_eq!(
+        BTreeSet::from_iter(markers.lines().map(String::from)),
+        erased
+    );
+    node.until_logged("erased hooks are removed from the archive");
+    node.until("the rewrite", || {
+        jq(&node, "select(.body != \"\") | .id") == kept
+    });
+}

@@ -26,7 +26,7 @@ use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::executor::next_tick;
 use ankusa_wal::{HookId, Host};
 
-use super::bytes::NO_TIMEOUT;
+use super::bytes::{NO_TIMEOUT, waits_for_command};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WRITE_POLL: Duration = Duration::from_millis(50);
@@ -150,7 +150,11 @@ pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
         {
             from = hour + 1;
             let (failures, due_ms) = failed.get(&hour).copied().unwrap_or_default();
-            if now_ms() < due_ms {
+            let times = || rows.iter().map(|row| row.erased_ms);
+            let span = times().min().zip(times().max());
+            let is_early =
+                span.is_some_and(|(oldest, newest)| waits_for_command(&core, oldest, newest));
+            if now_ms() < due_ms || is_early {
                 continue;
             }
             let has_changed = match clear(&core, hour, &rows).await {

@@ -154,6 +154,13 @@ fn is_erasing(core: &Core) -> bool {
     Arc::strong_count(&core.node.running_erasures) > 1
 }
 
+/// Whether a pass waits for the further requests of a command, given the times of the oldest and the newest erasure.
+/// Otherwise the same segments and objects would be rewritten for every few requests.
+pub(super) fn waits_for_command(core: &Core, oldest_ms: u64, newest_ms: u64) -> bool {
+    let age_ms = |at_ms| core.host.wall_ms().abs_diff(at_ms);
+    (is_erasing(core) || age_ms(newest_ms) < COMMAND_GAP_MS) && age_ms(oldest_ms) < COMMAND_MS_MAX
+}
+
 async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
     let mut requested = Arc::<[HookId]>::default();
     let mut last = None;
@@ -185,11 +192,11 @@ async fn overwrite_wal(core: &Rc<Core>, home: &Shard<NodeDisk>, last: &mut Optio
         return;
     };
     let began_ms = core.host.mono_us() / 1000;
-    let age_ms = |key: &Key| core.host.wall_ms().abs_diff((key >> 64) as u64);
-    let waited_ms = age_ms(oldest);
-    if (is_erasing(core) || age_ms(newest) < COMMAND_GAP_MS) && waited_ms < COMMAND_MS_MAX {
+    let [oldest_ms, newest_ms] = [oldest, newest].map(|key| (key >> 64) as u64);
+    if waits_for_command(core, oldest_ms, newest_ms) {
         return;
     }
+    let waited_ms = core.host.wall_ms().abs_diff(oldest_ms);
     let backlog_bytes = core
         .observer
         .metrics

@@ -11,10 +11,11 @@ use aws_lc_rs::digest;
 
 use super::ArchiveError;
 use super::blank::{self, Blanked};
-use super::layout::{self, Entry};
+use super::layout::{self, Entry, HOUR_MS};
 use super::read_ahead::Objects;
 use super::readers::Pacer;
 use crate::index::Index;
+use crate::jobs::scan::dead_letters::received_ms;
 
 /// An object of up to this size is read with one request.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
@@ -26,10 +27,9 @@ pub(crate) fn count(core: &Core) -> u64 {
 
 /// Durably stores a marker for each hook, whether or not it has been archived yet. Blocking.
 pub(crate) fn mark(store: &dyn BackupStore, ids: &[HookId]) -> io::Result<()> {
-    for id in ids {
-        layout::put(store, &layout::marker_path(*id), &[])?;
-    }
-    Ok(())
+    let hour_of = |id: &HookId| received_ms(&id.0) / HOUR_MS;
+    let mut hours = ids.chunk_by(|a, b| hour_of(a) == hour_of(b));
+    hours.try_for_each(|ids| layout::put_markers(store, ids))
 }
 
 #[derive(Debug, PartialEq)]

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use ankusa_recovery::backup::folder::WriteFile;
+use ankusa_recovery::backup::folder::{Folder, WriteFile};
 use ankusa_recovery::objects::{BackupStore, Replaced};
 use ankusa_runtime::element_id::ErasedSet;
 use ankusa_wal::HookId;
@@ -25,7 +25,7 @@ pub const ALWAYS: Period = 0..=u64::MAX;
 /// Starts the name of a copy of a history object. Shell patterns and query engines skip names with a
 /// leading dot, so they read only hooks.
 pub(crate) const HISTORY_PREFIX: &str = ".history-";
-const ERASED_PREFIX: &str = ".erased-";
+pub(super) const ERASED_PREFIX: &str = ".erased-";
 const SUFFIX: &str = ".ndjson.zst";
 /// In a local store, the directory of files that are being written.
 pub(crate) const TEMP_DIR: &str = ".tmp";
@@ -230,9 +230,22 @@ pub(crate) fn remove(store: &dyn BackupStore, path: &str) -> io::Result<()> {
 
 /// Stores an object atomically and durably.
 pub(crate) fn put(store: &dyn BackupStore, path: &str, bytes: &[u8]) -> io::Result<()> {
-    // All nodes write the same marker at once, so they would take each other's temporary file.
-    let temp_suffix = (!bytes.is_empty()).then_some("");
-    write(store, path, temp_suffix, |file| file.write(bytes))
+    put_with(store, path, |file| file.write(bytes))
+}
+
+/// Durably stores the markers of hooks that are all of one hour.
+pub(super) fn put_markers(store: &dyn BackupStore, ids: &[HookId]) -> io::Result<()> {
+    let (folder, mut paths) = (store.folder(""), ids.iter().map(|id| marker_path(*id)));
+    if folder.as_bucket().is_some() {
+        return paths.try_for_each(|path| folder.create(&path)?.sync());
+    }
+    let Some(first) = paths.clone().next() else {
+        return Ok(());
+    };
+    // An empty file needs no temporary name, and the sync of its directory makes it durable.
+    in_directory_of(&*folder, &first, || {
+        paths.try_for_each(|path| folder.create(&path).map(drop))
+    })
 }
 
 /// Like [`put`], for an object that other nodes may replace at the same time. `writer` names this node.
@@ -243,7 +256,7 @@ pub(super) fn replace(
     writer: &str,
 ) -> io::Result<()> {
     let temp_suffix = format!(".{writer:.64}");
-    write(store, path, Some(&temp_suffix), |file| file.write(bytes))
+    write(store, path, &temp_suffix, |file| file.write(bytes))
 }
 
 /// Like [`replace`], but only if the object still has the SHA-256 `old`. Returns whether it had.
@@ -299,14 +312,13 @@ pub(crate) fn put_with(
     path: &str,
     fill: impl FnOnce(&mut dyn WriteFile) -> io::Result<()>,
 ) -> io::Result<()> {
-    write(store, path, Some(""), fill)
+    write(store, path, "", fill)
 }
 
-/// Without `temp_suffix`, a file is written in its place.
 fn write(
     store: &dyn BackupStore,
     path: &str,
-    temp_suffix: Option<&str>,
+    temp_suffix: &str,
     fill: impl FnOnce(&mut dyn WriteFile) -> io::Result<()>,
 ) -> io::Result<()> {
     let folder = store.folder("");
@@ -318,24 +330,32 @@ fn write(
     if folder.as_bucket().is_some() {
         return write(path);
     }
+    in_directory_of(&*folder, path, || {
+        make_dir(&*folder, TEMP_DIR)?;
+        let name = path.rsplit('/').next().unwrap_or_default();
+        let temp = format!("{TEMP_DIR}/{name}{temp_suffix}.tmp");
+        let stored = write(&temp).and_then(|()| folder.rename(&temp, path));
+        stored.inspect_err(|_| drop(folder.remove(&temp)))
+    })
+}
+
+/// Creates the directories above `path`, calls `add`, and makes the names that it has added there durable.
+fn in_directory_of(
+    folder: &dyn Folder,
+    path: &str,
+    add: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
     let parents =
         || std::iter::once("").chain(path.match_indices('/').map(|(end, _)| &path[..end]));
-    for dir in parents().chain([TEMP_DIR]) {
-        match folder.make_dir(dir) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
-        }
-    }
-    if let Some(suffix) = temp_suffix {
-        let temp = format!(
-            "{TEMP_DIR}/{}{suffix}.tmp",
-            path.rsplit('/').next().unwrap_or_default()
-        );
-        let stored = write(&temp).and_then(|()| folder.rename(&temp, path));
-        stored.inspect_err(|_| drop(folder.remove(&temp)))?;
-    } else {
-        write(path)?;
-    }
+    parents().try_for_each(|dir| make_dir(folder, dir))?;
+    add()?;
     // Another writer may have created a directory and not synced its parent yet.
     parents().rev().try_for_each(|dir| folder.sync_dir(dir))
+}
+
+fn make_dir(folder: &dyn Folder, dir: &str) -> io::Result<()> {
+    match folder.make_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        result => result,
+    }
 }

@@ -145,5 +145,14 @@ fn disk_bytes(dir: &Path) -> u64 {
         Ok(file) => file.blocks() * 512,
         Err(_) => 0,
     };
-    fs::read_dir(dir).map_or(0, |entries| entries.flatten().map(size).sum())
+    // Markers are empty, and can far outnumber the objects.
+    let has_content = |entry: &fs::DirEntry| {
+        let name = entry.file_name();
+        !name
+            .as_encoded_bytes()
+            .starts_with(layout::ERASED_PREFIX.as_bytes())
+    };
+    fs::read_dir(dir).map_or(0, |entries| {
+        entries.flatten().filter(has_content).map(size).sum()
+    })
 }

@@ -400,13 +400,13 @@ impl Selection {
 
     /// Whether the filters by id and time match.
     pub fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
-        (self.ids.is_empty()
-            || self.ids.contains(&id)
-            || (self.with_elements
-                && (element_id::set_covers(&self.ids, id)
-                    || element_id::set_has_element_of(&self.ids, id))))
-            && self.since.is_none_or(|since| since <= time_ms)
+        self.since.is_none_or(|since| since <= time_ms)
             && self.until.is_none_or(|until| time_ms <= until)
+            && (self.ids.is_empty()
+                || self.ids.contains(&id)
+                || (self.with_elements
+                    && (element_id::set_covers(&self.ids, id)
+                        || element_id::set_has_element_of(&self.ids, id))))
     }
 
     pub(crate) fn delivered_period(&self) -> Option<std::ops::RangeInclusive<u64>> {

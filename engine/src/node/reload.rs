@@ -10,6 +10,7 @@ use ankusa_cores::{Event, ReloadNo, Round};
 use ankusa_fleet::settings::pauses;
 use ankusa_operations::reload::requests::{Outcome, ReloadError, Report};
 use ankusa_operations::reload::{self, Next, trials};
+use ankusa_records::history::History;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::TaskClass;
 
@@ -19,13 +20,16 @@ use super::{Node, add_labels, level, systemd};
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the result of a reload waits for a store to accept new credentials.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
-const TRIAL_POLL: Duration = Duration::from_millis(20);
+/// How long the tasks of the node may take to notice a reload, and to let go of the old configuration.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Node<'_> {
     /// Reloads the configuration and answers the waiting requests.
     pub(super) fn reload(&mut self) {
         let requests = self.reloads.take();
         systemd::reloading();
+        let old = Arc::clone(&self.config);
         let outcome = self.apply_file();
         let restart = &self.config.runtime.pending_restart;
         let registry = &self.registry;
@@ -45,6 +49,19 @@ impl Node<'_> {
             // The sender may have stopped waiting.
             let _ = request.try_send(outcome.clone());
         }
+        // The simulated nodes share one heap.
+        if self.state.system.simulator().is_none() {
+            self.release_memory(old);
+        }
+    }
+
+    /// Frees the previous configuration here, so that no core has to, and returns the memory of the reload to the kernel.
+    fn release_memory(&mut self, old: Arc<Config>) {
+        self.wait_while(RELEASE_TIMEOUT, |node| {
+            !Arc::ptr_eq(&old, &node.config) && Arc::strong_count(&old) > 1
+        });
+        drop(old);
+        ankusa_config::memory::release_freed();
     }
 
     fn apply_file(&mut self) -> Outcome {
@@ -102,15 +119,17 @@ impl Node<'_> {
         })
     }
 
-    /// Waits for the first answer of each store, unless another reload or a stop is requested.
+    /// Waits for the first answer of each store.
     fn wait_for_trials(&mut self) {
-        let end = self.state.system.now() + TRIAL_TIMEOUT;
         let is_open = |trial: &mut trials::Trial| !trial.has_passed() && trial.latest.is_none();
-        while self.trials.values_mut().any(is_open)
-            && self.held.is_empty()
-            && self.state.system.now() < end
-        {
-            let event = self.receive(TRIAL_POLL);
+        self.wait_while(TRIAL_TIMEOUT, |node| node.trials.values_mut().any(is_open));
+    }
+
+    /// The wait also ends if another reload or a stop is requested.
+    fn wait_while(&mut self, timeout: Duration, holds: impl Fn(&mut Self) -> bool) {
+        let end = self.state.system.now() + timeout;
+        while holds(self) && self.held.is_empty() && self.state.system.now() < end {
+            let event = self.receive(POLL_INTERVAL);
             self.held.extend(event);
         }
     }
@@ -190,6 +209,9 @@ impl Node<'_> {
         self.pull().inspect(|port| port.reload(&config));
         self.fleet().inspect(|fleet| fleet.reload(&config));
         self.archive.reload(&self.config, &config);
+        if let Some(history) = self.state.services.get::<Arc<History>>() {
+            history.reload(&config);
+        }
         self.config = config;
         Ok(())
     }

@@ -177,3 +177,22 @@ fn the_last_log_line_counts_the_undelivered_hooks() {
         "{last}"
     );
 }
+
+#[test]
+fn reloads_give_their_memory_back() {
+    let source = |n| format!("  s{n}: {{ verify: none, sinks: [ {{ type: log }} ] }}\n");
+    let sources = String::from_iter((0..400).map(source));
+    let node = Node::start_as(Sink::start(200).address, &[], "", &sources);
+    let anonymous_kib = || -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", node.child.id())).unwrap();
+        let mut words = status
+            .split_whitespace()
+            .skip_while(|word| *word != "RssAnon:");
+        words.nth(1).unwrap().parse().unwrap()
+    };
+    let at_start = anonymous_kib();
+    for _ in 0..3 {
+        expect(&node, "reload", 0, &[]);
+    }
+    node.until("the release", || anonymous_kib() < at_start + at_start / 4);
+}

@@ -432,6 +432,14 @@ async fn on_new_thread<T: Send + 'static>(
 }
 
 impl History {
+    /// No key of the history is live, but its index would keep the previous configuration in memory.
+    pub fn reload(&self, config: &Arc<Config>) {
+        self.shared
+            .index
+            .iter()
+            .for_each(|index| index.reload(config));
+    }
+
     /// IMPORTANT: call it before the objects are listed. A concurrent seal then repeats events and hides none.
     fn open_blocks(&self) -> Vec<Arc<Block>> {
         lock(&self.shared.open).clone()

@@ -144,7 +144,7 @@ SERVERS = Lane([
     Part("wrong clocks", SECOND, tests=ignored("with_faketime"),
          needs="faketime jq zstd", paths="engine/(records|runtime)/|.*with_faketime"),
     Part("tests on proxies", SECOND, tests=ignored("with_haproxy with_nginx with_tinyproxy"),
-         needs="haproxy nginx tinyproxy node", paths=f"{SINKS}|engine/cli/src/init"),
+         needs="haproxy nginx tinyproxy node", paths=f"{SINKS}|engine/cli/src/init|docs/operate/load-balancing"),
     Part("tests on Caddy", SECOND, tests=ignored("with_caddy"),
          needs="caddy curl", paths="net/src/server/|docs/operate/load-balancing|.*providers/senders"),
     Part("tests on Alertmanager", SECOND, tests=ignored("with_alertmanager"),

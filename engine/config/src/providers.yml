@@ -9,6 +9,7 @@
 #   methods           The methods, if POST is not the only one.
 #   sub_paths         The provider calls several paths of one handler.
 #   final             The statuses after which the provider does not retry. `4xx` leaves out 408 and 429.
+#   suspends          The provider never retries, and stops sending after a few failures in a row.
 #   single_use_key    Only the dedupe key prevents the reuse of a signature, so it must not depend on the URL.
 #   decisions         The requests whose answer the provider acts on. `decisions_when` is their expression.
 #   rare_decisions    Most endpoints get none, so the automatic concurrency need not start low.
@@ -894,7 +895,7 @@ whatsapp:
   <<: *meta
 
 woocommerce:
-  about: { checked: code, retries: never }
+  about: { checked: code, retries: never, suspends: true }
   verify: { type: hmac, secret: $secret, signature_header: x-wc-webhook-signature, encoding: base64 }
   # All deliveries of a webhook within one second have the same ID.
   dedupe: { parts: [{ header: x-wc-webhook-delivery-id }, { body: sha256 }] }

@@ -89,8 +89,8 @@ fn an_outage_of_the_log_keeps_an_event_and_not_a_decision() {
         let (world, consumers) = World::with_nodes(1, &resolver, &configs(Fault::Crash));
         world.hosts[0].log.0.set(world.now_ms() + 600_000);
         // The first ones are stored and carried, and the others meet an open breaker.
-        for number in [DECISION; 8].into_iter().chain([EVENT]) {
-            assert_eq!(world.sim.block_on(send(number)).unwrap(), Some(503));
+        for (number, status) in [(DECISION, 503); 8].into_iter().chain([(EVENT, 507)]) {
+            assert_eq!(world.sim.block_on(send(number)).unwrap(), Some(status));
         }
         let runs = |number| {
             consumers

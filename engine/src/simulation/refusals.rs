@@ -277,6 +277,9 @@ impl World {
                 Excuse::Quota,
                 Excuse::MismatchOnSmallVolume,
             ],
+            507 if self.setup.sources[request.source].choices.has("keep") => {
+                &[Excuse::Node, Excuse::Disk, Excuse::Log]
+            }
             _ => &[],
         };
         candidates.iter().copied().filter(is_possible).collect()

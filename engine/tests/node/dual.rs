@@ -1,6 +1,7 @@
 //! Black-box tests of `wal.type: dual`. They use the memory log, whose control file injects faults. One test
 //! uses an unreachable Kafka.
 
+mod balanced;
 mod bucket;
 mod compression;
 mod erasure;
@@ -20,6 +21,7 @@ mod release_0_1;
 
 mod rollout;
 
+mod senders;
 mod site;
 
 mod sizes;

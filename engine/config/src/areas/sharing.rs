@@ -26,6 +26,8 @@ pub(crate) const KEYS: &[Key] = &[
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sharing {
     pub is_shared: bool,
+    /// See [`has_peers`].
+    pub(crate) has_peers: bool,
     /// Whether `dedupe.scope` is in the file.
     pub has_dedupe_scope: bool,
     pub advertise_url: String,
@@ -49,6 +51,7 @@ impl Sharing {
         let is_shared = fleet.boolean("shared");
         Sharing {
             is_shared,
+            has_peers: has_peers(root),
             has_dedupe_scope: root.has("dedupe.scope"),
             advertise_url: advertise_url(root, is_shared),
             rescue_after: (after_ms > 0).then(|| Duration::from_millis(after_ms)),
@@ -73,6 +76,11 @@ impl Sharing {
         self.admin_ca.clone_from(&old.admin_ca);
         self.admin_server_name.clone_from(&old.admin_server_name);
     }
+}
+
+/// Whether the settings show that other nodes receive the same sources.
+pub(crate) fn has_peers(root: &Reader<'_>) -> bool {
+    root.boolean("fleet.shared") || root.text("dedupe.scope") == "fleet"
 }
 
 /// Empty if the URL follows from `admin.*`.

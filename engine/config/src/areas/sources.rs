@@ -127,8 +127,10 @@ pub struct SourceConfig {
     pub urls: UrlRule,
     /// `retry.on_duplicate`.
     pub retries_on_duplicate: bool,
-    /// `on_intake_down: keep`.
+    /// `on_intake_down: keep`. [`Config::keeps_in_outage`](crate::Config::keeps_in_outage) returns the value in effect.
     pub keeps_in_outage: bool,
+    /// That value is a default of the preset that does not hold in a fleet.
+    pub(crate) keeps_only_alone: bool,
     /// `event_type`, and the filters and transforms of the sinks.
     pub routing: Option<Arc<RoutingConfig>>,
     pub allow_from: Option<Arc<[IpNet]>>,
@@ -141,7 +143,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key::text("sources.*.tenant", &text::NAME, "The tenant that owns the source.").or("default").live(),
     Key::map("sources.*.verify", "How requests are [verified](../guides/verification.md). Optional with `provider`.").required().live(),
     Key::word("sources.*.on_verify_failure", &["reject", "quarantine", "accept_flag"], "The action when verification fails: `reject` responds with 401, `quarantine` responds with 202 and keeps the hook for a later release, `accept_flag` stores the hook and marks it as flagged.").or("reject").live(),
-    Key::word("sources.*.on_intake_down", &["refuse", "keep"], "In `dual` mode, while the intake log is unavailable: `refuse` stores nothing, and `keep` [stores and delivers](../operate/dual-mode.md#providers-that-do-not-retry) a verified hook. Both respond with 503.").or_computed("refuse; keep if the provider never retries").live(),
+    Key::word("sources.*.on_intake_down", &["refuse", "keep"], "In `dual` mode, while the intake log is unavailable: `refuse` stores nothing and responds with 503. `keep` [stores and delivers](../operate/dual-mode.md#providers-that-do-not-retry) a verified hook, and responds with 507.").or_computed("the preset's, or refuse").live(),
     Key::map_or("sources.*.dedupe", "preset", "Where the dedupe key is found: one of `preset`, `header`, `json`, `form`, `body` and `parts`. If absent, every request is a new hook.").live(),
     Key::word("sources.*.dedupe.preset", PRESETS, "The provider's documented event id.").live(),
     Key::text("sources.*.dedupe.header", &text::HEADER, "The header that holds the key.").live(),
@@ -175,6 +177,14 @@ const PRESETS: &[&str] = &[
     "stripe",
     "adyen",
 ];
+
+impl crate::Config {
+    /// Whether a source has `on_intake_down: keep` on this node. The defaults of a managed source are chosen without
+    /// the node's settings.
+    pub fn keeps_in_outage(&self, source: &SourceConfig) -> bool {
+        source.keeps_in_outage && !(source.keeps_only_alone && self.sharing.has_peers)
+    }
+}
 
 impl SourceConfig {
     pub fn read(
@@ -210,6 +220,8 @@ impl SourceConfig {
             urls: UrlRule::read(r),
             retries_on_duplicate: r.at("retry").boolean("on_duplicate"),
             keeps_in_outage: r.text_or("on_intake_down", || "refuse".into()) == "keep",
+            keeps_only_alone: r.is_implied("on_intake_down")
+                && !providers::facts(&r.text("provider")).is_kept_in_fleet(),
             routing: RoutingConfig::read(r),
             allow_from: super::endpoint::read_allow_from(r),
             methods: super::endpoint::read_methods(r),

@@ -68,7 +68,7 @@ impl Config {
         if self
             .catalog()
             .iter()
-            .any(|source| source.as_written().keeps_in_outage)
+            .any(|source| self.keeps_in_outage(source.as_written()))
         {
             let bytes = self
                 .share_bytes(limit, PENDING_PERCENT)

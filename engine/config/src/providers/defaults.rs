@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::facts::{facts, millis};
 use super::{PRESETS, Retries, about, member};
-use crate::areas::{reply, sink_request};
+use crate::areas::{reply, sharing, sink_request};
 use crate::key::Data;
 use crate::values::{Found, Reader, Values};
 use crate::{Place, RetryConfig, table};
@@ -154,8 +154,9 @@ impl<'a> Defaults<'a> {
             let node = Data::Text("node".into());
             self.add(&source, "dedupe.on_fleet_down", node, Cause::Provider);
         }
-        // After a 503, the handler would act on a request whose reply nobody gets.
-        if !(has_reply && facts.reads_replies) {
+        // After the error response, the handler would act on a request whose reply nobody gets.
+        let loses_reply = has_reply && facts.reads_replies;
+        if !loses_reply && (facts.is_kept_in_fleet() || !sharing::has_peers(&source.root())) {
             let keep = Data::Text("keep".into());
             self.add(&source, "on_intake_down", keep, Cause::Provider);
         }

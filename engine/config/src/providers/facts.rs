@@ -14,6 +14,16 @@ pub struct Facts {
     pub retries: Retries,
     /// Whether the provider acts on the body of the response to some events.
     pub reads_replies: bool,
+    /// Whether the provider stops sending after a few failed requests in a row.
+    pub suspends: bool,
+}
+
+impl Facts {
+    /// Whether `on_intake_down: keep` also suits a fleet. A proxy passes a refused hook on to a healthy node, so that
+    /// the provider sees a success. It sees a failure for a kept hook, which must therefore have no consequence.
+    pub(crate) fn is_kept_in_fleet(self) -> bool {
+        self.retries == Retries::Never && !self.suspends
+    }
 }
 
 /// What the provider does by default after a failed request.
@@ -38,6 +48,7 @@ pub fn facts(provider: &str) -> Facts {
                 .map_or(Retries::Unknown, |period_ms| Retries::For { period_ms }),
         },
         reads_replies: about(provider, "replies").is_some(),
+        suspends: about(provider, "suspends") == Some("true"),
     }
 }
 

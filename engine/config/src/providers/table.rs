@@ -50,6 +50,7 @@ fn every_about_section_is_valid() {
         "checked",
         "timeout",
         "retries",
+        "suspends",
         "replies",
         "headers",
         "single_signature",

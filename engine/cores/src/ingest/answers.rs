@@ -163,18 +163,29 @@ pub(super) fn head_too_large(limit: HeadLimit) -> Response {
     )
 }
 
+/// The response to a hook that `on_intake_down: keep` has stored, but whose commit is incomplete. A proxy passes a 503
+/// on to another node, which would deliver the event too. Neither nginx nor HAProxy can do that with a 507.
+pub(super) fn kept(outcome: Outcome, intake_retry_after_s: u64) -> Response {
+    incomplete(507, outcome, intake_retry_after_s)
+}
+
+/// The response to a hook that may be carried.
+fn incomplete(status: u16, outcome: Outcome, intake_retry_after_s: u64) -> Response {
+    let (body, retry_after_s) = match outcome {
+        Outcome::IntakeUnavailable => (r#"{"error":"intake_unavailable"}"#, intake_retry_after_s),
+        Outcome::IntakePending => (r#"{"error":"intake_pending"}"#, 1),
+        _ => (r#"{"error":"store_unavailable"}"#, 1),
+    };
+    Response::fixed(status, body).retry_after(retry_after_s)
+}
+
 /// The response to a hook that was not fully committed. Either nothing was stored, or the hook is carried.
 pub(super) fn unavailable(outcome: Outcome, intake_retry_after_s: u64) -> Response {
     match outcome {
-        Outcome::StoreUnavailable => {
-            Response::fixed(503, "{\"error\":\"store_unavailable\"}").retry_after(1)
+        Outcome::StoreUnavailable | Outcome::IntakeUnavailable | Outcome::IntakePending => {
+            incomplete(503, outcome, intake_retry_after_s)
         }
         Outcome::StoreFull => Response::fixed(503, "{\"error\":\"store_full\"}").retry_after(1),
-        Outcome::IntakeUnavailable => Response::fixed(503, "{\"error\":\"intake_unavailable\"}")
-            .retry_after(intake_retry_after_s),
-        Outcome::IntakePending => {
-            Response::fixed(503, "{\"error\":\"intake_pending\"}").retry_after(1)
-        }
         Outcome::DedupeUnavailable => {
             Response::fixed(503, "{\"error\":\"dedupe_unavailable\"}").retry_after(1)
         }
@@ -292,6 +303,7 @@ mod tests {
                 .map(|reason| verification_failed(reason, "hmac", false)),
         );
         all.extend(Outcome::ALL.iter().map(|o| unavailable(*o, 7)));
+        all.extend(Outcome::ALL.iter().map(|o| kept(*o, 7)));
         all.extend(every_refusal(Refusal::Overload).map(refusal));
         all.extend(
             MalformedPart::ALL

@@ -41,6 +41,7 @@ impl Endpoint {
         let (prefix, name) = (config.http.prefix.trim_end_matches('/'), &source.name);
         let mut own = SourceConfig::clone(source);
         own.max_body_bytes = config.own_body_bytes(&own);
+        own.keeps_in_outage = config.keeps_in_outage(&own);
         Endpoint {
             config: own,
             certificates: Rc::clone(certificates),

@@ -60,6 +60,8 @@ pub(crate) struct IngestItem {
     pub(super) verdict: Cell<Option<Verdict>>,
     /// Set together with the verdict of a committed hook.
     pub(super) seq: Cell<Seq>,
+    /// Whether the hook is carried, and the intake log has it. Set together with the verdict.
+    pub(super) is_carried_in_log: Cell<bool>,
     pub(super) waker: RefCell<Option<Waker>>,
 }
 
@@ -311,6 +313,8 @@ impl Item for IngestItem {
 
     fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState) {
         self.seq.set(seq);
+        self.is_carried_in_log
+            .set(matches!(stored, StoredState::Carried { log: true, .. }));
         if let Some(claim) = self.claim {
             match stored {
                 StoredState::Complete => self.promote(claim),

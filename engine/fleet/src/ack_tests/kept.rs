@@ -34,14 +34,14 @@ fn post(rig: &Rig, source: &str, key: &str, body: &str) -> Answered {
 
 fn post_batch(rig: &Rig, ids: std::ops::Range<u32>) {
     let batch = Value::from_iter(ids.map(|id| json!({ "id": id })));
-    assert_eq!(post(rig, "batches", "", &batch.to_string()).status, 503);
+    assert_eq!(post(rig, "batches", "", &batch.to_string()).status, 507);
 }
 
 #[test]
 fn a_hook_is_delivered_at_once_and_acknowledged_only_when_the_log_has_it() {
     let rig = in_outage(100);
     let first = post(&rig, "kept", "k", "{}");
-    assert_eq!((first.status, &*first.word), (503, "intake_unavailable"));
+    assert_eq!((first.status, &*first.word), (507, "intake_unavailable"));
     let ids = rig.delivered_after(1);
     assert_eq!(post(&rig, "kept", "k", "{}").word, "intake_pending");
     end_outage(&rig);
@@ -66,7 +66,8 @@ fn sources_share_half_of_the_limit_and_their_completion_refuses_no_hook() {
     let rig = in_outage(100);
     post_batch(&rig, 0..30);
     for key in 0..30 {
-        assert_eq!(post(&rig, "kept", &key.to_string(), "{}").status, 503);
+        let expected = if key < 20 { 507 } else { 503 };
+        assert_eq!(post(&rig, "kept", &key.to_string(), "{}").status, expected);
     }
     rig.run_ms(30_000);
     assert_eq!(rig.delivered().len(), 50);
@@ -91,8 +92,23 @@ fn a_large_batch_is_kept_whole_although_an_element_is_already_carried() {
 fn a_hook_reaches_the_log_after_a_failed_sync_and_a_crash() {
     let rig = in_outage(100);
     rig.next_sync_fails();
+    // Neither the disk nor the log has the hook yet, so another node should get it.
     assert_eq!(post(&rig, "kept", "k", "{}").status, 503);
     let ids = rig.delivered_after(1);
     rig.run_ms(30_000);
     assert_eq!(rig.crash().serve().logged(), ids);
+}
+
+#[test]
+fn a_hook_that_only_the_log_has_is_not_passed_on_to_another_node() {
+    for (source, status) in [("kept", 507), ("keyed", 503)] {
+        let rig = rig_with(settings()).serve();
+        rig.next_sync_fails();
+        let answer = post(&rig, source, "k", "{}");
+        assert_eq!(
+            (answer.status, &*answer.word),
+            (status, "store_unavailable")
+        );
+        assert_eq!(rig.delivered_after(1), rig.logged());
+    }
 }

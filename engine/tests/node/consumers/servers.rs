@@ -57,7 +57,7 @@ impl Server {
     }
 
     /// `settings` go in the section `http`.
-    pub(super) fn nginx(settings: &str) -> Server {
+    pub(crate) fn nginx(settings: &str) -> Server {
         Server::with_config(
             &["nginx", "-e", "stderr", "-p", ".", "-c"],
             &format!(

@@ -80,7 +80,7 @@ impl NewHook {
 
     /// Whether to store this hook while the intake log is down.
     ///
-    /// The provider then gets 503. Some never retry, so `on_intake_down: keep` stores their hooks anyway. It excludes:
+    /// The provider then gets an error. Some never retry, so `on_intake_down: keep` stores their hooks anyway. It excludes:
     ///
     /// - a hook that failed verification, because anyone could have sent it;
     /// - a test hook or one from quarantine, because the operator can repeat it;
@@ -158,7 +158,7 @@ pub(in crate::ingest) enum NotStored {
     /// This hook has the same dedupe key, but its commit is incomplete. The request gets 503.
     Carried(HookId),
     Unavailable(Outcome),
-    /// The request gets 503, but under `on_intake_down: keep` the node has the hook and will complete its commit.
+    /// The request gets 507: under `on_intake_down: keep` the node has the hook and will complete its commit.
     Kept(Outcome),
     Limited(Limited),
 }
@@ -191,7 +191,11 @@ impl<D: Disk> Ingest<D> {
                 (Some(Outcome::Duplicate), answers::duplicate(original))
             }
             NotStored::Carried(_) => self.unavailable(Outcome::IntakePending),
-            NotStored::Unavailable(outcome) | NotStored::Kept(outcome) => self.unavailable(outcome),
+            NotStored::Unavailable(outcome) => self.unavailable(outcome),
+            NotStored::Kept(outcome) => {
+                let retry_after_s = self.limits.get().intake_retry_after_s;
+                (Some(outcome), answers::kept(outcome, retry_after_s))
+            }
             NotStored::Limited(limited) => (Some(Outcome::RateLimited), answers::limited(limited)),
         }
     }
@@ -289,6 +293,7 @@ impl<D: Disk> Ingest<D> {
             host: Rc::clone(&self.host),
             verdict: Cell::new(None),
             seq: Cell::new(Seq(0)),
+            is_carried_in_log: Cell::new(false),
             waker: RefCell::new(None),
         })
     }
@@ -313,6 +318,9 @@ impl<D: Disk> Ingest<D> {
                 Ok(item.id)
             }
             Verdict::Overload => Err(NotStored::Unavailable(Outcome::Overload)),
+            Verdict::StoreUnavailable if item.is_kept_in_outage && item.is_carried_in_log.get() => {
+                Err(NotStored::Kept(Outcome::StoreUnavailable))
+            }
             Verdict::StoreUnavailable => Err(NotStored::Unavailable(Outcome::StoreUnavailable)),
             Verdict::IntakeUnavailable if item.is_kept_in_outage => {
                 Err(NotStored::Kept(Outcome::IntakeUnavailable))

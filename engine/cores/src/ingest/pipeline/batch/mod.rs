@@ -140,7 +140,7 @@ impl<D: Disk> Ingest<D> {
     ) -> (Option<Outcome>, Response) {
         self.count(Metric::BatchesUnsplit, 1);
         let (outcome, response) = self.accept(hook).await;
-        // After `IntakeUnavailable`, the hook may be on the disk, and is then delivered despite the 503.
+        // After `IntakeUnavailable`, the hook may be on the disk, and is then delivered despite the error.
         let may_be_stored = matches!(
             outcome,
             Some(Outcome::Committed | Outcome::IntakeUnavailable)

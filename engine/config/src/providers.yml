@@ -79,7 +79,8 @@ azure_event_grid:
     event_type: { json: eventType }
 
 bitbucket:
-  about: { checked: third parties }
+  # The retries follow at once, so their period is an estimate.
+  about: { checked: third parties, retries: 1m }
   verify: { type: hmac, secret: $secret, signature_header: x-hub-signature, sig_prefix: sha256= }
   dedupe: { parts: [{ header: x-request-uuid }, { body: sha256 }] }
   event_type: { header: X-Event-Key }
@@ -88,6 +89,7 @@ bitbucket:
 box:
   about:
     checked: library
+    retries: 1h
     headers:
       box-delivery-id: "{id}"
       box-delivery-timestamp: "{time}"
@@ -123,7 +125,7 @@ chargebee:
   response: { status: 200 }
 
 checkout:
-  about: { checked: documentation, own_url: relayed authorizations of issued cards }
+  about: { checked: documentation, retries: 30h, own_url: relayed authorizations of issued cards }
   verify: { type: hmac, secret: $secret, signature_header: cko-signature }
   dedupe: { json: id }
   event_type: { json: type }
@@ -139,6 +141,7 @@ circleci:
 clerk:
   about:
     checked: library
+    retries: 28h
     body: '{"object":"event","data":{}}'
   verify: { type: standard_webhooks, secret: $secret }
   dedupe: { preset: standard_webhooks }
@@ -236,7 +239,8 @@ dropbox:
 
 # A body can contain the audio of a whole call. Its size is an estimate.
 elevenlabs:
-  about: { checked: code, single_signature: true, own_url: tool calls and conversation initiation, body_mib: 50 }
+  # Retries are off by default.
+  about: { checked: code, retries: never, single_signature: true, own_url: tool calls and conversation initiation, body_mib: 50 }
   verify:
     type: hmac
     secret: $secret
@@ -265,7 +269,7 @@ fusionauth:
   response: { status: 200 }
 
 gitea:
-  about: { checked: code, headers: { x-gitea-signature: "" } }
+  about: { checked: code, retries: never, headers: { x-gitea-signature: "" } }
   verify: { type: hmac, secret: $secret, signature_header: x-hub-signature-256, sig_prefix: sha256= }
   dedupe: { parts: [{ header: x-gitea-delivery }, { body: sha256 }] }
   event_type: { header: X-Gitea-Event }
@@ -283,7 +287,12 @@ github:
   event_type: { header: X-GitHub-Event }
 
 gitlab:
-  about: { checked: documentation, body_mib: 25 }
+  about:
+    checked: documentation
+    retries: never
+    suspends: true
+    body_mib: 25
+    note: GitLab can suspend a webhook after four failures in a row, and sends none of the events of that time.
   verify: { type: bearer, secret: $secret, header: x-gitlab-token, scheme: "" }
   dedupe: { header: idempotency-key }
   event_type: { header: X-Gitlab-Event }
@@ -337,14 +346,15 @@ intercom:
 
 # A body contains the whole issue. Its size is an estimate.
 jira:
-  about: { checked: third parties, body_mib: 25 }
+  about: { checked: third parties, retries: 30m, body_mib: 25 }
   verify: { type: hmac, secret: $secret, signature_header: x-hub-signature, sig_prefix: sha256= }
   dedupe: { parts: [{ header: x-atlassian-webhook-identifier }, { body: sha256 }] }
   event_type: { json: webhookEvent }
   response: { status: 200 }
 
 launchdarkly:
-  about: { checked: documentation }
+  # There is one retry, whose delay is an estimate.
+  about: { checked: documentation, retries: 1m }
   verify: { type: hmac, secret: $secret, signature_header: x-ld-signature }
   dedupe: { parts: [{ json: _id }, { body: sha256 }] }
   event_type: { json: kind }
@@ -360,6 +370,8 @@ lemon_squeezy:
 line:
   about:
     checked: library
+    # Redelivery is off by default.
+    retries: never
     body: '{"destination":"U00000000000000000000000000000000","events":[]}'
   verify: { type: hmac, secret: $secret, signature_header: x-line-signature, encoding: base64 }
   dedupe: { body: sha256, except: ["events.*.deliveryContext.isRedelivery"] }
@@ -454,7 +466,7 @@ microsoft_graph:
     event_type: { json: changeType }
 
 mux:
-  about: { checked: library }
+  about: { checked: library, retries: 24h }
   verify: { type: hmac, secret: $secret, signature_header: mux-signature, parse: csv_pairs, signed: "{ts}.{body}" }
   # Retries differ in attempts.
   dedupe: { json: id, on_mismatch: ignore }
@@ -480,6 +492,8 @@ okta:
   about:
     checked: documentation
     timeout: 3s
+    # There is one retry, whose delay is an estimate.
+    retries: 1m
     final: 4xx
     decisions: inline hooks
     decisions_when: body.eventType is matching('^com[.]okta[.]') and body.eventType != "com.okta.event_hook"
@@ -569,7 +583,8 @@ plaid:
   response: { status: 200 }
 
 postmark:
-  about: { checked: documentation, retries: 10h, final: 403, body_mib: 50 }
+  # Only inbound mail is retried for longer.
+  about: { checked: documentation, retries: 51m, final: 403, body_mib: 50 }
   verify: { type: basic, username: $username, password: $secret }
   dedupe: { body: sha256 }
   event_type: { json: RecordType }
@@ -610,7 +625,7 @@ replicate:
   response: { status: 200 }
 
 resend:
-  about: { checked: library }
+  about: { checked: library, retries: 28h }
   verify: { type: standard_webhooks, secret: $secret }
   dedupe: { preset: standard_webhooks }
   event_type: { json: type }
@@ -804,7 +819,7 @@ telnyx:
   response: { status: 200 }
 
 trello:
-  about: { checked: third parties }
+  about: { checked: third parties, retries: 210s }
   verify: { type: hmac, secret: $secret, signature_header: x-trello-webhook, hash: sha1, signed: "{body}{url}", encoding: base64 }
   dedupe: { parts: [{ json: action.id }, { body: sha256 }] }
   event_type: { json: action.type }
@@ -861,7 +876,7 @@ twitch:
     - { when: "header:twitch-eventsub-message-type=webhook_callback_verification", body: "{json:challenge}" }
 
 typeform:
-  about: { checked: third parties, final: "404, 410" }
+  about: { checked: third parties, retries: 10h, final: "404, 410" }
   verify: { type: hmac, secret: $secret, signature_header: typeform-signature, sig_prefix: sha256=, encoding: base64 }
   dedupe: { parts: [{ json: event_id }, { body: sha256 }] }
   event_type: { json: event_type }
@@ -876,7 +891,7 @@ vercel:
 
 # Different events might have the same body, so there is no dedupe key.
 webflow:
-  about: { checked: library, headers: { x-webflow-timestamp: "{time_ms}" } }
+  about: { checked: library, retries: 30m, headers: { x-webflow-timestamp: "{time_ms}" } }
   verify:
     type: hmac
     secret: $secret
@@ -907,6 +922,7 @@ woocommerce:
 workos:
   about:
     checked: library
+    retries: 3d
     single_signature: true
     reply_timeout: 3s
     decisions: actions
@@ -920,7 +936,7 @@ workos:
   response: { status: 200 }
 
 xero:
-  about: { checked: documentation }
+  about: { checked: documentation, retries: 24h }
   verify: { type: hmac, secret: $secret, signature_header: x-xero-signature, encoding: base64 }
   dedupe: { body: sha256, except: [entropy] }
   response: { status: 200, body: "", empty_401: true }

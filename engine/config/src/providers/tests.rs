@@ -70,6 +70,9 @@ fn a_preset_accepts_and_keeps_what_its_provider_sends() {
         | provider: github, on_intake_down: refuse, dedupe: { on_fleet_down: refuse } | PLAIN |
         | provider: github, dedupe: none | HANDLER | on_intake_down=keep
         | provider: woocommerce, dedupe: none | PLAIN | on_intake_down=keep
+        | provider: gitlab | PLAIN | dedupe.on_fleet_down=node on_intake_down=keep
+        | provider: gitea | PLAIN | dedupe.on_fleet_down=node on_intake_down=keep
+        | provider: line | PLAIN | dedupe.on_fleet_down=node on_intake_down=keep
         | provider: stripe | PLAIN |
         | provider: twilio | PLAIN | dedupe.on_fleet_down=node methods=[POST,GET] on_intake_down=keep sub_paths=true
         | provider: twilio, dedupe: none | HANDLER | methods=[POST,GET] sub_paths=true

@@ -1,5 +1,6 @@
 //! `on_intake_down: keep` on one node.
 
+use super::senders::{events, send_event};
 use super::site::bodies;
 use super::*;
 
@@ -55,4 +56,16 @@ fn another_event_with_the_key_of_a_kept_hook_is_kept_as_a_mismatch() {
     dual.log_does("", "up");
     dual.0.until("the delivery", || bodies(&sink) == [1]);
     assert_eq!(dual.0.get("/v1/dlq").1["total"], 1);
+}
+
+#[test]
+fn the_events_of_providers_that_never_retry_arrive_during_an_outage() {
+    for provider in ["github", "gitlab", "gitea", "line"] {
+        let sink = Sink::start(200);
+        let dual = Dual::with_preset(&sink, "n-1", &format!("provider: {provider}"), None);
+        dual.lose_log();
+        let status = send_event(dual.0.ingest, 1);
+        dual.finish();
+        assert_eq!((events(&sink), status), (vec![1], 507), "{provider}");
+    }
 }

@@ -130,7 +130,9 @@ pub struct SourceConfig {
     /// `on_intake_down: keep`. [`Config::keeps_in_outage`](crate::Config::keeps_in_outage) returns the value in effect.
     pub keeps_in_outage: bool,
     /// That value is a default of the preset that does not hold in a fleet.
-    pub(crate) keeps_only_alone: bool,
+    pub keeps_only_alone: bool,
+    /// That value is the default for a provider that retries, so it holds only for a hook with a dedupe key.
+    pub keeps_only_keyed: bool,
     /// `event_type`, and the filters and transforms of the sinks.
     pub routing: Option<Arc<RoutingConfig>>,
     pub allow_from: Option<Arc<[IpNet]>>,
@@ -197,6 +199,7 @@ impl SourceConfig {
         let verify = &source.verify;
         let verify_is_faulty = r.values.faulty(&r.at("verify").path);
         let list = r.at("handshakes");
+        let facts = providers::facts(&r.text("provider"));
         SourceConfig {
             max_body_bytes: r.int_opt("max_body_bytes"),
             preset_body_bytes: (providers::body_mib(&r.text("provider")))
@@ -220,8 +223,8 @@ impl SourceConfig {
             urls: UrlRule::read(r),
             retries_on_duplicate: r.at("retry").boolean("on_duplicate"),
             keeps_in_outage: r.text_or("on_intake_down", || "refuse".into()) == "keep",
-            keeps_only_alone: r.is_implied("on_intake_down")
-                && !providers::facts(&r.text("provider")).is_kept_in_fleet(),
+            keeps_only_alone: r.is_implied("on_intake_down") && !facts.is_kept_in_fleet(),
+            keeps_only_keyed: r.is_implied("on_intake_down") && facts.retries_briefly(),
             routing: RoutingConfig::read(r),
             allow_from: super::endpoint::read_allow_from(r),
             methods: super::endpoint::read_methods(r),

@@ -146,17 +146,23 @@ impl<'a> Defaults<'a> {
             self.retries();
         }
         let has_reply = self.decisions(&sinks) || sinks.iter().any(|sink| sink.has(reply::KEY));
-        let facts = facts(&self.provider);
-        if facts.retries != Retries::Never {
-            return;
-        }
-        if source.has("dedupe") {
+        self.outages(has_reply);
+    }
+
+    /// Keeps the events that the provider would not send again after an outage of Redis or the intake log.
+    fn outages(&mut self, has_reply: bool) {
+        let (source, facts) = (self.source.clone(), facts(&self.provider));
+        let never_retries = facts.retries == Retries::Never;
+        if never_retries && source.has("dedupe") {
             let node = Data::Text("node".into());
             self.add(&source, "dedupe.on_fleet_down", node, Cause::Provider);
         }
+        // Without a key, each retry would be kept and delivered too.
+        let gives_up = never_retries || (facts.retries_briefly() && source.has("dedupe"));
         // After the error response, the handler would act on a request whose reply nobody gets.
         let loses_reply = has_reply && facts.reads_replies;
-        if !loses_reply && (facts.is_kept_in_fleet() || !sharing::has_peers(&source.root())) {
+        let suits_node = facts.is_kept_in_fleet() || !sharing::has_peers(&source.root());
+        if gives_up && suits_node && !loses_reply {
             let keep = Data::Text("keep".into());
             self.add(&source, "on_intake_down", keep, Cause::Provider);
         }

@@ -18,7 +18,15 @@ pub struct Facts {
     pub suspends: bool,
 }
 
+/// An outage of the intake log can easily last this long.
+const OUTAGE_MS: u64 = 3_600_000;
+
 impl Facts {
+    /// Whether the provider retries, but may give up before an outage ends.
+    pub(crate) fn retries_briefly(self) -> bool {
+        matches!(self.retries, Retries::For { period_ms } if period_ms < OUTAGE_MS)
+    }
+
     /// Whether `on_intake_down: keep` also suits a fleet. A proxy passes a refused hook on to a healthy node, so that
     /// the provider sees a success. It sees a failure for a kept hook, which must therefore have no consequence.
     pub(crate) fn is_kept_in_fleet(self) -> bool {

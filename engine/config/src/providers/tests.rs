@@ -73,6 +73,9 @@ fn a_preset_accepts_and_keeps_what_its_provider_sends() {
         | provider: gitlab | PLAIN | dedupe.on_fleet_down=node on_intake_down=keep
         | provider: gitea | PLAIN | dedupe.on_fleet_down=node on_intake_down=keep
         | provider: line | PLAIN | dedupe.on_fleet_down=node on_intake_down=keep
+        | provider: slack | HANDLER | on_intake_down=keep
+        | provider: slack, dedupe: none | PLAIN |
+        | provider: zoom | PLAIN |
         | provider: stripe | PLAIN |
         | provider: twilio | PLAIN | dedupe.on_fleet_down=node methods=[POST,GET] on_intake_down=keep sub_paths=true
         | provider: twilio, dedupe: none | HANDLER | methods=[POST,GET] sub_paths=true
@@ -269,6 +272,26 @@ fn a_managed_source_gets_the_defaults_within_the_limits_of_the_node() {
         );
         assert_eq!(found, expected, "{file}");
         assert!(source.as_written().keeps_in_outage);
+    }
+}
+
+#[test]
+fn in_a_fleet_a_source_keeps_hooks_only_if_a_failure_has_no_consequence() {
+    let fleet = "fleet: { shared: true }\nbackup: { enabled: true, signing_key: sixteen-bytes-or-more, store: { type: local, root: /b } }";
+    for (provider, is_kept) in [("gitea", true), ("gitlab", false), ("slack", false)] {
+        let config = load(fleet, &format!("provider: {provider}"), "PLAIN");
+        assert_eq!(config.sources[0].keeps_in_outage, is_kept, "{provider}");
+        for (own, expected) in [(None, is_kept), (Some("keep"), true)] {
+            let sinks = [json!({ "type": "log" })];
+            let mut settings =
+                json!({ "provider": provider, "secret": "0123456789abcdef", "sinks": sinks });
+            if let Some(own) = own {
+                settings["on_intake_down"] = own.into();
+            }
+            let stored = ManagedSource::parse("acme", "a", 1, &settings).unwrap();
+            let source = config.catalog().resolve_managed(stored.into());
+            assert_eq!(config.keeps_in_outage(&source), expected, "{settings}");
+        }
     }
 }
 

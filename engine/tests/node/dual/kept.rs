@@ -1,6 +1,6 @@
 //! `on_intake_down: keep` on one node.
 
-use super::senders::{events, send_event};
+use super::senders::{events, send_event, send_signed};
 use super::site::bodies;
 use super::*;
 
@@ -68,4 +68,35 @@ fn the_events_of_providers_that_never_retry_arrive_during_an_outage() {
         dual.finish();
         assert_eq!((events(&sink), status), (vec![1], 507), "{provider}");
     }
+}
+
+#[test]
+fn an_event_arrives_once_although_the_outage_outlasts_its_retries() {
+    let sink = Sink::start(200);
+    let dual = Dual::with_preset(&sink, "n-1", "provider: slack", None);
+    dual.lose_log();
+    let statuses = [1, 1, 1, 2].map(|number| send_event(dual.0.ingest, number));
+    // The node could not recognize the retry of a request without the dedupe key.
+    assert_eq!(send_signed(dual.0.ingest, "code", 3, "{}"), 503);
+    dual.finish();
+    assert_eq!((events(&sink), statuses), (vec![1, 2], [507; 4]));
+    dual.until_ready();
+    assert_eq!(send_event(dual.0.ingest, 2), 200);
+    dual.finish();
+    assert_eq!(events(&sink), [1, 2]);
+}
+
+#[test]
+fn a_source_can_refuse_what_its_preset_would_keep() {
+    let sink = Sink::start(200);
+    let dual = Dual::with_preset(
+        &sink,
+        "n-1",
+        "provider: slack, on_intake_down: refuse",
+        None,
+    );
+    dual.lose_log();
+    assert_eq!(send_event(dual.0.ingest, 1), 503);
+    dual.finish();
+    assert!(events(&sink).is_empty());
 }

@@ -281,7 +281,8 @@ impl<D: Disk> Ingest<D> {
             request: hook.request.take(),
             received_at_ms: hook.received_at_ms,
             source: Rc::clone(&hook.source),
-            is_kept_in_outage: hook.is_kept_in_outage(),
+            is_kept_in_outage: hook.is_kept_in_outage()
+                && (dedupe.is_some() || !hook.source.endpoint.config.keeps_only_keyed),
             is_from_quarantine: hook.is_from_quarantine,
             tags: hook.tags.take(),
             skipped: decision.map(Decision::skipped).unwrap_or_default(),

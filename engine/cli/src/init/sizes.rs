@@ -43,7 +43,7 @@ impl InitArgs {
     /// `intake.max_record_bytes`, unless it keeps its default.
     pub(super) fn record_bytes(&self) -> Option<u64> {
         let body_bytes = self.options.body_bytes(self.room_bytes());
-        let usual = (self.system.system || body_bytes.is_some() || !self.dual.has_broker())
+        let usual = (self.dual.has_broker() && (self.system.system || body_bytes.is_some()))
             .then(|| body_bytes.unwrap_or(0).max(COMMON_BODY_MIB << 20) + (HEAD_MIB << 20));
         self.dual.max_record_bytes.or(usual)
     }

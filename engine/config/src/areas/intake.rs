@@ -6,8 +6,9 @@ use ankusa_intake::Compression;
 
 use crate::key::{Key, Unit};
 use crate::problem::Fault;
+use crate::rules::ENVELOPE_BYTES;
 use crate::values::Reader;
-use crate::{Secret, text};
+use crate::{Secret, providers, text};
 
 /// The type of intake log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,6 +210,9 @@ pub struct BackupConfig {
 
 pub(super) const OBJECTS: &[&str] = &["local", "s3", "gcs", "azure"];
 
+const RECORD_BYTES: u64 = 10_000_000;
+/// A bucket has room for this body, which is GitHub's, so that a source that is added later rarely needs a restart.
+const BUCKET_BODY_BYTES_MIN: u64 = 25 << 20;
 const PUBLISH_TIMEOUT_MS: u64 = 2_000;
 /// A hook can wait for two writes, and a bucket stalls for longer than a broker does.
 const BUCKET_TIMEOUT_MS: u64 = 8_000;
@@ -253,7 +257,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key::int("intake.offset_flush_ms", 100, 60_000, Unit::Millis, "Interval at which an idle node stores its position in the intake log.").or("1000"),
     Key::int("intake.pending.max_records", 1, 10_000_000, Unit::Of("hooks"), "Limit on hooks that are not yet both on disk and in the intake log.").or("50000"),
     Key::int("intake.pending.max_bytes", 1 << 20, 1 << 40, Unit::Bytes, "Limit on the total size of those hooks. With `on_intake_down: keep`, both defaults [grow with the memory](../operate/dual-mode.md#providers-that-do-not-retry).").or("256 MiB"),
-    Key::int("intake.max_record_bytes", 65_537, 128 << 20, Unit::Bytes, "Size limit of one record. Must be at least `http.max_body_bytes` + 65536, and at most what the brokers accept.").or("10000000"),
+    Key::int("intake.max_record_bytes", 65_537, 128 << 20, Unit::Bytes, "Size limit of one record. Must be at least `http.max_body_bytes` + 65536, and at most what the brokers accept.").or_computed("10000000; in a bucket, room for the largest body limit, and at least for 25 MiB"),
     Key::boolean("intake.recover_on_boot", "Whether the node replays the intake log at startup.").or("true"),
     Key::boolean("intake.new_node", "Declares that `intake.node_id` was never used, so that the first start does not search the log. Remove it after that start.").or("false"),
     Key::boolean("intake.verify_topic", "Whether the topic's settings are checked.").or("true"),
@@ -308,6 +312,23 @@ fn default_publish_timeout_ms(intake: &Reader<'_>) -> u64 {
         .min(request_ms - 1)
 }
 
+/// A broker has a size limit of its own, which the node does not know here. A bucket has none.
+fn default_record_bytes(intake: &Reader<'_>) -> u64 {
+    if intake.text("type") != "bucket" {
+        return RECORD_BYTES;
+    }
+    let (root, mut body_bytes) = (intake.root(), BUCKET_BODY_BYTES_MIN);
+    let sources = root.at("sources");
+    for source in sources.names().iter().map(|name| sources.named(name)) {
+        let of_preset = || Some(providers::body_mib(&source.text("provider"))? << 20);
+        let limit = source.int_opt("max_body_bytes").or_else(of_preset);
+        body_bytes = body_bytes.max(limit.unwrap_or(0));
+    }
+    (body_bytes.max(root.int("http.max_body_bytes")) + ENVELOPE_BYTES)
+        .min(intake.int("pending.max_bytes"))
+        .max(RECORD_BYTES)
+}
+
 impl IntakeConfig {
     pub fn read(r: &Reader<'_>) -> IntakeConfig {
         let fleet = r.text("fleet");
@@ -342,7 +363,7 @@ impl IntakeConfig {
             offset_flush_ms: r.int("offset_flush_ms"),
             pending_max_records: r.at("pending").int("max_records"),
             pending_max_bytes: r.at("pending").int("max_bytes"),
-            max_record_bytes: r.int("max_record_bytes"),
+            max_record_bytes: r.int_or("max_record_bytes", || default_record_bytes(r)),
             recover_on_boot: r.boolean("recover_on_boot"),
             verify_topic: r.boolean("verify_topic"),
             is_new_node: r.boolean("new_node"),

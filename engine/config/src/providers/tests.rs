@@ -212,6 +212,25 @@ fn an_outage_suspends_only_a_default_limit_unless_its_length_is_set() {
 }
 
 #[test]
+fn only_the_records_in_a_bucket_grow_with_the_largest_body() {
+    let kafka = "kafka, kafka: { brokers: [b:9092] }";
+    for (intake, source, expected) in [
+        ("bucket", "provider: stripe", 25 * MIB + 65_536),
+        ("bucket", "provider: elevenlabs", 50 * MIB + 65_536),
+        (
+            "bucket",
+            "provider: github, max_body_bytes: 30MiB",
+            30 * MIB + 65_536,
+        ),
+        (kafka, "provider: github", 10_000_000),
+    ] {
+        let node = format!("{DUAL}\nintake: {{ node_id: a, type: {intake} }}");
+        let intake = load(&node, source, "PLAIN").intake.unwrap();
+        assert_eq!(intake.max_record_bytes, expected, "{source}");
+    }
+}
+
+#[test]
 fn the_body_limit_of_a_preset_shrinks_to_fit() {
     let head = 32_768 + 65_536;
     let dual = format!("{DUAL}\nintake: {{ type: bucket, node_id: a }}");
@@ -227,7 +246,17 @@ fn the_body_limit_of_a_preset_shrinks_to_fit() {
             4096,
             9 * MIB - head,
         ),
-        (&dual, 4096, 10_000_000 - 65_536),
+        (&dual, 4096, 25 * MIB),
+        (
+            &dual.replace("node_id: a", "node_id: a, max_record_bytes: 10000000"),
+            4096,
+            10_000_000 - 65_536,
+        ),
+        (
+            &dual.replace("node_id: a", "node_id: a, pending: { max_bytes: 16MiB }"),
+            4096,
+            16 * MIB - 65_536,
+        ),
         ("http: { max_body_bytes: 1MiB }", 4096, MIB),
         ("http: { max_body_bytes: 60MiB }", 4096, 60 * MIB),
     ] {

@@ -229,3 +229,31 @@ fn with_kafka_a_node_moves_from_the_bucket_and_back() {
     site.assert_all_delivered();
     run(Command::new(&script).args(["topic", "delete", &topic]));
 }
+
+#[test]
+fn a_large_push_to_a_hand_written_source_survives_the_host() {
+    use super::senders::{SECRET, send_signed};
+    let sink = Sink::start(503);
+    let settings = format!(
+        "node: {{ data_dir: ./data, cores: 1 }}
+wal: {{ type: dual, segment_bytes: 32 MiB }}
+intake: {{ {BUCKET} }}
+backup: {{ enabled: true, wait_for_owner: false, interval_ms: 1h, max_age_ms: 2h, signing_key: a-key-of-some-length, store: {{ type: local, root: ./backup }} }}\n"
+    );
+    let source = format!(
+        "  code: {{ provider: github, secret: {SECRET}, sinks: [{{ type: http, url: 'http://{}/', allow_unsigned: true }}] }}\n",
+        sink.address
+    );
+    let mut node = Node::start_as(sink.address, &[], &settings, &source);
+    node.ask(&["backup", "now"]);
+    let push = json!({ "commits": "x".repeat(12_000_000) }).to_string();
+    assert_eq!(send_signed(node.ingest, "code", 1, &push), 201);
+
+    node.lose_disk();
+    let sink_again = Sink::start(200);
+    let [old, new] = [&sink, &sink_again].map(|sink| sink.address.to_string());
+    edit(&node, &old, &new);
+    node.start_again(&[]);
+    let (_, body) = node.until_some("the push", || sink_again.seen.lock().unwrap().pop());
+    assert!(body == push.as_bytes());
+}

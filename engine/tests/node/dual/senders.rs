@@ -8,7 +8,7 @@ use base64::Engine as _;
 
 use super::*;
 
-const SECRET: &str = "a-secret-of-some-length";
+pub(super) const SECRET: &str = "a-secret-of-some-length";
 
 impl Dual {
     /// Starts the node `id` with the source `code`, which has these keys. With a `store`, it is part of that fleet.

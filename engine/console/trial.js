@@ -16,11 +16,14 @@ function verdictOf({ result }) {
   const { matches, skipped_by, filter_error, transform_error, key_error, hints } = result;
   const notes = [
     skipped_by && `by the ${skipped_by === "when" ? "condition" : "event types"}`,
-    filter_error && `The filter fails, so the hook is delivered: ${filter_error}`,
+    filter_error && `The filter fails, which makes a dead letter: ${filter_error}`,
     transform_error,
     key_error,
   ];
-  return [badge(transform_error ? "failed" : matches ? "matches" : "skipped"), [...notes, ...hints].map(small)];
+  return [
+    badge(filter_error || transform_error ? "failed" : matches ? "matches" : "skipped"),
+    [...notes, ...hints].map(small),
+  ];
 }
 
 /** @param {Trial[]} trials */

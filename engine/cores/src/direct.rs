@@ -218,20 +218,18 @@ impl DirectDelivery for Direct {
                 .map(|sink| direct.attempt(sink, &hook, deadline_us));
             let confirmed = join_all(attempts).await;
             direct.in_flight.borrow_mut().give(load);
-            if confirmed.contains(&false) {
-                item.settle(NO_SEQ, Verdict::StoreUnavailable, StoredState::Nothing);
-            } else {
-                if let Some(filters) = &source.filters
-                    && let Ok(stored) = Envelope::parse(&hook)
-                {
-                    filters.count(
-                        &decision,
-                        stored.verification,
-                        &direct.metrics,
-                        direct.host.wall_ms(),
-                    );
-                }
-                item.settle(NO_SEQ, Verdict::Committed, StoredState::Complete);
+            let is_confirmed = !confirmed.contains(&false);
+            // A hook whose filter fails is always refused, and `status` must show why.
+            if let Some(filters) = &source.filters
+                && (is_confirmed || decision.has_errors())
+                && let Ok(stored) = Envelope::parse(&hook)
+            {
+                let now_ms = direct.host.wall_ms();
+                filters.count(&decision, stored.verification, &direct.metrics, now_ms);
+            }
+            match is_confirmed {
+                true => item.settle(NO_SEQ, Verdict::Committed, StoredState::Complete),
+                false => item.settle(NO_SEQ, Verdict::StoreUnavailable, StoredState::Nothing),
             }
         };
         self.host.spawn(TaskClass::Ingest, Box::pin(task));

@@ -81,7 +81,7 @@ impl Filters {
                 if let Some(left_out) = self.error_log.admit(LOG_INTERVAL) {
                     tracing::warn!(
                         left_out, tenant, source, sink = sink.name, %error,
-                        "cannot evaluate a filter; the sink receives the hook"
+                        "cannot evaluate a filter; the sink does not get the hook"
                     );
                 }
                 (FilterResult::Error, &counts.errors)

@@ -2,8 +2,8 @@
 //! it, and what each receives.
 //!
 //! Everything here depends only on the stored request and the source's settings. Ingest, recovery, a release from
-//! quarantine and an archive replay therefore reach the same [`Decision`]. A filter that cannot be evaluated matches,
-//! so an error causes an extra delivery and never a loss.
+//! quarantine and an archive replay therefore reach the same [`Decision`]. A filter that cannot be evaluated neither
+//! skips the hook nor lets it through: the hook is queued, and [`check_filter`] makes its delivery a dead letter.
 //!
 //! Runs on the caller's thread, usually a core. The functions await `pause` between the steps of a large body, so that
 //! the caller can yield.
@@ -20,6 +20,7 @@ mod form;
 mod group;
 mod gzip;
 pub mod order;
+mod refilter;
 mod request;
 mod scans;
 mod select;
@@ -36,9 +37,10 @@ pub use counts::Filters;
 pub use event_type::EventType;
 pub use group::{GroupKey, HashedGroup, bucket_of};
 pub use gzip::{BatchMemory, RequestTurns, Reserved};
+pub use refilter::refilter;
 pub use request::Request;
 pub use scans::{BodyScan, BodyScans};
-pub use select::{Decision, Skipped, skipped_sinks};
+pub use select::{Decision, Skipped, check_filter, skipped_sinks};
 pub use shape::{Shaped, hints, shape};
 pub use split::{
     ORDINARY_ELEMENTS_MAX, Piece, Shortage, SplitError, SplitLimits, split, split_within,
@@ -93,6 +95,8 @@ pub enum RoutingError {
     InvalidGroup,
     #[error("it is a batch that is stored whole, and only some of its elements match")]
     PartOfBatch,
+    #[error("the filter does not match")]
+    NoMatch,
 }
 
 /// Why a part of the request cannot be read.

@@ -1,11 +1,12 @@
 //! Applies `events` and `when` to a hook.
 
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 
 use ankusa_config::routing::{RoutingConfig, SinkRouting};
 use ankusa_syntax::expression::Variable;
 use ankusa_syntax::wildcard::matches;
-use ankusa_wal::Envelope;
+use ankusa_wal::format::filter_mark::FilterMark;
+use ankusa_wal::{Envelope, Host};
 
 use super::{EventType, Reading, Request, RoutingError, Unreadable};
 
@@ -33,7 +34,7 @@ impl Skipped {
 #[derive(Debug, Default)]
 pub struct Decision {
     skipped: Skipped,
-    /// The sinks that receive the hook because their filter could not be evaluated.
+    /// The sinks whose filter could not be evaluated. The hook is queued for them.
     errors: Vec<(usize, RoutingError)>,
     /// Read only if a filter needs it.
     event: Option<Result<EventType, Unreadable>>,
@@ -57,6 +58,33 @@ impl Decision {
         Some(self.event.as_ref()?.as_ref().ok()?.as_str())
     }
 
+    pub fn has_errors(&self) -> bool {
+        !self.errors.is_empty()
+    }
+
+    /// The mark with which the hook must be stored.
+    pub fn mark(&self) -> Option<FilterMark> {
+        self.has_errors().then_some(FilterMark::Undecided)
+    }
+
+    /// Lets a request without an event type pass the `events` of the sink that must answer it. Requests such as
+    /// Slack's commands have no type, so no list could name them.
+    pub fn pass_to_decider(&mut self, config: &RoutingConfig, sink: usize) {
+        let lacks_type = |error: &RoutingError| {
+            matches!(error, RoutingError::EventType(Unreadable::Missing(_)))
+                && !when_reads_event(&config.sinks[sink])
+        };
+        self.errors
+            .retain(|(of, error)| *of != sink || !lacks_type(error));
+    }
+
+    /// The names of the sinks that do not receive the hook.
+    pub(super) fn skipped_names(&self, config: &RoutingConfig) -> Vec<Box<[u8]>> {
+        let sinks = config.sinks.iter().enumerate();
+        let skipped = sinks.filter(|(index, _)| self.skips(*index));
+        Vec::from_iter(skipped.map(|(_, sink)| sink.name.as_bytes().into()))
+    }
+
     /// Whether the sink's `events` allows the hook.
     pub fn is_listed(&self, sink: &SinkRouting) -> bool {
         let is_listed = |event| sink.events.iter().any(|pattern| matches(pattern, event));
@@ -64,16 +92,31 @@ impl Decision {
     }
 }
 
+fn when_reads_event(sink: &SinkRouting) -> bool {
+    (sink.when.as_ref()).is_some_and(|when| when.reads(Variable::Event))
+}
+
 impl Reading<'_> {
     /// Decides which sinks receive the hook.
-    pub async fn select<F: Future<Output = ()>>(&mut self, pause: impl Fn() -> F) -> Decision {
+    pub fn select<F: Future<Output = ()>>(
+        &mut self,
+        pause: impl Fn() -> F,
+    ) -> impl Future<Output = Decision> {
+        self.select_among(0..self.config.sinks.len(), pause)
+    }
+
+    async fn select_among<F: Future<Output = ()>>(
+        &mut self,
+        sinks: Range<usize>,
+        pause: impl Fn() -> F,
+    ) -> Decision {
         let config = self.config;
         let request = self.request.for_filters(config);
         let mut decision = Decision::default();
-        for (index, sink) in config.sinks.iter().enumerate() {
-            let when_reads = |variable| sink.when.as_ref().is_some_and(|when| when.reads(variable));
+        for index in sinks.clone() {
+            let sink = &config.sinks[index];
             let mut error = None;
-            if !sink.events.is_empty() || when_reads(Variable::Event) {
+            if !sink.events.is_empty() || when_reads_event(sink) {
                 if decision.event.is_none() {
                     decision.event = Some(match request.is_whole_batch {
                         true => EventType::read(&config.event_type, &request, &pause).await,
@@ -85,9 +128,9 @@ impl Reading<'_> {
                 }
             }
             let mut is_wanted = decision.is_listed(sink);
-            let lacks_input = error.is_some() && when_reads(Variable::Event);
+            let lacks_input = error.is_some() && when_reads_event(sink);
             if let Some(when) = sink.when.as_ref().filter(|_| is_wanted && !lacks_input) {
-                if index > 0 {
+                if index > sinks.start {
                     pause().await;
                 }
                 let value = request.evaluate(when, &mut self.body, decision.event(), &pause);
@@ -116,27 +159,56 @@ impl Reading<'_> {
     }
 }
 
-/// The names of the sinks that do not receive a stored hook. For callers whose list of sinks may come
-/// from another revision of the source. Without a `host`, it never waits.
-pub async fn skipped_sinks(
-    config: Option<impl Deref<Target = RoutingConfig>>,
+/// Applies the filters of these sinks to a stored hook. Without a `host`, it never waits.
+pub(super) async fn select_stored(
+    config: &RoutingConfig,
+    sinks: Range<usize>,
     hook: &Envelope<'_>,
-    host: Option<&dyn ankusa_wal::Host>,
-) -> Vec<Box<[u8]>> {
-    let Some(config) = config else {
-        return Vec::new();
-    };
+    host: Option<&dyn Host>,
+) -> Decision {
     let pause = || async {
         if let Some(host) = host {
             super::yield_if_due(host).await;
         }
     };
-    let decision = Reading::new(&config, Request::stored(hook).on(host))
-        .select(pause)
-        .await;
-    let sinks = config.sinks.iter().enumerate();
-    let skipped = sinks.filter(|(index, _)| decision.skips(*index));
-    skipped
-        .map(|(_, sink)| sink.name.as_bytes().into())
-        .collect()
+    let mut reading = Reading::new(config, Request::stored(hook).on(host));
+    reading.select_among(sinks, pause).await
+}
+
+/// The names of the sinks that do not receive a stored hook. For callers whose list of sinks may come
+/// from another revision of the source. Without a `host`, it never waits.
+pub async fn skipped_sinks(
+    config: Option<impl Deref<Target = RoutingConfig>>,
+    hook: &Envelope<'_>,
+    host: Option<&dyn Host>,
+) -> Vec<Box<[u8]>> {
+    let Some(config) = config else {
+        return Vec::new();
+    };
+    let decision = select_stored(&config, 0..config.sinks.len(), hook, host).await;
+    decision.skipped_names(&config)
+}
+
+/// Fails if a sink's filter forbids an attempt to deliver `hook`. `is_decider` says that the hook is a decision which
+/// this sink answers.
+///
+/// IMPORTANT: hooks are queued in many ways, also by other releases, and only this check keeps all of them from
+/// passing a filter that cannot be evaluated. A filter that is false does not stop a hook without a mark, because that
+/// hook has matched when it was queued, and the filter has changed since.
+pub async fn check_filter(
+    config: &RoutingConfig,
+    sink: usize,
+    hook: &Envelope<'_>,
+    is_decider: bool,
+    host: &dyn Host,
+) -> Result<(), RoutingError> {
+    let mut decision = select_stored(config, sink..sink + 1, hook, Some(host)).await;
+    if is_decider {
+        decision.pass_to_decider(config, sink);
+    }
+    match decision.errors.pop() {
+        Some((_, error)) => Err(error),
+        None if decision.skips(sink) && hook.filter_mark().is_some() => Err(RoutingError::NoMatch),
+        None => Ok(()),
+    }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::World;
 use super::ledger::{Answer, Attempt, NamedLoss, Shape};
-use super::setup::{DISCARD_AFTER_MS, Sink, Source};
+use super::setup::{DISCARD_AFTER_MS, Filter, Sink, Source};
 use super::stored::{Stage, Stored};
 
 /// A poll that is this recent may not have reached the node that discards.
@@ -117,6 +117,16 @@ impl World {
         }
     }
 
+    /// Whether the sink's filter may fail for the hook of the event.
+    pub(super) fn may_be_undecided(&self, event: usize, sink: &Sink) -> bool {
+        let ledger = self.ledger.borrow();
+        sink.filter.is_some_and(|filter| {
+            !ledger.request_of(event).is_regular(self.source_of(event))
+                || self.is_invalid_line(event)
+                || (matches!(filter, Filter::Events) && ledger.events[event].kind.is_none())
+        })
+    }
+
     pub(super) fn may_be_dead(&self, event: usize, sink: &Sink) -> bool {
         let (ledger, source) = (self.ledger.borrow(), self.source_of(event));
         let seen = &ledger.events[event];
@@ -125,6 +135,7 @@ impl World {
             // A lease also expires if its message is lost between two nodes.
             || (sink.is_pull && source.choices.has("few_attempts"))
             || (sink.choices.has("transform") && !ledger.request_of(event).is_regular(source))
+            || self.may_be_undecided(event, sink)
             || sink.is_added
             || seen.cancelled.iter().any(|name| name == sink.name)
     }

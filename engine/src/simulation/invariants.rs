@@ -114,12 +114,9 @@ impl World {
     }
 
     fn is_filtered(&self, event: usize, sink: &Sink) -> bool {
-        let ledger = self.ledger.borrow();
-        ledger.request_of(event).is_regular(self.source_of(event))
-            && ledger.events[event].kind.is_some()
-            && ![false, true]
-                .into_iter()
-                .any(|is_revised| ledger.is_wanted(event, sink, is_revised))
+        let kind = self.ledger.borrow().events[event].kind;
+        let matches = |is_revised| kind == Some(sink.wanted_type(is_revised));
+        sink.filter.is_some() && !matches(false) && !matches(true)
     }
 
     /// Whether two events are certainly in one group of an ordered sink.
@@ -160,7 +157,9 @@ impl World {
             .filter_map(|row| ledger.contents.get(&row.id))
             .flatten()
             .copied();
-        dead.find(|dead| self.share_order(event, *dead))
+        // With `debounce`, a hook whose filter fails has no place in a group.
+        let has_place = |dead| !(sink.debounces && self.may_be_undecided(dead, sink));
+        dead.find(|dead| self.share_order(event, *dead) && has_place(*dead))
     }
 
     /// An unfinished event of the group that the sender's store accepted before this one.

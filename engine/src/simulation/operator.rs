@@ -211,6 +211,10 @@ impl World {
         let Some((id, sink)) = self.pick(&rejected) else {
             return;
         };
+        self.purge_letter(id, sink).await;
+    }
+
+    pub(super) async fn purge_letter(&self, id: HookId, sink: &'static str) {
         let events = self.ledger.borrow().contents[&id].clone();
         self.note_events(
             events.iter().copied(),

@@ -30,7 +30,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::bytes::{Put, Take, len32};
 use super::{FormatError, bad};
-use crate::hook::{HookDraft, HookFacts, Verification};
+use crate::hook::{Headers, HookDraft, HookExtra, HookFacts, Verification};
 use crate::ids::{HookId, Seq, WriterId};
 
 /// The envelope version that this release writes.
@@ -222,6 +222,28 @@ pub fn peek(bytes: &[u8]) -> (HookId, &[u8], &[u8]) {
     let source_at = ENVELOPE_FIXED_BYTES + len(60);
     let tenant = &bytes[ENVELOPE_FIXED_BYTES..source_at];
     (HookId(id), tenant, &bytes[source_at..source_at + len(64)])
+}
+
+impl<'a> Envelope<'a> {
+    /// The fields of this hook with other headers, for encoding a changed copy.
+    pub fn draft_with(&self, headers: &'a dyn Headers) -> HookDraft<'a> {
+        HookDraft {
+            id: self.id,
+            received_at_ms: self.received_at_ms,
+            tenant: self.tenant,
+            source: self.source,
+            method: self.method,
+            target: self.target,
+            headers,
+            content_type: self.content_type,
+            body: self.body,
+            dedupe_key: self.dedupe_key,
+            dedupe_ttl_s: self.dedupe_ttl_s,
+            verification: self.verification,
+            client: self.client,
+            extra: HookExtra::default(),
+        }
+    }
 }
 
 /// A parsed envelope that borrows from the encoded bytes.

@@ -8,6 +8,8 @@ pub mod segment;
 
 pub mod frame;
 
+pub mod filter_mark;
+
 pub mod mismatch;
 pub mod record;
 

@@ -201,11 +201,12 @@ fn errors(names: SinkId<&str>, counts: &FilterCounts, now_ms: u64) -> Option<Pro
         Problem::warning(
             Code::FilterErrors,
             Subject::sink(names),
-            format!("Hooks that were queued for sink {sink} because its filter could not be evaluated: {count}. The latest error: {error}."),
+            format!("Hooks that sink {sink} has not received because its filter could not be evaluated: {count}. The latest error: {error}."),
             Advice::new().run(
                 "Try the filter on such a hook",
                 format!("ankusa sink test {options} --id ID"),
-            ),
+            )
+            .step("Correct the filter or the source's split, reload, and replay the sink's dead letters."),
         )
     })
 }

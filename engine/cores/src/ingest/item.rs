@@ -12,6 +12,7 @@ use ankusa_net::server::{Head, Request};
 use ankusa_routing::Skipped;
 use ankusa_routing::dedupe::DedupeKey;
 use ankusa_syntax::{CREDENTIAL, DECISION_MARK, TEST_MARK, same_name};
+use ankusa_wal::format::filter_mark::FilterMark;
 use ankusa_wal::format::mismatch;
 use ankusa_wal::hook::{Headers, HookDraft, HookExtra, Verification};
 use ankusa_wal::{HookId, Host, Seq, SinkNo, mutations};
@@ -93,6 +94,10 @@ impl IngestItem {
         self.tags
             .as_ref()
             .is_some_and(|tags| tags.mismatch_of.is_some())
+    }
+
+    pub(super) fn filter_mark(&self) -> Option<FilterMark> {
+        self.tags.as_ref()?.filter_mark
     }
 
     fn now_s(&self) -> u32 {
@@ -186,7 +191,7 @@ impl<'a> Kept<'a> {
         }
     }
 
-    /// Adds the headers of an element, and the mark of a mismatch.
+    /// Adds the headers of an element, and the hook's marks.
     pub(super) fn with(self, tags: Option<&'a Tags>) -> Kept<'a> {
         Kept { tags, ..self }
     }
@@ -195,7 +200,7 @@ impl<'a> Kept<'a> {
 impl Headers for Kept<'_> {
     fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
         if let Some(tags) = self.tags {
-            // Each mark must be the first header. A decision has no dedupe key, so no hook has both.
+            // Each of these two marks must be the first header. A decision has no dedupe key, so no hook has both.
             if let Some(name) = self.deciding_sink {
                 each(DECISION_MARK, name.as_bytes());
             } else if let Some(original) = tags.mismatch_of
@@ -204,6 +209,9 @@ impl Headers for Kept<'_> {
                 let mut text = [0; 36];
                 original.write_text(&mut text);
                 each(mismatch::MARK, &text);
+            }
+            if let Some(mark) = tags.filter_mark {
+                each(mark.name(), FilterMark::VALUE);
             }
         }
         for (at, (name, value)) in self.head.headers().enumerate() {
@@ -284,6 +292,7 @@ impl Item for IngestItem {
                 .deciding_sink()
                 .map_or(0, |name| 8 + DECISION_MARK.len() + name.len())
             + usize::from(self.is_mismatch()) * (8 + mismatch::MARK.len() + 36)
+            + (self.filter_mark()).map_or(0, |mark| 8 + mark.name().len() + FilterMark::VALUE.len())
             + element.map_or(0, Element::record_bytes)
             + self.request.body.len()
             + self.source.tenant.len()

@@ -1,16 +1,18 @@
 //! The group of a new hook, and its place in a batch.
 
 use ankusa_routing::GroupKey;
+use ankusa_wal::format::filter_mark::FilterMark;
 
 use super::element::Element;
 
-/// Only the hooks of a source with `split` or `group_by` have this, and decisions and mismatches.
+/// Only the hooks of a source with `split` or `group_by` have this, and those with a mark.
 #[derive(Default)]
 pub(super) struct Tags {
     pub(super) group: GroupKey,
     pub(super) is_decision: bool,
     /// For a mismatch, the hook that had its dedupe key.
     pub(super) mismatch_of: Option<ankusa_wal::HookId>,
+    pub(super) filter_mark: Option<FilterMark>,
     pub(super) element: Option<Element>,
     /// Set in place of `element` for the invalid lines of a batch.
     pub(super) rest: Option<Box<Element>>,

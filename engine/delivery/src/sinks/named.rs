@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_config::delivery::SinkPacing;
-use ankusa_routing::yield_if_due;
+use ankusa_config::routing::RoutingConfig;
+use ankusa_routing::{RoutingError, yield_if_due};
 use ankusa_syntax::{TEST_AGENT, TEST_FIELD, TEST_MARK};
 use ankusa_wal::{Envelope, Host, Verification};
 
@@ -35,6 +36,8 @@ pub struct NamedSink {
     pub(super) name: String,
     pub(super) decider: Decider,
     pub(super) sink: Sink,
+    /// The settings of the source and the sink's position in them, if the sink has `events` or `when`.
+    pub(super) filter: Option<(Arc<RoutingConfig>, usize)>,
     pub(super) shaper: Option<Shaper>,
     pub(super) rewriter: Option<Box<super::rewrite::Rewriter>>,
     pub(super) auth: Option<Rc<Auth>>,
@@ -90,6 +93,14 @@ impl NamedSink {
         }
     }
 
+    /// Fails if the sink's filter forbids sending the hook.
+    pub(crate) async fn check_filter(&self, hook: &Envelope<'_>) -> Result<(), RoutingError> {
+        let Some((config, index)) = &self.filter else {
+            return Ok(());
+        };
+        ankusa_routing::check_filter(config, *index, hook, self.decides(hook), &*self.host).await
+    }
+
     /// Reports a hook from which the sink's settings cannot make a request.
     fn unsendable(
         &self,
@@ -127,6 +138,16 @@ impl NamedSink {
                 };
             }
         };
+        if self.filter.is_some()
+            && let Err(error) = self.check_filter(&delivery.hook).await
+        {
+            let hook = delivery.hook.id;
+            ankusa_runtime::log_limited!(warn, REJECTION_LOG_INTERVAL, tenant, source, sink, %hook, %error, "a filter holds a hook back");
+            report.error = Some(error.to_string());
+            return AttemptOutcome::Permanent {
+                cause: AttemptCause::Filter,
+            };
+        }
         if let Some(alias) = &self.source_alias {
             delivery.hook.source = alias.as_bytes();
         }

@@ -29,11 +29,9 @@ pub struct Preview {
 pub enum Verdict {
     NotInEvents,
     WhenIsFalse,
-    Matches {
-        /// Set if the hook matches because the filter could not be evaluated.
-        filter_error: Option<RoutingError>,
-        content: Result<Content, RewriteError>,
-    },
+    /// The filter cannot be evaluated, so the delivery would become a dead letter.
+    Undecided(RoutingError),
+    Matches(Result<Content, RewriteError>),
 }
 
 /// What a sink receives. Secrets are redacted.
@@ -52,16 +50,23 @@ pub struct Content {
 pub fn preview(config: &Config, source: &resolved::Source, hook: &Envelope<'_>) -> Preview {
     let (routing, request) = (source.routing(), Request::stored(hook));
     let decision = routing.map_or_else(Decision::default, |routing| {
-        block_on(ankusa_routing::Reading::new(routing, request).select(never_yield))
+        let mut decision =
+            block_on(ankusa_routing::Reading::new(routing, request).select(never_yield));
+        let decider = crate::reply::deciding_sink(hook);
+        let mut names = routing.sinks.iter().map(|sink| sink.name.as_bytes());
+        if let Some(index) = names.position(|name| Some(name) == decider) {
+            decision.pass_to_decider(routing, index);
+        }
+        decision
     });
     let verdict = |(index, sink): (usize, resolved::Sink<'_>)| match routing
         .filter(|_| decision.skips(index))
     {
         Some(routing) if decision.is_listed(&routing.sinks[index]) => Verdict::WhenIsFalse,
         Some(_) => Verdict::NotInEvents,
-        None => Verdict::Matches {
-            filter_error: decision.error(index).cloned(),
-            content: content(config, &sink, *hook),
+        None => match decision.error(index) {
+            Some(error) => Verdict::Undecided(error.clone()),
+            None => Verdict::Matches(content(config, &sink, *hook)),
         },
     };
     let typed = routing.filter(|routing| !routing.event_type.is_empty());

@@ -129,6 +129,9 @@ impl CoreSinks {
             let rewriter = super::rewrite::Rewriter::new(&sink, &forward);
             let transform = shaper.as_ref().and_then(Shaper::transform);
             let fingerprint = registry::fingerprint(&sink, transform, config);
+            let filter = (sink.routing)
+                .filter(|(routing, index)| routing.sinks[*index].has_filter())
+                .map(|(routing, index)| (Arc::clone(routing), index));
             let (source, sink) = (sink.source, sink.config);
             let fault = |error| TableError {
                 source_name: source.name.clone(),
@@ -200,6 +203,7 @@ impl CoreSinks {
                     retry_options,
 
                     sink: built,
+                    filter,
                     shaper,
                     rewriter,
                     auth,

@@ -149,7 +149,7 @@ responses! {
         pub matches: bool,
         #[schemars(extend("enum" = ["events", "when"]))]
         pub skipped_by: Option<String>,
-        /// Set if the hook matches because the filter could not be evaluated.
+        /// Set if the filter cannot be evaluated. The delivery would then become a dead letter.
         pub filter_error: Option<String>,
         pub transform_error: Option<String>,
         /// Probable mistakes in the sink's expressions.

@@ -53,12 +53,9 @@ impl SinkPreview {
         match verdict {
             Verdict::NotInEvents => view.skipped_by = Some("events".into()),
             Verdict::WhenIsFalse => view.skipped_by = Some("when".into()),
-            Verdict::Matches {
-                filter_error,
-                content,
-            } => {
+            Verdict::Undecided(error) => view.filter_error = Some(error.to_string()),
+            Verdict::Matches(content) => {
                 view.matches = true;
-                view.filter_error = filter_error.map(|error| error.to_string());
                 match content {
                     Err(error) => view.transform_error = Some(error.to_string()),
                     Ok(content) => {

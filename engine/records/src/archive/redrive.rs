@@ -236,7 +236,8 @@ impl Target {
                 continue;
             }
             let mut sinks = self.sinks_of(&hook, &page.selection);
-            crate::jobs::redrive::apply_filters(&self.core, &self.shard, &hook, &mut sinks).await;
+            crate::jobs::redrive::apply_filters(&self.core, &self.shard, &mut hook, &mut sinks)
+                .await;
             let others = finder
                 .without_deciders(&*self.core.host, &hook, &sinks)
                 .await;

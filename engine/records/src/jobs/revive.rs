@@ -71,13 +71,14 @@ impl Reviver {
     }
 
     /// The sinks that skip a hook, and whether its copy is archived for them. The original may have
-    /// been recovered while the archive was disabled.
-    async fn skipped(&self, hook: &Envelope<'_>) -> (Vec<Box<[u8]>>, bool) {
+    /// been recovered while the archive was disabled. Renews the hook's mark.
+    async fn skipped(&self, hook: &mut Vec<u8>) -> (Vec<Box<[u8]>>, bool) {
         let Some(config) = self.config.as_ref().map(|config| config()) else {
             return (Vec::new(), false);
         };
-        let filters = config.filters(hook.tenant, hook.source);
-        let skipped = ankusa_routing::skipped_sinks(filters, hook, Some(&*self.host)).await;
+        let (_, tenant, source) = envelope::peek(hook);
+        let filters = config.filters(tenant, source);
+        let skipped = ankusa_routing::refilter(filters.as_deref(), hook, &*self.host).await;
         let archive = config.archive.enabled && !skipped.is_empty();
         (skipped, archive)
     }
@@ -201,11 +202,11 @@ async fn copy<D: Disk>(
     let hook = hook.map_err(|_| "it cannot be read")?;
     let mut value = hook.to_vec();
     drop(hook);
+    let (skipped, archive) = reviver.skipped(&mut value).await;
     let envelope = Envelope::parse(&value).map_err(|_| "it cannot be read")?;
     let id = envelope.id;
     let names = (reviver.sources)(envelope.tenant, envelope.source);
     let mut names = names.ok_or("its source was removed again")?;
-    let (skipped, archive) = reviver.skipped(&envelope).await;
     names.retain(|name| !skipped.contains(name));
     let (mut sinks, mut new) = (Vec::new(), Vec::new());
     for name in &names {

@@ -380,7 +380,7 @@ families! {
     SinkSkippedRows "ankusa_sink_skipped_rows_total" Counter, [SourceSinks], false,
         "Deliveries that added no row, because the table already had their idempotency key.";
     SinkFilterResults "ankusa_sink_filter_results_total" Counter, [SourceSinks, Words("result", FilterResult::WORDS)], false,
-        "New hooks that a sink's filter matched, skipped, or passed because of an error.";
+        "New hooks that a sink's filter matched, skipped, or could not be evaluated for.";
     SinkReplies "ankusa_sink_replies_total" Counter, [SourceSinks, Words("result", ReplyResult::WORDS)], false,
         "Requests that waited for the sink's reply. Every result but returned is a missed reply.";
     SourceRefusing "ankusa_source_refusing" GaugeMax(Whole), [Sources, Words("cause", RefusalCause::WORDS)], false,

@@ -1,5 +1,6 @@
 //! `split`.
 
+use super::filters::until_dead;
 use super::*;
 use crate::commands::expect;
 use crate::reload::problem;
@@ -289,7 +290,7 @@ fn lines_that_are_stored_whole_are_not_erased_for_the_first() {
 }
 
 #[test]
-fn invalid_lines_pass_filters_and_are_erased_only_with_their_request() {
+fn invalid_lines_pass_no_filter_and_are_erased_only_with_their_request() {
     let sink = Sink::start(200);
     let node = start_with(
         &sink,
@@ -303,8 +304,8 @@ fn invalid_lines_pass_filters_and_are_erased_only_with_their_request() {
         post_raw(&node, "pay", "", format!("{valid}\n{cut}").as_bytes()).0,
         201
     );
-    until_finished(&node);
-    assert_eq!(bodies(&sink, "out"), [valid, cut]);
+    until_dead(&node, 1);
+    assert_eq!(bodies(&sink, "out"), [valid]);
     expect(
         &node,
         "hook erase --yes --source pay --type b",

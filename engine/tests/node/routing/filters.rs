@@ -1,5 +1,7 @@
 //! `events` and `when` on every path by which a hook reaches its sinks.
 
+mod undecided;
+
 use std::sync::atomic::Ordering;
 
 use super::*;
@@ -18,6 +20,20 @@ fn two_sinks(sink: &Sink) -> [String; 2] {
     ]
 }
 
+/// Waits until no delivery is waiting, and this many are dead letters.
+pub(super) fn until_dead(node: &Node, count: u64) {
+    node.until("the dead letters", || {
+        let queue = &node.get("/v1/status").1["queue"];
+        queue["dead"] == count && queue["waiting"] == 0
+    });
+}
+
+/// Replays the dead letters, of which `left` stay.
+fn replay_dead(node: &Node, left: u64) {
+    finish(node, &start_job(node, &json!({ "kind": "dlq" })));
+    until_dead(node, left);
+}
+
 fn until_counted(node: &Node, sink: &str, result: &str, count: u32) {
     let labels = format!("source_id=\"pay\",sink=\"{sink}\",result=\"{result}\"");
     let line = format!("ankusa_sink_filter_results_total{{{labels}}} {count}\n");
@@ -28,7 +44,7 @@ fn until_counted(node: &Node, sink: &str, result: &str, count: u32) {
 }
 
 #[test]
-fn each_sink_gets_its_events_and_an_unreadable_hook_goes_to_all() {
+fn each_sink_gets_its_events_and_an_unreadable_hook_goes_to_none() {
     let sink = Sink::start(200);
     let node = start(&sink, &two_sinks(&sink));
     let both = event(&node, "invoice.paid", 100);
@@ -37,20 +53,21 @@ fn each_sink_gets_its_events_and_an_unreadable_hook_goes_to_all() {
     let skipped = event(&node, "charge.failed", 1);
     let (_, broken) = post_raw(&node, "pay", "", b"{\"data\": ");
     assert_eq!(event(&node, "charge.failed", 1), skipped, "a duplicate");
-    until_finished(&node);
+    until_dead(&node, 2);
 
-    assert_received(&sink, "invoices", &[&both, &small, &broken]);
-    assert_received(&sink, "large", &[&both, &charge, &broken]);
+    assert_received(&sink, "invoices", &[&both, &small]);
+    assert_received(&sink, "large", &[&both, &charge]);
+    assert_eq!(node.get("/v1/dlq").1["items"][0]["id"], broken);
     for (head, _) in requests(&sink, "invoices") {
-        let expected = (id_of(&head) != broken).then_some("invoice.paid");
-        assert_eq!(header(&head, "x-ankusa-event-type"), expected);
+        assert_eq!(header(&head, "x-ankusa-event-type"), Some("invoice.paid"));
     }
     for name in ["invoices", "large"] {
         for (result, count) in [("matched", 2), ("skipped", 2), ("error", 1)] {
             until_counted(&node, name, result, count);
         }
     }
-    assert_eq!(node.get(&format!("/v1/archive/hooks/{skipped}")).0, 200);
+    let archived = format!("/v1/archive/hooks/{skipped}");
+    node.until("the archive", || node.get(&archived).0 == 200);
 }
 
 #[test]

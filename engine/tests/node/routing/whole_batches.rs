@@ -1,6 +1,7 @@
 //! Requests that `split` stores whole, and other bodies of an unexpected shape.
 
 use super::batches::{bodies, bounces, start_with};
+use super::filters::until_dead;
 use super::*;
 use crate::commands::expect;
 use crate::reload::problem;
@@ -8,7 +9,7 @@ use crate::reload::problem;
 const WHEN: &str = r#"when: "body.type == 'bounce'""#;
 
 #[test]
-fn no_filter_on_the_body_and_no_debounce_drops_a_whole_batch() {
+fn no_filter_on_the_body_passes_a_whole_batch_and_no_debounce_drops_one() {
     let sink = Sink::start(200);
     let sinks = [
         ("when", WHEN),
@@ -29,11 +30,11 @@ fn no_filter_on_the_body_and_no_debounce_drops_a_whole_batch() {
         json!([{ "events": bounces(1) }, { "events": bounces(2) }]),
     ];
     let ids = entries.map(|entry| node.post("pay", &json!({ "type": "batch", "entry": entry })));
-    until_finished(&node);
-    for name in ["when", "events", "debounce"] {
-        assert_received(&sink, name, &ids.each_ref());
+    until_dead(&node, 2 * ids.len() as u64);
+    assert_received(&sink, "debounce", &ids.each_ref());
+    for name in ["when", "events", "header"] {
+        assert_received(&sink, name, &[]);
     }
-    assert_received(&sink, "header", &[]);
     assert!(
         problem(&node, "batch_unsplit")
             .to_string()
@@ -100,14 +101,11 @@ fn a_replay_splits_a_batch_once_the_quota_has_room_for_it() {
     );
     let batch = bounces(10_001);
     node.post("pay", &batch);
-    until_finished(&node);
+    until_dead(&node, 1);
     edit(&node, "max_queue: 10000", "max_queue: 20000");
     node.reload();
-    replay_archive(&node);
-    assert_eq!(
-        bodies(&sink, "out"),
-        [batch.to_string(), batch[10_000].to_string()]
-    );
+    replay(&node, &json!({ "kind": "dlq" }));
+    assert_eq!(bodies(&sink, "out"), [batch[10_000].to_string()]);
 }
 
 #[test]

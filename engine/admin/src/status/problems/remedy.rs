@@ -76,6 +76,7 @@ pub(super) fn repair(sink: &SinkStatus) -> Advice {
         Some(cause) if cause.status().is_some() => {
             "Look for the error in the consumer's log.".into()
         }
+        Some(AttemptCause::Filter) => "Try the sink's filter on such a hook with ankusa sink test.".into(),
         Some(AttemptCause::SuccessWhen) => "Compare the response with the sink's success_when.".into(),
         Some(AttemptCause::Timeout | AttemptCause::Connect) if sink.kind.as_deref() == Some("kafka") => {
             Advice::check("the brokers, the topic, and the sink's ssl and sasl")

@@ -46,7 +46,7 @@ fn render_sink(sink: &SinkPreview) -> String {
     let verdict = match (sink.skipped_by.as_deref(), &sink.filter_error) {
         (Some("events"), _) => "skips the hook: its type is not in events".into(),
         (Some(_), _) => "skips the hook: when is false".into(),
-        (None, Some(error)) => format!("matches, because the filter failed: {error}"),
+        (None, Some(error)) => format!("gets a dead letter, because its filter fails: {error}"),
         (None, None) => "matches".into(),
     };
     let mut lines = vec![escape(&format!("Sink {} {verdict}.", sink.sink))];

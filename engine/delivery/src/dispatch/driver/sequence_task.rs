@@ -263,12 +263,26 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(hook) = hook.filter(|hook| !hook.is_mismatch()) else {
             return Ok(None);
         };
+        if sequenced.grouping.rules.debounce.is_some() && self.is_held_back(sequenced, &hook).await
+        {
+            return Ok(None);
+        }
         let key = group_of(&sequenced.grouping.routing, &hook, Some(&*self.host)).await;
         Ok(Some(Placement {
             id: hook.id,
             key,
             is_resent: replay_mark::is_replayed(&hook),
         }))
+    }
+
+    /// Whether the sink's filter will make the hook a dead letter. It must then not supersede one that has matched.
+    async fn is_held_back(&self, sequenced: &Sequenced, hook: &Envelope<'_>) -> bool {
+        let plan =
+            (hook.filter_mark()).and_then(|_| self.plans.borrow().plan(sequenced.sink).cloned());
+        match plan.as_ref().and_then(|plan| plan.target.as_named_sink()) {
+            Some(sink) => sink.check_filter(hook).await.is_err(),
+            None => false,
+        }
     }
 
     /// Returns the row if it is still due. Otherwise tells the sequence that it has ended.

@@ -49,10 +49,13 @@ pub enum AttemptCause {
     /// The status is 2xx, but the sink's `success_when`, a further condition on the response, is not
     /// true.
     SuccessWhen,
+    /// The sink's filter cannot be evaluated for this hook, or has never matched it, so nothing was
+    /// sent. A dead letter stores this as its reason.
+    Filter,
 }
 
 impl AttemptCause {
-    /// The causes that have no status. A dead letter stores the position in this list, so the order is part of
+    /// The causes that have no status, except `Filter`. A dead letter stores the position in this list, so the order is part of
     /// the storage format. That format has room for exactly this many.
     pub(crate) const WITHOUT_STATUS: [AttemptCause; 16] = [
         AttemptCause::Timeout,
@@ -102,6 +105,7 @@ impl AttemptCause {
             AttemptCause::Transform => "transform",
             AttemptCause::Token => "token",
             AttemptCause::SuccessWhen => "success_when",
+            AttemptCause::Filter => "filter",
         }
     }
 }

@@ -144,7 +144,7 @@ impl Meaning {
             //                                   blame     seen   scope    load     early    probe  permanent server
             Throttled                     => row(Innocent, false, All,     Limited, Never,   No,    Works,    false),
             Token                         => row(Innocent, false, All,     Unknown, Never,   No,    Works,    false),
-            Transform                     => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Ignored,  false),
+            Transform | Filter            => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Ignored,  false),
             SuccessWhen                   => row(Suspect,  true,  Recent,  Shed,    Never,   No,    Works,    false),
             Status(408)                   => row(Suspect,  true,  Recent,  Unknown, Never,   No,    Works,    false),
             Status(429)                   => row(Innocent, true,  All,     Limited, Never,   No,    Works,    false),

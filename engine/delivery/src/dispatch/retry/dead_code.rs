@@ -39,8 +39,13 @@ pub fn cause_named(text: &str) -> Option<AttemptCause> {
     match text.split_once(':') {
         Some(("redirect", status)) => status.parse().ok().map(AttemptCause::Redirect),
         Some((_, status)) => status.parse().ok().map(AttemptCause::Status),
-        None => causes().find(|cause| cause.word() == text),
+        None => without_status(text),
     }
+}
+
+fn without_status(word: &str) -> Option<AttemptCause> {
+    let mut all = causes().chain([AttemptCause::Filter]);
+    all.find(|cause| cause.word() == word)
 }
 
 /// The byte to store. A failure that has no index is stored as unknown.
@@ -76,6 +81,9 @@ pub fn reason_word(code: u8) -> Option<&'static str> {
 pub fn cause(code: u8) -> Option<AttemptCause> {
     if code == DeadReason::TooLarge.code() {
         return Some(AttemptCause::TooLarge);
+    }
+    if code == DeadReason::Filter.code() {
+        return Some(AttemptCause::Filter);
     }
     let index = usize::from(code.checked_sub(PERMANENT)? % (EXHAUSTED - PERMANENT));
     let Some(index) = index.checked_sub(FIRST_STATUS) else {
@@ -113,9 +121,7 @@ impl StatusFilter {
                 .iter()
                 .any(|range| range.contains(&status))
                 .then_some(Self::Status(status)),
-            _ => causes()
-                .find(|cause| cause.word() == text)
-                .map(Self::NoResponse),
+            _ => without_status(&text).map(Self::NoResponse),
         }
     }
 
@@ -202,6 +208,7 @@ mod tests {
             (1, "unknown"),
             (6, "cancelled"),
             (7, "mismatch"),
+            (8, "filter"),
             (45, "404"),
             (136, "timeout"),
             (139, "connect"),

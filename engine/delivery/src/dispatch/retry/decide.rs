@@ -114,6 +114,7 @@ pub(crate) fn decide(failure: FailedAttempt, of: &Circumstances) -> Decided {
     if failure.is_permanent && !may_concern_every_hook(failure, is_rejected, of) {
         return match failure.cause {
             AttemptCause::TooLarge => dead(of.attempt, DeadReason::TooLarge),
+            AttemptCause::Filter => dead(of.attempt, DeadReason::Filter),
             _ => dead(of.attempt, DeadReason::Permanent),
         };
     }

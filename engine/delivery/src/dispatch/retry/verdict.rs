@@ -109,6 +109,8 @@ pub enum DeadReason {
     Mismatch,
     /// An operator has cancelled the delivery.
     Cancelled,
+    /// The sink's filter cannot be evaluated for the hook, or has never matched it.
+    Filter,
 }
 
 impl DeadReason {
@@ -122,6 +124,7 @@ impl DeadReason {
             DeadReason::TooLarge => 5,
             DeadReason::Cancelled => 6,
             DeadReason::Mismatch => super::dead_code::MISMATCH,
+            DeadReason::Filter => ankusa_wal::format::filter_mark::DEAD_REASON,
         }
     }
 
@@ -135,6 +138,7 @@ impl DeadReason {
             DeadReason::TooLarge,
             DeadReason::Mismatch,
             DeadReason::Cancelled,
+            DeadReason::Filter,
         ]
         .into_iter()
         .find(|reason| reason.code() == super::dead_code::reason_code(code))
@@ -150,6 +154,7 @@ impl DeadReason {
             DeadReason::TooLarge => "too_large",
             DeadReason::Mismatch => "mismatch",
             DeadReason::Cancelled => "cancelled",
+            DeadReason::Filter => "filter",
         }
     }
 }

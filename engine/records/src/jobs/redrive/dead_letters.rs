@@ -15,6 +15,7 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::{Row, RowState};
 use ankusa_wal::{Delivery, DeliveryState, Disk, Record, Seq, SinkNo, State};
 
+use super::filters::stays_held_back;
 use super::job::{Page, Replayer, Selection, Step};
 use super::runner::Handles;
 use super::split::{self, Splitter};
@@ -70,6 +71,16 @@ impl<D: Disk> Replayer for DeadLetters<D> {
             {
                 step.made_due.retain(|(own, _)| *own != seq);
                 step.moved += sinks.len() as u64 - 1;
+            }
+            if let Some((core, shard)) = &self.core {
+                for (seq, sink) in std::mem::take(&mut step.made_due) {
+                    if stays_held_back(core, shard, seq, sink).await {
+                        step.moved -= 1;
+                        step.skipped += 1;
+                    } else {
+                        step.made_due.push((seq, sink));
+                    }
+                }
             }
             let due_ms = self.shard.commit.host().wall_ms();
             for &(seq, sink) in &step.made_due {

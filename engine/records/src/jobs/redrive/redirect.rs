@@ -18,9 +18,10 @@ use ankusa_runtime::names::SourceId;
 use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::RowId;
-use ankusa_wal::{Envelope, HookDraft, HookExtra, Host, ReadError, Record, Seq, SinkNo, State};
+use ankusa_wal::{Envelope, HookDraft, Host, ReadError, Record, Seq, SinkNo, State};
 
 use super::dead_letters::{SCAN_ROWS_MAX, is_selected};
+use super::filters::is_held_back;
 use super::job::{Page, Replayer, Selection, Step};
 use super::walk::Walk;
 use crate::jobs::decisions::Finder;
@@ -117,8 +118,12 @@ impl Redirect {
                 let of_home = Finder::new(&self.core.config.borrow(), &self.home.store);
                 to = of_home.without_deciders(&*self.core.host, &copy, &to).await;
             }
-            if is_unrouted {
-                super::apply_filters(&self.core, &self.home, &copy, &mut to).await;
+            let was_held_back = |sink: &SinkNo| is_held_back(&self.shard.store.state(), seq, *sink);
+            if is_unrouted
+                || from.iter().any(was_held_back)
+                || Envelope::parse(&copy).is_ok_and(|hook| hook.filter_mark().is_some())
+            {
+                super::apply_filters(&self.core, &self.home, &mut copy, &mut to).await;
             }
             // The archive does not have the hook under its new source, so it stays a dead letter.
             if to.is_empty() {
@@ -283,20 +288,9 @@ fn with_source(hook: &Envelope<'_>, source: &[u8], prefix: &[u8]) -> Vec<u8> {
     let headers = StoredHeaders(hook);
     let old = SourceId::new(hook.tenant, hook.source);
     let draft = HookDraft {
-        id: hook.id,
-        received_at_ms: hook.received_at_ms,
-        tenant: hook.tenant,
         source,
-        method: hook.method,
         target: &rename_in_path(hook.target, prefix, old, source),
-        headers: &headers,
-        content_type: hook.content_type,
-        body: hook.body,
-        dedupe_key: hook.dedupe_key,
-        dedupe_ttl_s: hook.dedupe_ttl_s,
-        verification: hook.verification,
-        client: hook.client,
-        extra: HookExtra::default(),
+        ..hook.draft_with(&headers)
     };
     let mut bytes = vec![0; envelope::encoded_len(&draft)];
     envelope::encode(&draft, Seq(0), &mut bytes);

@@ -92,8 +92,8 @@ impl<'a> Splitter<'a> {
         for element in Element::all(hook.id, pieces) {
             ankusa_routing::yield_if_due(host).await;
             let flaw = element.flaw();
-            let (element, mut sinks) = (whole.envelope(&element, host).await, sinks.to_vec());
-            super::apply_filters(self.core, self.shard, &element, &mut sinks).await;
+            let (mut element, mut sinks) = (whole.envelope(&element, host).await, sinks.to_vec());
+            super::apply_filters(self.core, self.shard, &mut element, &mut sinks).await;
             let (id, ..) = envelope::peek(&element);
             if sinks.is_empty() || self.marked.contains(&id) || self.core.node.erased.contains(id) {
                 continue;

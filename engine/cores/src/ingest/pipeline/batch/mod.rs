@@ -203,7 +203,16 @@ impl<D: Disk> Ingest<D> {
         {
             scans.insert(hook.id, config, found);
         }
-        route.decision
+        let mut decision = route.decision?;
+        if hook.is_decision()
+            && let Some(rule) = hook.source.reply_rule_for(decision.skipped())
+        {
+            decision.pass_to_decider(config, rule.sink_index);
+        }
+        if let Some(mark) = decision.mark() {
+            hook.tags.get_or_insert_default().filter_mark = Some(mark);
+        }
+        Some(decision)
     }
 
     fn count(&self, metric: Metric, by: u64) {

@@ -1,0 +1,43 @@
+//! The mark of a hook that was queued for a sink although the sink's filter has not matched it.
+//!
+//! Such a hook may be another customer's, so a sink with a filter gets it only if that filter matches at the time of the
+//! attempt. The mark is a header in the envelope, so it also reaches the intake log and a copy on another node. It is the
+//! first header, or the second after the mark of a decision or a mismatch.
+
+use super::envelope::Envelope;
+
+/// The stored reason of a dead letter that a filter has held back.
+pub const DEAD_REASON: u8 = 8;
+
+/// Why the hook was queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FilterMark {
+    /// The filter of at least one sink could not be evaluated.
+    Undecided,
+}
+
+impl FilterMark {
+    /// The value of the header.
+    pub const VALUE: &[u8] = b"true";
+
+    /// The name of the header.
+    pub fn name(self) -> &'static [u8] {
+        match self {
+            FilterMark::Undecided => b"x-ankusa-undecided",
+        }
+    }
+
+    /// The mark that a header of this name is.
+    pub fn named(name: &[u8]) -> Option<FilterMark> {
+        [FilterMark::Undecided]
+            .into_iter()
+            .find(|mark| mark.name() == name)
+    }
+}
+
+impl Envelope<'_> {
+    /// The hook's mark, if it has one.
+    pub fn filter_mark(&self) -> Option<FilterMark> {
+        (self.headers().take(2)).find_map(|(name, _)| FilterMark::named(name))
+    }
+}

@@ -107,7 +107,7 @@ impl Direct {
             });
             let direct = DirectSource {
                 sinks: sinks.collect::<Option<_>>()?,
-                filters: Filters::of(config, source),
+                filters: Filters::of(source),
             };
             Some((source.name.as_bytes().into(), Rc::new(direct)))
         });

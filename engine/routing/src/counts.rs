@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ankusa_config::Config;
 use ankusa_config::resolved::Source;
 use ankusa_config::routing::RoutingConfig;
 use ankusa_runtime::logging::Site;
@@ -30,9 +29,9 @@ pub struct Filters {
 
 impl Filters {
     /// Returns `None` if every sink of the source receives every hook.
-    pub fn of(config: &Config, source: &Source) -> Option<Filters> {
+    pub fn of(source: &Source) -> Option<Filters> {
         let routing = source.routing()?;
-        routing.filters(config.archive.enabled).then(|| Filters {
+        routing.has_filters().then(|| Filters {
             config: Arc::clone(routing),
             counts: Arc::clone(&source.counts),
             tenant: source.tenant.clone(),

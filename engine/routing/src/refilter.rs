@@ -13,6 +13,7 @@ use super::select::select_stored;
 /// no filters. The hook may be encoded again, and then has no seq.
 pub async fn refilter(
     config: Option<&RoutingConfig>,
+    has_archive: bool,
     bytes: &mut Vec<u8>,
     host: &dyn Host,
 ) -> Vec<Box<[u8]>> {
@@ -22,7 +23,10 @@ pub async fn refilter(
     let (mut mark, mut skipped) = (None, Vec::new());
     if let Some(config) = config {
         let decision = select_stored(config, 0..config.sinks.len(), &hook, Some(host)).await;
-        (mark, skipped) = (decision.mark(), decision.skipped_names(config));
+        mark = decision.mark(config, has_archive);
+        if mark != Some(FilterMark::Unwanted) {
+            skipped = decision.skipped_names(config);
+        }
     }
     if mark != hook.filter_mark() {
         let headers = Marked { hook: &hook, mark };

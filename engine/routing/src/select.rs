@@ -62,9 +62,14 @@ impl Decision {
         !self.errors.is_empty()
     }
 
-    /// The mark with which the hook must be stored.
-    pub fn mark(&self) -> Option<FilterMark> {
-        self.has_errors().then_some(FilterMark::Undecided)
+    /// The mark with which the hook must be stored. With [`FilterMark::Unwanted`], it is queued for all sinks.
+    pub fn mark(&self, config: &RoutingConfig, has_archive: bool) -> Option<FilterMark> {
+        let is_unwanted =
+            !self.skipped.is_empty() && self.skipped.keep(&config.sinks).next().is_none();
+        match is_unwanted && !config.may_drop(has_archive) {
+            true => Some(FilterMark::Unwanted),
+            false => self.has_errors().then_some(FilterMark::Undecided),
+        }
     }
 
     /// Lets a request without an event type pass the `events` of the sink that must answer it. Requests such as

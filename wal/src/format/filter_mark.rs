@@ -4,7 +4,7 @@
 //! attempt. The mark is a header in the envelope, so it also reaches the intake log and a copy on another node. It is the
 //! first header, or the second after the mark of a decision or a mismatch.
 
-use super::envelope::Envelope;
+use super::envelope::{self, Envelope};
 
 /// The stored reason of a dead letter that a filter has held back.
 pub const DEAD_REASON: u8 = 8;
@@ -14,6 +14,8 @@ pub const DEAD_REASON: u8 = 8;
 pub enum FilterMark {
     /// The filter of at least one sink could not be evaluated.
     Undecided,
+    /// No sink wants the hook, and skipping it would lose it. It is queued for all sinks.
+    Unwanted,
 }
 
 impl FilterMark {
@@ -24,15 +26,24 @@ impl FilterMark {
     pub fn name(self) -> &'static [u8] {
         match self {
             FilterMark::Undecided => b"x-ankusa-undecided",
+            FilterMark::Unwanted => b"x-ankusa-unwanted",
         }
     }
 
     /// The mark that a header of this name is.
     pub fn named(name: &[u8]) -> Option<FilterMark> {
-        [FilterMark::Undecided]
+        [FilterMark::Undecided, FilterMark::Unwanted]
             .into_iter()
             .find(|mark| mark.name() == name)
     }
+}
+
+/// Whether an encoded envelope begins with [`FilterMark::Unwanted`]. The store then makes its deliveries dead letters
+/// when it applies the hook's record, so that they use none of a sink's rate or attempts.
+#[inline]
+pub fn is_unwanted(bytes: &[u8]) -> bool {
+    envelope::first_header_name(bytes)
+        .is_some_and(|name| bytes[name] == *FilterMark::Unwanted.name())
 }
 
 impl Envelope<'_> {

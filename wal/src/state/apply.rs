@@ -4,8 +4,8 @@
 //! effect. This is normal at startup, where the checkpoint can be newer than the record.
 
 use crate::format::envelope::writer_of;
-use crate::format::mismatch;
 use crate::format::record::RECORD_FLAG_QUARANTINED;
+use crate::format::{filter_mark, mismatch};
 use crate::hook::{HookExtra, HookFacts};
 use crate::ids::{Lsn, Seq, WriterId};
 use crate::record::{DedupeRow, Delivery, DeliveryState, Location, Record, Resequenced};
@@ -89,17 +89,19 @@ impl State {
         if matches!(inserted, Inserted::New(_) | Inserted::Passed) {
             self.count_hook(envelope, flags, extra.sinks, is_release, at.lsn);
         }
-        if let Inserted::New(slot) = inserted
-            && mismatch::is_marked(envelope)
-        {
-            self.keep_as_mismatch(slot, facts.received_at_ms);
+        if let Inserted::New(slot) = inserted {
+            if mismatch::is_marked(envelope) {
+                self.keep_as_dead(slot, facts.received_at_ms, mismatch::DEAD_REASON);
+            } else if filter_mark::is_unwanted(envelope) {
+                self.keep_as_dead(slot, facts.received_at_ms, filter_mark::DEAD_REASON);
+            }
         }
     }
 
     /// Makes the deliveries of a new hook dead letters, before anything can see them as due.
     #[cold]
-    fn keep_as_mismatch(&mut self, slot: HookSlot, received_at_ms: u64) {
-        let dead = mismatch::first_state(received_at_ms);
+    fn keep_as_dead(&mut self, slot: HookSlot, received_at_ms: u64, reason: u8) {
+        let dead = mismatch::dead_since(received_at_ms, reason);
         for row in Vec::from_iter(self.rows(slot)) {
             self.set_row(row, 0, dead);
         }

@@ -156,7 +156,7 @@ fn ignored(names: SourceId<&str>) -> Problem {
         Code::FilterIgnored,
         Subject::source(names),
         format!(
-            "The filters of source {source} are ignored, because the archive is disabled. Its sinks receive every hook."
+            "The archive is disabled, so source {source} keeps the hooks that no sink wants as dead letters, and ignores debounce."
         ),
         "Enable the archive, or set on_no_match: discard in the source.",
     )

@@ -161,21 +161,25 @@ impl RoutingConfig {
         (!self.discards).then(|| format!("sinks[{index}].{key}"))
     }
 
-    /// The rules of a sink. Like a filter, `debounce` is ignored if a superseded hook would be lost.
+    /// The rules of a sink. `debounce` is ignored if a superseded hook would be lost.
     pub fn sequence(&self, sink: &[u8], has_archive: bool) -> Option<SequenceRules> {
         let mut rules = self
             .sinks
             .iter()
             .find(|own| own.name.as_bytes() == sink)?
             .sequence;
-        rules.debounce.take_if(|_| !has_archive && !self.discards);
+        rules.debounce.take_if(|_| !self.may_drop(has_archive));
         Some(rules)
     }
 
-    /// Whether any hook can be skipped. The archive may have been disabled since a managed source was
-    /// stored. Its filters are then ignored, because a skipped hook would be lost.
-    pub fn filters(&self, has_archive: bool) -> bool {
-        (has_archive || self.discards) && self.sinks.iter().any(SinkRouting::has_filter)
+    /// Whether any sink has `events` or `when`.
+    pub fn has_filters(&self) -> bool {
+        self.sinks.iter().any(SinkRouting::has_filter)
+    }
+
+    /// Whether a hook may end without a delivery. The archive may have been disabled since a managed source was stored.
+    pub fn may_drop(&self, has_archive: bool) -> bool {
+        has_archive || self.discards
     }
 }
 
@@ -339,6 +343,6 @@ impl Config {
     /// Like [`Config::routing_of`], if the source can skip hooks.
     pub fn filters(&self, tenant: &[u8], source: &[u8]) -> Option<Arc<RoutingConfig>> {
         let routing = self.routing_of(tenant, source);
-        routing.filter(|routing| routing.filters(self.archive.enabled))
+        routing.filter(|routing| routing.has_filters())
     }
 }

@@ -116,7 +116,7 @@ impl RouteLog {
             .sinks
             .iter()
             .enumerate()
-            .filter(|(at, _)| decision.skips(*at))
+            .filter(|(at, _)| item.skipped.contains(*at))
         {
             (self.filtered)(item.id, *sink);
         }

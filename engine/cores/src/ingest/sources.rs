@@ -110,7 +110,7 @@ impl Source {
             signature_key,
             test: None,
             archive: config.archive.enabled,
-            filters: Filters::of(config, source),
+            filters: Filters::of(source),
             counts: source.counts.clone(),
             limits: Default::default(),
             event_types: RefCell::default(),

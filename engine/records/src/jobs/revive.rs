@@ -78,8 +78,10 @@ impl Reviver {
         };
         let (_, tenant, source) = envelope::peek(hook);
         let filters = config.filters(tenant, source);
-        let skipped = ankusa_routing::refilter(filters.as_deref(), hook, &*self.host).await;
-        let archive = config.archive.enabled && !skipped.is_empty();
+        let has_archive = config.archive.enabled;
+        let skipped =
+            ankusa_routing::refilter(filters.as_deref(), has_archive, hook, &*self.host).await;
+        let archive = has_archive && !skipped.is_empty();
         (skipped, archive)
     }
 

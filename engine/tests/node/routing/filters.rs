@@ -1,6 +1,7 @@
 //! `events` and `when` on every path by which a hook reaches its sinks.
 
 mod undecided;
+mod without_archive;
 
 use std::sync::atomic::Ordering;
 

@@ -23,6 +23,7 @@ use ankusa_net::server::{Request, Response};
 use ankusa_routing::Decision;
 use ankusa_runtime::budget::Lease;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
+use ankusa_wal::format::filter_mark::FilterMark;
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId, Seq};
 use futures_util::FutureExt as _;
@@ -111,6 +112,11 @@ impl NewHook {
             .is_some_and(|tags| tags.mismatch_of.is_some())
     }
 
+    /// Whether no sink wants the hook, and it is kept as a dead letter because there is no archive.
+    pub(super) fn is_unwanted(&self) -> bool {
+        (self.tags.as_ref()).is_some_and(|tags| tags.filter_mark == Some(FilterMark::Unwanted))
+    }
+
     /// For the element of a request that is a single object: the body of that request. An earlier release may have
     /// stored the event under a key of this body, so `previous_key` looks up those keys too.
     pub(super) fn single(&self) -> Option<&bytes::Bytes> {
@@ -160,6 +166,8 @@ pub(in crate::ingest) enum NotStored {
     Unavailable(Outcome),
     /// The request gets 507: under `on_intake_down: keep` the node has the hook and will complete its commit.
     Kept(Outcome),
+    /// No sink wants the hook, and the store has no room for another such dead letter. The request gets 503.
+    Unwanted,
     Limited(Limited),
 }
 
@@ -196,6 +204,7 @@ impl<D: Disk> Ingest<D> {
                 let retry_after_s = self.limits.get().intake_retry_after_s;
                 (Some(outcome), answers::kept(outcome, retry_after_s))
             }
+            NotStored::Unwanted => self.unavailable(Outcome::StoreFull),
             NotStored::Limited(limited) => (Some(Outcome::RateLimited), answers::limited(limited)),
         }
     }
@@ -236,10 +245,11 @@ impl<D: Disk> Ingest<D> {
             Box::pin(self.check_legacy_keys(hook, claim.map(|claim| claim.key))).await?;
             std::mem::forget(guard);
         }
+        let has_room = self.check_room_if_unwanted(hook);
         let item = self.build_item(hook, kept, decision.as_ref(), dedupe, claim);
         let queued_us = self.host.mono_us();
         // The tenant's quota is checked here, after the claim, so that a duplicate is acknowledged even at the quota.
-        let queued = self.enqueue(&item, hook.started_us);
+        let queued = has_room.and_then(|()| self.enqueue(&item, hook.started_us));
         // Nothing was written, so free the key.
         if let Some(claim) = item.claim.filter(|_| queued.is_err()) {
             self.claims.release(claim);
@@ -284,8 +294,11 @@ impl<D: Disk> Ingest<D> {
             is_kept_in_outage: hook.is_kept_in_outage()
                 && (dedupe.is_some() || !hook.source.endpoint.config.keeps_only_keyed),
             is_from_quarantine: hook.is_from_quarantine,
+            skipped: (decision
+                .filter(|_| !hook.is_unwanted())
+                .map(Decision::skipped))
+            .unwrap_or_default(),
             tags: hook.tags.take(),
-            skipped: decision.map(Decision::skipped).unwrap_or_default(),
             dedupe,
             verification: hook.verification,
             claim,

@@ -19,11 +19,12 @@ use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_wal::Disk;
 
 use super::Ingest;
-use super::accept::NotStored;
+use super::accept::{NewHook, NotStored};
 use crate::ingest::item::IngestItem;
 
 /// How long an element of an admitted batch waits for room.
 const ROOM_TIMEOUT_US: u64 = 5_000_000;
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const ROOM_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Whether the limits have admitted a batch. Its elements share this.
@@ -95,6 +96,34 @@ impl<D: Disk> Ingest<D> {
             rest.give(amount_of(item));
         }
         Ok(self.hold_until_stored(reservation))
+    }
+
+    /// Mismatches and unwanted hooks are dead letters from the start. They stay until an operator acts, and a sender may
+    /// never stop adding them. They may therefore use only half of the store and of their tenant's quota. Without a WAL,
+    /// none can be kept.
+    pub(super) fn has_room_for_dead_letter(&self, hook: &NewHook) -> bool {
+        let size = Amount::new(1, hook.request.body.len() as u64);
+        let limiter = self.services.limiter.as_ref();
+        let backlog = limiter.and_then(|limiter| limiter.backlog(&hook.source));
+        self.commit
+            .wal()
+            .is_some_and(|wal| wal.stays_half_empty(size))
+            && backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(size))
+    }
+
+    #[inline]
+    pub(super) fn check_room_if_unwanted(&self, hook: &NewHook) -> Result<(), NotStored> {
+        if !hook.is_unwanted() || self.has_room_for_dead_letter(hook) {
+            return Ok(());
+        }
+        ankusa_runtime::log_limited!(
+            warn,
+            LOG_INTERVAL,
+            tenant = %hook.source.tenant.escape_ascii(),
+            source = %hook.source.name.escape_ascii(),
+            "a hook that no sink wants gets 503, because the node has no room to keep it as a dead letter; enable the archive, or set on_no_match: discard"
+        );
+        Err(NotStored::Unwanted)
     }
 
     /// Adds to the tenant's backlog regardless of its quota.

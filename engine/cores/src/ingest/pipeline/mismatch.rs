@@ -11,7 +11,6 @@ use std::time::Duration;
 use ankusa_commit::claims::Claim;
 use ankusa_routing::dedupe::{DedupeKey, KeyPlan};
 use ankusa_routing::{Decision, yield_if_due};
-use ankusa_runtime::budget::Amount;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_syntax::{Lookup, TEST_AGENT, TEST_FIELD};
 use ankusa_wal::{Disk, HookId, mutations};
@@ -132,7 +131,7 @@ impl<D: Disk> Ingest<D> {
         decision: Option<&Decision>,
     ) -> Result<(), NotStored> {
         self.observer.mismatched(hook.source.index);
-        let has_room = self.has_room_for_mismatch(hook);
+        let has_room = self.has_room_for_dead_letter(hook);
         log(hook, &dedupe.key, mismatch, has_room);
         let counts = &hook.source.counts.keys;
         if !has_room {
@@ -140,7 +139,7 @@ impl<D: Disk> Ingest<D> {
             return Err(NotStored::Unavailable(Outcome::StoreFull));
         }
         let is_skipped = |sink| decision.is_some_and(|decision| decision.skips(sink));
-        if (0..hook.source.sinks.len()).all(is_skipped) {
+        if (0..hook.source.sinks.len()).all(is_skipped) && !hook.is_unwanted() {
             (counts.unwanted_mismatches).add_example(self.host.wall_ms(), hook.id);
         }
         hook.tags.get_or_insert_default().mismatch_of = Some(mismatch.original);
@@ -177,18 +176,6 @@ impl<D: Disk> Ingest<D> {
             .extract(|_| Lookup::Absent, body, || yield_if_due(host))
             .await;
         key.of_mismatch(hash.as_ref().map_or(b"empty", DedupeKey::as_bytes))
-    }
-
-    /// Mismatches stay until an operator acts, and a sender whose retries all differ never stops adding them. They may
-    /// therefore use only half of the store and of their tenant's quota. Without a WAL, none can be kept.
-    fn has_room_for_mismatch(&self, hook: &NewHook) -> bool {
-        let size = Amount::new(1, hook.request.body.len() as u64);
-        let limiter = self.services.limiter.as_ref();
-        let backlog = limiter.and_then(|limiter| limiter.backlog(&hook.source));
-        self.commit
-            .wal()
-            .is_some_and(|wal| wal.stays_half_empty(size))
-            && backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(size))
     }
 }
 

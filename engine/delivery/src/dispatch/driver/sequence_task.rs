@@ -25,6 +25,7 @@ use std::time::Duration;
 use ankusa_config::routing::RoutingConfig;
 use ankusa_routing::order::stamp_of;
 use ankusa_routing::{GroupKey, yield_if_due};
+use ankusa_wal::format::filter_mark::FilterMark;
 use ankusa_wal::hook::Verification;
 use ankusa_wal::state::{RowState, State};
 use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, replay_mark};
@@ -251,8 +252,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         None
     }
 
-    /// `None` if the hook has no place in a group, because it cannot be parsed or is a mismatch. A mismatch may be
-    /// forged, so it must neither block nor supersede another hook.
+    /// `None` if the hook has no place in a group, because it cannot be parsed, is a mismatch or is unwanted. A mismatch
+    /// may be forged, and an unwanted hook is not meant for the sink, so neither may block or supersede another hook.
     async fn read_group(
         &self,
         sequenced: &Sequenced,
@@ -260,7 +261,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     ) -> Result<Option<Placement>, ReadError> {
         let bytes = self.backlog.read(seq).await?;
         let hook = Envelope::parse(&bytes).ok();
-        let Some(hook) = hook.filter(|hook| !hook.is_mismatch()) else {
+        let is_unwanted = |hook: &Envelope<'_>| hook.filter_mark() == Some(FilterMark::Unwanted);
+        let Some(hook) = hook.filter(|hook| !hook.is_mismatch() && !is_unwanted(hook)) else {
             return Ok(None);
         };
         if sequenced.grouping.rules.debounce.is_some() && self.is_held_back(sequenced, &hook).await

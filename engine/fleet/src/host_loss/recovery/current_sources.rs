@@ -76,7 +76,7 @@ impl CurrentSources for ConfiguredSources {
 
     fn sink_filter(&self, tenant: &[u8], source: &[u8]) -> Option<SinkFilter> {
         let config = self.sources.get(tenant, source)?.routing().cloned();
-        let config = config.filter(|config| config.filters(self.archive))?;
+        let config = config.filter(|config| config.has_filters())?;
         Some(Box::new(move |hook| {
             let skipped = ankusa_routing::skipped_sinks(Some(&*config), hook, None);
             futures_util::FutureExt::now_or_never(skipped).unwrap_or_default()

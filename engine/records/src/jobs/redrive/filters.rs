@@ -19,7 +19,8 @@ pub(crate) async fn apply_filters<D: Disk>(
     let source = sources.and_then(|sources| sources.find(tenant, source));
     let filters = source.as_ref().and_then(|source| source.filters.as_ref());
     let filters = filters.map(|filters| &*filters.config);
-    let skipped = ankusa_routing::refilter(filters, hook, &*core.host).await;
+    let has_archive = source.as_ref().is_some_and(|source| source.archive);
+    let skipped = ankusa_routing::refilter(filters, has_archive, hook, &*core.host).await;
     let state = shard.store.state();
     sinks.retain(|no| (state.names().get(*no)).is_none_or(|sink| !skipped.contains(&sink.name)));
 }

@@ -120,7 +120,7 @@ fn ends_batch(why: NotStored, is_kept_in_outage: bool) -> bool {
         // even if this one's key belongs to a carried hook.
         NotStored::Carried(_) => !is_kept_in_outage,
         NotStored::Unavailable(_) | NotStored::Limited(_) => true,
-        NotStored::Duplicate(_) | NotStored::Kept(_) => false,
+        NotStored::Duplicate(_) | NotStored::Kept(_) | NotStored::Unwanted => false,
     }
 }
 
@@ -374,6 +374,7 @@ impl<D: Disk> Ingest<D> {
         claim: Option<FreeOnDrop<'_>>,
         admission: &Admission,
     ) -> Result<Submitted, NotStored> {
+        self.check_room_if_unwanted(&candidate.hook)?;
         let item = self.build_item(
             &mut candidate.hook,
             candidate.prepared.kept,

@@ -209,7 +209,7 @@ impl<D: Disk> Ingest<D> {
         {
             decision.pass_to_decider(config, rule.sink_index);
         }
-        if let Some(mark) = decision.mark() {
+        if let Some(mark) = decision.mark(config, hook.source.archive) {
             hook.tags.get_or_insert_default().filter_mark = Some(mark);
         }
         Some(decision)

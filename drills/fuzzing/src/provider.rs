@@ -57,7 +57,7 @@ fn screen(input: &[u8], certificate: &[u8]) -> Option<()> {
     };
     let (source, screening) = CONFIG.with(|config| screening::screen(config, request, download))?;
     match screening {
-        Screening::Store(_) | Screening::Flag(_) => panic!("stored without a valid signature"),
+        Screening::Store { .. } | Screening::Flag(_) => panic!("stored without a valid signature"),
         Screening::Respond(response) if response.status() < 300 => {
             assert!(
                 matches!(&*source, b"graph" | b"meta"),

@@ -23,6 +23,7 @@ mod keys;
 mod path;
 mod path_search;
 mod path_syntax;
+pub mod response_template;
 mod scalar;
 mod scan;
 mod skip;

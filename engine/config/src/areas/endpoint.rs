@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use ankusa_syntax::may_be_set;
+use ankusa_syntax::response_template::{self, ResponsePart};
 use ankusa_syntax::template::{self, Field, Part};
 use ipnet::IpNet;
 
@@ -25,7 +26,7 @@ pub struct SuccessResponse {
     pub status: u16,
     pub content_type: Option<String>,
     /// `None`: the standard JSON body.
-    pub body: Option<String>,
+    pub body: Option<Vec<ResponsePart>>,
     /// Whether a 401 has no body.
     pub empty_401: bool,
 }
@@ -113,7 +114,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key::map("sources.*.response", "The response to a stored hook or a duplicate. It is sent only after the commit.").live(),
     Key::int("sources.*.response.status", 200, 204, Unit::Of(""), "The HTTP status.").or("201").live(),
     Key::text("sources.*.response.content_type", &CONTENT_TYPE, "The `Content-Type`. If absent: `text/plain` for a configured body.").live(),
-    Key::text("sources.*.response.body", &BODY, "The body, which may be empty. If absent: JSON with the hook ID.").live(),
+    Key::text("sources.*.response.body", &BODY, "The body, which may be empty, and can contain [request fields and the time](ingest-api.md#success-response). If absent: JSON with the hook ID.").live(),
     Key::boolean("sources.*.response.empty_401", "Omits the body from the response to a request that fails verification.").or_computed("false").live(),
     Key::list("sources.*.handshakes", 0, 8, "Requests that are [answered and not stored](ingest-api.md#handshakes).").live(),
     Key::word("sources.*.handshakes.#.method", &["POST", "GET", "OPTIONS"], "The method of the request.").or("POST").live(),
@@ -164,6 +165,11 @@ fn read_status(r: &Reader<'_>) -> u16 {
     status
 }
 
+/// Whether a response to a verified request may contain the HMAC of this field.
+fn may_sign(verify: &VerifyConfig, field: &Field) -> bool {
+    verify.covers(field) && !verify.secrets().is_empty()
+}
+
 impl Handshake {
     /// Rules that depend on `verify` are skipped if that section has an error of its own.
     pub(super) fn read(r: &Reader<'_>, verify: &VerifyConfig, verify_is_faulty: bool) -> Handshake {
@@ -200,9 +206,7 @@ impl Handshake {
                 let why = match part {
                     Part::Literal(_) | Part::Field(_) => continue,
                     Part::Hmac(_) if verify_is_faulty => continue,
-                    Part::Hmac(field) if is_signed(field) && !verify.secrets().is_empty() => {
-                        continue;
-                    }
+                    Part::Hmac(field) if verified && may_sign(verify, field) => continue,
                     Part::Hmac(_) => {
                         "{hmac:...} needs verified: true and a field that an HMAC signature covers; otherwise anyone could obtain signatures"
                     }
@@ -292,11 +296,23 @@ pub(crate) fn provider_warnings(
 }
 
 impl SuccessResponse {
-    pub(super) fn read(r: &Reader<'_>) -> Option<SuccessResponse> {
+    /// The rule that depends on `verify` is skipped if that section has an error of its own.
+    pub(super) fn read(
+        r: &Reader<'_>,
+        verify: &VerifyConfig,
+        verify_is_faulty: bool,
+    ) -> Option<SuccessResponse> {
+        let body = r
+            .text_opt("body")
+            .map(|text| response_template::parse(&text));
+        let signs_anything = (body.iter().flatten())
+            .any(|part| matches!(part, ResponsePart::Hmac(field) if !may_sign(verify, field)));
+        let why = "{hmac:...} needs a field that an HMAC signature covers; otherwise anyone could obtain signatures";
+        forbid(r, "body", signs_anything && !verify_is_faulty, why);
         r.present().then(|| SuccessResponse {
             status: read_status(r),
             content_type: r.text_opt("content_type"),
-            body: r.text_opt("body"),
+            body,
             empty_401: r.boolean("empty_401"),
         })
     }

@@ -209,7 +209,7 @@ impl SourceConfig {
             yields_sub_paths: r.is_implied("sub_paths"),
             limits_attempts: r.is_chosen("retry.max_attempts"),
             public_url: r.text_opt("public_url"),
-            response: SuccessResponse::read(&r.at("response")),
+            response: SuccessResponse::read(&r.at("response"), verify, verify_is_faulty),
             handshakes: (0..list.len())
                 .map(|i| Handshake::read(&list.item(i), verify, verify_is_faulty))
                 .collect(),

@@ -13,17 +13,24 @@ use ankusa_config::{Config, SourceConfig, VerifyConfig};
 use ankusa_net::server::{Body, Head, HeaderValue, Request, Response};
 use ankusa_runtime::logging::Site;
 use ankusa_syntax::document;
+use ankusa_syntax::response_template::ResponsePart;
 use ankusa_syntax::template::Field;
 use bytes::Bytes;
 
 use super::certificates::Certificates;
+use super::echo;
 use super::fields::without_parameter;
+use super::success::Template;
 use super::verify::key_set::KeySet;
+
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
 pub(super) struct Endpoint {
     pub config: SourceConfig,
     pub certificates: Rc<Certificates>,
     pub key_set: KeySet,
+    /// Set if the body of the success response has placeholders.
+    pub template: Option<Template>,
     /// Limits how often this core logs a 413 for the source.
     pub too_large_log: Site,
     /// The source's path with the tenant, and without it.
@@ -43,6 +50,7 @@ impl Endpoint {
         own.max_body_bytes = config.own_body_bytes(&own);
         own.keeps_in_outage = config.keeps_in_outage(&own);
         Endpoint {
+            template: own.response.as_ref().and_then(Template::of),
             config: own,
             certificates: Rc::clone(certificates),
             key_set: KeySet::default(),
@@ -143,24 +151,27 @@ impl Endpoint {
             .then(|| [query, b"&", head.method(), hex::encode(path).as_bytes()].concat())
     }
 
-    /// Applies the source's `response` settings to the standard success response.
-    pub(super) fn success(&self, standard: Response) -> Response {
+    /// Applies the source's `response` settings to the standard success response. `filled` is the result of its template.
+    pub(super) fn success(&self, standard: Response, filled: Option<Bytes>) -> Response {
+        let response = match filled {
+            Some(body) => echo::without_sniffing(self.configured(standard, &body)),
+            None => self.configured(standard, b""),
+        };
         match self.accepts(b"GET") {
             // A cache must not acknowledge a hook.
-            true => self
-                .configured(standard)
-                .header("Cache-Control", HeaderValue::Static("no-store")),
-            false => self.configured(standard),
+            true => response.header("Cache-Control", HeaderValue::Static("no-store")),
+            false => response,
         }
     }
 
-    fn configured(&self, standard: Response) -> Response {
+    fn configured(&self, standard: Response, filled: &[u8]) -> Response {
         let Some(own) = &self.config.response else {
             return standard;
         };
-        let (body, default_type) = match &own.body {
+        let (body, default_type) = match own.body.as_deref() {
             _ if own.status == 204 => (&b""[..], ""),
-            Some(body) => (body.as_bytes(), "text/plain; charset=utf-8"),
+            Some([ResponsePart::Literal(body)]) => (body.as_bytes(), PLAIN_TEXT),
+            Some(_) => (filled, PLAIN_TEXT),
             None => (standard.body(), "application/json"),
         };
         let response = Response::new(own.status, Body::Bytes(Bytes::copy_from_slice(body)))

@@ -4,12 +4,12 @@
 
 use ankusa_config::endpoint::{Condition, Handshake};
 use ankusa_config::{Secret, VerifyConfig};
-use ankusa_net::server::{Body, HeaderValue, Response};
+use ankusa_net::server::{Body, Response};
 use ankusa_syntax::document;
 use ankusa_syntax::template::{Field, Part};
-use aws_lc_rs::hmac;
 
 use super::answers;
+use super::echo::{self, escape};
 use super::endpoint::Endpoint;
 use super::fields::Fields;
 use super::screen::Rejection;
@@ -79,10 +79,7 @@ fn build(handshake: &Handshake, fields: &Fields<'_>, secret: Option<&Secret>) ->
                 let value = fields.require(field).ok()?;
                 Some(escape(std::str::from_utf8(&value).ok()?, content_type))
             }
-            Part::Hmac(field) => {
-                let key = hmac::Key::new(hmac::HMAC_SHA256, secret?.expose());
-                Some(hex::encode(hmac::sign(&key, &fields.require(field).ok()?)))
-            }
+            Part::Hmac(field) => Some(echo::sign(secret?, &fields.require(field).ok()?)),
             _ => None,
         });
         values.collect()
@@ -91,28 +88,14 @@ fn build(handshake: &Handshake, fields: &Fields<'_>, secret: Option<&Secret>) ->
         &handshake.body,
         &handshake.content_type.to_ascii_lowercase(),
     )?;
-    // The body echoes the sender's text, which a browser must not interpret as HTML.
-    let mut response = Response::new(handshake.status, Body::Bytes(body.into()))
-        .header("X-Content-Type-Options", HeaderValue::Static("nosniff"))
-        .owned_header(
-            http::header::CONTENT_TYPE,
-            handshake.content_type.parse().ok()?,
-        );
+    let mut response =
+        echo::without_sniffing(Response::new(handshake.status, Body::Bytes(body.into())))
+            .owned_header(
+                http::header::CONTENT_TYPE,
+                handshake.content_type.parse().ok()?,
+            );
     for (name, value) in &handshake.headers {
         response = response.owned_header(name.parse().ok()?, render(value, "")?.parse().ok()?);
     }
     Some(response)
-}
-
-/// Escapes a value for use inside a JSON string, or in XML or HTML.
-fn escape(value: &str, content_type: &str) -> String {
-    if content_type.contains("json") {
-        let quoted = serde_json::Value::from(value).to_string();
-        quoted[1..quoted.len() - 1].to_owned()
-    } else if content_type.contains("xml") || content_type.contains("html") {
-        let replace = |text: String, c: char| text.replace(c, &format!("&#{};", c as u8));
-        "&<>\"'".chars().fold(value.to_owned(), replace)
-    } else {
-        value.to_owned()
-    }
 }

@@ -26,7 +26,11 @@ const VALUE_BYTES: usize = 192;
 /// What to do with a request.
 pub enum Screening {
     /// Store it as a hook.
-    Store(Verification),
+    Store {
+        verification: Verification,
+        /// The position of the secret that has verified it. `None` if the source has no verification.
+        secret_index: Option<usize>,
+    },
     /// Verification failed; store it as a flagged hook.
     Flag(Reason),
     /// Verification failed; keep it in quarantine.
@@ -212,13 +216,19 @@ impl Source {
             return Screening::Respond(Box::new(answers::challenge(Vec::new())));
         }
         match result {
-            Ok(verified) if !verified.signed => Screening::Store(Verification::None),
-            Ok(_) => match self
+            Ok(verified) if !verified.signed => Screening::Store {
+                verification: Verification::None,
+                secret_index: None,
+            },
+            Ok(verified) => match self
                 .answers_challenge
                 .then(|| slack_challenge(&request.body))
             {
                 Some(Some(text)) => Screening::Respond(Box::new(answers::challenge(text))),
-                _ => Screening::Store(Verification::Verified),
+                _ => Screening::Store {
+                    verification: Verification::Verified,
+                    secret_index: Some(verified.secret_index),
+                },
             },
             Err(Rejection::Invalid(reason)) => self.on_failure(reason),
             Err(Rejection::Unavailable) => Screening::Unavailable,

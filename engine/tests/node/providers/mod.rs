@@ -8,6 +8,7 @@ mod addresses;
 mod certificates;
 pub(crate) mod jwt;
 mod keys;
+mod responses;
 mod same_request;
 pub(crate) mod senders;
 mod serving;
@@ -140,7 +141,7 @@ impl Receiver {
             .screen(&request(vector), now_s, None)
             .await
         {
-            Screening::Store(verification) => format!("{verification:?}"),
+            Screening::Store { verification, .. } => format!("{verification:?}"),
             Screening::Flag(reason) | Screening::Quarantine(reason) | Screening::Reject(reason) => {
                 reason.as_str().into()
             }

@@ -19,6 +19,7 @@ use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_syntax::{TEST_AGENT, hops};
 use ankusa_wal::hook::Verification;
 use ankusa_wal::{Disk, HookId};
+use bytes::Bytes;
 
 use super::Ingest;
 use super::accept::NewHook;
@@ -29,6 +30,7 @@ use crate::ingest::marks::Origin;
 use crate::ingest::quarantine::Entry;
 use crate::ingest::screen::Screening;
 use crate::ingest::sources::Source;
+use crate::ingest::success::Received;
 use crate::ingest::verify::Reason;
 use crate::ingest::{answers, fingerprint};
 
@@ -63,7 +65,7 @@ impl<D: Disk> Ingest<D> {
             throttle.admit(started_us).await;
         }
         let is_test = request.head().header("user-agent") == Some(TEST_AGENT.as_bytes());
-        let mut reply = None;
+        let (mut reply, mut filled) = (None, None);
         let mut origin = Origin::Marked;
         let decided = self
             .decide(
@@ -72,6 +74,7 @@ impl<D: Disk> Ingest<D> {
                 started_us,
                 &mut origin,
                 &mut reply,
+                &mut filled,
             )
             .await;
         let micros = self.host.mono_us().saturating_sub(started_us);
@@ -86,7 +89,7 @@ impl<D: Disk> Ingest<D> {
             Ok((Some(outcome), response)) => {
                 self.observer.ended(source.index, outcome, micros);
                 self.traffic.accepted(&source, started_us, is_test);
-                source.endpoint.success(response)
+                source.endpoint.success(response, filled)
             }
             Err(kind) => {
                 // Only a request that failed verification is certainly intact. Otherwise the commit may have moved it
@@ -116,7 +119,7 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// Verifies the request and stores it. Sets `origin` to what is known about the sender. Sets `reply` if the request
-    /// is stored and its response depends on a sink.
+    /// is stored and its response depends on a sink, and `filled` to the body of a success response that has placeholders.
     async fn decide(
         &self,
         request: &mut Request,
@@ -124,6 +127,7 @@ impl<D: Disk> Ingest<D> {
         started_us: u64,
         origin: &mut Origin,
         reply: &mut Option<Answer>,
+        filled: &mut Option<Bytes>,
     ) -> Decided {
         let ip = request.peer.ip();
         if let Err(limited) = self.charge_chunked_body(request, &source) {
@@ -134,17 +138,20 @@ impl<D: Disk> Ingest<D> {
         let hasher = self.services.hasher.as_ref();
         let screening =
             source.screen_with(request, received_at_ms / 1000, Some(&*self.host), hasher);
-        let verification = match screening.await {
-            Screening::Store(verification) => {
+        let (verification, secret_index) = match screening.await {
+            Screening::Store {
+                verification,
+                secret_index,
+            } => {
                 *origin = Origin::Verified;
                 self.services.gaps.verified(ip);
                 self.answer_challenge(&source, request);
-                verification
+                (verification, secret_index)
             }
             Screening::Flag(reason) => {
                 self.report_failure(&source, ip, reason);
                 *origin = source.origin_of(request);
-                Verification::Flagged
+                (Verification::Flagged, None)
             }
             Screening::Quarantine(reason) => {
                 // Boxed, so that its state does not enlarge the future of every other request.
@@ -163,6 +170,17 @@ impl<D: Disk> Ingest<D> {
             Screening::Closed => return Err(Kind::Closed),
         };
         self.admit_verified(request, &source)?;
+        if let Some(template) = &source.endpoint.template {
+            let secrets = source.endpoint.config.verify.secrets();
+            let received = Received {
+                request,
+                at_ms: received_at_ms,
+                secret: secret_index.and_then(|index| secrets.get(index)),
+            };
+            // Boxed, so that its state does not enlarge the future of every other request.
+            *filled =
+                Some(Box::pin(template.fill(received, &self.request_turns, &*self.host)).await);
+        }
         let query = source.endpoint.query_as_body(request);
         let random = self
             .random_for(&source, query.as_deref().unwrap_or(&request.body))

@@ -58,7 +58,7 @@ impl<D: Disk> Ingest<D> {
         };
         let (id, received_at_ms, host) = (envelope.id, envelope.received_at_ms, &*quarantine.host);
         let screening = source.screen(&request, received_at_ms / 1000, Some(host));
-        let Screening::Store(verification) = screening.await else {
+        let Screening::Store { verification, .. } = screening.await else {
             return Err(NotReleased::Unverified);
         };
         let released = |form, hooks| Released {

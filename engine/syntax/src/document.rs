@@ -11,10 +11,10 @@ use serde_json::{Map, Value};
 
 use super::JsonPath;
 
-/// The largest body that is parsed, as JSON or as a form.
+/// The largest body that is parsed.
 pub const BYTES_MAX: usize = 2 << 20;
 
-/// The most JSON values or form fields in such a body.
+/// The most JSON values in such a body, and the most fields in a form that is verified.
 pub const VALUES_MAX: usize = 16_384;
 
 /// Returns `None` if the body is not JSON, repeats a name or exceeds a limit.

@@ -103,7 +103,7 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
         Cause::TooLarge => (
             Code::HooksTooLarge,
             "exceeded the body limit and got 413".into(),
-            "The node cannot verify such a request. If the provider shows a 413, raise the limit that the node's log names.".into(),
+            "The node cannot verify such a request. If the provider shows a 413, raise the limit that the node's log names. If the log says that it is fixed, make the provider send smaller requests.".into(),
         ),
         Cause::RateLimited => (
             Code::HooksRateLimited,

@@ -154,6 +154,35 @@ impl CustomVerify {
             Proof::Signature(schemes) => schemes.iter().any(Scheme::parses_body),
         }
     }
+
+    /// Whether it parses the body as JSON. Otherwise it parses at most a form.
+    pub fn parses_json(&self) -> bool {
+        let has_lines = |scheme: &Scheme| {
+            scheme
+                .signed
+                .iter()
+                .any(|part| matches!(part, Part::JsonLines(_)))
+        };
+        self.parses_body()
+            && (self.for_each.is_some()
+                || self.schemes().iter().any(has_lines)
+                || self.fields().any(|field| matches!(field, Field::Json(_))))
+    }
+
+    /// Whether it reads a field of a form by its name.
+    pub fn names_form_field(&self) -> bool {
+        self.fields().any(|field| matches!(field, Field::Form(_)))
+    }
+
+    fn fields(&self) -> impl Iterator<Item = &Field> {
+        let token = match &self.proof {
+            Proof::Token(from) => Some(from),
+            _ => None,
+        };
+        let of_schemes = (self.schemes().iter())
+            .flat_map(|scheme| scheme.parsed_fields().chain(&scheme.timestamp_from));
+        token.into_iter().chain(of_schemes)
+    }
 }
 
 /// Reads a `bearer` section.
@@ -377,15 +406,26 @@ impl Scheme {
 
     /// Whether the body is parsed. A JSON timestamp alone does not count: a scan finds it.
     pub fn parses_body(&self) -> bool {
-        let mut fields = self
-            .signature_from
-            .iter()
-            .chain(&self.audience_from)
-            .chain(&self.body_hash_from);
-        fields.any(Field::is_in_body)
+        self.parsed_fields().any(Field::is_in_body)
             || self.signed.iter().any(Part::parses_body)
             || matches!(self.timestamp_from, Some(Field::Form(_)))
-            || matches!(&self.keys, SchemeKeys::Certificate { from, .. } if from.is_in_body())
+    }
+
+    /// The fields that it reads by name, except the timestamp.
+    fn parsed_fields(&self) -> impl Iterator<Item = &Field> {
+        let signed = self.signed.iter().filter_map(|part| match part {
+            Part::Field(field) | Part::Lower(field) => Some(field),
+            _ => None,
+        });
+        let certificate = match &self.keys {
+            SchemeKeys::Certificate { from, .. } => Some(from),
+            _ => None,
+        };
+        (self.signature_from.iter())
+            .chain(&self.audience_from)
+            .chain(&self.body_hash_from)
+            .chain(certificate)
+            .chain(signed)
     }
 
     /// The same scheme for the verifier that reads only headers and the raw body, if it fits.

@@ -94,6 +94,12 @@ impl Config {
         Some(self.share_bytes(limit, INDEX_PERCENT))
     }
 
+    /// The largest form that is parsed for verification. That takes twice its size, which must leave half of the
+    /// memory for connections to others.
+    pub fn form_bytes_max(&self) -> u64 {
+        self.connection_bytes_max() / 4
+    }
+
     /// The memory for unverified connections, handshakes, streams and heads.
     pub fn connection_bytes_max(&self) -> u64 {
         let share = (self.memory_limit()).map_or(u64::MAX, |limit| {

@@ -60,7 +60,8 @@ impl Endpoint {
                 format!("{prefix}/{name}"),
             ],
             parsed_bytes_max: match &source.verify {
-                VerifyConfig::Custom(custom) if custom.parses_body() => document::BYTES_MAX as u64,
+                VerifyConfig::Custom(custom) if custom.parses_json() => document::BYTES_MAX as u64,
+                VerifyConfig::Custom(custom) if custom.parses_body() => config.form_bytes_max(),
                 _ => u64::MAX,
             },
         }

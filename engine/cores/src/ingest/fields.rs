@@ -7,11 +7,15 @@ use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 
 use ankusa_net::server::{Head, Request};
+use ankusa_routing::yield_if_due;
 use ankusa_syntax::form::{self, unescape};
 use ankusa_syntax::template::Field;
 use ankusa_syntax::{Lookup, document};
+use ankusa_wal::Host;
+use futures_util::FutureExt as _;
 use serde_json::Value;
 
+use super::form::Form;
 use super::verify::Reason;
 
 /// A value from a request; not necessarily UTF-8.
@@ -22,7 +26,7 @@ pub(super) struct Fields<'a> {
     pub head: Head<'a>,
     pub body: &'a [u8],
     json: OnceCell<Option<Value>>,
-    form: OnceCell<Option<Vec<Pair>>>,
+    form: OnceCell<Option<Form>>,
     /// The JSON values that were parsed.
     values: Cell<usize>,
 }
@@ -74,7 +78,11 @@ impl<'a> Fields<'a> {
     pub(super) fn body_has(&self, field: &Field) -> bool {
         match field {
             Field::Header(_) | Field::Query(_) => false,
-            Field::Form(name) => pairs(self.body).any(|pair| pair.0 == name.as_bytes()),
+            // This does not yield, so it reads only the start of a large form.
+            Field::Form(name) => {
+                form::pairs(&self.body[..self.body.len().min(document::BYTES_MAX)])
+                    .any(|[own, _]| unescape(own) == name.as_bytes())
+            }
             Field::Json(path) => self
                 .json()
                 .is_ok_and(|json| document::find(json, path).is_some()),
@@ -92,17 +100,24 @@ impl<'a> Fields<'a> {
         json.as_ref().ok_or(Reason::MalformedSignature)
     }
 
-    /// The distinct form fields, sorted by name and then by value.
-    pub(super) fn form(&self) -> Result<&[Pair], Reason> {
-        let form = self.form.get_or_init(|| {
-            let body = Some(self.body).filter(|body| body.len() <= document::BYTES_MAX)?;
-            let mut all = pairs(body);
-            let mut form: Vec<_> = all.by_ref().take(document::VALUES_MAX).collect();
-            form.sort_unstable();
-            form.dedup();
-            all.next().is_none().then_some(form)
-        });
-        form.as_deref().ok_or(Reason::MalformedSignature)
+    /// Reads the body as a form, unless that has been done, and yields to `host` meanwhile. Await this before reading a
+    /// form field of a body that can be large.
+    pub(super) async fn read_form(&self, host: Option<&dyn Host>) -> Result<&Form, Reason> {
+        if self.form.get().is_none() {
+            let pause = || async {
+                if let Some(host) = host {
+                    yield_if_due(host).await;
+                }
+            };
+            let form = super::form::read(self.body, pause).await;
+            self.form.get_or_init(|| form);
+        }
+        let form = self.form.get().and_then(Option::as_ref);
+        form.ok_or(Reason::MalformedSignature)
+    }
+
+    fn form(&self) -> Result<&Form, Reason> {
+        (self.read_form(None).now_or_never()).expect("nothing waits without a host")
     }
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod element;
 mod endpoint;
 mod fields;
 mod fingerprint;
+mod form;
 pub(crate) mod gaps;
 mod handshake;
 mod headers;

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ankusa_config::VerifyConfig;
 use ankusa_net::server::{Head, HeadLimit, Unserved};
 use ankusa_runtime::metrics::UnservedReason;
 
@@ -41,8 +42,12 @@ pub(super) fn too_large(source: &Source, bytes: Option<u64>, limit: u64, node_li
     let Some(left_out) = endpoint.too_large_log.admit(LOG_INTERVAL) else {
         return;
     };
-    let cause = if limit == endpoint.parsed_bytes_max {
-        "the fixed limit for a body that is parsed for verification; no setting raises it"
+    let parses_json =
+        matches!(&endpoint.config.verify, VerifyConfig::Custom(own) if own.parses_json());
+    let cause = if limit == endpoint.parsed_bytes_max && parses_json {
+        "the fixed limit for a body that is parsed as JSON for verification; make the sender send smaller requests"
+    } else if limit == endpoint.parsed_bytes_max {
+        "the limit for a form that is parsed for verification, which grows with the node's memory and cores"
     } else if Some(limit) == endpoint.config.max_body_bytes {
         "the source's max_body_bytes"
     } else if limit == endpoint.body_bytes_max(node_limit) {
@@ -61,7 +66,7 @@ pub(super) fn too_many_values(source: &Source) {
     let limit = ankusa_syntax::document::VALUES_MAX;
     if let Some(left_out) = source.endpoint.too_large_log.admit(LOG_INTERVAL) {
         let (tenant, source) = (source.tenant.escape_ascii(), source.name.escape_ascii());
-        tracing::warn!(left_out, %tenant, %source, limit, "hook refused with 413: the body has too many values to be parsed for verification; no setting raises the limit");
+        tracing::warn!(left_out, %tenant, %source, limit, "hook refused with 413: the body has too many values to be parsed for verification; the limit is fixed, so make the sender send smaller requests");
     }
 }
 

@@ -110,7 +110,12 @@ impl Values<'_> {
                 let (names, pause) = (path.names(), || yield_if_due(host));
                 self.json.text(&names, VALUE_BYTES_MAX, pause).await?
             }
-            _ => self.fields.get(field).ok()??.into_owned(),
+            _ => {
+                if field.is_in_body() {
+                    self.fields.read_form(Some(host)).await.ok()?;
+                }
+                self.fields.get(field).ok()??.into_owned()
+            }
         };
         (value.len() <= VALUE_BYTES_MAX).then_some(value)
     }

@@ -8,6 +8,7 @@ mod addresses;
 mod certificates;
 pub(crate) mod jwt;
 mod keys;
+mod large_forms;
 mod responses;
 mod same_request;
 pub(crate) mod senders;

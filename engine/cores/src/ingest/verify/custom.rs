@@ -48,6 +48,9 @@ pub(in crate::ingest) async fn verify(
     if let Proof::Jwt(jwt) = &config.proof {
         return super::jwt::verify(jwt, endpoint, fields, now_s, host).await;
     }
+    if config.names_form_field() {
+        fields.read_form(host).await?;
+    }
     let scope = |element| Scope {
         config,
         endpoint,
@@ -255,12 +258,13 @@ impl<'a> Scope<'a> {
                     crc.sum().to_string().into_bytes().into()
                 }
                 Part::Form if body_hash.is_none() => {
-                    let pairs = self.fields.form()?.iter();
-                    pairs
-                        .flat_map(|(name, value)| [&name[..], &value[..]])
-                        .collect::<Vec<_>>()
-                        .concat()
-                        .into()
+                    let mut text = Vec::with_capacity(self.fields.body.len());
+                    for (name, value) in self.fields.read_form(self.host).await? {
+                        let pair = [name, value].map(|part| Text::from(&part[..]));
+                        self.feed(&pair, |bytes| text.extend_from_slice(bytes))
+                            .await;
+                    }
+                    text.into()
                 }
                 Part::JsonLines(names) => json_lines(self.json()?, names)?.into(),
                 Part::Timestamp => timestamp.to_vec().into(),

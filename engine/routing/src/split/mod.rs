@@ -123,7 +123,7 @@ pub enum SplitError {
     Empty,
     #[error("the array is empty, but another member has a value")]
     OnlyContext,
-    #[error("the body has no line, but the query or the headers can be an event")]
+    #[error("the body has no line")]
     NoLine,
     #[error("the array has more than {0} elements")]
     TooMany(usize),

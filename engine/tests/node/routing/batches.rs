@@ -187,6 +187,34 @@ fn an_empty_batch_with_a_sub_path_is_released_whole_after_the_prefix_has_changed
 }
 
 #[test]
+fn a_request_without_a_line_becomes_no_hook_unless_its_url_can_be_an_event() {
+    let sink = Sink::start(200);
+    let keys = "verify: none, sub_paths: true, split: { lines: true }";
+    let node = start_with(&sink, "", keys, "transform: '[body.id]'");
+    let empty_gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let empty_gzip = empty_gzip.finish().unwrap();
+    for (headers, body) in [
+        ("", &b""[..]),
+        ("", b"\n"),
+        ("", b" \r\n\n"),
+        ("content-encoding: gzip\r\n", &empty_gzip),
+    ] {
+        let (status, _, answer) = post_to(node.ingest, "/webhooks/pay", headers, body);
+        let answer: Value = serde_json::from_str(&answer).unwrap();
+        assert_eq!((status, &answer["elements"]), (201, &json!(0)), "{body:?}");
+    }
+    assert_eq!(post_raw(&node, "pay", "", b"{\"id\":1}\n").0, 201);
+    until_finished(&node);
+    assert_eq!(bodies(&sink, "out"), ["[1]"]);
+
+    // The second has another body, so that it is no mismatch of the first.
+    for (target, body) in [("pay/flush", ""), ("pay?event=1", "\n")] {
+        assert_eq!(post_raw(&node, target, "", body.as_bytes()).0, 201);
+    }
+    until_dead(&node, 2);
+}
+
+#[test]
 fn each_valid_line_is_a_hook_and_a_cut_one_does_not_suppress_its_resend() {
     use std::io::Write;
     let sink = Sink::start(200);

@@ -141,7 +141,9 @@ impl<D: Disk> Ingest<D> {
         let (pieces, _memory) =
             match ankusa_routing::split_within(memory, whole.rule, whole.body, limits, pause).await
             {
-                Err(SplitError::Empty) if !whole.has_event_in_head => (Vec::new(), None),
+                Err(SplitError::Empty | SplitError::NoLine) if !whole.has_event_in_head => {
+                    (Vec::new(), None)
+                }
                 found => found?,
             };
         Ok(measured(whole, pieces, limits, Hold::Ordinary { _memory })?)

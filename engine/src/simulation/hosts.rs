@@ -139,6 +139,10 @@ impl World {
     pub(super) fn start(&self, at: usize, file: File) {
         let mut config = parse_text(&self.file_text(at, file));
         config.origin = Origin::File(self.file_path(at));
+        if self.setup.has_large_hooks() {
+            // The quarantine writes several hooks at once, and relies on the smallest size that the configuration allows.
+            config.wal.segment_bytes = 1 << 20;
+        }
         // The file's short breaker periods would turn probes off, as they do again after a reload.
         config.dispatch.has_breaker_periods = !self.setup.choices.has("probes");
         self.start_with(at, file, config);

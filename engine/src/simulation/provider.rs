@@ -70,7 +70,7 @@ pub(super) fn events_in(body: &[u8]) -> Vec<usize> {
 impl World {
     /// Adds a request with new events to the ledger, and returns its number.
     pub(super) fn new_request(&self) -> usize {
-        if self.setup.choices.has("large_hooks") && self.below(4) == 0 {
+        if self.setup.has_large_hooks() && self.below(4) == 0 {
             // With its envelope, the hook is a little smaller or a little larger than a group.
             return self.request_with(1, (GROUP_BYTES - self.below(1_200)) as usize);
         }

@@ -155,6 +155,11 @@ pub(super) fn http_sink(name: &str, more: Value) -> Value {
 }
 
 impl Setup {
+    /// Whether some hooks are about as large as a group. The space of a small volume is planned for small ones.
+    pub(super) fn has_large_hooks(&self) -> bool {
+        self.choices.has("large_hooks") && !self.choices.has("small_volume")
+    }
+
     pub(super) fn draw(seed: u64) -> Setup {
         let choices = Choices(seed);
         let names = [
@@ -242,7 +247,7 @@ impl Setup {
         );
         add(
             &mut all["http"],
-            choices.has("large_hooks"),
+            self.has_large_hooks(),
             json!({ "max_body_bytes": "72 KiB" }),
         );
         add(

@@ -507,6 +507,7 @@ impl<D: Disk> CommitTask<D> {
         let Some((bytes, first)) = self.internal.borrow().next_bytes() else {
             return Begun::Nothing;
         };
+        let queued = self.store.queued();
         let Some(mut builder) = self.store.try_begin_with(bytes, first) else {
             if self.store.admit() == Err(Refusal::Closed) {
                 self.internal.borrow_mut().refuse_waiting();
@@ -523,7 +524,7 @@ impl<D: Disk> CommitTask<D> {
             ticket.complete_empty();
             return Begun::Started;
         }
-        self.timing.borrow_mut().records_taken();
+        (self.timing.borrow_mut()).records_taken(queued, self.store.queued());
         let now_us = self.host.mono_us();
         let lsn = self.store.submit(builder);
         self.internal.borrow_mut().started(lsn, ticket);
@@ -548,7 +549,8 @@ impl<D: Disk> CommitTask<D> {
             is_due: self.marks_due.replace(false),
         };
         let mut committer = self.committer.borrow_mut();
-        let is_alone = marks.is_due && committer.waiting() == 0 && self.store.queued() == 0;
+        let queued = self.store.queued();
+        let is_alone = marks.is_due && committer.waiting() == 0 && queued == 0;
         if is_alone && marks.records == 0 {
             return Begun::Nothing;
         }
@@ -566,7 +568,7 @@ impl<D: Disk> CommitTask<D> {
             self.marks_due.set(marks.is_due);
             return Begun::NoRoom;
         };
-        self.timing.borrow_mut().records_taken();
+        (self.timing.borrow_mut()).records_taken(queued, self.store.queued());
         let now_us = self.host.mono_us();
         if committer.waiting() > 0 {
             self.timing.borrow_mut().hooks_begun(now_us);

@@ -213,10 +213,12 @@ impl GroupTiming {
         }
     }
 
-    /// A group has taken the store's queued records.
-    pub(super) fn records_taken(&mut self) {
+    /// A group has begun. The store's queue had `before` records, and the group has `left` some of them there.
+    pub(super) fn records_taken(&mut self, before: usize, left: usize) {
         self.deferred = 0;
-        if self.linger == Linger::Over {
+        // What did not fit has already lingered. Another wait for each group would limit the rate of deliveries.
+        let has_rest = 0 < left && left < before;
+        if self.linger == Linger::Over && !has_rest {
             self.linger = Linger::Off;
         }
     }
@@ -338,6 +340,21 @@ mod tests {
         };
         let actions = [marks, closing(1), closing(0)].map(|work| next_action(work, PLAIN));
         assert_eq!(actions, [Begin, Begin, Linger]);
+    }
+
+    #[test]
+    fn records_that_did_not_fit_into_a_group_do_not_linger_again() {
+        // A group that took nothing must not be repeated at once.
+        for (left, expected) in [(2, Begin), (0, Linger), (3, Linger)] {
+            let mut timing = GroupTiming::default();
+            timing.end_lingering();
+            timing.records_taken(3, left);
+            let work = QueuedWork {
+                records: left.max(1),
+                ..QueuedWork::default()
+            };
+            assert_eq!(timing.decide(work, PLAIN.limits, || 0), expected, "{left}");
+        }
     }
 
     #[test]

@@ -241,8 +241,12 @@ impl World {
             {
                 self.replay_mismatches().await;
             }
-            self.until(TIMEOUT_MS, || draining.stored().is_empty())
-                .await;
+            let end_ms = self.now_ms() + TIMEOUT_MS;
+            while !self.until(1_000, || draining.stored().is_empty()).await
+                && self.now_ms() < end_ms
+            {
+                self.purge_undecided(&self.stored_events().await).await;
+            }
             self.stop(&draining).await;
         }
         self.replace_disk(0);

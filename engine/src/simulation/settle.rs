@@ -321,6 +321,18 @@ impl World {
         }
     }
 
+    /// Purges the dead letters whose filter may fail again, because no replay sends a hook past such a filter.
+    pub(super) async fn purge_undecided(&self, stored: &[(usize, Rc<Stored>)]) {
+        let undecided = stored.iter().filter_map(|(event, row)| {
+            let sink = self.source_of(*event).sink(&row.sink)?;
+            (row.stage == Stage::Dead && self.may_be_undecided(*event, sink))
+                .then_some((row.id, sink.name))
+        });
+        for (id, sink) in std::collections::BTreeSet::from_iter(undecided) {
+            self.purge_letter(id, sink).await;
+        }
+    }
+
     async fn repair(&self) {
         let (stored, requests) = (self.stored_events().await, self.unacknowledged());
         if stored.is_empty() && requests.is_empty() {
@@ -353,15 +365,7 @@ impl World {
             self.command("PATCH", &path, json!({ "state": "running" }))
                 .await;
         }
-        // No replay sends a hook past a filter that fails.
-        let undecided = stored.iter().filter_map(|(event, row)| {
-            let sink = self.source_of(*event).sink(&row.sink)?;
-            (row.stage == Stage::Dead && self.may_be_undecided(*event, sink))
-                .then_some((row.id, sink.name))
-        });
-        for (id, sink) in std::collections::BTreeSet::from_iter(undecided) {
-            self.purge_letter(id, sink).await;
-        }
+        self.purge_undecided(&stored).await;
         for (stage, kind) in [(Stage::Dead, "dlq"), (Stage::Quarantined, "quarantine")] {
             if stored.iter().any(|(_, row)| row.stage == stage) {
                 self.replay(kind).await;

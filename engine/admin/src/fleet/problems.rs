@@ -181,7 +181,7 @@ fn unordered_sources(nodes: &Nodes) -> impl Iterator<Item = Problem> {
                 names.full_name(),
                 ids.join(", ")
             ),
-            "Make the load balancer send this source to one node.",
+            "Make the load balancer send this source to one node. If it does, the hooks have changed nodes during a restart or an outage.",
         )
     })
 }

@@ -134,6 +134,26 @@ fn every_hook_after_a_repeated_one_of_its_group_is_repeated() {
 }
 
 #[test]
+fn a_mismatch_repeats_no_hook_of_a_blocking_group() {
+    let blocking = json!({ "ordered": true, "on_dead_letter": "block" });
+    for is_in_backup in [false, true] {
+        let sinks = json!([http_sink("in-groups", blocking.clone())]);
+        after_each_loss(sinks, |site| {
+            site.send(0..2);
+            // Event 0 returns with another body.
+            let sent = site.world.send_batch([(0, 1), (2, 0)].into_iter());
+            site.world.sim.block_on(sent).unwrap();
+            if is_in_backup {
+                site.command("/v1/backups", json!({}));
+            }
+            site.send(3..10);
+            assert_eq!(site.consumers.of("in-groups").len(), 10);
+            assert_eq!(site.lose(["in-groups"]), [Vec::<u64>::new()]);
+        });
+    }
+}
+
+#[test]
 fn a_superseded_hook_is_repeated_if_its_successor_was_not_delivered() {
     let sinks = json!([http_sink("debounced", json!({ "debounce": 40 }))]);
     after_each_loss(sinks, |site| {

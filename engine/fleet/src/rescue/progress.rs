@@ -99,7 +99,8 @@ impl Survey {
             candidates.push(Candidate {
                 hook,
                 id,
-                is_skipped: is_dead && !grouping.blocks,
+                is_skipped: is_dead
+                    && (!grouping.blocks || envelope.is_some_and(Envelope::is_mismatch)),
                 group: envelope.map(&grouping.group_of),
             });
             self.candidates += 1;

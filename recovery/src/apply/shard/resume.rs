@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ankusa_wal::format::mismatch;
 use ankusa_wal::state::{Row, RowState};
 use ankusa_wal::{Delivery, Disk, Envelope, HookId, Record, Seq, SinkNo};
 
@@ -56,7 +57,8 @@ impl<D: Disk> ShardApply<D> {
             (slice, next) = self.unfinished(from, &sinks);
             for Unfinished { hook, id, row, .. } in slice {
                 let end = ended.of(&sinks[&row.sink], hook);
-                let is_skipped = matches!(row.state, RowState::Dead { .. }) && !blocks[&row.sink];
+                let is_skipped = matches!(row.state, RowState::Dead { reason, .. }
+                    if reason == mismatch::DEAD_REASON || !blocks[&row.sink]);
                 let of_sink = members.entry(row.sink).or_default();
                 of_sink.extend(Member::new(hook, id, end, is_skipped));
             }

@@ -18,6 +18,7 @@ pub(crate) use self::facts::has_single_signature;
 pub use self::facts::{
     Facts, Retries, about, body_mib, facts, sample_headers, signs_url, token_header,
 };
+use super::areas::dedupe_key::KEY_KINDS;
 use super::expand::{Env, expand};
 use super::key::Data;
 use super::problem::{At, Fault, Place, Problem};
@@ -114,8 +115,27 @@ pub(super) fn expand_all(root: &mut Node, env: &Env) -> Expansion {
 
 /// Whether a source's `dedupe` says where the key is found.
 fn names_key(dedupe: &Node) -> bool {
-    let kinds = ["preset", "header", "json", "form", "body", "parts"];
-    scalar(dedupe).is_some() || kinds.iter().any(|kind| member(dedupe, kind).is_some())
+    scalar(dedupe).is_some() || KEY_KINDS.iter().any(|kind| member(dedupe, kind).is_some())
+}
+
+/// Whether two `dedupe` sections, or two parts of their keys, find the key in the same place.
+fn is_same_key(a: &Node, b: &Node) -> bool {
+    KEY_KINDS.iter().all(|kind| {
+        let (a, b) = match (member(a, kind), member(b, kind)) {
+            (Some(a), Some(b)) => (&a.data, &b.data),
+            (a, b) => return a.is_none() && b.is_none(),
+        };
+        match (a, b) {
+            (NodeData::List(a), NodeData::List(b)) => {
+                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same_key(a, b))
+            }
+            (NodeData::Scalar(a), NodeData::Scalar(b)) => match *kind {
+                "header" => a.eq_ignore_ascii_case(b),
+                _ => a == b,
+            },
+            _ => false,
+        }
+    })
 }
 
 fn expand_source(source: &mut Entries, env: &Env, report: &mut dyn FnMut(&str, At, Fault)) {
@@ -322,6 +342,7 @@ fn apply_overrides(key: &str, preset: &mut Node, source: &mut Entries) -> bool {
         return true;
     };
     let has_own_key = names_key(own);
+    let has_same_key = key == "dedupe" && is_same_key(own, preset);
     let (Some(own), Some(preset)) = (entries(own), entries(preset)) else {
         return false;
     };
@@ -335,6 +356,10 @@ fn apply_overrides(key: &str, preset: &mut Node, source: &mut Entries) -> bool {
     preset.retain(|(name, _, _)| !(has(name) || replaces_keys && keys.contains(&name.as_str())));
     match key {
         "verify" => !has("type"),
+        "dedupe" if has_same_key => {
+            preset.retain(|(name, ..)| name == "on_mismatch");
+            true
+        }
         "dedupe" => !has_own_key,
         _ => false,
     }

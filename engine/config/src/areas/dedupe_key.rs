@@ -7,6 +7,9 @@ use crate::providers::about;
 use crate::text::{Rule, rule};
 use crate::values::Reader;
 
+/// The members of `dedupe` that say where the key is found.
+pub(crate) const KEY_KINDS: [&str; 6] = ["preset", "header", "json", "form", "body", "parts"];
+
 /// How a source treats equal keys at different URLs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UrlRule {
@@ -37,11 +40,7 @@ impl UrlRule {
 /// Reads `sources.<name>.dedupe`. Returns `None` after reporting a fault.
 pub(super) fn read(r: &Reader<'_>, has_split: bool) -> Option<DedupeKeyFrom> {
     let except = r.texts("except").unwrap_or_default();
-    let key = read_one_of(
-        r,
-        &["preset", "header", "json", "form", "body", "parts"],
-        &except,
-    )?;
+    let key = read_one_of(r, &KEY_KINDS, &except)?;
     let is_unused = !except.is_empty() && !has_body_hash(&key) && !has_split;
     super::scheme::forbid(
         r,
@@ -90,14 +89,20 @@ fn read_one_of(r: &Reader<'_>, kinds: &[&str], except: &[String]) -> Option<Dedu
     })
 }
 
-/// Reads `on_mismatch`. Stripe's retries differ in `pending_webhooks`, so its preset ignores them.
-pub(crate) fn ignores_mismatch(r: &Reader<'_>) -> bool {
-    let default = || match r.text_opt("preset").as_deref() {
-        Some("stripe") => "ignore".into(),
-        _ if r.has("except") => "ignore".into(),
-        _ => "warn".into(),
+/// Reads a source's `dedupe.on_mismatch`. Stripe's retries differ in `pending_webhooks`, so its key ignores them,
+/// also if the file spells that key out.
+pub(crate) fn ignores_mismatch(source: &Reader<'_>) -> bool {
+    let (dedupe, verify) = (source.at("dedupe"), source.at("verify"));
+    let is = |r: &Reader<'_>, key, text| r.text_opt(key).as_deref() == Some(text);
+    let default = || {
+        let is_stripe = is(&dedupe, "preset", "stripe")
+            || (is(&verify, "type", "stripe") && is(&dedupe, "json", "id"));
+        match is_stripe || dedupe.has("except") {
+            true => "ignore".into(),
+            false => "warn".into(),
+        }
     };
-    r.present() && r.text_or("on_mismatch", default) == "ignore"
+    dedupe.present() && dedupe.text_or("on_mismatch", default) == "ignore"
 }
 
 /// Returns a warning if the key is a hash of a body that the signature does not cover.

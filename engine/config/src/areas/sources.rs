@@ -158,7 +158,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key::text("sources.*.dedupe.parts.#.form", &text::ANY, "The form field that holds this part.").live(),
     Key::word("sources.*.dedupe.parts.#.body", &["sha256"], "This part is the SHA-256 of the body.").live(),
     Key::texts("sources.*.dedupe.except", &super::dedupe_key::EXCEPTED, "Up to 8 members of a JSON body whose values `body: sha256` leaves out, because they [mark a retry](../guides/dedupe.md#fields-that-mark-a-retry). `*` is any item or member.").live(),
-    Key::word("sources.*.dedupe.on_mismatch", &["warn", "ignore"], "A request with a known key and a [different body](../guides/dedupe.md#mismatches) is kept as a dead letter and reported (`warn`), or discarded (`ignore`). With `except`, the default is `ignore`.").or_computed("warn; ignore for the preset stripe").live(),
+    Key::word("sources.*.dedupe.on_mismatch", &["warn", "ignore"], "A request with a known key and a [different body](../guides/dedupe.md#mismatches) is kept as a dead letter and reported (`warn`), or discarded (`ignore`). With `except`, the default is `ignore`.").or_computed("warn; ignore for the key of Stripe").live(),
     Key::boolean("sources.*.dedupe.per_url", "Whether the sub-path and the query are [part of the key](../guides/dedupe.md#several-urls). Most presets default to `true`. Otherwise, if it is absent, only the sub-path is, and a copy with another query is kept as a mismatch.").live(),
     Key::int("sources.*.dedupe.ttl_seconds", 1, 31_536_000, Unit::Seconds, "How long a key is kept, unless `dedupe.max_keys` evicts it earlier.").or("259200").live(),
     Key::word("sources.*.dedupe.on_fleet_down", &["refuse", "node"], "Under `dedupe.scope: fleet`, while Redis is down: answer 503, or fall back to this node's keys.").or_computed("refuse; node if the provider never retries").live(),
@@ -214,7 +214,7 @@ impl SourceConfig {
                 .map(|i| Handshake::read(&list.item(i), verify, verify_is_faulty))
                 .collect(),
             sender: (r.text_opt("provider")).unwrap_or_else(|| r.at("verify").text("type")),
-            ignores_mismatch: super::dedupe_key::ignores_mismatch(&r.at("dedupe")),
+            ignores_mismatch: super::dedupe_key::ignores_mismatch(r),
             previous_key: (r.text_opt("provider").zip(source.dedupe.as_ref()))
                 .and_then(|(provider, dedupe)| previous_keys::of(&provider, &dedupe.key)),
             closed: crate::unsafe_settings::why_closed(&r.at("verify")),

@@ -133,6 +133,34 @@ fn a_source_that_ignores_mismatches_discards_them() {
     assert_eq!((kept(&node), delivered(&node, &sink).len()), (0, 2));
 }
 
+/// Whether a source with `keys` discards a request with a known key and another body.
+fn discards_a_changed_retry(keys: &str) -> bool {
+    let source = format!("  pay: {{ {keys}, sinks: [{{ type: log }}] }}\n");
+    let node = Node::start_as(free_port(), &[], SETTINGS, &source);
+    let printed = expect(&node, "print-config", 0, &[]);
+    printed.contains(r#"on_mismatch: "ignore""#)
+}
+
+#[test]
+fn a_key_that_equals_that_of_the_preset_keeps_its_rule_for_mismatches() {
+    let stripe = "provider: stripe, secret: whsec_8fj3k29dk3l1m4n5";
+    let verified = "verify: { type: stripe, secret: whsec_8fj3k29dk3l1m4n5 }";
+    let paddle = "provider: paddle, secret: pdl_8fj3k29dk3l1m4n5";
+    for (source, dedupe, expected) in [
+        (stripe, "{ json: id }", true),
+        (verified, "{ json: id }", true),
+        (paddle, "{ json: event_id }", true),
+        (stripe, "{ json: id, on_mismatch: warn }", false),
+        (paddle, "{ json: event_id, on_mismatch: warn }", false),
+        (stripe, "{ json: data.object.id }", false),
+        (paddle, "{ json: data.id }", false),
+        ("verify: none", "{ json: id }", false),
+    ] {
+        let keys = format!("{source}, dedupe: {dedupe}");
+        assert_eq!(discards_a_changed_retry(&keys), expected, "{keys}");
+    }
+}
+
 #[test]
 fn a_managed_source_is_named_and_can_ignore_mismatches() {
     let node = Node::start_as(free_port(), &[], SETTINGS, "");

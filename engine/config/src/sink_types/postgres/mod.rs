@@ -65,7 +65,7 @@ fn read(r: &Reader<'_>, dispatch: &DispatchConfig) -> SinkKind {
             others,
             parameters,
             // A transform can give one event different bodies, for example by reading a header.
-            compares_bodies: !r.has("transform") && !ignores_mismatch(&source_of(r).at("dedupe")),
+            compares_bodies: !r.has("transform") && !ignores_mismatch(&source_of(r)),
         },
         r.text("table"),
     )

@@ -294,7 +294,8 @@ gitlab:
     body_mib: 25
     note: GitLab can suspend a webhook after four failures in a row, and sends none of the events of that time.
   verify: { type: bearer, secret: $secret, header: x-gitlab-token, scheme: "" }
-  dedupe: { header: idempotency-key }
+  # A resend comes from GitLab's log, in which e-mail addresses are redacted.
+  dedupe: { header: idempotency-key, on_mismatch: ignore }
   event_type: { header: X-Gitlab-Event }
 
 gocardless:

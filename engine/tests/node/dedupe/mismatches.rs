@@ -162,6 +162,19 @@ fn a_key_that_equals_that_of_the_preset_keeps_its_rule_for_mismatches() {
 }
 
 #[test]
+fn a_redacted_resend_from_gitlab_is_a_duplicate() {
+    let source = "  git: { provider: gitlab, secret: 8fj3k29dk3l1m4n5, sinks: [{ type: log }] }\n";
+    let node = Node::start_as(free_port(), &[], SETTINGS, source);
+    let headers = "x-gitlab-token: 8fj3k29dk3l1m4n5\r\nidempotency-key: 7c1e\r\n";
+    let [first, resent] = ["a@example.com", "[REDACTED]"].map(|email| {
+        let body = json!({ "user_email": email }).to_string();
+        post_to(node.ingest, "/webhooks/git", headers, body.as_bytes())
+    });
+    assert_eq!((first.0 / 100, resent.0 / 100), (2, 2));
+    assert_eq!(kept(&node), 0);
+}
+
+#[test]
 fn a_managed_source_is_named_and_can_ignore_mismatches() {
     let node = Node::start_as(free_port(), &[], SETTINGS, "");
     let mut source = json!({

@@ -41,23 +41,35 @@ fn start(sink: &Sink, wal_keys: &str) -> Dual {
     dual
 }
 
+/// Takes a backup, runs `work`, and loses the host. No later backup succeeds, although a quarantined hook starts one.
+fn lose_after(dual: &mut Dual, work: impl FnOnce(&Dual)) {
+    dual.0.ask(&["backup", "now"]);
+    let [shard, saved] = ["backup/n-1/shard-000", "saved"].map(|name| dual.0.dir.path().join(name));
+    fs::rename(&shard, &saved).unwrap();
+    fs::write(&shard, "").unwrap();
+    work(dual);
+    dual.0.lose_disk();
+    fs::remove_file(&shard).unwrap();
+    fs::rename(&saved, &shard).unwrap();
+}
+
 /// Loses the host after a hook and an unsigned request of each size, which only the intake log then has.
 fn survives(successor: Successor, wal_keys: &str, sizes: &[usize]) {
     let sink = Sink::start(503);
     let mut dual = start(&sink, wal_keys);
-    dual.0.ask(&["backup", "now"]);
     let mut ids = BTreeSet::new();
-    for (number, size) in sizes.iter().enumerate() {
-        let body = "x".repeat(*size);
-        let (status, _, accepted) = post(dual.0.ingest, &number.to_string(), &body);
-        assert_eq!(status, 201, "{accepted}");
-        ids.insert(accepted["id"].as_str().unwrap().to_owned());
-        assert_eq!(
-            post_to(dual.0.ingest, "/webhooks/signed", "", body.as_bytes()).0,
-            202
-        );
-    }
-    dual.0.lose_disk();
+    lose_after(&mut dual, |dual| {
+        for (number, size) in sizes.iter().enumerate() {
+            let body = "x".repeat(*size);
+            let (status, _, accepted) = post(dual.0.ingest, &number.to_string(), &body);
+            assert_eq!(status, 201, "{accepted}");
+            ids.insert(accepted["id"].as_str().unwrap().to_owned());
+            assert_eq!(
+                post_to(dual.0.ingest, "/webhooks/signed", "", body.as_bytes()).0,
+                202
+            );
+        }
+    });
 
     sink.seen.lock().unwrap().clear();
     sink.status.store(200, Ordering::SeqCst);
@@ -111,13 +123,13 @@ fn a_large_release_from_quarantine_survives_a_host_loss() {
     let verified = "  app:\n    verify: { type: github, secret: sixteen-byte-key }\n    on_verify_failure: quarantine\n";
     crate::reload::edit(&dual.0, source, verified);
     dual.0.reload();
-    dual.0.ask(&["backup", "now"]);
-    assert_eq!(post(dual.0.ingest, "1", &"x".repeat(1_050_000)).0, 202);
-    crate::reload::edit(&dual.0, verified, source);
-    dual.0.reload();
-    expect(&dual.0, "quarantine release", 0, &[]);
-    dual.0.until("an attempt", || sink.ids().len() > 0);
-    dual.0.lose_disk();
+    lose_after(&mut dual, |dual| {
+        assert_eq!(post(dual.0.ingest, "1", &"x".repeat(1_050_000)).0, 202);
+        crate::reload::edit(&dual.0, verified, source);
+        dual.0.reload();
+        expect(&dual.0, "quarantine release", 0, &[]);
+        dual.0.until("an attempt", || sink.ids().len() > 0);
+    });
 
     sink.status.store(200, Ordering::SeqCst);
     dual.restart();

@@ -250,6 +250,7 @@ impl Notifier {
         let (host, subscriber) = (&*core.host, self.subscriber(core, sink));
         let (ledger, now_ms) = (&subscriber.ledger, || host.mono_us() / 1000);
         let (mut peers, mut ask_at_ms) = (OfPeers::new(), 0);
+        prepare_store(core);
         loop {
             yield_if_due(host).await;
             let next = ledger.borrow_mut().next(now_ms());
@@ -324,6 +325,17 @@ fn stored(core: &Core, sink: &str) -> Notices {
         .iter()
         .filter_map(read)
         .collect()
+}
+
+/// The first row of a store needs several syncs for its format. If they began only after a notification, a stop or
+/// [`WRITE_TIMEOUT`] could cut them short, and the next start would send that notification again.
+fn prepare_store(core: &Core) {
+    if let Ok(home) = core.home() {
+        core.host.start(TaskClass::Dispatch, async move {
+            // The store reports its own faults.
+            let _ = home.commit.allow_rows().await;
+        });
+    }
 }
 
 async fn store(core: &Core, sink: &str, change: &Change) {

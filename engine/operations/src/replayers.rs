@@ -81,6 +81,7 @@ pub async fn count(
             started_at_ms,
             cursor,
             limit: STEP_HOOKS_MAX,
+            until: None,
             dry_run: true,
             replay: None,
             counts_decisions: host.mono_us() < reads_until_us,

@@ -24,6 +24,7 @@ pub mod http_client;
 mod io_task;
 pub mod local_users;
 pub mod logging;
+pub mod merge;
 pub mod mesh;
 pub mod metrics;
 mod mounts;

@@ -45,7 +45,7 @@ pub(super) struct Consumers {
     /// By sink: the process and the number of each confirmed event.
     confirmed: RefCell<BTreeMap<String, Vec<(usize, u64)>>>,
     has_failed: Cell<bool>,
-    is_hanging: Cell<bool>,
+    pub(super) is_hanging: Cell<bool>,
     /// How long a consumer works on each event.
     pub(super) work_ms: Cell<u64>,
     /// The events that a sink does not confirm, with its status. For `None` it does not respond.
@@ -234,7 +234,7 @@ fn run_with_fault(resolver: &ResolverThreads, configs: &[Config], fault: Fault, 
     }
     // A process continues a group without a gap. The next one may go back first.
     let seen = consumers.of("ordered");
-    for group in (0..2).filter(|_| fault != Fault::Rescue) {
+    for group in 0..2 {
         let (mut last_process, mut next) = (0, group);
         for &(process, number) in seen.iter().filter(|(_, number)| number % 2 == group) {
             assert!(

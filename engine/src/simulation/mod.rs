@@ -39,6 +39,7 @@ mod replacements;
 mod report;
 mod searches;
 mod second_loss;
+mod sending_again;
 mod settle;
 mod setup;
 mod sizes;

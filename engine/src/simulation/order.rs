@@ -220,7 +220,7 @@ async fn post(body: String) {
 }
 
 /// Calls `run` with `ANKUSA_ORDER_SEEDS` seeds.
-fn with_seeds(run: impl Fn(u64, &ResolverThreads)) {
+pub(super) fn with_seeds(run: impl Fn(u64, &ResolverThreads)) {
     let resolver = ResolverThreads::start().unwrap();
     let first = setting("ANKUSA_SIM_SEED", 1);
     let is_mutated = std::env::var("ANKUSA_MUTATION").is_ok_and(|name| !name.is_empty());

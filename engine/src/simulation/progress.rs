@@ -124,12 +124,7 @@ fn every_hook_after_a_repeated_one_of_its_group_is_repeated() {
         site.refuse("in-groups", 5, Some(422));
         site.send(0..10);
         assert_eq!(site.consumers.of("in-groups").len(), 9);
-        let [mut repeated] = site.lose(["in-groups"]);
-        // Rescued hooks have no order.
-        if matches!(site.fault, Fault::Rescue) {
-            repeated.sort_unstable();
-        }
-        assert_eq!(repeated, [5, 7, 9]);
+        assert_eq!(site.lose(["in-groups"]), [[5, 7, 9]]);
     });
 }
 

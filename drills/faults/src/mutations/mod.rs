@@ -135,6 +135,9 @@ const BUCKET_LOG: [Mutation; 15] = [
 const GROUPS_SIM: NoticedBy =
     Test("simulation::groups::batches_and_groups_survive_a_fault_at_any_step");
 
+const RESCUE_ORDER_SIM: NoticedBy = Test(
+    "simulation::sending_again::a_rescue_keeps_the_order_of_each_group_beside_the_hooks_of_the_rescuer",
+);
 const ORDER_SIM: NoticedBy =
     Test("simulation::order::groups_keep_their_order_through_power_cuts_and_clock_steps");
 
@@ -422,6 +425,26 @@ const MUTATIONS: &[Mutation] = &[
         "order_ignores_replays",
         Test("simulation::order::dead_letters_of_several_shards_are_replayed_in_order"),
         "lets each shard replay its dead letters on its own",
+    ),
+    of(
+        "replay_newest_first",
+        Test("simulation::order::dead_letters_of_several_shards_are_replayed_in_order"),
+        "replays dead letters in the order of the store's list",
+    ),
+    of(
+        "replay_ignores_shards",
+        Test("simulation::sending_again::a_replay_starts_the_oldest_hooks_of_all_shards_first"),
+        "lets each part of a replay go on without the others",
+    ),
+    of(
+        "rescue_shard_by_shard",
+        RESCUE_ORDER_SIM,
+        "copies the shards of a lost node one after another",
+    ),
+    of(
+        "rescue_spreads_groups",
+        RESCUE_ORDER_SIM,
+        "stores the rescued hooks of one group on several cores",
     ),
     of(
         "window_always_waits",

@@ -1,7 +1,7 @@
 //! The deliveries that the rescuer already has. Copying them again would multiply hooks whenever nodes
 //! rescue each other in turn.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use ankusa_wal::format::envelope;
@@ -11,7 +11,7 @@ use ankusa_wal::{HookId, State, mutations};
 use super::store::Copy;
 use crate::{Fleet, Timeout};
 
-/// Limits the table to 50 MiB. Further deliveries may be copied again.
+/// Limits the tables to 60 MiB. Further deliveries may be copied again.
 const ROWS_MAX: usize = 1_800_000;
 /// The copies of one delivery up to which a rescue adds another.
 const COPIES_MAX: u8 = 2;
@@ -28,6 +28,9 @@ pub(super) struct Held {
     sinks: HashMap<Box<[u8]>, u32>,
     /// Includes what the pass has copied, because the other node can hold a delivery twice.
     rows: HashMap<(HookId, u32), Copies>,
+    /// The hashes of the groups of which the pass has copied a waiting hook. Their later hooks must follow that one, even
+    /// if this node has them already, or the group would end on an old state.
+    continued: HashSet<u32>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -90,14 +93,32 @@ impl Held {
         is_needed
     }
 
+    /// Like [`Held::admit`], for a waiting delivery of a hook in a group.
+    fn admit_to_group(&mut self, id: HookId, sink: &[u8], group: u64) -> bool {
+        let key = self.key(id, sink);
+        let group = (group as u32).wrapping_add(key.1);
+        let must_follow = self.continued.contains(&group)
+            && (self.rows.get(&key)).is_some_and(|held| held.count < COPIES_MAX);
+        if must_follow {
+            self.record(key, false);
+        }
+        let is_needed = must_follow || self.admit(id, sink, false);
+        if is_needed && self.continued.len() < ROWS_MAX {
+            self.continued.insert(group);
+        }
+        is_needed
+    }
+
     /// Removes from `copy` what this node has, and records the rest.
     pub(super) fn subtract_from(&mut self, copy: &mut Copy) {
         if mutations::is("rescue_copies_held") {
             return;
         }
         let (id, ..) = envelope::peek(&copy.envelope);
-        (copy.deliveries).retain(|(sink, _, state)| {
-            self.admit(id, sink, matches!(state, RowState::Dead { .. }))
+        let group = copy.group;
+        (copy.deliveries).retain(|(sink, _, state)| match (state, group) {
+            (RowState::Due { .. }, Some(group)) => self.admit_to_group(id, sink, group),
+            (state, _) => self.admit(id, sink, matches!(state, RowState::Dead { .. })),
         });
         copy.quarantine
             .take_if(|_| !self.admit(id, QUARANTINE, false));
@@ -157,6 +178,7 @@ mod tests {
             let delivery = |sink: &&str| (name(sink), 0, state);
             for kept in [kept, &[]] {
                 let mut copy = Copy {
+                    group: None,
                     envelope: vec![0; 96],
                     deliveries: ["due", "dead", "twice", "other", "new"]
                         .iter()

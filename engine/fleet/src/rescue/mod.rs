@@ -13,6 +13,7 @@ pub(crate) mod record;
 mod router;
 mod scratch;
 mod signs;
+mod sorter;
 mod store;
 mod worker;
 mod writer;

@@ -243,6 +243,8 @@ fn copy_all(
         }
     }
     let mut progress = survey.finish(fleet);
+    // A pass that has begun to copy in order has read everything, and has added the finished deliveries to the history.
+    let is_first_reading = cursor.merged.is_none();
     let keys = quarantine_keys(&config);
     let mut writer = Writer::new(lease, scratch, Held::read(fleet)?);
     for shard in shards.into_iter().filter(|shard| *shard >= from.shard) {
@@ -253,7 +255,11 @@ fn copy_all(
             let mut loaded = writer
                 .scratch
                 .load(&config, &*folder, &backup.manifest, entry)?;
-            progress.apply_to_backup(shard, &mut loaded, first_new_seq(shard, from))?;
+            let new_from = match is_first_reading {
+                true => first_new_seq(shard, from),
+                false => Seq(u64::MAX),
+            };
+            progress.apply_to_backup(shard, &mut loaded, new_from)?;
             writer.note_losses(shard, &loaded.state);
             if shard == 0 {
                 unfinished.get_or_insert_with(|| Unfinished::of(&config, &loaded.state));
@@ -286,7 +292,8 @@ fn copy_all(
             }
             if let Some(mut copy) = router.copy(&record) {
                 let is_new = step(partition, &record) >= from;
-                let ended = progress.apply_to_record(&record, &mut copy, is_new)?;
+                let ended =
+                    progress.apply_to_record(&record, &mut copy, is_new && is_first_reading)?;
                 let ended = ended.iter().map(|(sink, end)| (&**sink, end.number));
                 let copied = copy.deliveries.iter();
                 let copied = copied.map(|(sink, ..)| (&**sink, End::HandedOver as u8));
@@ -302,6 +309,7 @@ fn copy_all(
     for warning in unfinished.iter().flat_map(Unfinished::warnings) {
         writer.add_warning(None, warning);
     }
+    writer.copy_in_order()?;
     let published = match writer.has_faults() {
         // Otherwise Redis would make all nodes drop the events that the providers send again.
         true => lost_periods::publish_of_peer(&fleet.system, &config, &id, loss),
@@ -457,5 +465,6 @@ pub(super) fn from_backup(state: &ankusa_wal::State, seq: Seq, envelope: Vec<u8>
         quarantine: entry
             .filter(|_| holds.has(Holds::QUARANTINE))
             .map(Vec::from),
+        group: None,
     })
 }

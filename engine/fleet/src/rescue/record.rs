@@ -1,7 +1,7 @@
 //! The stored state of a rescue, and the plan of a pass. Pure.
 //!
-//! A *pass* copies one backup and some ranges of the intake log, shard by shard: first the shard's
-//! live hooks by seq, then its records by partition and position.
+//! A *pass* reads one backup and some ranges of the intake log, shard by shard: first the shard's
+//! live hooks by seq, then its records by partition and position. It copies them by their time of receipt.
 
 use ankusa_intake::Bounds;
 use ankusa_records::health::problems::Loss;
@@ -98,8 +98,12 @@ pub struct Cursor {
     /// The identity of the intake log.
     pub log: String,
     pub ranges: Vec<Range>,
-    /// The next hook. `None` unless a pass is unfinished.
+    /// The first hook that the pass must still read. `None` unless a pass is unfinished.
     pub(super) next: Option<Step>,
+    /// Of the hooks from `next` on, those up to this place are copied too. Release 0.13.0 drops the field, and copies
+    /// them again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) merged: Option<Place>,
 }
 
 /// A backup of a rescuer, and the incarnation of the store that made it or was restored from it.
@@ -125,7 +129,15 @@ pub struct Range {
     pub below: u64,
 }
 
-/// The place of a hook in a pass.
+/// The place of a hook in the order in which a pass copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Place {
+    pub(super) id: [u8; 16],
+    /// The other node can have several hooks with one ID.
+    pub(super) step: Step,
+}
+
+/// The place of a hook in the order in which a pass reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Step {
     pub(super) shard: u16,
@@ -297,6 +309,7 @@ impl Record {
                 log: identity.cloned().unwrap_or_default(),
                 ranges: log.iter().flat_map(|log| &log.bounds).map(range).collect(),
                 next: Some(Step::default()),
+                merged: None,
             };
         }
         for fault in self.cursor.find_faults(backup, log) {

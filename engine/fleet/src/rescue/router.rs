@@ -6,6 +6,7 @@ use ankusa_config::Config;
 use ankusa_delivery::dispatch::NO_SOURCE;
 use ankusa_intake::Replayed;
 use ankusa_recovery::CurrentSources;
+use ankusa_recovery::resume::SinkNames;
 use ankusa_wal::format::mismatch;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Envelope, mutations};
@@ -58,6 +59,16 @@ impl Router {
             deliveries: sinks.map(|sink| (sink, 0, state)).collect(),
             needs_archive: self.config.archive.enabled && record.quarantine.is_none(),
             quarantine: record.quarantine.as_deref().map(Vec::from),
+            group: None,
         })
+    }
+
+    /// The value of [`Copy::group`]. All sinks of a source share its groups.
+    pub(super) fn group(&self, copy: &Copy) -> Option<u64> {
+        let hook = Envelope::parse(&copy.envelope).ok()?;
+        let mut sinks = (copy.deliveries.iter())
+            .map(|(sink, ..)| SinkNames::new(hook.tenant, hook.source, sink));
+        let grouping = sinks.find_map(|sink| self.sources.grouping(&sink))?;
+        Some((grouping.group_of)(&hook))
     }
 }

@@ -43,6 +43,8 @@ pub(super) struct Scratch {
     spools: BTreeMap<u16, BufWriter<SyncedFile>>,
     /// The envelopes of deferred hooks, and their total size.
     deferred: (SyncedFile, u64),
+    /// The chunks of the copies that wait to be sorted, and their total size.
+    chunks: (SyncedFile, u64),
 }
 
 /// A file that is synced in small steps. A large writeback would delay the syncs of the WAL.
@@ -100,8 +102,10 @@ impl Scratch {
         let created = DirBuilder::new().mode(0o700).create(&dir);
         created.map_err(RescueError::Scratch)?;
         let deferred = SyncedFile::create(&dir.join("deferred")).map_err(RescueError::Scratch)?;
+        let chunks = SyncedFile::create(&dir.join("chunks")).map_err(RescueError::Scratch)?;
         Ok(Scratch {
             deferred: (deferred, 0),
+            chunks: (chunks, 0),
             dir,
             reserve_bytes,
             headroom: Arc::default(),
@@ -158,20 +162,32 @@ impl Scratch {
     /// Saves the envelope of a hook that cannot be stored yet, and returns its place.
     pub(super) fn defer(&mut self, envelope: &[u8]) -> Result<Range<u64>, RescueError> {
         self.take(envelope.len() as u64)?;
-        let (file, end) = &mut self.deferred;
-        file.write_all(envelope).map_err(RescueError::Scratch)?;
-        *end += envelope.len() as u64;
-        Ok(*end - envelope.len() as u64..*end)
+        append(&mut self.deferred, envelope)
     }
 
     pub(super) fn read_deferred(&self, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {
-        let mut envelope = vec![0; (place.end - place.start) as usize];
-        let read = self
-            .deferred
-            .0
-            .file
-            .read_exact_at(&mut envelope, place.start);
-        read.map(|()| envelope).map_err(RescueError::Scratch)
+        read(&self.deferred.0, place)
+    }
+
+    /// Saves a chunk of copies, and returns its place. `None` unless there is room to defer all of them too.
+    pub(super) fn add_chunk(&mut self, chunk: &[u8]) -> Result<Option<Range<u64>>, RescueError> {
+        let spare = self.chunks.1 + chunk.len() as u64;
+        match self.take(chunk.len() as u64 + spare) {
+            Err(RescueError::Space(_)) => return Ok(None),
+            taken => taken?,
+        }
+        self.written -= spare;
+        append(&mut self.chunks, chunk).map(Some)
+    }
+
+    pub(super) fn read_chunk(&self, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {
+        read(&self.chunks.0, place)
+    }
+
+    pub(super) fn clear_chunks(&mut self) -> Result<(), RescueError> {
+        let file = SyncedFile::create(&self.dir.join("chunks")).map_err(RescueError::Scratch)?;
+        self.written -= std::mem::replace(&mut self.chunks, (file, 0)).1;
+        Ok(())
     }
 
     /// The shards that have log records.
@@ -232,6 +248,18 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.dir);
     }
+}
+
+fn append((file, end): &mut (SyncedFile, u64), bytes: &[u8]) -> Result<Range<u64>, RescueError> {
+    file.write_all(bytes).map_err(RescueError::Scratch)?;
+    *end += bytes.len() as u64;
+    Ok(*end - bytes.len() as u64..*end)
+}
+
+fn read(file: &SyncedFile, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {
+    let mut bytes = vec![0; (place.end - place.start) as usize];
+    let read = file.file.read_exact_at(&mut bytes, place.start);
+    read.map(|()| bytes).map_err(RescueError::Scratch)
 }
 
 /// A rescue does not use dedupe keys.

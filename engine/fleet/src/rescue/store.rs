@@ -1,6 +1,7 @@
 //! Stores copies of another node's hooks in a core's home shard, within half of this node's limits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub(super) struct Copy {
     pub(super) needs_archive: bool,
     /// The hook's row in the quarantine index, if it is quarantined.
     pub(super) quarantine: Option<Vec<u8>>,
+    /// The hash of the hook's group, if one of its sinks keeps an order.
+    pub(super) group: Option<u64>,
 }
 
 /// A limit of this node, half of which a rescue may use.
@@ -86,11 +89,13 @@ pub(super) struct Written {
     pub(super) deferred: Vec<usize>,
 }
 
-/// Stores or defers the copies from index `from` on, until the node's limit keeps one out.
+/// Stores or defers the copies in `range`, until the node's limit keeps one out. The limits in `full` have deferred an
+/// earlier copy, so they defer all.
 pub(super) async fn write(
     core: Rc<Core>,
     copies: Arc<[Copy]>,
-    from: usize,
+    range: Range<usize>,
+    mut full: BTreeSet<Limit>,
 ) -> Result<Written, RescueError> {
     let home = core.home().map_err(|_| RowError::Unavailable)?;
     let room = home.commit.room_for_copies().await?;
@@ -118,9 +123,9 @@ pub(super) async fn write(
     };
     // The other node's clock may have been ahead.
     let now_ms = core.host.wall_ms();
-    let (mut usages, mut full) = (BTreeMap::new(), BTreeSet::new());
+    let mut usages = BTreeMap::new();
     let (mut batch, mut written) = (Batch::default(), Written::default());
-    for (at, copy) in copies.iter().enumerate().skip(from) {
+    for (at, copy) in range.clone().zip(&copies[range]) {
         let ((id, tenant, source), len) =
             (envelope::peek(&copy.envelope), copy.envelope.len() as u64);
         if let Some(limit) = copy.limit() {

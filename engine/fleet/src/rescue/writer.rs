@@ -3,8 +3,11 @@
 //!
 //! A hook that the limit of its tenant or of the quarantine keeps out is *deferred* to the end, so that
 //! it delays no other tenant. The cursor does not pass a deferred hook.
+//!
+//! The copies are stored by their time of receipt. Those of one group go to one core if a sink keeps their order, because
+//! a shard delivers a group in the order in which it has stored it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,8 +16,10 @@ use ankusa_runtime::states::PeerState;
 use ankusa_runtime::system::Size;
 
 use super::held::Held;
-use super::record::{Missing, Stage, Step};
+use super::record::{Missing, Place, Stage, Step};
+use super::router::Router;
 use super::scratch::Scratch;
+use super::sorter::{CHUNK_BYTES, Sorter};
 use super::store::{self, Copy, Limit, Written};
 use super::{Lease, RescueError};
 use crate::host_loss::{lost_periods, recent_losses};
@@ -33,6 +38,7 @@ const SAVE_HEARTBEATS: u32 = 3;
 #[derive(Clone, Copy, PartialEq)]
 struct Progress {
     next: Step,
+    merged: Option<Place>,
     copied: u64,
 }
 
@@ -40,6 +46,8 @@ pub(super) struct Writer<'a, 'f> {
     lease: &'a mut Lease<'f>,
     pub(super) scratch: Scratch,
     held: Held,
+    sorter: Sorter,
+    router: Router,
     group: Vec<Copy>,
     /// Each copy's envelope is at the given place of `scratch`.
     deferred: BTreeMap<Limit, VecDeque<(Copy, Range<u64>)>>,
@@ -63,10 +71,13 @@ impl<'a, 'f> Writer<'a, 'f> {
         let now = lease.fleet.system.now();
         let progress = Progress {
             next: lease.record.cursor.next.unwrap_or_default(),
+            merged: lease.record.cursor.merged,
             copied: lease.record.copied,
         };
         Writer {
             backup_at: now + lease.fleet.sharing().heartbeat * SAVE_HEARTBEATS,
+            sorter: Sorter::new(lease.fleet.system.size(CHUNK_BYTES)),
+            router: Router::of(lease.fleet.config()),
             lease,
             scratch,
             held,
@@ -105,10 +116,41 @@ impl<'a, 'f> Writer<'a, 'f> {
         !self.lease.record.faults.is_empty()
     }
 
-    pub(super) fn add(&mut self, step: Step, mut copy: Copy) -> Result<(), RescueError> {
-        if copy.is_empty() {
+    /// Takes the next hook that the pass has read. If the disk has no room to sort more, those so far are copied, so the
+    /// later ones can be out of order.
+    pub(super) fn add(&mut self, step: Step, copy: Copy) -> Result<(), RescueError> {
+        let done = self.queued.merged;
+        if copy.is_empty() || self.sorter.add(&mut self.scratch, step, copy, done)? {
             return Ok(());
         }
+        let mut copied = self.queued.copied;
+        while let Some((_, copy)) = self.sorter.next(&mut self.scratch)? {
+            self.queue(copy)?;
+            copied += 1;
+        }
+        let next = Step {
+            at: step.at + 1,
+            ..step
+        };
+        (self.queued.next, self.queued.copied) = (next, copied);
+        Ok(())
+    }
+
+    /// Copies the hooks, once the pass has read all of them.
+    pub(super) fn copy_in_order(&mut self) -> Result<(), RescueError> {
+        while let Some((place, copy)) = self.sorter.next(&mut self.scratch)? {
+            self.queue(copy)?;
+            (self.queued.merged, self.queued.copied) = (Some(place), self.queued.copied + 1);
+        }
+        Ok(())
+    }
+
+    fn queue(&mut self, mut copy: Copy) -> Result<(), RescueError> {
+        let config = self.lease.fleet.config();
+        if !Arc::ptr_eq(&self.router.config, &config) {
+            self.router = Router::of(config);
+        }
+        copy.group = self.router.group(&copy);
         // IMPORTANT: the hook still counts as copied, because this node's own copy may be in no backup.
         self.held.subtract_from(&mut copy);
         if self.is_full(&self.group, copy.envelope.len()) {
@@ -121,13 +163,6 @@ impl<'a, 'f> Writer<'a, 'f> {
             Some(limit) => self.defer(limit, copy)?,
             None => self.group.push(copy),
         }
-        self.queued = Progress {
-            next: Step {
-                at: step.at + 1,
-                ..step
-            },
-            copied: self.queued.copied + 1,
-        };
         Ok(())
     }
 
@@ -149,7 +184,10 @@ impl<'a, 'f> Writer<'a, 'f> {
     }
 
     fn flush(&mut self) -> Result<(), RescueError> {
-        let copies: Arc<[Copy]> = std::mem::take(&mut self.group).into();
+        let mut copies = std::mem::take(&mut self.group);
+        // The copies for one core are then written together.
+        copies.sort_by_key(|copy| self.core_of(copy));
+        let copies: Arc<[Copy]> = copies.into();
         for at in self.write(&copies)? {
             let limit = copies[at].limit().unwrap_or(Limit::Node);
             self.defer(limit, copies[at].clone())?;
@@ -160,6 +198,12 @@ impl<'a, 'f> Writer<'a, 'f> {
         Ok(())
     }
 
+    /// `None` if any core may store the copy.
+    fn core_of(&self, copy: &Copy) -> Option<usize> {
+        let group = (copy.group).filter(|_| !ankusa_wal::mutations::is("rescue_spreads_groups"))?;
+        Some((group % self.lease.fleet.node.cores as u64) as usize)
+    }
+
     /// Writes a group, and returns the indexes of the copies to defer. An error of the store only pauses
     /// the rescue, so that no work is repeated.
     fn write(&mut self, copies: &Arc<[Copy]>) -> Result<Vec<usize>, RescueError> {
@@ -167,9 +211,14 @@ impl<'a, 'f> Writer<'a, 'f> {
         while done < copies.len() {
             fleet.system.sleep(fleet.system.until(self.write_at));
             let (began, copies) = (self.lease.fleet.system.now(), Arc::clone(copies));
-            self.core = (self.core + 1) % fleet.node.cores;
+            let own = copies[done..].iter().find_map(|copy| self.core_of(copy));
+            self.core = own.unwrap_or((self.core + 1) % fleet.node.cores);
+            let is_here = |copy: &&Copy| self.core_of(copy).is_none_or(|core| core == self.core);
+            let range = done..done + copies[done..].iter().take_while(is_here).count();
+            let full =
+                BTreeSet::from_iter(deferred.iter().filter_map(|at: &usize| copies[*at].limit()));
             let written = fleet.on_core_at(self.core, Duration::MAX, move |core| {
-                Box::pin(store::write(core, copies, done))
+                Box::pin(store::write(core, copies, range, full))
             });
             let (written, cause) = match written? {
                 Ok(written) => (written, RescueError::Limit(Limit::Node)),
@@ -240,6 +289,7 @@ impl<'a, 'f> Writer<'a, 'f> {
         {
             let record = &mut self.lease.record;
             (record.cursor.next, record.copied) = (Some(progress.next), progress.copied);
+            record.cursor.merged = progress.merged;
             record.saved_in = super::own_backup(fleet, fleet.node.backups.newest());
             is_changed = true;
         }
@@ -296,7 +346,7 @@ impl<'a, 'f> Writer<'a, 'f> {
         assert!(self.group.is_empty() && self.is_saved());
         let record = &mut self.lease.record;
         (record.stage, record.cursor.next, record.paused) = (Stage::Complete, None, None);
-        record.total = record.copied;
+        (record.cursor.merged, record.total) = (None, record.copied);
         record.completed_at_ms = Some(self.lease.fleet.system.wall_ms());
         self.lease.save()
     }

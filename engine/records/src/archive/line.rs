@@ -18,6 +18,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The limit on a body for the faster escaping, which reserves six times its size.
 const FAST_ESCAPE_BYTES_MAX: usize = 256 << 10;
 
+/// Every line begins with this text and its ID.
+const START: &[u8] = br#"{"id":""#;
+
 /// The field names are part of the object format.
 #[derive(Debug, PartialEq, Deserialize)]
 pub struct Line<'a> {
@@ -83,11 +86,22 @@ impl<'a> Line<'a> {
         }
     }
 
+    /// The lines of a frame with their IDs, which are found without parsing the rest. `None` if a line has none.
+    pub(super) fn split(text: &[u8]) -> Option<Vec<(HookId, &[u8])>> {
+        let mut start = 0;
+        let line = |end: usize| {
+            let line = &text[std::mem::replace(&mut start, end + 1)..end];
+            let id = line.strip_prefix(START)?.first_chunk::<36>()?;
+            Some((HookId::parse(str::from_utf8(id).ok()?)?, line))
+        };
+        memchr::memchr_iter(b'\n', text).map(line).collect()
+    }
+
     /// Appends the line, without a line feed.
     pub(super) fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
         let mut id = [0; 36];
         self.id.write_text(&mut id);
-        out.extend_from_slice(b"{\"id\":\"");
+        out.extend_from_slice(START);
         out.extend_from_slice(&id);
         out.extend_from_slice(b"\",\"received_at\":");
         serde_json::to_writer(&mut *out, &self.received_at)?;

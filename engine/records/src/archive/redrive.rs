@@ -1,4 +1,4 @@
-//! The replay kind `archive`: stores archived hooks again, for the current sinks of their source.
+//! The replay kind `archive`: stores archived hooks again, oldest first, for the current sinks of their source.
 //!
 //! Runs on shard 0, which is the home shard of core 0. A reader thread decodes each page.
 
@@ -105,8 +105,10 @@ impl Redrive {
         let (selection, limit) = (Selection::clone(&page.selection), page.limit);
         let (erasures, system) = (erase::count(&self.core), self.core.node.system.clone());
         let objects = Arc::clone(&self.objects);
+        let lines_bytes = job_bytes(&self.core.config.borrow()) as usize / 2;
         let (walk, (hooks, is_end)) = read(&self.core, TIMEOUT, move |store| {
-            let mut walk = walk.map_or_else(|| Walk::new(system, store, period, position), Ok)?;
+            let new = || Walk::new(system, store, period, position, lines_bytes);
+            let mut walk = walk.map_or_else(new, Ok)?;
             walk.whole = Some(objects);
             walk.note_erasures(store, erasures)?;
             let page = read_page(store, &mut walk, &selection, limit)?;
@@ -353,7 +355,7 @@ fn read_page(
             }
             _ => {}
         }
-        let is_full = bytes > 0 && bytes + walk.next_body_bytes() > PAGE_BYTES;
+        let is_full = bytes > 0 && bytes + walk.next_bytes() > PAGE_BYTES;
         if is_full || hooks.len() >= limit || deadline.has_passed() {
             return Ok((hooks, false));
         }

@@ -45,7 +45,11 @@ fn new_store() -> (tempfile::TempDir, LocalStore) {
 }
 
 /// Writes one hook per millisecond, and returns the object's path.
-pub(crate) fn put(store: &LocalStore, times: std::ops::Range<u64>, body_bytes: usize) -> String {
+pub(crate) fn put(
+    store: &LocalStore,
+    times: impl Iterator<Item = u64>,
+    body_bytes: usize,
+) -> String {
     let mut builder = Builder::new().unwrap();
     for at_ms in times {
         builder.push(&hook(at_ms, body_bytes)).unwrap();
@@ -162,7 +166,8 @@ fn walk_resumes_at_every_position_and_skips_second_copies() {
     put(&store, MIDNIGHT + 2..MIDNIGHT + 5, 1);
     let period = MIDNIGHT - 3..=MIDNIGHT + 3;
     let times = |restarts: bool| {
-        let open = |position| Walk::new(System::REAL, &store, period.clone(), position).unwrap();
+        let open =
+            |position| Walk::new(System::REAL, &store, period.clone(), position, 1 << 20).unwrap();
         let (mut walk, mut times) = (open(Position::default()), Vec::new());
         loop {
             let before = walk.position.clone();
@@ -182,6 +187,58 @@ fn walk_resumes_at_every_position_and_skips_second_copies() {
     assert_eq!(times(false), expected);
 }
 
+/// The times of the hooks that a walk returns from a position, and its position after the first `count`.
+fn walked(store: &dyn BackupStore, position: Position, count: usize) -> (Vec<u64>, Position) {
+    let mut walk = Walk::new(System::REAL, store, ALWAYS, position, 300_000).unwrap();
+    let mut times = Vec::new();
+    while times.len() < count {
+        match walk.step(store).unwrap() {
+            Next::Hook(line) => times.push(line.received_at - MIDNIGHT),
+            Next::Nothing => {}
+            Next::End => break,
+        }
+    }
+    (times, walk.position)
+}
+
+#[test]
+fn overlapping_and_unsorted_objects_are_merged_from_every_position() {
+    let (_dir, store) = new_store();
+    for first in 0..3 {
+        put(
+            &store,
+            (0..8).rev().map(|n| MIDNIGHT + first + 3 * n),
+            100_000,
+        );
+    }
+    put(&store, MIDNIGHT + 24..MIDNIGHT + 30, 10);
+    for count in 0..=30 {
+        let (mut times, position) = walked(&store, Position::default(), count);
+        times.extend(walked(&store, position, usize::MAX).0);
+        assert_eq!(times, Vec::from_iter(0..30));
+    }
+}
+
+#[test]
+fn a_position_of_objects_and_lines_alone_skips_no_hook() {
+    let (_dir, store) = new_store();
+    let even = put(&store, (MIDNIGHT..MIDNIGHT + 10).step_by(2), 200_000);
+    put(&store, (MIDNIGHT + 1..MIDNIGHT + 10).step_by(2), 10);
+    put(&store, MIDNIGHT + 10..MIDNIGHT + 13, 10);
+    let read = |cursor| serde_json::from_value(cursor).unwrap();
+
+    // Release 0.13.0 has sent four lines of the first object.
+    let old = serde_json::json!({ "hour": MIDNIGHT / HOUR_MS, "object": even, "line": 4 });
+    let (first, position) = walked(&store, read(old), 2);
+    let rest = walked(&store, position, usize::MAX).0;
+    assert_eq!([first, rest].concat(), [1, 3, 5, 7, 8, 9, 10, 11, 12]);
+
+    // It reads a position without `last`.
+    let mut new = serde_json::json!(walked(&store, Position::default(), 11).1);
+    new.as_object_mut().unwrap().remove("last");
+    assert_eq!(walked(&store, read(new), usize::MAX).0, [10, 11, 12]);
+}
+
 #[test]
 fn writers_with_the_same_name_and_period_keep_both_objects() {
     let (_dir, store) = new_store();
@@ -196,7 +253,7 @@ fn writers_with_the_same_name_and_period_keep_both_objects() {
 fn an_erased_hook_is_neither_found_nor_replayed() {
     let (_dir, store) = new_store();
     put(&store, MIDNIGHT..MIDNIGHT + 3, 1);
-    let mut walk = Walk::new(System::REAL, &store, ALWAYS, Position::default()).unwrap();
+    let mut walk = Walk::new(System::REAL, &store, ALWAYS, Position::default(), 1 << 20).unwrap();
     let mut next = |erasures| loop {
         walk.note_erasures(&store, erasures).unwrap();
         match walk.step(&store).unwrap() {
@@ -265,7 +322,7 @@ fn a_replay_reads_the_other_hooks_while_two_nodes_rewrite_their_object() {
         erase::rewrite(&store, entry, &listing.erased(), |_| false, node).unwrap()
             == erase::Rewrite::Done
     };
-    let mut walk = Walk::new(System::REAL, &store, ALWAYS, Position::default()).unwrap();
+    let mut walk = Walk::new(System::REAL, &store, ALWAYS, Position::default(), 1 << 20).unwrap();
     while !matches!(walk.step(&store).unwrap(), Next::Hook(_)) {}
 
     // The first node's write is the last, and lacks the second node's erasure.

@@ -1,11 +1,15 @@
-//! Reads the hooks of a period in a repeatable order, from a position that can be saved. Blocking.
+//! Reads the hooks of a period by their time of receipt, from a position that can be saved. Blocking.
+//!
+//! The objects of an hour overlap if several cores or nodes have written them, and their lines are not sorted. Their
+//! frames are therefore the runs of a [`Merge`].
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::element_id::ErasedSet;
+use ankusa_runtime::merge::{self, Merge};
 use ankusa_runtime::system::System;
 use ankusa_wal::HookId;
 use serde::{Deserialize, Serialize};
@@ -15,19 +19,41 @@ use super::layout::{self, Entry, Listing, Period};
 use super::line::Line;
 use super::object::Frame;
 use super::read_ahead::Objects;
+use crate::history::times::first_id;
 use crate::jobs::scan::dead_letters::received_ms;
 
-/// At least this many recent ids are remembered, to skip hooks that were archived twice.
-const RECENT_IDS: usize = 100_000;
+/// The memory that a line takes in addition to its text.
+const LINE_OVERHEAD_BYTES: usize = 128;
 /// How soon a walk notices a hook that another node has erased.
 const MARKERS_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// The next line to read. This is the stored cursor of a replay job.
+/// What a walk has passed. This is the stored cursor of a replay job.
+///
+/// Release 0.13.0 reads the objects one after another, and knows only `hour`, `object` and `line`. It can continue
+/// from them, and then repeats the hooks of the unfinished objects.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Position {
     hour: u64,
+    /// The objects with lower paths are finished.
     object: String,
+    /// So are this many lines at the start of `object`.
     line: usize,
+    /// So are the hooks up to this ID, in all objects.
+    #[serde(default)]
+    last: Option<[u8; 16]>,
+}
+
+/// A run of the merge: a frame of an object, or its index if `frame` is `None`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Run {
+    object: usize,
+    frame: Option<usize>,
+}
+
+/// A line that is parsed when its turn comes.
+struct Unparsed {
+    object: usize,
+    text: Vec<u8>,
 }
 
 /// The result of one step.
@@ -46,12 +72,13 @@ pub(super) struct Walk {
     period: Period,
     pub(super) position: Position,
     hours: VecDeque<u64>,
-    objects: VecDeque<Entry>,
-    open: Option<(Entry, VecDeque<Frame>)>,
-    /// The number of the first line in the next frame of the open object.
-    frame_line: usize,
-    lines: VecDeque<Line<'static>>,
-    recent: [HashSet<HookId>; 2],
+    /// The objects of the current hour, by path.
+    objects: Vec<Entry>,
+    /// The first of them that is unfinished.
+    unfinished: usize,
+    /// The indexes of the open objects.
+    frames: BTreeMap<usize, Vec<Frame>>,
+    merge: Merge<HookId, Run, Unparsed>,
     /// The erased hooks of the current hour.
     erased: ErasedSet,
     /// When they were listed.
@@ -61,11 +88,13 @@ pub(super) struct Walk {
 }
 
 impl Walk {
+    /// The lines that wait for their turn take at most `bytes_max`.
     pub(super) fn new(
         system: System,
         store: &dyn BackupStore,
         period: Period,
         position: Position,
+        bytes_max: usize,
     ) -> Result<Walk, ArchiveError> {
         let mut hours = layout::hours(store, &period)?;
         hours.retain(|hour| *hour >= position.hour);
@@ -75,11 +104,10 @@ impl Walk {
             period,
             position,
             hours: hours.into(),
-            objects: VecDeque::new(),
-            open: None,
-            frame_line: 0,
-            lines: VecDeque::new(),
-            recent: Default::default(),
+            objects: Vec::new(),
+            unfinished: 0,
+            frames: BTreeMap::new(),
+            merge: Merge::new(bytes_max),
             erased: ErasedSet::default(),
             listed: None,
             erasures: 0,
@@ -106,41 +134,109 @@ impl Walk {
         {
             self.list_markers(store)?;
         }
-        if let Some(line) = self.lines.pop_front() {
-            self.position.line += 1;
-            let is_wanted =
-                self.period.contains(&received_ms(&line.id.0)) && !self.erased.contains(&line.id);
-            if is_wanted && self.is_new(line.id) {
-                return Ok(Next::Hook(Box::new(line)));
+        match self.merge.pop() {
+            Some(merge::Next::Item { key: id, item }) => {
+                self.pass(id);
+                if !self.erased.contains(&id) {
+                    // The parser's message may quote a hook's content, so it is not passed on.
+                    let line = serde_json::from_slice(&item.text)
+                        .map_err(|_| self.objects[item.object].damaged("invalid line"))?;
+                    return Ok(Next::Hook(line));
+                }
             }
-        } else if let Some((entry, frames)) = &mut self.open
-            && let Some(frame) = frames.pop_front()
-        {
-            let done = self.position.line - self.frame_line;
-            self.frame_line += frame.hooks.len();
-            if done < frame.hooks.len() {
-                self.lines = entry.lines(store, &frame)?.into_iter().skip(done).collect();
-            }
-        } else if let Some(mut entry) = self.objects.pop_front() {
-            entry.whole = self.whole.clone().filter(|_| layout::is_bucket(store));
-            let frames = entry.frames(store)?;
-            if entry.path != self.position.object {
-                (self.position.object, self.position.line) = (entry.path.clone(), 0);
-            }
-            (self.open, self.frame_line) = (Some((entry, frames.into())), 0);
-        } else if let Some(hour) = self.hours.pop_front() {
-            self.objects = self.list(store, hour)?.objects("", &self.period).into();
-            let mut from = self.position.object.as_str();
-            if self.objects.iter().all(|entry| entry.path != from) {
-                // An eviction may have replaced the object with one whose name differs only in the hash.
-                from = from.rsplit_once('-').map_or(from, |(stem, _)| stem);
-            }
-            self.objects.retain(|entry| entry.path.as_str() >= from);
-            self.position.hour = hour;
-        } else {
-            return Ok(Next::End);
+            Some(merge::Next::Read { run, from }) => match run.frame {
+                Some(frame) => self.read_frame(store, run.object, frame, from)?,
+                None => self.read_index(store, run.object, from)?,
+            },
+            None => match self.hours.pop_front() {
+                Some(hour) => self.begin_hour(store, hour)?,
+                None => return Ok(Next::End),
+            },
         }
         Ok(Next::Nothing)
+    }
+
+    fn begin_hour(&mut self, store: &dyn BackupStore, hour: u64) -> Result<(), ArchiveError> {
+        self.objects = self.list(store, hour)?.objects("", &self.period);
+        let mut from = self.position.object.as_str();
+        if self.objects.iter().all(|entry| entry.path != from) {
+            // An eviction may have replaced the object with one whose name differs only in the hash.
+            from = from.rsplit_once('-').map_or(from, |(stem, _)| stem);
+        }
+        let passed_ms = self.position.last.as_ref().map_or(0, received_ms);
+        (self.objects).retain(|entry| entry.path.as_str() >= from && entry.last_ms >= passed_ms);
+        for (object, entry) in self.objects.iter_mut().enumerate() {
+            entry.whole = self.whole.clone().filter(|_| layout::is_bucket(store));
+            let frame = None;
+            (self.merge).add_run(Run { object, frame }, first_id(entry.first_ms));
+        }
+        self.position.hour = hour;
+        self.unfinished = 0;
+        self.frames.clear();
+        Ok(())
+    }
+
+    fn read_index(
+        &mut self,
+        store: &dyn BackupStore,
+        object: usize,
+        from: HookId,
+    ) -> Result<(), ArchiveError> {
+        let frames = self.objects[object].frames(store)?;
+        for frame in (0..frames.len()).map(Some) {
+            self.merge.add_run(Run { object, frame }, from);
+        }
+        (self.frames).retain(|open, _| self.objects[*open].last_ms >= received_ms(&from.0));
+        self.frames.insert(object, frames);
+        Ok(())
+    }
+
+    fn read_frame(
+        &mut self,
+        store: &dyn BackupStore,
+        object: usize,
+        number: usize,
+        from: HookId,
+    ) -> Result<(), ArchiveError> {
+        let entry = &self.objects[object];
+        let frames = (self.frames.get(&object))
+            .ok_or_else(|| entry.damaged("it has a hook that is later than its name says"))?;
+        let mut finished = 0;
+        if entry.path == self.position.object {
+            let before = frames[..number].iter().map(|frame| frame.hooks.len()).sum();
+            finished = self.position.line.saturating_sub(before);
+        }
+        let text = entry.text(store, &frames[number])?;
+        let lines = Line::split(&text).filter(|lines| lines.len() == frames[number].hooks.len());
+        let lines =
+            lines.ok_or_else(|| entry.damaged("a frame does not contain the indexed hooks"))?;
+        let frame = Some(number);
+        for (id, text) in lines.into_iter().skip(finished) {
+            if id >= from
+                && Some(id.0) > self.position.last
+                && self.period.contains(&received_ms(&id.0))
+            {
+                let size = text.len() + LINE_OVERHEAD_BYTES;
+                self.merge.add(Run { object, frame }, id, size, || {
+                    let text = text.to_vec();
+                    Unparsed { object, text }
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the position past a hook.
+    fn pass(&mut self, id: HookId) {
+        self.position.last = Some(id.0);
+        let is_finished = |entry: &&Entry| entry.last_ms < received_ms(&id.0);
+        let rest = self.objects[self.unfinished..].iter();
+        self.unfinished += rest.take_while(is_finished).count();
+        if let Some(entry) = self.objects.get(self.unfinished)
+            && entry.path != self.position.object
+        {
+            (self.position.object, self.position.line) = (entry.path.clone(), 0);
+        }
     }
 
     fn list_markers(&mut self, store: &dyn BackupStore) -> Result<(), ArchiveError> {
@@ -155,16 +251,8 @@ impl Walk {
         Ok(listing)
     }
 
-    /// The body size of the hook that the next step can return.
-    pub(super) fn next_body_bytes(&self) -> usize {
-        self.lines.front().map_or(0, |line| line.body.0.len())
-    }
-
-    fn is_new(&mut self, id: HookId) -> bool {
-        let [newer, older] = &mut self.recent;
-        if newer.len() == RECENT_IDS {
-            *older = std::mem::take(newer);
-        }
-        !older.contains(&id) && newer.insert(id)
+    /// About the size of the hook that the next step can return.
+    pub(super) fn next_bytes(&self) -> usize {
+        self.merge.peek().map_or(0, |line| line.text.len())
     }
 }

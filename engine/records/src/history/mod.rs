@@ -21,6 +21,7 @@ pub(super) mod requests;
 mod resend;
 mod resend_order;
 mod resend_stream;
+mod resend_window;
 mod row;
 mod scan;
 mod seal;

@@ -1,14 +1,14 @@
-//! The replay kind `events`: resends the hooks that a search finds, newest first, or oldest first if one of
-//! the sinks is `ordered`.
+//! The replay kind `events`: resends the hooks that a search finds, oldest first.
 //!
 //! A hook's dead letters are retried, and its other sinks get nothing. A hook that is still waiting is
 //! skipped. Any other accepted hook is stored again, from the store or the archive. Runs on shard 0, and
-//! its cursor is the id of the last hook that it has handled, followed by one more byte if it runs oldest first.
+//! its cursor is the id of the last hook that it has handled, followed by one more byte.
+//!
+//! A cursor without that byte continues newest first. A dry run has one, and so can a job that release 0.13.0 has begun.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::error::Error;
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +25,13 @@ use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkName, S
 
 use super::resend_order::LastCopies;
 use super::resend_stream::{BODIES_BYTES_MAX, READ_TIME, Stream, objects_for};
+use super::resend_window::Window;
 use super::search::{Purpose, Reach, Row, Search};
+use super::times::{first_id, time};
 use super::{HistoryError, Writers};
+use crate::archive::layout::Period;
 use crate::archive::read_ahead::Objects;
-use crate::archive::{PAGE_BYTES, Target};
+use crate::archive::{PAGE_BYTES, Target, period_of};
 use crate::jobs::decisions::{Finder, Tally};
 use crate::jobs::redrive::job::{Page, Replayer, Selection, Step};
 use crate::jobs::redrive::split::Splitter;
@@ -47,8 +50,9 @@ pub struct Resend {
     search: Search,
     target: Target,
     shard: Rc<Shard<NodeDisk>>,
-    /// For a job that runs oldest first, the hooks that remain, newest first.
-    remaining: Cell<Option<Vec<HookId>>>,
+    window: Cell<Window>,
+    /// Whether one of the selected sinks keeps an order. `None` before the first step.
+    is_ordered: Cell<Option<bool>>,
     copies: RefCell<LastCopies>,
     /// `None` after a step that has failed.
     stream: Cell<Option<Stream>>,
@@ -103,7 +107,8 @@ impl Resend {
             search: search.with_reach(Reach::WithArchive(writers)),
             target: Target::new(Rc::clone(&core), Rc::clone(&shard)),
             shard,
-            remaining: Cell::default(),
+            window: Cell::default(),
+            is_ordered: Cell::default(),
             copies: RefCell::default(),
             stream: Cell::default(),
             objects: objects_for(&core, selection),
@@ -129,67 +134,91 @@ impl Resend {
         Ok((found.rows, found.next))
     }
 
-    /// The first `limit` hooks between two ids, oldest first, and where to continue.
+    /// About `wanted` hooks of the job that follow `after`, oldest first, and where to continue.
     async fn oldest(
         &self,
         search: &Search,
+        page: &Page,
         after: HookId,
-        before: HookId,
-        limit: usize,
+        wanted: usize,
     ) -> Result<Rows, Box<dyn Error>> {
-        let mut ids = match self.remaining.take() {
-            Some(ids) => ids,
-            None => {
-                // Copies from before a restart may still be waiting.
-                let note = |row: Row| {
-                    if row.trace.id <= after && self.is_waiting(row.trace.id) {
-                        self.copies.borrow_mut().add(&row.trace);
-                    }
-                    row.trace.id
-                };
-                self.all_in(
-                    search,
-                    HookId::default()..before,
-                    limit.max(STEP_HOOKS),
-                    note,
-                )
-                .await?
-            }
-        };
-        ids.truncate(ids.partition_point(|id| *id > after));
-        let (later, own) = ids.split_at(ids.len().saturating_sub(limit));
-        let (Some(&newest), Some(&oldest)) = (own.first(), own.last()) else {
+        let period = period_of(page);
+        let next = HookId((u128::from_be_bytes(after.0) + 1).to_be_bytes());
+        let left = time(next).max(*period.start())..=*period.end();
+        if left.is_empty() {
             return Ok((Vec::new(), None));
-        };
-        let end = HookId((u128::from_be_bytes(newest.0) + 1).to_be_bytes());
-        let mut rows = self
-            .all_in(search, oldest..end, own.len(), |row| row)
-            .await?;
-        rows.reverse();
-        let next = (!later.is_empty()).then_some(newest);
-        self.remaining.set(Some(ids));
-        Ok((rows, next))
+        }
+        let (mut window, rows_max) = (self.window.get(), (2 * wanted).max(STEP_HOOKS));
+        loop {
+            let (period, mut rows) = (window.of(&left), Vec::new());
+            let is_divisible = period.start() < period.end();
+            let add = |row: Row| {
+                rows.extend((row.trace.id > after).then_some(row));
+                !is_divisible || rows.len() <= rows_max
+            };
+            if !self.each_in(search, &period, rows_max + 1, add).await? {
+                let [newest, oldest] = [&rows[0], &rows[rows_max]].map(|row| time(row.trace.id));
+                window.narrow(&period, &(oldest..=newest));
+                continue;
+            }
+            window.advance(&period, rows.len(), wanted);
+            self.window.set(window);
+            rows.reverse();
+            // The states of further rows would be outdated before their turn.
+            let next = if rows.len() > 2 * wanted {
+                rows.truncate(2 * wanted);
+                rows.last().map(|row| row.trace.id)
+            } else {
+                let end = u128::from_be_bytes(first_id(period.end() + 1).0) - 1;
+                (period.end() < left.end()).then_some(HookId(end.to_be_bytes()))
+            };
+            return Ok((rows, next));
+        }
     }
 
-    /// Maps the hooks of a range, newest first.
-    async fn all_in<T>(
+    /// Calls `each` with the hooks of a period, newest first. Returns false as soon as it does.
+    async fn each_in(
         &self,
         search: &Search,
-        ids: Range<HookId>,
+        period: &Period,
         page_hooks: usize,
-        map: impl Fn(Row) -> T,
-    ) -> Result<Vec<T>, Box<dyn Error>> {
-        let (mut all, mut next) = (Vec::new(), Some(ids.end));
-        while let Some(before) = next.filter(|next| *next > ids.start) {
+        mut each: impl FnMut(Row) -> bool,
+    ) -> Result<bool, Box<dyn Error>> {
+        let (search, mut next) = (search.within(period), Some(first_id(period.end() + 1)));
+        while let Some(before) = next {
             let rows;
-            (rows, next) = self.newest(search, before, page_hooks).await?;
-            all.extend(
-                rows.into_iter()
-                    .filter(|row| row.trace.id >= ids.start)
-                    .map(&map),
-            );
+            (rows, next) = self.newest(&search, before, page_hooks).await?;
+            if !rows.into_iter().all(&mut each) {
+                return Ok(false);
+            }
         }
-        Ok(all)
+        Ok(true)
+    }
+
+    /// Whether one of the selected sinks keeps an order. If so, the first call also finds the copies from before a restart
+    /// that still wait. `last` is the last hook that the job has handled.
+    async fn is_ordered(&self, page: &Page, last: Option<HookId>) -> Result<bool, Box<dyn Error>> {
+        if let Some(is_ordered) = self.is_ordered.get() {
+            return Ok(is_ordered);
+        }
+        let is_selected = |sink: &SinkName| {
+            page.selection.has_source(&sink.tenant, &sink.source)
+                && page.selection.has_sink(&sink.name)
+        };
+        let is_ordered = self.shard.dispatch.has_ordered(is_selected).await;
+        if let Some(last) = last.filter(|_| is_ordered) {
+            let note = |row: Row| {
+                if row.trace.id <= last && self.is_waiting(row.trace.id) {
+                    self.copies.borrow_mut().add(&row.trace);
+                }
+                true
+            };
+            let handled = *period_of(page).start()..=time(last);
+            self.each_in(&self.search, &handled, STEP_HOOKS, note)
+                .await?;
+        }
+        self.is_ordered.set(Some(is_ordered));
+        Ok(is_ordered)
     }
 
     /// Whether an `ordered` sink is about to deliver a copy. All copies are in this shard.
@@ -241,24 +270,19 @@ impl Resend {
             self.target.check_room()?;
         }
         let mut stream = Stream::resume(&self.core, self.stream.take(), &self.objects, &page);
-        let first = HookId((u128::from(page.started_at_ms + 1) << 80).to_be_bytes());
         let (wanted, limit) = (&page.selection, page.limit.clamp(1, STEP_HOOKS));
-        let is_selected = |sink: &SinkName| {
-            wanted.has_source(&sink.tenant, &sink.source) && wanted.has_sink(&sink.name)
-        };
-        let (last, is_ordered) = match page.cursor.split_first_chunk() {
+        let (last, is_oldest_first) = match page.cursor.split_first_chunk() {
             Some((id, rest)) => (Some(HookId(*id)), !rest.is_empty()),
-            None => (
-                None,
-                !page.dry_run && self.shard.dispatch.has_ordered(is_selected).await,
-            ),
+            None => (None, !page.dry_run),
         };
+        let is_ordered = is_oldest_first && self.is_ordered(&page, last).await?;
         if stream.rows.is_empty() {
             let count = stream.begin_search(&page).await?;
             let search = &self.search.clone().with_read_ahead(&stream.archive);
-            (stream.rows, stream.next) = match is_ordered {
+            let first = first_id(page.started_at_ms + 1);
+            (stream.rows, stream.next) = match is_oldest_first {
                 true => {
-                    self.oldest(search, last.unwrap_or_default(), first, count)
+                    self.oldest(search, &page, last.unwrap_or_default(), count)
                         .await?
                 }
                 false => self.newest(search, last.unwrap_or(first), count).await?,
@@ -269,7 +293,7 @@ impl Resend {
             false => PAGE_BYTES as u64,
         };
         let is_copy = |row: &Row| matches!(action(row, wanted), Action::Copy);
-        let ready = stream.ready(bytes_max, is_ordered, is_copy).await?;
+        let ready = stream.ready(bytes_max, is_oldest_first, is_copy).await?;
         let mut count = ready.len().min(limit);
         if is_ordered {
             count = self.in_order(&ready[..count], wanted).await?;
@@ -287,7 +311,7 @@ impl Resend {
         // A job that waits for a backup can take another step, which must then find nothing.
         (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), is_end);
         step.cursor
-            .extend((is_ordered && next.is_some()).then_some(1));
+            .extend((is_oldest_first && next.is_some()).then_some(1));
         step.has_gap = self.has_gap.get();
         let (mut dead, mut copies) = (Vec::new(), Vec::new());
         for row in &rows {

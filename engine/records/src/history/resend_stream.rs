@@ -129,14 +129,14 @@ impl Stream {
     pub(super) async fn ready(
         &mut self,
         step_bytes: u64,
-        is_ordered: bool,
+        is_oldest_first: bool,
         is_copy: impl Fn(&Row) -> bool,
     ) -> Result<&[Row], HistoryError> {
         if self.read == 0 {
             self.read = fitting(&self.rows, self.bytes_max.max(step_bytes));
             let copies = self.rows[..self.read].iter().filter(|row| is_copy(row));
             let ids = copies.map(|row| row.trace.id).collect();
-            self.read_bodies(ids, is_ordered).await?;
+            self.read_bodies(ids, is_oldest_first).await?;
         }
         let rows = &self.rows[..self.read];
         Ok(&rows[..fitting(rows, step_bytes)])
@@ -145,10 +145,10 @@ impl Stream {
     async fn read_bodies(
         &mut self,
         mut ids: Vec<HookId>,
-        is_ordered: bool,
+        is_oldest_first: bool,
     ) -> Result<(), HistoryError> {
         self.bodies.clear();
-        if is_ordered {
+        if is_oldest_first {
             ids.reverse();
         }
         while !ids.is_empty() {
@@ -167,7 +167,7 @@ impl Stream {
             self.has_gap |= read.damaged > 0;
             ids.drain(..read.done);
             // Bodies are read newest first, so only a job in that order can leave the rest to a later step.
-            if let Some(unread) = ids.first().filter(|_| !is_ordered) {
+            if let Some(unread) = ids.first().filter(|_| !is_oldest_first) {
                 self.read = self.rows.partition_point(|row| row.trace.id > *unread);
                 break;
             }

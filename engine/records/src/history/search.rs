@@ -23,7 +23,7 @@ use super::stored::{self, Stored};
 use super::times::{first_id, time};
 use super::trace::Trace;
 use super::{HistoryError, Place, Writers, bodies, flush, read, read_both, remembered};
-use crate::archive::layout::DAY_MS;
+use crate::archive::layout::{DAY_MS, Period};
 use crate::archive::read_ahead::ReadAhead;
 use crate::archive::{Archive, coverage};
 use crate::jobs::redrive::job::Selection;
@@ -188,6 +188,19 @@ impl Search {
     pub(super) fn with_read_ahead(self, ahead: &Arc<ReadAhead>) -> Search {
         let ahead = Some(Arc::clone(ahead));
         Search { ahead, ..self }
+    }
+
+    /// Selects only the hooks that were received in a part of the search's period.
+    pub(super) fn within(&self, period: &Period) -> Search {
+        let selection = Selection {
+            since: Some(*period.start()),
+            until: Some(*period.end()),
+            ..Selection::clone(&self.selection)
+        };
+        Search {
+            selection: Arc::new(selection),
+            ..self.clone()
+        }
     }
 
     /// Selects the hooks whose dedupe key is `key`, or has it as a part.

@@ -67,12 +67,18 @@ impl Replayer for Release {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
         Box::pin(async move { Ok(self.release_page(page).await?) })
     }
+
+    fn upcoming(self: Rc<Self>, page: Page) -> LocalFuture<Vec<HookId>> {
+        Box::pin(async move { self.next_ids(&page, &page.cursor).await })
+    }
 }
 
 impl Release {
     /// The cursor stops before the first hook that must be tried again.
     async fn release_page(&self, page: Page) -> Result<Step, NotReleased> {
-        let ids = self.next_ids(&page, &page.cursor).await;
+        let mut ids = self.next_ids(&page, &page.cursor).await;
+        let is_end = ids.is_empty();
+        ids.retain(|id| page.reaches(*id));
         // The time of the release must precede those of the deliveries.
         let began_ms = self.core.host.wall_ms();
         let is_selected = |sink: &SinkName| page.selection.has_source(&sink.tenant, &sink.source);
@@ -100,7 +106,7 @@ impl Release {
         }
         let mut step = Step {
             cursor: page.cursor.clone(),
-            is_end: ids.is_empty(),
+            is_end,
             extra_hooks,
             ..Step::default()
         };
@@ -118,7 +124,6 @@ impl Release {
             }
             if failure.is_none() {
                 step.cursor = id.0.into();
-                step.reached = Some(id);
             }
         }
         // The job need not wait out its rate after the last batch.

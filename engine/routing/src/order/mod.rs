@@ -20,9 +20,9 @@ use ankusa_runtime::names::SinkId;
 use ankusa_wal::{HookId, ShardId};
 
 use self::board::Board;
-use self::replays::Replays;
 
 pub use board::{GroupHead, Rank, Seat, Turn};
+pub use replays::{ENDED, Grant, Replays, Round};
 
 /// The progress of a shard that has handed all its hooks to their sinks.
 pub const CAUGHT_UP: u64 = u64::MAX;

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_config::grouping::SequenceRules;
-use ankusa_routing::order::{CAUGHT_UP, Grouping, NOT_STARTED, NodeOrder, stamp_of};
+use ankusa_routing::order::{CAUGHT_UP, Grouping, NOT_STARTED, NodeOrder, Replays, stamp_of};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::names::SinkId;
 use ankusa_wal::state::RowState;
@@ -202,7 +202,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
     }
 
     /// Each shard runs its own part of a replay. This tells the others that this shard's part has
-    /// handled the hooks up to the stamp `reached`.
+    /// handled the hooks before the stamp `reached`.
     pub fn report_replay(&self, replay: ReplayId, reached: u64) {
         if let Some(ShardOrder { node, shard, .. }) = self.inner.order.get() {
             let stamp = || node.stamp_after(node.counter());
@@ -219,27 +219,9 @@ impl<B: Backlog + 'static> Dispatch<B> {
         }
     }
 
-    /// Whether this shard's part of a replay must go on, although its row `seq` is not delivered
-    /// yet. A part normally waits for that delivery, which could deadlock:
-    ///
-    /// 1. This part has reached the stamp `reached`, and waits for the delivery of its row.
-    /// 2. That row waits for an earlier hook of its group, on another shard.
-    /// 3. That hook waits until every part of the replay has passed its stamp.
-    ///
-    /// The part that is furthest behind therefore does not wait for a row that is itself waiting for
-    /// other shards.
-    pub fn holds_up_replay(&self, replay: ReplayId, reached: u64, sink: SinkNo, seq: Seq) -> bool {
-        let inner = &self.inner;
-        let Some((order, sequenced)) = inner.order.get().zip(inner.sequence(sink)) else {
-            return false;
-        };
-        let of_others = order
-            .node
-            .replays
-            .reached_beside(replay.0, order.shard, inner.now_ms());
-        reached <= of_others
-            && inner.with_shared(&sequenced, |shared, local| shared.is_held(seq, local))
-                == Some(true)
+    /// The board on which the parts of each replay are merged. `None` if this shard runs its part alone.
+    pub fn replays(&self) -> Option<&Replays> {
+        Some(&self.inner.order.get()?.node.replays)
     }
 
     /// Waits until the other shards can see the rows of ordered sinks that `replay` has reported so far.

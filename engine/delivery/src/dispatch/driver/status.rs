@@ -8,9 +8,9 @@
 
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::metrics::minutes::Minute;
-use ankusa_wal::SinkNo;
 use ankusa_wal::state::RowState;
 use ankusa_wal::state::tally::{self, Owner};
+use ankusa_wal::{Seq, SinkNo};
 
 use super::state::sink_results::LastFailure;
 use super::{Dispatch, Dispatcher};
@@ -84,6 +84,17 @@ impl<B: Backlog + 'static> Dispatch<B> {
         scheduler.sink_load(sink).0 > 0
             || (is_pending
                 && (scheduler.is_ordered(sink) || scheduler.breaker(sink) != BreakerState::Closed))
+    }
+
+    /// Whether a row waits only because its consumer is busy. It does not if the sink is paused or failing, or if its
+    /// consumers fetch their hooks.
+    pub fn is_about_to_start(&self, seq: Seq, sink: SinkNo) -> bool {
+        let scheduler = self.inner.scheduler.borrow();
+        matches!(scheduler.sink(sink), LaneState::Live(lane) if !lane.paused)
+            && scheduler.breaker(sink) == BreakerState::Closed
+            && scheduler.paused_until_ms(sink).is_none()
+            && scheduler.demand(sink).is_none()
+            && (self.inner.row_state(seq, sink)).is_some_and(|(row, _)| scheduler.is_untried(row))
     }
 
     /// For the per-minute statistics: the counts since the last call and the current backlog, by

@@ -534,13 +534,6 @@ impl SharedOrder {
         }
     }
 
-    /// Whether the first row of this row's group waits for other shards.
-    pub(crate) fn is_held(&self, seq: Seq, local: Local<'_>) -> bool {
-        let key = local.sequence.key_of(seq);
-        let first = key.and_then(|key| local.sequence.first(key).of_chain);
-        first.is_some_and(|first| self.offered.contains(&first))
-    }
-
     /// Whether rows of other shards wait for this one.
     pub(crate) fn has_followers(&self, seq: Seq, local: Local<'_>) -> bool {
         self.key_and_rank(seq, local)

@@ -39,7 +39,7 @@ use crate::dispatch::health::breaker::{BreakerPolicy, BreakerState};
 use crate::dispatch::health::gate::Ticket;
 use crate::dispatch::pace::{Permit, ShardId};
 use crate::dispatch::queue::links::{Links, Place};
-use crate::dispatch::queue::ready::{QUEUES, is_awaited, is_retry};
+use crate::dispatch::queue::ready::{QUEUES, UNTRIED, is_awaited, is_retry};
 use crate::dispatch::queue::turns::NO_GROUP;
 use crate::dispatch::queue::wheel::Wheel;
 use crate::dispatch::retry::verdict::RetryOptions;
@@ -322,6 +322,12 @@ impl Scheduler {
 
     pub(crate) fn is_in_flight(&self, row: RowId) -> bool {
         self.links.is_held(row.0)
+    }
+
+    /// Whether the row is ready for its first attempt.
+    pub(crate) fn is_untried(&self, row: RowId) -> bool {
+        let place = self.links.find(row.0).map(|at| at.place);
+        matches!(place, Some(Place::Ready { queue, .. }) if usize::from(queue) == UNTRIED)
     }
 
     /// Whether the row is on the timer wheel, ready or in flight.

@@ -2,32 +2,28 @@
 //!
 //! The job stores no cursor: a moved delivery is no longer dead, and one that dies again is too new.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::error::Error;
 use std::rc::Rc;
 
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::LaneState;
-use ankusa_delivery::dispatch::retry::dead_code::MISMATCH;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::state::{Row, RowState};
-use ankusa_wal::{Delivery, DeliveryState, Disk, Record, Seq, SinkNo, State};
+use ankusa_wal::state::Row;
+use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Record, Seq, SinkNo, State};
 
 use super::filters::stays_held_back;
-use super::job::{Page, Replayer, Selection, Step};
+use super::job::{Page, Replayer, Step};
 use super::runner::Handles;
 use super::split::{self, Splitter};
-use super::walk::Walk;
+use super::walk::{Verdict, Walk, selected};
 use crate::jobs::decisions::Finder;
 use crate::jobs::revive::Reviver;
-use crate::jobs::scan::dead_letters::{died_ms, received_ms};
 
 /// Limit on the rows that one step moves.
 const STEP_ROWS: u64 = 256;
-/// Limit on the dead letters that one step examines.
-pub(super) const SCAN_ROWS_MAX: usize = 2048;
 
 pub struct DeadLetters<D: Disk> {
     shard: Handles<D>,
@@ -35,14 +31,15 @@ pub struct DeadLetters<D: Disk> {
     reviver: Option<Reviver>,
     /// Without it, a batch that is stored whole is not split, and decisions are not recognized.
     pub core: Option<(Rc<Core>, Rc<Shard<NodeDisk>>)>,
-    /// The number of steps, which is the cursor, and the position after them.
-    position: RefCell<(u64, Walk)>,
+    /// The number of steps, which is the cursor.
+    steps: Cell<u64>,
+    walk: Cell<Walk>,
 }
 
 impl<D: Disk> Replayer for DeadLetters<D> {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
         Box::pin(async move {
-            let (mut step, mut whole) = self.next_page(&page);
+            let (mut step, mut whole) = self.next_page(&page).await;
             if let Some((core, _)) = &self.core {
                 let mut finder = Finder::new(&core.config.borrow(), &self.shard.store);
                 if let Some((seq, sinks)) =
@@ -96,6 +93,19 @@ impl<D: Disk> Replayer for DeadLetters<D> {
             Ok(step)
         })
     }
+
+    fn upcoming(self: Rc<Self>, page: Page) -> LocalFuture<Vec<HookId>> {
+        Box::pin(async move {
+            let walk = self.look_ahead(&page).await;
+            let ids = walk.upcoming();
+            self.walk.set(walk);
+            ids
+        })
+    }
+
+    fn rewind(&self) {
+        self.walk.take();
+    }
 }
 
 impl<D: Disk> DeadLetters<D> {
@@ -104,63 +114,58 @@ impl<D: Disk> DeadLetters<D> {
             shard,
             reviver,
             core: None,
-            position: RefCell::default(),
+            steps: Cell::default(),
+            walk: Cell::default(),
         }
     }
 
-    /// A page ends at a hook that may be a whole batch. That is returned with the sinks of its selected dead letters.
-    fn next_page(&self, page: &Page) -> (Step, Option<(Seq, Vec<SinkNo>)>) {
-        let (shard, (steps, mut walk)) = (&self.shard, self.position.take());
-        if page.cursor.is_empty() {
-            walk = Walk::default();
+    /// A dead letter can be sent if its sink is configured, or if the source that it lacked is back.
+    fn judge(&self, state: &State, row: Row) -> Verdict {
+        let can_move = match state.names().get(row.sink) {
+            Some(name) if Reviver::is_waiting(name) => {
+                self.reviver.as_ref().is_some_and(|r| r.is_back(name))
+            }
+            _ => self.shard.dispatch.sink_state(row.sink) != LaneState::Gone,
+        };
+        if can_move {
+            Verdict::Send
+        } else {
+            Verdict::Skip
         }
+    }
+
+    async fn look_ahead(&self, page: &Page) -> Walk {
+        let (mut walk, host) = (self.walk.take(), &**self.shard.commit.host());
+        let judge = |state: &State, row| self.judge(state, row);
+        walk.look_ahead(&self.shard.store, host, page, &judge).await;
+        walk
+    }
+
+    /// A page ends at a hook that may be a whole batch. That is returned with the sinks of its selected dead letters.
+    async fn next_page(&self, page: &Page) -> (Step, Option<(Seq, Vec<SinkNo>)>) {
+        let (shard, mut walk) = (&self.shard, self.look_ahead(page).await);
         let (state, mut whole) = (shard.store.state(), None);
         let (mut step, mut to_revive) = (Step::default(), Vec::new());
-        for _ in 0..SCAN_ROWS_MAX {
-            if walk.is_ended() || step.moved == STEP_ROWS.min(page.limit as u64) {
-                break;
-            }
-            let Some(row) = walk.advance(&state).map(|row| state.row(row)) else {
-                continue;
-            };
-            let is_selected =
-                |row: &Row| is_selected(&state, &page.selection, page.started_at_ms, *row);
-            let hook = state.hook(row.slot).filter(|_| is_selected(&row));
-            let Some((hook, name)) = hook.zip(state.names().get(row.sink)) else {
-                continue;
-            };
-            let is_unrouted = Reviver::is_waiting(name);
-            let can_move = match is_unrouted {
-                true => self.reviver.as_ref().is_some_and(|r| r.is_back(name)),
-                false => shard.dispatch.sink_state(row.sink) != LaneState::Gone,
-            };
-            if !can_move {
-                step.skipped += 1;
-                continue;
-            }
-            let is_ordered = !is_unrouted && shard.dispatch.is_ordered(row.sink);
-            if is_ordered && !page.dry_run && walk.defer(hook.seq, row.sink) {
-                continue;
-            }
-            step.reached = step.reached.max(is_ordered.then_some(hook.id));
+        let judge = |state: &State, row| self.judge(state, row);
+        while step.moved < STEP_ROWS.min(page.limit as u64)
+            && let Some((letter, row)) = walk.next(&state, page, &judge)
+            && let Some(name) = state.names().get(letter.sink)
+        {
             step.moved += 1;
-            if is_unrouted {
-                to_revive.push((hook.seq, row.sink));
+            if Reviver::is_waiting(name) {
+                to_revive.push((letter.seq, letter.sink));
                 continue;
             }
-            step.made_due.push((hook.seq, row.sink));
+            step.made_due.push((letter.seq, letter.sink));
             if let Some((core, _)) = &self.core
                 && !page.dry_run
-                && split::may_be_whole(core, (hook.id, &name.tenant, &name.source))
+                && split::may_be_whole(core, (letter.id, &name.tenant, &name.source))
             {
-                let rows = state
-                    .rows(row.slot)
-                    .map(|row| state.row(row))
-                    .filter(is_selected);
+                let rows = state.rows(row.slot).map(|row| state.row(row));
                 let sinks = rows
-                    .map(|row| row.sink)
+                    .filter_map(|row| Some(selected(&state, page, row)?.sink))
                     .filter(|sink| shard.dispatch.sink_state(*sink) != LaneState::Gone);
-                whole = Some((hook.seq, sinks.collect()));
+                whole = Some((letter.seq, sinks.collect()));
                 break;
             }
         }
@@ -171,25 +176,11 @@ impl<D: Disk> DeadLetters<D> {
         {
             reviver.start_on(shard.id, &shard.commit, to_revive);
         }
+        step.skipped = std::mem::take(&mut walk.skipped);
         step.is_end = walk.is_ended();
-        self.position.replace((steps + 1, walk));
-        step.cursor = steps.to_be_bytes().into();
+        self.walk.set(walk);
+        self.steps.update(|steps| steps + 1);
+        step.cursor = self.steps.get().to_be_bytes().into();
         (step, whole)
     }
-}
-
-/// Whether a row matches the filters, and was a dead letter when the job started.
-pub(super) fn is_selected(state: &State, wanted: &Selection, started_at_ms: u64, row: Row) -> bool {
-    let (RowState::Dead { at_s, reason }, Some(hook), Some(name)) =
-        (row.state, state.hook(row.slot), state.names().get(row.sink))
-    else {
-        return false;
-    };
-    u64::from(at_s) * 1000 <= started_at_ms
-        && wanted.has_hook(hook.id, received_ms(&hook.id.0))
-        && wanted.has_source(&name.tenant, &name.source)
-        && wanted.has_sink(&name.name)
-        && wanted.has_dead_code(reason)
-        && (reason != MISMATCH || wanted.names_mismatch(hook.id))
-        && wanted.died_period().contains(&died_ms(at_s, &hook.id.0))
 }

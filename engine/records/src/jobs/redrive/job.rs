@@ -7,7 +7,7 @@ use std::error::Error;
 use std::rc::Rc;
 
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::{Seq, SinkNo, State};
+use ankusa_wal::{HookId, Seq, SinkNo, State};
 use serde_json::Value;
 
 pub use super::selection::{
@@ -39,6 +39,8 @@ pub struct Page {
     pub cursor: Vec<u8>,
     /// The maximum number of hooks to move, at least 1.
     pub limit: usize,
+    /// The last hook to move, if other shards have later hooks of the job that must go first.
+    pub until: Option<HookId>,
     /// The step must only count. Its batch is dropped.
     pub dry_run: bool,
     /// The job; `None` in a dry run.
@@ -48,6 +50,10 @@ pub struct Page {
 }
 
 impl Page {
+    pub(crate) fn reaches(&self, id: HookId) -> bool {
+        self.until.is_none_or(|until| id <= until)
+    }
+
     pub fn decisions(&self) -> Handling {
         match (self.selection.skips_decisions, self.counts_decisions) {
             (true, _) => Handling::Skip,
@@ -77,15 +83,22 @@ pub struct Step {
     pub deliveries: Vec<(Seq, SinkNo)>,
     /// The dead letters that `batch` makes due.
     pub made_due: Vec<(Seq, SinkNo)>,
-    /// The newest hook that the step has given to an ordered sink. Later steps have no older ones.
-    pub reached: Option<ankusa_wal::HookId>,
 }
 
-/// A kind of job that reads its hooks page by page.
+/// A kind of job that reads its hooks page by page, oldest first.
 pub trait Replayer {
     /// Handles the hooks after `page.cursor`. After an error or a crash, it is called again with the
     /// same cursor.
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>>;
+
+    /// The next hooks that a step would handle, about `page.limit` of them. Only a kind that has a part in every shard
+    /// needs it, so that the parts can be merged.
+    fn upcoming(self: Rc<Self>, _page: Page) -> LocalFuture<Vec<HookId>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Forgets a position that is kept only in memory, because a step has failed.
+    fn rewind(&self) {}
 }
 
 /// The key of a job's selection and cursor.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use ankusa_routing::order::Round;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Seq, SinkNo, State};
 
@@ -18,8 +19,8 @@ const DIED_MIN: usize = 10;
 pub const RATE_AUTO: u16 = u16::MAX;
 /// How often such a job looks at the queues of its sinks.
 pub(super) const AUTO_TICK: Duration = Duration::from_millis(5);
-/// How long such a job waits for one delivery, which may fail permanently.
-pub(super) const AUTO_ROW_WAIT_US: u64 = 30_000_000;
+/// How long a job waits for one delivery, which may fail permanently.
+pub(super) const ROW_WAIT_US: u64 = 30_000_000;
 
 /// The pace of a job with [`RATE_AUTO`]. It adds rows only when its sinks have none waiting, and about
 /// as many as they take in 100 ms, so a new hook waits behind no more than those.
@@ -37,6 +38,29 @@ impl AutoPace {
             .clamp(1, rows_max);
         self.rows
     }
+}
+
+/// When the round after this one may begin, in a job whose parts are merged.
+pub(super) fn next_round_ms(last: Round, per_second: u16) -> u64 {
+    match per_second {
+        RATE_AUTO => last.began_ms,
+        _ => last.began_ms + last.hooks as u64 * 1000 / u64::from(per_second.max(1)),
+    }
+}
+
+/// The hooks that a job with a fixed rate sends in one tick, or the most that one with [`RATE_AUTO`] does.
+pub(super) fn round_hooks_max(per_second: u16) -> usize {
+    (usize::from(per_second) / TICKS_PER_SECOND as usize).clamp(1, super::STEP_HOOKS_MAX)
+}
+
+/// The size of the round after this one, or `None` if it is not due yet.
+pub(super) fn next_round(last: Round, per_second: u16, now_ms: u64) -> Option<usize> {
+    let hooks_max = round_hooks_max(per_second);
+    if per_second == RATE_AUTO {
+        let waited_us = now_ms.saturating_sub(last.began_ms) * 1000;
+        return Some(AutoPace { rows: last.planned }.take(waited_us, hooks_max));
+    }
+    (now_ms >= next_round_ms(last, per_second)).then_some(hooks_max)
 }
 
 /// One shard's share of a node-wide rate. Fractions of a row carry over to the next tick.

@@ -3,8 +3,8 @@
 //! A hook's sinks are fixed when it is stored, so a step stores a copy with the same id for the new
 //! sinks and then discards the dead letters.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::rc::Rc;
 
@@ -17,13 +17,12 @@ use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::names::SourceId;
 use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::state::RowId;
-use ankusa_wal::{Envelope, HookDraft, Host, ReadError, Record, Seq, SinkNo, State};
+use ankusa_wal::state::Row;
+use ankusa_wal::{Envelope, HookDraft, HookId, Host, ReadError, Record, Seq, SinkNo, State};
 
-use super::dead_letters::{SCAN_ROWS_MAX, is_selected};
 use super::filters::is_held_back;
 use super::job::{Page, Replayer, Selection, Step};
-use super::walk::Walk;
+use super::walk::{Verdict, Walk, selected};
 use crate::jobs::decisions::Finder;
 use crate::jobs::revive::Reviver;
 
@@ -38,15 +37,13 @@ pub struct Redirect {
     shard: Rc<Shard<NodeDisk>>,
     /// The shard of this core that takes new hooks, and therefore the copies.
     home: Rc<Shard<NodeDisk>>,
-    /// The cursor that the last step returned, and the position that it stands for. A position is
-    /// valid only in this process. With any other cursor the search starts again, which finds only
-    /// the dead letters that were not moved.
-    position: RefCell<(Vec<u8>, Walk)>,
+    /// After a restart, the search starts again, which finds only the dead letters that were not moved.
+    walk: Cell<Walk>,
 }
 
 /// The selected dead letters of one hook, and the sinks that replace them.
-#[derive(Default)]
 struct Move {
+    seq: Seq,
     from: Vec<SinkNo>,
     to: BTreeSet<SinkNo>,
     /// The hook was recovered without its source, so no filter has been applied to it.
@@ -64,6 +61,23 @@ impl Replayer for Redirect {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
         Box::pin(async move { self.next_page(page).await })
     }
+
+    fn upcoming(self: Rc<Self>, page: Page) -> LocalFuture<Vec<HookId>> {
+        Box::pin(async move {
+            // The step reports that the node is starting.
+            let Some(sources) = self.sources() else {
+                return Vec::new();
+            };
+            let walk = self.look_ahead(&sources, &page).await;
+            let ids = walk.upcoming();
+            self.walk.set(walk);
+            ids
+        })
+    }
+
+    fn rewind(&self) {
+        self.walk.take();
+    }
 }
 
 impl Redirect {
@@ -72,12 +86,12 @@ impl Redirect {
             home: core.home().unwrap_or_else(|_| Rc::clone(&shard)),
             core,
             shard,
-            position: RefCell::default(),
+            walk: Cell::default(),
         }
     }
 
     async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
-        let (moves, mut step) = self.search(&page)?;
+        let (moves, mut step) = self.search(&page).await?;
         let mut finder = Finder::new(&self.core.config.borrow(), &self.shard.store);
         if page.dry_run {
             finder
@@ -90,14 +104,12 @@ impl Redirect {
             return Ok(step);
         };
         let mut copies = Batch::default();
-        for (
+        for Move {
             seq,
-            Move {
-                mut from,
-                to,
-                is_unrouted,
-            },
-        ) in moves
+            mut from,
+            to,
+            is_unrouted,
+        } in moves
         {
             finder
                 .retain(&mut from, page.decisions(), |sink| (seq, *sink))
@@ -149,81 +161,89 @@ impl Redirect {
         Ok(step)
     }
 
+    fn sources(&self) -> Option<Rc<SourceTable>> {
+        self.core
+            .ingest
+            .borrow()
+            .as_ref()
+            .map(|ingest| ingest.sources())
+    }
+
+    fn judge(&self, sources: &SourceTable, page: &Page, row: Row) -> Verdict {
+        match self.target(sources, page, row) {
+            Target::NotSelected => Verdict::Ignore,
+            Target::Missing => Verdict::Skip,
+            Target::Sinks(_) => Verdict::Send,
+        }
+    }
+
+    async fn look_ahead(&self, sources: &SourceTable, page: &Page) -> Walk {
+        let mut walk = self.walk.take();
+        let judge = |_: &State, row| self.judge(sources, page, row);
+        (walk.look_ahead(&self.shard.store, &*self.core.host, page, &judge)).await;
+        walk
+    }
+
     /// Finds the hooks of the next step. A dry run only lists their dead letters in the step.
-    fn search(&self, page: &Page) -> Result<(BTreeMap<Seq, Move>, Step), Box<dyn Error>> {
-        let sources = self.core.ingest.borrow().as_ref().map(|i| i.sources());
-        let sources = sources.ok_or("the node is starting")?;
-        let mut walk = match self.position.take() {
-            (cursor, walk) if cursor == page.cursor => walk,
-            _ => Walk::default(),
-        };
-        let (mut moves, mut step, mut bytes) = (BTreeMap::new(), Step::default(), 0);
-        for _ in 0..SCAN_ROWS_MAX {
-            if walk.is_ended() || moves.len() >= page.limit {
-                break;
-            }
-            let Some(row) = walk.advance(&self.shard.store.state()) else {
-                continue;
-            };
-            match self.target(&sources, page, row) {
-                Target::NotSelected => {}
-                Target::Missing => step.skipped += 1,
-                Target::Sinks(_) if page.dry_run => {
-                    let state = self.shard.store.state();
-                    let row = state.row(row);
-                    step.made_due
-                        .extend(state.hook(row.slot).map(|hook| (hook.seq, row.sink)));
+    async fn search(&self, page: &Page) -> Result<(Vec<Move>, Step), Box<dyn Error>> {
+        let sources = self.sources().ok_or("the node is starting")?;
+        let mut walk = self.look_ahead(&sources, page).await;
+        let (mut moves, mut step, mut bytes) = (Vec::<Move>::new(), Step::default(), 0);
+        let state = self.shard.store.state();
+        let judge = |_: &State, row| self.judge(&sources, page, row);
+        while let Some((letter, row)) = walk.next(&state, page, &judge) {
+            if page.dry_run {
+                step.made_due.push((letter.seq, letter.sink));
+            } else if moves.last().is_none_or(|last| last.seq != letter.seq) {
+                bytes += state
+                    .hook(row.slot)
+                    .map_or(0, |hook| hook.location.len as usize);
+                if moves.len() >= page.limit || (bytes > STEP_BYTES && !moves.is_empty()) {
+                    walk.put_back(letter);
+                    break;
                 }
-                Target::Sinks(_) => {
-                    let row = self.shard.store.state().row(row);
-                    let hook = self.shard.store.state().hook(row.slot);
-                    if let Some(hook) = hook.filter(|hook| !moves.contains_key(&hook.seq)) {
-                        let rows = self.shard.store.state().rows(row.slot);
-                        let plan = self.plan(&sources, page, rows);
-                        let is_ordered = |sink: &SinkNo| self.home.dispatch.is_ordered(*sink);
-                        let has_ordered = plan.to.iter().any(is_ordered);
-                        if has_ordered && walk.defer(hook.seq, row.sink) {
-                            continue;
-                        }
-                        bytes += hook.location.len as usize;
-                        if bytes > STEP_BYTES && !moves.is_empty() {
-                            walk.repeat(hook.seq, row.sink);
-                            break;
-                        }
-                        step.reached = step.reached.max(has_ordered.then_some(hook.id));
-                        moves.insert(hook.seq, plan);
-                    }
-                }
+                let rows = state.rows(row.slot).map(|row| state.row(row));
+                moves.push(self.plan(&sources, page, letter.seq, rows));
             }
         }
+        step.skipped = std::mem::take(&mut walk.skipped);
         step.is_end = walk.is_ended();
         step.cursor = self.core.host.random().to_le_bytes().into();
-        self.position.replace((step.cursor.clone(), walk));
+        self.walk.set(walk);
         Ok((moves, step))
     }
 
     /// Combines the selected rows of one hook, so that one copy serves all of them.
-    fn plan(&self, sources: &SourceTable, page: &Page, rows: impl Iterator<Item = RowId>) -> Move {
-        let mut plan = Move::default();
+    fn plan(
+        &self,
+        sources: &SourceTable,
+        page: &Page,
+        seq: Seq,
+        rows: impl Iterator<Item = Row>,
+    ) -> Move {
+        let mut plan = Move {
+            seq,
+            from: Vec::new(),
+            to: BTreeSet::new(),
+            is_unrouted: false,
+        };
         for row in rows {
             if let Target::Sinks(sinks) = self.target(sources, page, row) {
                 let state = self.shard.store.state();
-                let old = state.row(row).sink;
-                plan.from.push(old);
-                plan.is_unrouted = state.names().get(old).is_some_and(Reviver::is_waiting);
+                plan.from.push(row.sink);
+                plan.is_unrouted = state.names().get(row.sink).is_some_and(Reviver::is_waiting);
                 plan.to.extend(sinks);
             }
         }
         plan
     }
 
-    fn target(&self, sources: &SourceTable, page: &Page, row: RowId) -> Target {
+    fn target(&self, sources: &SourceTable, page: &Page, row: Row) -> Target {
         let (selection, state) = (&*page.selection, self.shard.store.state());
-        let row = state.row(row);
         let Some(old) = state.names().get(row.sink) else {
             return Target::NotSelected;
         };
-        if !is_selected(&state, selection, page.started_at_ms, row) {
+        if selected(&state, page, row).is_none() {
             return Target::NotSelected;
         }
         let sinks_of = |source: &[u8], sink: Option<&[u8]>| {

@@ -1,5 +1,8 @@
 //! Runs one job in one shard: paces its steps, commits each with its counts, and pauses the job if most
 //! of its deliveries become dead letters again.
+//!
+//! If the job has a part in several shards, the parts send their hooks in common rounds, so that the oldest hooks of
+//! the node go first. [`ankusa_routing::order::Replays`] forms those rounds.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -9,18 +12,37 @@ use std::time::Duration;
 use ankusa_commit::rows::{Batch, table};
 use ankusa_cores::{Core, Trigger};
 use ankusa_delivery::ReplayId;
-use ankusa_routing::order::stamp_of;
+use ankusa_routing::order::{ENDED, Grant, Replays, stamp_of};
 use ankusa_runtime::budget::Shortage;
 use ankusa_wal::state::RowState;
-use ankusa_wal::{Disk, Host, Seq, SinkNo};
+use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo};
 
 use super::job::{self, Page, Replayer, Selection};
-use super::pace::{AUTO_ROW_WAIT_US, AUTO_TICK, AutoPace, Pace, RATE_AUTO, TICK, Watched};
+use super::pace::{self, AUTO_TICK, AutoPace, Pace, RATE_AUTO, ROW_WAIT_US, TICK, Watched};
 use super::runner::Handles;
 use super::{Part, Pause, ReplayState, part_of};
 
 pub const STEP_HOOKS_MAX: usize = 1000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How soon a part looks again for a round that is overdue.
+const ROUND_POLL: Duration = Duration::from_millis(2);
+
+/// What one step has used of the job's rate.
+#[derive(Default)]
+struct Used {
+    hooks: usize,
+    /// Those of `hooks` that are further elements of a batch.
+    elements: usize,
+}
+
+/// This part's place in the rounds of a merged job.
+#[derive(Default)]
+struct Turn {
+    /// Its next hooks, unless a step has changed them.
+    upcoming: Option<Vec<HookId>>,
+    /// The last hook of the round that it is sending.
+    until: Option<HookId>,
+}
 
 pub(super) struct Task<D: Disk> {
     host: Rc<dyn Host>,
@@ -32,7 +54,10 @@ pub(super) struct Task<D: Disk> {
     /// The cursor of a job that does not store it.
     cursor: Vec<u8>,
     watched: Watched,
-    /// The stamp of [`job::Step::reached`].
+    /// When the last step ended.
+    stepped_us: u64,
+    turn: Turn,
+    /// This part has sent all its hooks before this stamp.
     reached: u64,
 }
 
@@ -53,6 +78,8 @@ impl<D: Disk> Task<D> {
             replayer,
             cursor: Vec::new(),
             watched: Watched::default(),
+            stepped_us: 0,
+            turn: Turn::default(),
             reached: 0,
         }
     }
@@ -70,90 +97,189 @@ impl<D: Disk> Task<D> {
     pub(super) async fn run(mut self, shards: u64) {
         self.run_steps(shards).await;
         if !self.is_stopping() {
-            self.reached = u64::MAX;
+            self.reached = ENDED;
             self.report();
         }
     }
 
+    /// `None` unless the job has parts in other shards.
+    fn board(&self) -> Option<&Replays> {
+        (self.shard.dispatch.replays()).filter(|_| !self.selection.kind.stores_copies())
+    }
+
     /// Lets the other shards deliver the hooks that they have replayed, up to those of this one.
     fn report(&self) {
-        if !self.selection.kind.stores_copies() {
+        if self.board().is_some() {
             self.shard.dispatch.report_replay(self.id, self.reached);
         }
     }
 
-    /// Uses the budget of each tick in as many steps as it takes.
+    /// Uses the budget of each tick, or the part's share of each round, in as many steps as it takes.
     async fn run_steps(&mut self, shards: u64) {
         let host = Rc::clone(&self.host);
         let runs = |shard: &u64| self.selection.kind.runs_on(*shard as u16);
         let shards = (0..shards).filter(runs).count() as u64;
         let (mut pace, mut budget, mut next_tick_us) = (Pace::default(), 0, 0u64);
-        let (mut auto, mut stepped_us) = (AutoPace::default(), 0);
+        let mut auto = AutoPace::default();
         loop {
             if budget == 0 {
                 let wait_us = next_tick_us.saturating_sub(host.mono_us());
                 host.sleep(Duration::from_micros(wait_us)).await;
                 next_tick_us = host.mono_us() + TICK.as_micros() as u64;
             }
-            let Some((slot, mut part)) = self.part() else {
+            let Some((slot, part)) = self.part() else {
                 return;
             };
             if part.state.is_ended() || self.is_stopping() {
                 return;
             }
-            if part.state == ReplayState::Running {
-                self.report();
-            }
-            if part.state != ReplayState::Running {
-                (self.watched, budget) = (Watched::default(), 0);
-            } else if self.watched.keeps_dying(&self.shard.store.state()) {
-                part.state = ReplayState::Paused(Pause::KeepsDying);
-                self.shard.put(part.state_record(slot, host.wall_ms()));
-                tracing::warn!(replay = %part.id, shard = %self.shard.id,
-                    "replay paused: the resent hooks became dead letters again; fix the sink and resume");
+            if !self.keeps_running(slot, part) {
                 // A resume can come before the next tick.
                 (self.watched, budget) = (Watched::default(), 0);
+                self.turn.upcoming = None;
+            } else if self.board().is_some() {
+                let wait = self.take_turn(&part).await;
+                next_tick_us = host.mono_us() + wait.as_micros() as u64;
             } else if budget == 0 && part.per_second == RATE_AUTO {
-                let waited_us = host.mono_us() - stepped_us;
-                if !self.has_saturated_sink(waited_us) {
+                let waited_us = host.mono_us() - self.stepped_us;
+                if !self.has_saturated_sink() {
                     budget = auto.take(waited_us, STEP_HOOKS_MAX);
                 }
-                let wait = Duration::from_micros(waited_us / 20).clamp(AUTO_TICK, TICK);
-                next_tick_us = host.mono_us() + wait.as_micros() as u64;
+                next_tick_us = host.mono_us() + self.poll_interval(AUTO_TICK).as_micros() as u64;
             } else if budget == 0 {
                 budget = pace.take(part.per_second, shards).min(STEP_HOOKS_MAX);
-            } else {
-                match self.step(&part, budget).await {
-                    Ok(used) => {
-                        pace.overdraw(used.saturating_sub(budget));
-                        budget = budget.saturating_sub(used);
-                        stepped_us = host.mono_us();
-                        if part.per_second == RATE_AUTO {
-                            // The dispatcher needs a turn to queue the rows.
-                            next_tick_us = stepped_us + AUTO_TICK.as_micros() as u64;
-                        }
-                    }
-                    Err(error) => {
-                        self.cursor.clear();
-                        self.record_error(&error.to_string()).await;
-                        host.sleep(RETRY_INTERVAL).await;
-                    }
+            } else if let Some(used) = self.try_step(&part, budget).await {
+                pace.overdraw(used.hooks.saturating_sub(budget));
+                budget = budget.saturating_sub(used.hooks);
+                if part.per_second == RATE_AUTO {
+                    // The dispatcher needs a turn to queue the rows.
+                    next_tick_us = self.stepped_us + AUTO_TICK.as_micros() as u64;
                 }
             }
         }
     }
 
-    fn has_saturated_sink(&self, waited_us: u64) -> bool {
+    /// Pauses a running part if most of the deliveries of any part become dead letters again.
+    fn keeps_running(&self, slot: u16, mut part: Part) -> bool {
+        let (id, shard) = (self.id.0, self.shard.id);
+        let is_asked = (self.board()).is_some_and(|board| board.take_pause(id, shard));
+        if part.state != ReplayState::Running {
+            return false;
+        }
+        self.report();
+        if !is_asked {
+            if !self.watched.keeps_dying(&self.shard.store.state()) {
+                return true;
+            }
+            self.board().inspect(|board| board.pause_others(id, shard));
+            tracing::warn!(replay = %part.id, %shard,
+                "replay paused: the resent hooks became dead letters again; fix the sink and resume");
+        }
+        part.state = ReplayState::Paused(Pause::KeepsDying);
+        self.shard.put(part.state_record(slot, self.host.wall_ms()));
+        false
+    }
+
+    /// Does the next thing for a part of a merged job: finds its next hooks, offers them, or sends those that a round has
+    /// granted. Returns how long to wait.
+    async fn take_turn(&mut self, part: &Part) -> Duration {
+        let limit = pace::round_hooks_max(part.per_second);
+        let upcoming = match (self.turn.upcoming.take(), self.replayer.clone()) {
+            (None, Some(replayer)) => replayer.upcoming(self.page(part, limit)).await,
+            (known, _) => known.unwrap_or_default(),
+        };
+        let Some(&first) = upcoming.first() else {
+            // This step ends the part.
+            self.turn.until = None;
+            let used = self.try_step(part, limit).await;
+            return if used.is_some() {
+                ROUND_POLL
+            } else {
+                Duration::ZERO
+            };
+        };
+        self.reached = self.reached.max(stamp_of(first));
+        self.report();
+        self.turn.until.take_if(|until| *until < first);
+        if self.turn.until.is_none() {
+            let wait = self.offer(part, &upcoming);
+            if self.turn.until.is_none() {
+                self.turn.upcoming = Some(upcoming);
+                return wait;
+            }
+        }
+        // The rate must make up for a batch before the part sends another.
+        if let Some(Used {
+            elements: elements @ 1..,
+            ..
+        }) = self.try_step(part, limit).await
+        {
+            self.board()
+                .inspect(|board| board.add_to_round(self.id.0, elements));
+            self.turn.until = None;
+        }
+        Duration::ZERO
+    }
+
+    /// Asks for a share of the next round, once the hooks of the last one have started. Otherwise a shard with a short
+    /// queue would overtake one with a long queue. Returns how long to wait if the part gets no share.
+    fn offer(&mut self, part: &Part, upcoming: &[HookId]) -> Duration {
+        let (now_us, per_second) = (self.host.mono_us(), part.per_second);
+        // The dispatcher needs a turn to queue the rows.
+        let queued = ROUND_POLL.saturating_sub(Duration::from_micros(now_us - self.stepped_us));
+        if !queued.is_zero() {
+            return queued;
+        }
+        let is_behind = match per_second {
+            RATE_AUTO => self.has_saturated_sink(),
+            _ => self.has_unstarted_row(),
+        };
+        let (now_ms, poll) = (now_us / 1000, self.poll_interval(ROUND_POLL));
+        let Some(board) = self.board().filter(|_| !is_behind) else {
+            return poll;
+        };
+        let size = |last| pace::next_round(last, per_second, now_ms);
+        match board.offer(self.id.0, self.shard.id, upcoming, now_ms, size) {
+            Grant::Until(id) => {
+                self.turn.until = Some(id);
+                Duration::ZERO
+            }
+            Grant::NotYet(last) => {
+                let due_ms = pace::next_round_ms(last, per_second);
+                // The longer the other parts are overdue, the less often this one looks.
+                let wait_ms = match due_ms.checked_sub(now_ms) {
+                    Some(left_ms) => left_ms,
+                    None if last.planned == 0 => 0,
+                    None => (now_ms - due_ms) / 4,
+                };
+                Duration::from_millis(wait_ms).clamp(ROUND_POLL, TICK)
+            }
+        }
+    }
+
+    /// How soon to look at the sinks again. It grows with the time since the last step.
+    fn poll_interval(&self, least: Duration) -> Duration {
+        Duration::from_micros((self.host.mono_us() - self.stepped_us) / 20).clamp(least, TICK)
+    }
+
+    /// Whether the job has waited for its last rows as long as it does. A row may fail permanently.
+    fn has_waited_enough(&self) -> bool {
+        self.host.mono_us() - self.stepped_us >= ROW_WAIT_US
+    }
+
+    fn has_saturated_sink(&self) -> bool {
         let state = self.shard.store.state();
         self.watched.newest().into_iter().any(|(sink, seq)| {
             let row = state.row_of(seq, sink).map(|row| state.row(row).state);
-            let is_pending =
-                matches!(row, Some(RowState::Due { .. })) && waited_us < AUTO_ROW_WAIT_US;
-            let dispatch = &self.shard.dispatch;
-            let is_awaited = !self.selection.kind.stores_copies()
-                && dispatch.holds_up_replay(self.id, self.reached, sink, seq);
-            dispatch.is_saturated(sink, is_pending && !is_awaited)
+            let is_pending = matches!(row, Some(RowState::Due { .. })) && !self.has_waited_enough();
+            self.shard.dispatch.is_saturated(sink, is_pending)
         })
+    }
+
+    fn has_unstarted_row(&self) -> bool {
+        let mut newest = self.watched.newest().into_iter();
+        !self.has_waited_enough()
+            && newest.any(|(sink, seq)| self.shard.dispatch.is_about_to_start(seq, sink))
     }
 
     /// How many hooks the next step may store, so that the job yields to new hooks.
@@ -172,8 +298,43 @@ impl<D: Disk> Task<D> {
         Ok(usize::MAX)
     }
 
+    fn page(&self, part: &Part, limit: usize) -> Page {
+        Page {
+            selection: Rc::clone(&self.selection),
+            started_at_ms: part.started_at_ms,
+            cursor: match self.selection.stores_cursor() {
+                true => job::cursor_of(&self.shard.store.state(), self.id).to_vec(),
+                false => self.cursor.clone(),
+            },
+            limit,
+            until: self.turn.until,
+            dry_run: false,
+            replay: Some(self.id),
+            counts_decisions: false,
+        }
+    }
+
+    /// Runs one step. If it fails, records the error, waits, and returns `None`.
+    async fn try_step(&mut self, part: &Part, limit: usize) -> Option<Used> {
+        match self.step(part, limit).await {
+            Ok(used) => {
+                self.stepped_us = self.host.mono_us();
+                Some(used)
+            }
+            Err(error) => {
+                self.cursor.clear();
+                self.replayer
+                    .as_deref()
+                    .inspect(|replayer| replayer.rewind());
+                self.record_error(&error.to_string()).await;
+                self.host.sleep(RETRY_INTERVAL).await;
+                None
+            }
+        }
+    }
+
     /// Runs and commits one step. Returns how much of `limit` it used.
-    async fn step(&mut self, part: &Part, limit: usize) -> Result<usize, Box<dyn Error>> {
+    async fn step(&mut self, part: &Part, limit: usize) -> Result<Used, Box<dyn Error>> {
         let (id, stores_cursor) = (self.id, self.selection.stores_cursor());
         let kind = match self.selection.kind {
             job::Kind::Events => "history on disk",
@@ -184,29 +345,24 @@ impl<D: Disk> Task<D> {
             .clone()
             .ok_or_else(|| format!("the {kind} is not configured"))?;
         let room = self.room().await?;
-        let cursor = match stores_cursor {
-            true => job::cursor_of(&self.shard.store.state(), id).to_vec(),
-            false => self.cursor.clone(),
-        };
         let home = self.core.as_ref().and_then(|core| core.home().ok());
-        let sink_names = home.map(|home| home.hold_sink_names());
-        let page = Page {
-            selection: Rc::clone(&self.selection),
-            started_at_ms: part.started_at_ms,
-            cursor: cursor.clone(),
-            limit: limit.min(room),
-            dry_run: false,
-            replay: Some(id),
-            counts_decisions: false,
-        };
+        let sink_names = home.as_ref().map(|home| home.hold_sink_names());
+        let page = self.page(part, limit.min(room));
+        let cursor = page.cursor.clone();
         let step = replayer.step(page).await?;
         // A skipped dead letter costs no read, so it does not count against the rate.
-        let used =
-            (step.moved + if stores_cursor { step.skipped } else { 0 }) as usize + step.extra_hooks;
-        let is_idle = used == 0 && !step.is_end && step.cursor == cursor;
+        let handled = step.moved + if stores_cursor { step.skipped } else { 0 };
+        let used = Used {
+            hooks: handled as usize + step.extra_hooks,
+            elements: step.extra_hooks,
+        };
+        let is_idle = used.hooks == 0 && !step.is_end && step.cursor == cursor;
         // The job can have been cancelled or replaced in the meantime.
         let Some((slot, mut part)) = self.part().filter(|_| !is_idle) else {
-            return Ok(limit);
+            return Ok(Used {
+                hooks: limit,
+                elements: 0,
+            });
         };
         let (mut batch, now_ms) = (step.batch, self.host.wall_ms());
         if stores_cursor {
@@ -218,7 +374,7 @@ impl<D: Disk> Task<D> {
                 part.skipped = 0;
             } else if step.moved + step.skipped == 0 && !step.is_end {
                 self.host.yield_now().await;
-                return Ok(0);
+                return Ok(Used::default());
             }
         }
         if !self.selection.is_by_name() {
@@ -255,19 +411,12 @@ impl<D: Disk> Task<D> {
         self.schedule(&step.made_due);
         drop(sink_names);
         written?;
-        if let Some(id) = step.reached {
+        if step.moved > 0 && self.board().is_some() {
             // Copies go to the core's home shard.
-            let home = self
-                .core
-                .as_ref()
-                .and_then(|core| core.home().ok())
-                .filter(|_| stores_cursor);
-            match home {
+            match home.filter(|_| stores_cursor) {
                 Some(home) => home.dispatch.until_published(self.id).await,
                 None => self.shard.dispatch.until_published(self.id).await,
             }
-            self.reached = self.reached.max(stamp_of(id));
-            self.report();
         }
         for (seq, sink) in deliveries.take() {
             self.watched.add(seq, sink);

@@ -1,0 +1,192 @@
+//! A replay and a rescue send the oldest hooks first, whichever shards have them.
+//!
+//! Event `n` is in group `n % GROUPS`, and each is sent after the acknowledgement of the one before it.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use ankusa_config::Config;
+use ankusa_net::dns::ResolverThreads;
+use serde_json::{Value, json};
+
+use super::groups::{Consumers, FILE, Fault, configs_with};
+use super::order::with_seeds;
+use super::setup::{File, Setup, http_sink};
+use super::stored::Stage;
+use super::{World, provider};
+
+const SINK: &str = "again";
+const GROUPS: u64 = 4;
+
+struct Site {
+    world: Rc<World>,
+    consumers: Rc<Consumers>,
+    configs: Vec<Config>,
+}
+
+impl Site {
+    /// Starts one node, or two for a rescue.
+    fn start(seed: u64, resolver: &ResolverThreads, fault: Fault, sink: Value) -> Site {
+        let mut configs = configs_with(fault, "group_by: body.g", &json!([http_sink(SINK, sink)]));
+        for config in &mut configs {
+            config.sharing.rescue_per_second = 100;
+        }
+        let setup = Setup {
+            skews_ms: &[0],
+            ..Setup::default()
+        };
+        let world = World::enter(seed, setup, resolver);
+        let site = Site {
+            consumers: Rc::clone(world.consumers.get_or_init(Rc::default)),
+            world,
+            configs,
+        };
+        (0..site.configs.len()).for_each(|at| site.boot(at));
+        site
+    }
+
+    fn boot(&self, at: usize) {
+        let (world, cores) = (&self.world, self.world.pick(&[2, 3, 4]).unwrap());
+        world.start_with(at, File { cores, ..FILE }, self.configs[at].clone());
+        let process = world.hosts[at].process().unwrap();
+        world.run_until("a backup", || {
+            world.serving().iter().any(|own| Rc::ptr_eq(own, &process))
+                && process.cores.borrow()[0].backups.newest().is_some()
+        });
+    }
+
+    /// Sends events to a node. Each core gets up to `run` of them in a row.
+    fn send(&self, at: usize, events: Range<u64>, run: u64) {
+        let (world, process) = (&self.world, self.world.hosts[at].process().unwrap());
+        let mut core = Rc::clone(&process.cores.borrow()[0]);
+        for n in events {
+            if n % run == 0 {
+                core = world.pick(&process.cores.borrow()).unwrap();
+            }
+            let request =
+                provider::post(&core, "app", json!({ "n": n, "g": n % GROUPS }).to_string());
+            let process = Rc::clone(&process);
+            let response = world
+                .sim
+                .block_on(async move { process.call(request).await });
+            assert_eq!(response.unwrap().unwrap().status(), 201);
+        }
+    }
+
+    fn command(&self, path: &str, body: Value) {
+        let process = Rc::clone(&self.world.serving()[0]);
+        let response = self.world.sim.block_on(process.command("POST", path, body));
+        assert!(response.unwrap().unwrap()["error"].is_null());
+    }
+
+    fn confirmed(&self) -> Vec<u64> {
+        self.consumers
+            .of(SINK)
+            .into_iter()
+            .map(|(_, n)| n)
+            .collect()
+    }
+
+    fn of_group(&self, group: u64, events: Range<u64>) -> Vec<u64> {
+        let is_wanted = |n: &u64| n % GROUPS == group && events.contains(n);
+        self.confirmed().into_iter().filter(is_wanted).collect()
+    }
+
+    /// Loses the first node while all these events wait there, some in its backup and the others in its log.
+    fn lose_with(&self, events: Range<u64>) {
+        let middle = events.start.midpoint(events.end);
+        self.consumers.is_hanging.set(true);
+        self.send(0, events.start..middle, 1);
+        self.command("/v1/backups", json!({}));
+        self.send(0, middle..events.end, 1);
+        self.world.lose(0);
+    }
+
+    fn stored(&self, at: usize) -> usize {
+        self.world.hosts[at].process().unwrap().stored().len()
+    }
+}
+
+#[test]
+fn a_replay_starts_the_oldest_hooks_of_all_shards_first() {
+    const EVENTS: u64 = 160;
+    /// A round has 10 hooks. Two are in flight, or one for each shard.
+    const OVERTAKING_MAX: u64 = 14;
+    with_seeds(|seed, resolver| {
+        let site = Site::start(
+            seed,
+            resolver,
+            Fault::DiskCrash,
+            json!({ "concurrency": 2 }),
+        );
+        let refusals = (0..EVENTS).map(|n| ((SINK, n), Some(422)));
+        site.consumers.refusals.borrow_mut().extend(refusals);
+        site.send(0, 0..EVENTS, site.world.pick(&[1, 7, 40]).unwrap());
+        let process = site.world.hosts[0].process().unwrap();
+        let are_dead = || process.stored().iter().all(|row| row.stage == Stage::Dead);
+        site.world.run_until("the dead letters", are_dead);
+
+        // The consumer is slower than the job.
+        site.consumers.refusals.take();
+        site.consumers.work_ms.set(40);
+        site.command("/v1/replays", json!({ "kind": "dlq", "per_second": 100 }));
+        (site.world).run_until("the replay", || site.confirmed().len() as u64 == EVENTS);
+        let confirmed = site.confirmed();
+        for (place, n) in (0u64..).zip(&confirmed) {
+            assert!(
+                place.abs_diff(*n) <= OVERTAKING_MAX,
+                "seed {seed}: {confirmed:?}"
+            );
+        }
+        site.world.leave();
+    });
+}
+
+#[test]
+fn a_rescue_keeps_the_order_of_each_group_beside_the_hooks_of_the_rescuer() {
+    with_seeds(|seed, resolver| {
+        let site = Site::start(seed, resolver, Fault::Rescue, json!({ "ordered": true }));
+        site.lose_with(0..48);
+        site.send(1, 100..108, 1);
+        site.world.run_until("the copies", || site.stored(1) >= 32);
+        site.consumers.is_hanging.set(false);
+        site.world
+            .run_until("the deliveries", || site.confirmed().len() >= 56);
+        for group in 0..GROUPS {
+            let expected = Vec::from_iter((group..48).step_by(GROUPS as usize));
+            assert_eq!(site.of_group(group, 0..48), expected, "seed {seed}");
+        }
+        site.world.leave();
+    });
+}
+
+#[test]
+fn a_group_ends_on_its_newest_hook_if_the_rescuer_crashes() {
+    with_seeds(|seed, resolver| {
+        let site = Site::start(seed, resolver, Fault::Rescue, json!({ "ordered": true }));
+        site.lose_with(0..48);
+        site.world.run_until("the copies", || site.stored(1) == 48);
+        site.consumers.is_hanging.set(false);
+        let count = 1 + site.world.below(40) as usize;
+        site.world
+            .run_until("some deliveries", || site.confirmed().len() >= count);
+        site.consumers.is_hanging.set(true);
+        site.world.hosts[1].process().unwrap().kill();
+        site.boot(1);
+        site.world
+            .sim
+            .run_for(std::time::Duration::from_millis(3 * super::RESCUE_AFTER_MS));
+        site.consumers.is_hanging.set(false);
+        site.world
+            .run_until("the deliveries", || site.stored(1) == 0);
+        for group in 0..GROUPS {
+            let confirmed = site.of_group(group, 0..48);
+            assert_eq!(
+                confirmed.last(),
+                Some(&(44 + group)),
+                "seed {seed}: {confirmed:?}"
+            );
+        }
+        site.world.leave();
+    });
+}

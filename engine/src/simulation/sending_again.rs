@@ -1,15 +1,16 @@
-//! A replay and a rescue send the oldest hooks first, whichever shards have them.
+//! A replay and a rescue send the oldest hooks first, whichever shards have them, and `debounce` ends on the newest.
 //!
 //! Event `n` is in group `n % GROUPS`, and each is sent after the acknowledgement of the one before it.
 
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_net::dns::ResolverThreads;
 use serde_json::{Value, json};
 
-use super::groups::{Consumers, FILE, Fault, configs_with};
+use super::groups::{Consumers, FAULTS, FILE, Fault, configs_with};
 use super::order::with_seeds;
 use super::setup::{File, Setup, http_sink};
 use super::stored::Stage;
@@ -175,7 +176,7 @@ fn a_group_ends_on_its_newest_hook_if_the_rescuer_crashes() {
         site.boot(1);
         site.world
             .sim
-            .run_for(std::time::Duration::from_millis(3 * super::RESCUE_AFTER_MS));
+            .run_for(Duration::from_millis(3 * super::RESCUE_AFTER_MS));
         site.consumers.is_hanging.set(false);
         site.world
             .run_until("the deliveries", || site.stored(1) == 0);
@@ -187,6 +188,46 @@ fn a_group_ends_on_its_newest_hook_if_the_rescuer_crashes() {
                 "seed {seed}: {confirmed:?}"
             );
         }
+        site.world.leave();
+    });
+}
+
+#[test]
+fn a_debounced_group_ends_on_its_newest_hook_after_each_fault() {
+    with_seeds(|seed, resolver| {
+        let fault = FAULTS[seed as usize % FAULTS.len()];
+        let site = Site::start(seed, resolver, fault, json!({ "debounce": 5_000 }));
+        site.send(0, 0..24, 1);
+        site.world.strike(fault, &site.configs[0]);
+        site.world
+            .run_until("the deliveries", || site.confirmed().len() >= 24);
+        for group in 0..GROUPS {
+            let confirmed = site.of_group(group, 0..24);
+            assert!(confirmed.is_sorted(), "seed {seed}: {confirmed:?}");
+        }
+        site.world.leave();
+    });
+}
+
+#[test]
+fn a_newer_debounced_hook_supersedes_one_that_is_being_retried() {
+    with_seeds(|seed, resolver| {
+        let site = Site::start(seed, resolver, Fault::DiskCrash, json!({ "debounce": 10 }));
+        let refusals = (0..GROUPS).map(|n| ((SINK, n), Some(500)));
+        site.consumers
+            .refusals
+            .borrow_mut()
+            .extend(refusals.take(2));
+        site.send(0, 0..GROUPS, 1);
+        site.world.sim.run_for(Duration::from_millis(100));
+        site.send(0, GROUPS..2 * GROUPS, 1);
+        let sent_ms = site.world.now_ms();
+        site.world
+            .run_until("the end of all hooks", || site.stored(0) == 0);
+        assert!(site.world.now_ms() < sent_ms + 2_000, "seed {seed}");
+        let mut confirmed = site.confirmed();
+        confirmed.sort_unstable();
+        assert_eq!(confirmed, Vec::from_iter(2..2 * GROUPS), "seed {seed}");
         site.world.leave();
     });
 }

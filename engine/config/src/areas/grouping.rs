@@ -40,6 +40,14 @@ pub struct SequenceRules {
     pub blocks: bool,
 }
 
+impl SequenceRules {
+    /// Whether the sink gets one hook of a group at a time, in their order. A sink with `debounce` does, or it could end
+    /// on an older hook.
+    pub fn keeps_order(self) -> bool {
+        self.is_ordered || self.debounce.is_some()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Debounce {
     pub quiet_ms: u64,

@@ -118,6 +118,12 @@ impl Source {
         sinks.any(|sink| sink.sequence.is_ordered)
     }
 
+    /// Whether any of its sinks is ordered or has `debounce`.
+    pub fn keeps_order(&self) -> bool {
+        let mut sinks = self.routing().into_iter().flat_map(|own| &own.sinks);
+        sinks.any(|sink| sink.sequence.keeps_order())
+    }
+
     pub fn sink(&self, name: &str) -> Option<&SinkConfig> {
         self.sinks.iter().find(|sink| sink.name == name)
     }

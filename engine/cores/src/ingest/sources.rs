@@ -52,7 +52,7 @@ pub struct Source {
     /// Set only in the copy that receives one test hook.
     pub(super) test: Option<super::test_hook::Test>,
     /// Whether a sink is `ordered`.
-    pub(super) is_ordered: bool,
+    pub(super) keeps_order: bool,
     /// Whether its hooks are archived.
     pub archive: bool,
     /// Set if a sink may skip hooks.
@@ -125,7 +125,7 @@ impl Source {
                 .dedupe
                 .as_ref()
                 .map_or(OnFleetDown::Refuse, |d| d.on_fleet_down),
-            is_ordered: source.is_ordered(),
+            keeps_order: source.keeps_order(),
             sinks: source
                 .sinks
                 .iter()

@@ -234,7 +234,7 @@ impl Resend {
                 .hook(row.slot)
                 .and_then(|hook| dispatch.group_wait(hook.seq, row.sink));
             matches!(row.state, RowState::Due { .. })
-                && dispatch.is_ordered(row.sink)
+                && dispatch.keeps_order(row.sink)
                 && cause != Some("dead_letter")
         })
     }

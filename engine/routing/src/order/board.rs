@@ -43,6 +43,8 @@ pub struct Others {
     pub has_earlier: bool,
     pub has_earlier_dead_letter: bool,
     pub has_later: bool,
+    /// The highest stamp in the ID of one of their heads.
+    pub newest: u64,
     has_turn: bool,
 }
 
@@ -219,6 +221,10 @@ impl Seat {
             others.has_earlier |= is_earlier && !mutations::is("order_within_shards");
             others.has_earlier_dead_letter |= is_earlier && head.is_dead_letter;
             others.has_later |= !is_earlier;
+            others.newest = others.newest.max(match head.rank.original {
+                0 => head.rank.stamp,
+                original => original,
+            });
             others.has_turn |= head.has_turn;
         }
         others

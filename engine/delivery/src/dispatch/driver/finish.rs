@@ -55,7 +55,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         now: Clocks,
     ) {
         if outcome.failure().is_some() {
-            start.has_followers = seq.is_some_and(|seq| self.has_followers(seq, start.sink));
+            start.has_followers = self.scheduler.borrow().is_ordered(start.sink)
+                && seq.is_some_and(|seq| self.has_followers(seq, start.sink));
             let received_ms = self.backlog.received_ms(start.row).unwrap_or(now.wall_ms);
             start.age_ms = now.wall_ms.saturating_sub(received_ms);
         }
@@ -185,6 +186,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 }
                 self.store_due(row, sink, attempts, now.wall_ms.saturating_add(delay_ms));
                 self.cancel_if_requested(row, sink);
+                self.supersede_failed(row, sink);
                 self.wake();
             }
             // A failed test hook, from `ankusa send`, is not an event that an operator would replay,

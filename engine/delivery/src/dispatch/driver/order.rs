@@ -161,7 +161,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
                 .backlog
                 .with_state(|state| Some(state.sink_counts(sink)));
             if counts.is_some_and(|counts| counts.waiting + counts.dead > 0)
-                && inner.rules(sink).is_ordered
+                && inner.rules(sink).keeps_order()
             {
                 sinks.insert(sink);
             }

@@ -8,7 +8,7 @@
 //! The store's index does not have a hook's group, so the task reads each hook once to find it. It
 //! then schedules the rows that the sequence lets go, and ends those that a newer hook has superseded.
 //!
-//! If an ordered sink has hooks on several shards, a row that is first in its group here must also wait
+//! If the sink has hooks on several shards, a row that is first in its group here must also wait
 //! for the earlier hooks of the others. `offer` asks for that permission, and `advance_order` schedules
 //! the rows that get it later. Both are in `order`.
 //!
@@ -42,7 +42,7 @@ use crate::end::End;
 use crate::reply::deciding_sink;
 
 /// An erasure or a purge ends a row without telling its group. Every `SWEEP_MS`, the task therefore
-/// checks whether the first rows of this many groups are still due.
+/// checks whether the first rows of this many groups are still due, or have a successor on another shard.
 const CHECKED_HEADS: usize = 1024;
 /// A hook that cannot be read for this long loses its place in the order, so that the others can go on.
 const UNREADABLE_MS_MAX: u64 = 30_000;
@@ -96,7 +96,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
 
     /// Gives a new sequence the stored rows that the dispatcher would not pass to it: the dead letters
     /// that block their groups because of `on_dead_letter: block`, and the backlog of a sink that a
-    /// reload has made ordered.
+    /// reload has made keep an order.
     async fn adopt(&self, sequenced: &Sequenced) {
         let sink = sequenced.sink;
         let counts = self
@@ -160,7 +160,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                     .borrow_mut()
                     .heads_to_check(CHECKED_HEADS);
                 for seq in heads {
-                    self.due_or_end(sequenced, seq);
+                    self.review_head(sequenced, seq);
                 }
             }
             if self.advance_order(sequenced, &mut watch, now_ms) | self.take_step(sequenced, now_ms)
@@ -298,6 +298,15 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         None
     }
 
+    /// Ends the head of a chain if its row is gone, or if it has failed and a newer hook may supersede it.
+    fn review_head(&self, sequenced: &Sequenced, seq: Seq) {
+        if let Some(due) = self.due_or_end(sequenced, seq)
+            && self.attempts_of(due.row) > 0
+        {
+            self.supersede_failed(due.row, due.sink);
+        }
+    }
+
     /// Carries out the sequence's next step, which delivers or supersedes a row. Returns false if it
     /// has none, or if the store's queue has no room for a result.
     pub(super) fn take_step(&self, sequenced: &Sequenced, now_ms: u64) -> bool {
@@ -313,7 +322,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(step) = sequenced.sequence.borrow_mut().next(now_ms, is_due) else {
             return false;
         };
-        let (Step::Deliver(seq) | Step::Supersede(seq, _)) = step;
+        let (Step::Deliver(seq) | Step::Supersede(seq, _) | Step::Review(seq)) = step;
         let Some(due) = self.due_or_end(sequenced, seq) else {
             return true;
         };
@@ -324,6 +333,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                     self.wake();
                 }
             }
+            Step::Review(_) => self.review_head(sequenced, seq),
             Step::Supersede(_, newest) => {
                 let at_ms = self.host.wall_ms();
                 self.end_row(due.row, due.sink, 0, End::Superseded, Some(newest), at_ms);

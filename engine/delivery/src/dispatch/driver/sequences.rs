@@ -6,7 +6,7 @@
 //! keeps them in their groups, and decides when each may be delivered. A task of its own, in
 //! `sequence_task`, carries that out.
 //!
-//! An ordered sink on a node with several shards also has a `SharedOrder`. A row that is first in its
+//! On a node with several shards, such a sink also has a `SharedOrder`. A row that is first in its
 //! group on this shard is *offered* to it, and waits there for the earlier hooks of the other shards.
 //!
 //! Invariant: a sink has at most one current sequence, which has the sink's current settings. A reload
@@ -22,7 +22,7 @@ use std::task::Waker;
 
 use ankusa_routing::order::Grouping;
 use ankusa_routing::yield_if_due;
-use ankusa_wal::state::RowState;
+use ankusa_wal::state::{RowId, RowState};
 use ankusa_wal::{HookId, Seq, SinkName, SinkNo, TaskClass, mutations};
 
 use super::{Dispatch, Dispatcher};
@@ -31,6 +31,7 @@ use crate::dispatch::queue::shared_order::{Local, SharedOrder};
 use crate::dispatch::scheduler::Start;
 use crate::dispatch::scheduler::lanes::LaneState;
 use crate::dispatch::store::backlog::Backlog;
+use crate::end::End;
 
 /// What a new sequence must still *adopt*: find in the store, because the dispatcher will not pass
 /// those rows to it.
@@ -48,7 +49,7 @@ pub(super) struct Sequenced {
     pub(super) sink: SinkNo,
     pub(super) grouping: Grouping,
     pub(super) sequence: RefCell<Sequence>,
-    /// Set if the sink is ordered and the node has other shards.
+    /// Set if the node has other shards.
     pub(super) shared: Option<RefCell<SharedOrder>>,
     /// The waker of the task, while it sleeps.
     waker: Cell<Option<Waker>>,
@@ -128,12 +129,9 @@ impl Sequenced {
 }
 
 impl<B: Backlog + 'static> Dispatch<B> {
-    pub fn is_ordered(&self, sink: SinkNo) -> bool {
-        self.sink_state(sink) != LaneState::Gone
-            && self
-                .inner
-                .sequence(sink)
-                .is_some_and(|sequenced| sequenced.grouping.rules.is_ordered)
+    /// Whether the sink is `ordered` or has `debounce`.
+    pub fn keeps_order(&self, sink: SinkNo) -> bool {
+        self.sink_state(sink) != LaneState::Gone && self.inner.sequence(sink).is_some()
     }
 
     /// The sinks with `debounce`, each with the longest time for which it holds a hook.
@@ -149,13 +147,13 @@ impl<B: Backlog + 'static> Dispatch<B> {
             .collect()
     }
 
-    /// Whether any of the selected sinks is `ordered`.
+    /// Whether any of the selected sinks is `ordered` or has `debounce`.
     pub async fn has_ordered(&self, is_selected: impl Fn(&SinkName) -> bool) -> bool {
         let inner = &self.inner;
         for sink in inner.backlog.sinks() {
             let name = inner.backlog.sink_name(sink).filter(&is_selected);
             let grouping = name.and_then(|name| inner.table().grouping(&name));
-            if grouping.is_some_and(|grouping| grouping.rules.is_ordered) {
+            if grouping.is_some_and(|grouping| grouping.rules.keeps_order()) {
                 return true;
             }
             yield_if_due(&*inner.host).await;
@@ -259,15 +257,12 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(this) = self.this.upgrade() else {
             return;
         };
-        let is_ordered = grouping.rules.is_ordered;
-        let adoption = match is_ordered && self.lane_state(sink) != LaneState::Unknown {
-            true => Adoption::Backlog,
-            false => Adoption::DeadLetters,
+        let adoption = match self.lane_state(sink) {
+            LaneState::Unknown => Adoption::DeadLetters,
+            _ => Adoption::Backlog,
         };
         let mut sequence = Sequence::new(grouping.rules);
-        let shared = is_ordered
-            .then(|| self.join_order(sink, &grouping, &mut sequence))
-            .flatten();
+        let shared = self.join_order(sink, &grouping, &mut sequence);
         let sequenced = Rc::new(Sequenced {
             sink,
             grouping,
@@ -348,6 +343,38 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 || self.with_shared(&sequenced, |shared, local| shared.has_followers(seq, local))
                     == Some(true)
         })
+    }
+
+    /// Ends a row that waits for a retry, if its sink has `debounce` without `ordered`, and a newer hook of its group
+    /// waits behind it.
+    pub(super) fn supersede_failed(&self, row: RowId, sink: SinkNo) {
+        let Some(sequenced) = self.sequence(sink) else {
+            return;
+        };
+        let hook =
+            |seq| (self.backlog).with_state(|state| Some(state.hook(state.slot_of_seq(seq)?)?.id));
+        let own = self
+            .backlog
+            .seq_of(row)
+            .and_then(|seq| Some((seq, hook(seq)?)));
+        let Some((seq, id)) = own.filter(|_| !sequenced.grouping.rules.is_ordered) else {
+            return;
+        };
+        let is_due =
+            |seq: &Seq| matches!(self.row_state(*seq, sink), Some((_, RowState::Due { .. })));
+        let last = sequenced.sequence.borrow().last_follower(seq);
+        // A resent hook follows the others, although it is older.
+        let newer = last.filter(is_due).and_then(hook).filter(|last| *last > id);
+        let elsewhere = |shared: &mut SharedOrder, local: Local<'_>| shared.has_newer(seq, local);
+        if (newer.is_some() || self.with_shared(&sequenced, elsewhere) == Some(true))
+            && self.backlog.has_room()
+            && self.leases.borrow().get(sink, row, seq).is_none()
+            // A row in flight is not removed.
+            && !self.scheduler.borrow_mut().remove(&[(row, sink)]).is_empty()
+        {
+            let (attempts, at_ms) = (self.attempts_of(row), self.host.wall_ms());
+            self.end_row(row, sink, attempts, End::Superseded, newer, at_ms);
+        }
     }
 
     /// Ends the waits of `debounce` at a shutdown. Which hooks wait together is not stored, so the next

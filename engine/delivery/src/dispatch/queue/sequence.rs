@@ -11,13 +11,14 @@
 //! 1. It is *unread* until the caller has read its hook and found its group.
 //! 2. With `debounce`, it waits in the group's *burst*. When the group has been quiet for long
 //!    enough, the newest hook of the burst goes on, and supersedes the others.
-//! 3. With `ordered`, it waits in the group's *chain*.
+//! 3. It waits in the group's *chain*. Without `ordered`, a hook that has no group skips this stage, and a row that has
+//!    failed is superseded by a newer one.
 //!
 //! Invariant: only the *head* of a chain, its first row, is in the scheduler. The next row follows when the head has
 //! ended. A group can have hooks on several shards, so the module `shared_order` also decides when a head may go.
 //!
 //! Nothing here is stored. After a restart, the chains are built again from the seqs, and all rows
-//! of unfinished bursts are delivered. It does no I/O and reads no clock. Runs on the shard's core.
+//! of unfinished bursts are delivered, in their order. It does no I/O and reads no clock. Runs on the shard's core.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -62,6 +63,8 @@ pub(crate) enum Step {
     Deliver(Seq),
     /// Discard the row, because this hook is delivered in its place.
     Supersede(Seq, HookId),
+    /// A newer row now waits for this head. Discard the head if it waits for a retry.
+    Review(Seq),
 }
 
 struct Burst {
@@ -94,8 +97,7 @@ pub(crate) struct Sequence {
     checked: Option<Key>,
     /// The steps that the caller has not fetched yet.
     steps: VecDeque<Step>,
-    /// The changes that `shared_order` has not taken yet. `None` unless the sink is ordered and the
-    /// node has other shards.
+    /// The changes that `shared_order` has not taken yet. `None` unless the node has other shards.
     pub(super) changes: Option<VecDeque<Change>>,
 }
 
@@ -164,11 +166,9 @@ impl Sequence {
                 self.steps.push_back(Step::Deliver(seq));
             }
             Some(_) => {}
-            None if is_new || self.rules.is_ordered => {
+            None => {
                 self.unread.entry(seq).or_insert(is_new);
             }
-            None if self.unread.contains_key(&seq) => {}
-            None => self.steps.push_back(Step::Deliver(seq)),
         }
     }
 
@@ -197,6 +197,15 @@ impl Sequence {
     pub(crate) fn has_followers(&self, seq: Seq) -> bool {
         let chain = self.members.get(&seq).and_then(|key| self.chains.get(key));
         chain.is_some_and(|chain| !chain.waiting.is_empty())
+    }
+
+    /// The last row that waits behind this one, if this one is a head.
+    pub(crate) fn last_follower(&self, seq: Seq) -> Option<Seq> {
+        self.chains
+            .get(self.key_of_head(seq)?)?
+            .waiting
+            .last()
+            .copied()
     }
 
     /// Call it before an attempt. Returns true if the row must leave the scheduler instead, because a replay
@@ -270,10 +279,13 @@ impl Sequence {
 
     /// Moves a row past the stage of the burst: into its chain, or to the scheduler.
     fn pass(&mut self, seq: Seq, key: Key) {
-        if self.rules.is_ordered && !mutations::is("order_ignored") {
+        if (self.rules.is_ordered || !key.is_empty()) && !mutations::is("order_ignored") {
             self.members.insert(seq, Rc::clone(&key));
             if let Some(chain) = self.chains.get_mut(&key) {
                 chain.waiting.insert(seq);
+                if !self.rules.is_ordered {
+                    self.steps.push_back(Step::Review(chain.head));
+                }
                 return;
             }
             let waiting = BTreeSet::new();
@@ -405,7 +417,7 @@ impl Sequence {
         let steps = self
             .steps
             .into_iter()
-            .map(|(Step::Deliver(seq) | Step::Supersede(seq, _))| seq);
+            .map(|(Step::Deliver(seq) | Step::Supersede(seq, _) | Step::Review(seq))| seq);
         let rows = steps
             .chain(self.members.into_keys())
             .chain(self.unread.into_keys());
@@ -466,6 +478,21 @@ mod tests {
     }
 
     #[test]
+    fn a_debounced_group_has_one_hook_in_the_scheduler() {
+        let s = &mut Sequence::new(DEBOUNCED);
+        for n in 1..=2 {
+            s.add(Seq(n), false);
+            s.place(Seq(n), id(n), GroupKey::new("a"), 0);
+        }
+        arrive(s, 3, "a", 0);
+        let review = Step::Review(Seq(1));
+        assert_eq!(steps(s, 10), [Deliver(Seq(1)), review, review]);
+        assert_eq!(s.last_follower(Seq(1)), Some(Seq(3)));
+        s.end(Seq(1), false);
+        assert_eq!(steps(s, 10), [Deliver(Seq(2))]);
+    }
+
+    #[test]
     fn the_oldest_remaining_hook_stands_for_a_burst() {
         let s = &mut Sequence::new(DEBOUNCED);
         (1..=3).for_each(|n| arrive(s, n, "a", 0));
@@ -487,6 +514,7 @@ mod tests {
             arrive(s, n, key, now_ms);
         }
         s.add(Seq(6), false);
+        s.place(Seq(6), id(6), GroupKey::new("c"), 9);
         assert_eq!(steps(s, 10), [3, 4, 6].map(|n| Deliver(Seq(n))));
         assert_eq!(steps(s, 11), [Deliver(Seq(2))]);
         arrive(s, 7, "a", 18);

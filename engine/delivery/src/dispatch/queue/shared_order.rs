@@ -26,7 +26,7 @@
 //! 2. Another shard delivers the next hook, B, and syncs that result.
 //! 3. The power fails. A's result is lost, so A is delivered again, after B.
 //!
-//! It does no I/O and reads no clock. Each ordered sink has one [`SharedOrder`] per shard, on the
+//! It does no I/O and reads no clock. Each sink with groups has one [`SharedOrder`] per shard, on the
 //! shard's core. The published heads are in a table that all cores share.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -532,6 +532,12 @@ impl SharedOrder {
             true => Some("dead_letter"),
             false => self.offered.contains(&seq).then_some("earlier_hook"),
         }
+    }
+
+    /// Whether another shard has a hook of this head's group that was received later.
+    pub(crate) fn has_newer(&self, seq: Seq, local: Local<'_>) -> bool {
+        let own = self.key_and_rank(seq, local).zip((local.stamp_of)(seq));
+        own.is_some_and(|((key, rank), stamp)| self.seat.others(key, rank).newest > stamp)
     }
 
     /// Whether rows of other shards wait for this one.

@@ -87,7 +87,7 @@ impl CurrentSources for ConfiguredSources {
         let source = (self.sources).get(sink.tenant.as_bytes(), sink.source.as_bytes())?;
         let routing = source.routing().cloned()?;
         let rules = routing.sequence(sink.sink.as_bytes(), self.archive)?;
-        (rules.is_ordered || rules.debounce.is_some()).then(|| Grouping {
+        rules.keeps_order().then(|| Grouping {
             blocks: rules.blocks,
             group_of: Box::new(move |hook| {
                 futures_lite::future::block_on(group_of(&routing, hook, None)).hash()

@@ -247,7 +247,7 @@ fn walk(state: &State) -> Walked {
         for row in state.rows(slot) {
             match state.row(row).state {
                 RowState::Due { .. } => walked.due += 1,
-                RowState::Dead { .. } => walked.dead += 1,
+                RowState::Failed { .. } | RowState::Mismatch { .. } => walked.dead += 1,
                 _ => {}
             }
         }

@@ -142,10 +142,8 @@ pub(crate) async fn list(
 }
 
 fn view(shard: u16, state: &State, hook: &Hook, row: &Row) -> Option<DeadLetter> {
-    let RowState::Dead { at_s, reason } = row.state else {
-        return None;
-    };
-    let (dead, last) = dead_delivery(hook.id, at_s, reason);
+    let letter = row.state.dead_letter()?;
+    let (dead, last) = dead_delivery(hook.id, letter.at_s, letter.reason);
     Some(DeadLetter {
         id: hook.id.to_string(),
         names: Names::of(state.names().get(row.sink)),

@@ -11,7 +11,7 @@ use ankusa_records::jobs::Finder;
 use ankusa_records::jobs::redrive::Wanted;
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::disk::NodeDisk;
-use ankusa_wal::state::{DeadCursor, RowState};
+use ankusa_wal::state::{DeadCursor, DeadLetter};
 use ankusa_wal::{Host, SinkNo};
 
 use super::gather::every_shard;
@@ -81,7 +81,7 @@ async fn of_shard(
                 .names()
                 .get(row.sink)
                 .map_or(wanted.is_all(), |name| wanted.is(name));
-            if let RowState::Dead { at_s, reason } = row.state
+            if let Some(DeadLetter { at_s, reason }) = row.state.dead_letter()
                 && is_wanted
             {
                 let group = groups.entry((row.sink, reason)).or_default();

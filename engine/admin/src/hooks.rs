@@ -174,9 +174,12 @@ fn rows<D: Disk>(host: &dyn Host, shard: &Shard<D>, id: HookId) -> Option<Hook> 
                 view.due_at = Some(due_ms.max(received_ms(&id.0)));
                 view.waits_for = Some(waits_for(host, shard, hook.seq, row.sink, due_ms).into());
             }
-            RowState::Dead { at_s, reason } => {
+            RowState::Failed { .. } | RowState::Mismatch { .. } => {
                 view.state = "dead".into();
-                (view.dead, view.last) = Some(dead_delivery(id, at_s, reason)).unzip();
+                let letter = row.state.dead_letter();
+                (view.dead, view.last) = letter
+                    .map(|own| dead_delivery(id, own.at_s, own.reason))
+                    .unzip();
             }
             RowState::Finished => view.state = "finished".into(),
         }

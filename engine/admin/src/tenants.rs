@@ -96,10 +96,10 @@ async fn stored<D: Disk>(host: &dyn Host, shard: &Shard<D>, wanted: &Wanted) -> 
             let state = shard.store.state();
             for name in sinks.iter().filter_map(|sink| state.names().get(*sink)) {
                 let counts = state.sink_counts(name.sink);
-                if counts.waiting + counts.dead > 0 {
+                if counts.waiting + counts.dead_letters() > 0 {
                     let matches = entry(&mut tenants, &name.tenant);
                     matches.waiting += counts.waiting;
-                    matches.dead += counts.dead;
+                    matches.dead += counts.dead_letters();
                 }
             }
         }

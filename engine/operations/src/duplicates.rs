@@ -13,7 +13,7 @@ use ankusa_commit::rows::Batch;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
 use ankusa_delivery::dispatch::LaneState;
-use ankusa_delivery::dispatch::retry::dead_code::{CANCELLED, MISMATCH};
+use ankusa_delivery::dispatch::retry::dead_code::CANCELLED;
 use ankusa_fleet::peers::{self, Message};
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Host, Record, Seq, SinkNo, TaskClass};
@@ -123,7 +123,7 @@ fn dead_letters<D: Disk>(shard: &Shard<D>, ids: &[HookId]) -> Vec<(Seq, SinkNo)>
     slots
         .flat_map(|slot| state.rows(slot))
         .map(|row| state.row(row))
-        .filter(|row| matches!(row.state, RowState::Dead { reason, .. } if ![CANCELLED, MISMATCH].contains(&reason)))
+        .filter(|row| matches!(row.state, RowState::Failed { reason, .. } if reason != CANCELLED))
         .filter(|row| shard.dispatch.sink_state(row.sink) != LaneState::Gone)
         .filter_map(|row| Some((state.hook(row.slot)?.seq, row.sink)))
         .collect()

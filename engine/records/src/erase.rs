@@ -193,7 +193,7 @@ async fn clear(
             match row.state {
                 RowState::Finished => continue,
                 RowState::Due { .. } => due.push((id, row.sink)),
-                RowState::Dead { .. } => {}
+                RowState::Failed { .. } | RowState::Mismatch { .. } => {}
             }
             is_queued &= shard
                 .dispatch

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use ankusa_cores::shard::Shard;
-use ankusa_delivery::dispatch::retry::dead_code::MISMATCH;
 use ankusa_runtime::budget::Amount;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::state::{Holds, RowState};
@@ -134,10 +133,8 @@ impl Process {
                 for row in state.rows(slot).map(|row| state.row(row)) {
                     let stage = match row.state {
                         RowState::Finished => continue,
-                        RowState::Dead {
-                            reason: MISMATCH, ..
-                        } => Stage::Mismatch,
-                        RowState::Dead { .. } => Stage::Dead,
+                        RowState::Mismatch { .. } => Stage::Mismatch,
+                        RowState::Failed { .. } => Stage::Dead,
                         _ if shard.dispatch.group_wait(hook.seq, row.sink)
                             == Some("dead_letter") =>
                         {

@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ankusa_wal::state::RowState;
 use ankusa_wal::{HookId, mutations};
 
 use super::{DELIVERED, End, HookKey};
@@ -34,6 +35,15 @@ pub struct Member {
     turn: u32,
     /// A hash of the hook's group, once it is known. A collision only causes more repeats.
     pub group: Option<u64>,
+}
+
+/// Whether a delivery in this state has no place in the order of its group. `blocks` is `on_dead_letter: block`.
+pub fn is_skipped(state: RowState, blocks: bool) -> bool {
+    match state {
+        RowState::Failed { .. } => !blocks,
+        RowState::Mismatch { .. } => true,
+        RowState::Due { .. } | RowState::Finished => false,
+    }
 }
 
 impl Member {

@@ -349,7 +349,8 @@ impl Node {
                     let name = String::from_utf8_lossy(&name.unwrap()).into_owned();
                     match row.state {
                         RowState::Due { .. } => format!("{name} due"),
-                        RowState::Dead { reason, .. } => format!("{name} dead {reason}"),
+                        RowState::Failed { reason, .. } => format!("{name} dead {reason}"),
+                        RowState::Mismatch { .. } => format!("{name} mismatch"),
                         RowState::Finished => format!("{name} finished"),
                     }
                 });

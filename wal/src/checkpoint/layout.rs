@@ -197,10 +197,10 @@ pub(super) fn encode_hook(hook: &Hook, rows: impl Iterator<Item = Row>, put: &mu
     put.u8(0);
     put.u16(hook.rows);
     for row in rows {
-        let (state, value) = match row.state {
-            RowState::Due { due_ms } => (0, due_ms),
-            RowState::Dead { at_s, reason } => (1, u64::from(reason) << 32 | u64::from(at_s)),
-            RowState::Finished => (2, 0),
+        let (state, value) = match (row.state, row.state.dead_letter()) {
+            (RowState::Due { due_ms }, _) => (0, due_ms),
+            (_, Some(dead)) => (1, u64::from(dead.reason) << 32 | u64::from(dead.at_s)),
+            (_, None) => (2, 0),
         };
         put.u16(row.sink.0);
         put.u16(row.attempts | state << 12);
@@ -231,10 +231,7 @@ pub(super) fn decode_hook(
         let (sink, packed, value) = (SinkNo(take.u16()?), take.u16()?, take.u64()?);
         let state = match packed >> 12 {
             0 => RowState::Due { due_ms: value },
-            1 => RowState::Dead {
-                at_s: value as u32,
-                reason: (value >> 32) as u8,
-            },
+            1 => RowState::dead(value as u32, (value >> 32) as u8),
             2 => RowState::Finished,
             _ => return Err(bad("invalid row state")),
         };

@@ -21,12 +21,9 @@ pub fn first_state(received_at_ms: u64) -> RowState {
     dead_since(received_at_ms, DEAD_REASON)
 }
 
-/// The state of a delivery that has been a dead letter since its hook arrived.
-pub(crate) fn dead_since(received_at_ms: u64, reason: u8) -> RowState {
-    RowState::Dead {
-        at_s: u32::try_from(received_at_ms / 1000).unwrap_or(u32::MAX),
-        reason,
-    }
+/// The state of a delivery that has been a dead letter since this time.
+pub(crate) fn dead_since(at_ms: u64, reason: u8) -> RowState {
+    RowState::dead(u32::try_from(at_ms / 1000).unwrap_or(u32::MAX), reason)
 }
 
 /// Whether an encoded envelope has the mark.

@@ -61,7 +61,7 @@ fn a_checkpoint_of_version_1_is_read() {
     let (at_s, reason) = (1_767_225_700, 2);
     assert_eq!(
         (rows[1].attempts, rows[1].state),
-        (84, RowState::Dead { at_s, reason })
+        (84, RowState::Failed { at_s, reason })
     );
     assert_eq!(&*state.names().get(SinkNo(2)).unwrap().name, b"copy");
     assert_eq!(state.next_seq(), Seq(10));

@@ -198,10 +198,7 @@ impl State {
             DeliveryState::Due => RowState::Due {
                 due_ms: delivery.due_ms,
             },
-            DeliveryState::Dead => RowState::Dead {
-                at_s: u32::try_from(delivery.due_ms / 1000).unwrap_or(u32::MAX),
-                reason: delivery.reason,
-            },
+            DeliveryState::Dead => mismatch::dead_since(delivery.due_ms, delivery.reason),
             DeliveryState::Delivered | DeliveryState::Discarded => RowState::Finished,
         };
         self.set_row(row, delivery.attempts, state)

@@ -70,7 +70,7 @@ fn add(state: &mut State, n: u64, sinks: &[SinkNo], is_dead: bool) {
     });
     if is_dead {
         for row in state.rows(state.slot_of_seq(Seq(n)).unwrap()) {
-            let dead = RowState::Dead {
+            let dead = RowState::Failed {
                 at_s: n as u32,
                 reason: 2,
             };

@@ -157,15 +157,58 @@ pub enum RowState {
         /// The due time in milliseconds since the Unix epoch, or 0 for immediately.
         due_ms: u64,
     },
-    /// A dead letter.
-    Dead {
+    /// A dead letter whose sink was owed the hook.
+    Failed {
         /// When the delivery became a dead letter, in seconds since the Unix epoch.
         at_s: u32,
         /// A reason code that the caller defines.
         reason: u8,
     },
+    /// A dead letter that keeps a [mismatch](crate::format::mismatch). No sink has ever been owed it, so it blocks
+    /// nothing, counts toward no backlog, and is sent only if an operator names it.
+    Mismatch {
+        /// When the hook was received, in seconds since the Unix epoch.
+        at_s: u32,
+    },
     /// Delivered, purged or permanently discarded.
     Finished,
+}
+
+/// A dead letter of either kind, as it is stored and listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeadLetter {
+    /// When it became one, in seconds since the Unix epoch.
+    pub at_s: u32,
+    /// The stored reason code.
+    pub reason: u8,
+}
+
+impl RowState {
+    /// The state of a dead letter with this stored reason code.
+    #[inline]
+    pub fn dead(at_s: u32, reason: u8) -> RowState {
+        match reason {
+            crate::format::mismatch::DEAD_REASON => RowState::Mismatch { at_s },
+            _ => RowState::Failed { at_s, reason },
+        }
+    }
+
+    /// For code that stores, lists or counts both kinds of dead letter alike.
+    #[inline]
+    pub fn dead_letter(self) -> Option<DeadLetter> {
+        let (at_s, reason) = match self {
+            RowState::Failed { at_s, reason } => (at_s, reason),
+            RowState::Mismatch { at_s } => (at_s, crate::format::mismatch::DEAD_REASON),
+            RowState::Due { .. } | RowState::Finished => return None,
+        };
+        Some(DeadLetter { at_s, reason })
+    }
+
+    /// Whether it is a dead letter of either kind.
+    #[inline]
+    pub fn is_dead_letter(self) -> bool {
+        self.dead_letter().is_some()
+    }
 }
 
 /// The delivery of one hook to one sink.

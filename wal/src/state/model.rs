@@ -193,18 +193,12 @@ pub(crate) fn snapshot(state: &State) -> Snapshot {
             assert!(id.0 < state.row_ids_end());
             let of_sink = by_sink.entry(row.sink).or_default();
             of_sink.waiting += u64::from(matches!(row.state, RowState::Due { .. }));
-            of_sink.dead += u64::from(matches!(row.state, RowState::Dead { .. }));
-            of_sink.mismatches += u64::from(matches!(
-                row.state,
-                RowState::Dead {
-                    reason: crate::format::mismatch::DEAD_REASON,
-                    ..
-                }
-            ));
+            of_sink.failed += u64::from(matches!(row.state, RowState::Failed { .. }));
+            of_sink.mismatches += u64::from(matches!(row.state, RowState::Mismatch { .. }));
             match row.state {
                 RowState::Due { .. } if row.attempts == 0 => counts.rows_pending += 1,
                 RowState::Due { .. } => counts.rows_scheduled += 1,
-                RowState::Dead { .. } => {
+                RowState::Failed { .. } | RowState::Mismatch { .. } => {
                     counts.rows_dead += 1;
                     dead.insert(id);
                 }
@@ -507,10 +501,9 @@ impl History {
                         row.1 = d.attempts;
                         row.2 = match d.state {
                             DeliveryState::Due => RowState::Due { due_ms: d.due_ms },
-                            DeliveryState::Dead => RowState::Dead {
-                                at_s: (d.due_ms / 1000) as u32,
-                                reason: d.reason,
-                            },
+                            DeliveryState::Dead => {
+                                RowState::dead((d.due_ms / 1000) as u32, d.reason)
+                            }
                             _ => RowState::Finished,
                         };
                     }

@@ -12,10 +12,17 @@ const REPEATED_FAILURES_MIN: u16 = 3;
 pub struct SinkCounts {
     /// Deliveries that are due now or later, including those in progress.
     pub waiting: u64,
-    /// Dead letters.
-    pub dead: u64,
-    /// Those of the dead letters that are [mismatches](crate::format::mismatch).
+    /// Dead letters that the sink was owed.
+    pub failed: u64,
+    /// Dead letters that keep a [mismatch](crate::format::mismatch).
     pub mismatches: u64,
+}
+
+impl SinkCounts {
+    /// The dead letters of both kinds.
+    pub fn dead_letters(self) -> u64 {
+        self.failed + self.mismatches
+    }
 }
 
 #[derive(Clone, Copy, Default)]
@@ -46,12 +53,12 @@ impl State {
         if row.attempts >= REPEATED_FAILURES_MIN && row.tag == RowTag::Due {
             sink.repeatedly_failed = sink.repeatedly_failed.saturating_add_signed(change);
         }
-        if row.tag == RowTag::Dead && row.dead_reason() == mismatch::DEAD_REASON {
-            sink.unfinished.mismatches = sink.unfinished.mismatches.saturating_add_signed(change);
-        }
         let count = match row.tag {
             RowTag::Due => &mut sink.unfinished.waiting,
-            RowTag::Dead => &mut sink.unfinished.dead,
+            RowTag::Dead if row.dead_reason() == mismatch::DEAD_REASON => {
+                &mut sink.unfinished.mismatches
+            }
+            RowTag::Dead => &mut sink.unfinished.failed,
             RowTag::Finished => return,
         };
         *count = count.saturating_add_signed(change);

@@ -13,7 +13,7 @@ use super::dead::{DeadCursor, DeadPlace};
 use super::hooks::{HookEntry, HookSlot};
 use super::in_flight::Change;
 use super::rows::{ATTEMPTS_MAX, RowFields, RowId, RowTag};
-use super::{Counts, Holds, Hook, HookEnd, Inserted, Row, RowState, State, Undone};
+use super::{Counts, DeadLetter, Holds, Hook, HookEnd, Inserted, Row, RowState, State, Undone};
 
 /// Due times are stored in 40 bits, as milliseconds since this epoch, 2026-01-01T00:00Z.
 const DUE_EPOCH_MS: u64 = 1_767_225_600_000;
@@ -230,10 +230,10 @@ impl State {
             RowTag::Due => RowState::Due {
                 due_ms: DUE_EPOCH_MS + fields.value,
             },
-            RowTag::Dead => RowState::Dead {
-                at_s: self.dead.died_at_s(DeadPlace(fields.value as u32)),
-                reason: fields.dead_reason(),
-            },
+            RowTag::Dead => RowState::dead(
+                self.dead.died_at_s(DeadPlace(fields.value as u32)),
+                fields.dead_reason(),
+            ),
             RowTag::Finished => RowState::Finished,
         };
         Row {
@@ -249,16 +249,16 @@ impl State {
         let old = self.rows.get(row);
         let attempts = attempts.min(ATTEMPTS_MAX);
         self.uncount(old);
-        if old.tag == RowTag::Dead && !matches!(state, RowState::Dead { .. }) {
+        if old.tag == RowTag::Dead && !state.is_dead_letter() {
             self.leave_dead(old);
         }
-        let (tag, value) = match state {
-            RowState::Due { due_ms } => (RowTag::Due, pack_due(due_ms)),
-            RowState::Dead { at_s, reason } => {
+        let (tag, value) = match (state, state.dead_letter()) {
+            (RowState::Due { due_ms }, _) => (RowTag::Due, pack_due(due_ms)),
+            (_, Some(DeadLetter { at_s, reason })) => {
                 let place = self.enter_dead(row, old, at_s);
                 (RowTag::Dead, u64::from(reason) << 32 | u64::from(place.0))
             }
-            RowState::Finished => (RowTag::Finished, 0),
+            (_, None) => (RowTag::Finished, 0),
         };
         let new = RowFields {
             slot: old.slot,

@@ -212,7 +212,7 @@ fn row_fields_survive_packing() {
         state.set_row(row, 1, RowState::Due { due_ms });
         assert_eq!(state.row(row).state, RowState::Due { due_ms: 0 });
     }
-    let dead = RowState::Dead {
+    let dead = RowState::Failed {
         at_s: u32::MAX,
         reason: 255,
     };
@@ -231,7 +231,7 @@ fn dead_letters_are_listed_newest_first_across_changes() {
         state.set_row(
             row,
             1,
-            RowState::Dead {
+            RowState::Failed {
                 at_s: seq as u32,
                 reason: 1,
             },
@@ -245,7 +245,7 @@ fn dead_letters_are_listed_newest_first_across_changes() {
             break;
         }
         for row in rows {
-            let RowState::Dead { at_s, .. } = state.row(row).state else {
+            let RowState::Failed { at_s, .. } = state.row(row).state else {
                 panic!("not dead")
             };
             seen.push(at_s);

@@ -73,7 +73,7 @@ pub(super) async fn active(core: &Core) -> Vec<(SinkId, SinkRow)> {
 
 fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRow)> {
     let counts = shard.store.state().sink_counts(sink);
-    if counts.waiting + counts.dead == 0 && !shard.dispatch.has_failure_or_pause(sink) {
+    if counts.waiting + counts.dead_letters() == 0 && !shard.dispatch.has_failure_or_pause(sink) {
         return None;
     }
     let row = SinkRow {
@@ -83,7 +83,7 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRo
         waiting: counts.waiting,
         repeatedly_failed: shard.store.state().repeatedly_failed(sink),
         has_failed_retry: shard.dispatch.has_failed_retry(sink),
-        dead: counts.dead,
+        dead: counts.dead_letters(),
         mismatches: counts.mismatches,
     };
     let state = shard.store.state();

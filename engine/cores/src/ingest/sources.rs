@@ -51,7 +51,7 @@ pub struct Source {
     pub(super) signature_key: Option<ankusa_config::Secret>,
     /// Set only in the copy that receives one test hook.
     pub(super) test: Option<super::test_hook::Test>,
-    /// Whether a sink is `ordered`.
+    /// Whether a sink is `ordered` or has `debounce`.
     pub(super) keeps_order: bool,
     /// Whether its hooks are archived.
     pub archive: bool,

@@ -118,7 +118,7 @@ impl Held {
         let group = copy.group;
         (copy.deliveries).retain(|(sink, _, state)| match (state, group) {
             (RowState::Due { .. }, Some(group)) => self.admit_to_group(id, sink, group),
-            (state, _) => self.admit(id, sink, matches!(state, RowState::Dead { .. })),
+            (state, _) => self.admit(id, sink, state.is_dead_letter()),
         });
         copy.quarantine
             .take_if(|_| !self.admit(id, QUARANTINE, false));
@@ -146,7 +146,7 @@ fn slice(state: &State, mut at: u32) -> (Vec<Row>, Option<u32>) {
         }
         let rows = state.rows(slot).map(|row| state.row(row));
         for row in rows.filter(|row| row.state != RowState::Finished) {
-            let is_dead = matches!(row.state, RowState::Dead { .. });
+            let is_dead = row.state.is_dead_letter();
             let name = state.names().get(row.sink);
             found.extend(name.map(|sink| (hook.id, sink.name.clone(), is_dead)));
         }
@@ -162,7 +162,7 @@ mod tests {
     fn a_delivery_is_copied_once_and_beside_at_most_one_dead_letter() {
         let id = HookId([0; 16]);
         let name = |text: &str| Box::<[u8]>::from(text.as_bytes());
-        let dead = RowState::Dead { at_s: 0, reason: 0 };
+        let dead = RowState::dead(0, 0);
         for (state, kept) in [
             (RowState::Due { due_ms: 0 }, &["dead", "other", "new"][..]),
             (dead, &["other", "new"]),

@@ -17,7 +17,7 @@ use ankusa_wal::state::{Row, RowState};
 use ankusa_wal::{Envelope, HookId, Lsn, Record, Seq, State};
 
 use super::RescueError;
-use super::router::Router;
+use super::router::{Router, first_state};
 use super::scratch::BackupShard;
 use super::store::Copy;
 use crate::Fleet;
@@ -91,7 +91,7 @@ impl Survey {
         hook: HookKey,
         id: HookId,
         envelope: Option<&Envelope<'_>>,
-        is_dead: bool,
+        state: RowState,
     ) {
         if self.candidates < self.candidates_max
             && let Some((grouping, candidates)) = self.of_sink(sink)
@@ -99,8 +99,7 @@ impl Survey {
             candidates.push(Candidate {
                 hook,
                 id,
-                is_skipped: is_dead
-                    && (!grouping.blocks || envelope.is_some_and(Envelope::is_mismatch)),
+                is_skipped: order::is_skipped(state, grouping.blocks),
                 group: envelope.map(&grouping.group_of),
             });
             self.candidates += 1;
@@ -119,7 +118,7 @@ impl Survey {
                 key_of(record),
                 hook.id,
                 Some(&hook),
-                hook.is_mismatch(),
+                first_state(&hook),
             );
         }
     }
@@ -148,8 +147,7 @@ impl Survey {
             let envelope = bytes.as_ref().and_then(|bytes| Envelope::parse(bytes).ok());
             let key = HookKey::stored(shard, &stored.state, seq);
             for (sink, row) in rows {
-                let is_dead = matches!(row.state, RowState::Dead { .. });
-                self.add(sink, key, hook.id, envelope.as_ref(), is_dead);
+                self.add(sink, key, hook.id, envelope.as_ref(), row.state);
             }
         }
         Ok(())

@@ -20,6 +20,14 @@ pub(super) struct Router {
     pub(super) sources: ConfiguredSources,
 }
 
+/// The state in which the deliveries of a hook from the intake log begin.
+pub(super) fn first_state(hook: &Envelope<'_>) -> RowState {
+    match hook.is_mismatch() {
+        true => mismatch::first_state(hook.received_at_ms),
+        false => RowState::Due { due_ms: 0 },
+    }
+}
+
 impl Router {
     pub(super) fn of(config: Arc<Config>) -> Router {
         let sources =
@@ -49,10 +57,7 @@ impl Router {
 
     pub(super) fn copy(&self, record: &Replayed) -> Option<Copy> {
         let hook = Envelope::parse(&record.value).ok()?;
-        let state = match hook.is_mismatch() {
-            true => mismatch::first_state(hook.received_at_ms),
-            false => RowState::Due { due_ms: 0 },
-        };
+        let state = first_state(&hook);
         let sinks = self.sinks(record, &hook).into_iter();
         Some(Copy {
             envelope: record.value.to_vec(),

@@ -47,7 +47,8 @@ struct Owed {
 #[serde(remote = "RowState")]
 enum StoredState {
     Due { due_ms: u64 },
-    Dead { at_s: u32, reason: u8 },
+    Failed { at_s: u32, reason: u8 },
+    Mismatch { at_s: u32 },
     Finished,
 }
 

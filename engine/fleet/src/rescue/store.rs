@@ -12,7 +12,7 @@ use ankusa_cores::ingest::Entry;
 use ankusa_runtime::budget::Amount;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::format::envelope;
-use ankusa_wal::state::RowState;
+use ankusa_wal::state::{DeadLetter, RowState};
 use ankusa_wal::{Delivery, DeliveryState, Host, Seq};
 
 use super::RescueError;
@@ -167,14 +167,14 @@ pub(super) async fn write(
         let mut deliveries = Vec::new();
         for (name, attempts, state) in &copy.deliveries {
             let sink = home.sink_no(tenant, source, name);
-            let (state, due_ms, reason) = match *state {
-                RowState::Dead { at_s, reason } => (
+            let (state, due_ms, reason) = match (*state, state.dead_letter()) {
+                (_, Some(DeadLetter { at_s, reason })) => (
                     DeliveryState::Dead,
                     now_ms.min(u64::from(at_s) * 1000),
                     reason,
                 ),
-                RowState::Due { due_ms } => (DeliveryState::Due, due_ms, 0),
-                RowState::Finished => continue,
+                (RowState::Due { due_ms }, None) => (DeliveryState::Due, due_ms, 0),
+                _ => continue,
             };
             deliveries.push(Delivery {
                 seq: Seq(0),

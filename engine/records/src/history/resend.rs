@@ -17,7 +17,6 @@ use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
 use ankusa_delivery::ReplayId;
 use ankusa_delivery::dispatch::LaneState;
-use ankusa_delivery::dispatch::retry::dead_code::MISMATCH;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::RowState;
@@ -418,10 +417,7 @@ fn dead_letters(
         .flat_map(|slot| state.rows(slot));
     let selected = rows.map(|row| state.row(row)).filter_map(|row| {
         let (hook, name) = (state.hook(row.slot)?, state.names().get(row.sink)?);
-        let RowState::Dead { reason, .. } = row.state else {
-            return None;
-        };
-        let is_selected = (reason != MISMATCH || selection.names_mismatch(hook.id))
+        let is_selected = selection.may_send(hook.id, row.state)
             && selection.has_sink(&name.name)
             && shard.dispatch.sink_state(row.sink) != LaneState::Gone;
         is_selected.then_some((hook.id, hook.seq, row.sink))
@@ -450,7 +446,7 @@ async fn make_due(
     let is_dead = |&(_, seq, sink): &(HookId, Seq, SinkNo)| {
         let state = shard.store.state();
         let row = state.row_of(seq, sink);
-        row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
+        row.is_some_and(|row| state.row(row).state.is_dead_letter())
     };
     // IMPORTANT: no timeout. A row that becomes due and is not scheduled would wait for a restart.
     while !shard

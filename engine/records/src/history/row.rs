@@ -183,7 +183,7 @@ async fn live<D: Disk>(
                     let row = state.row(row);
                     let outcome = match row.state {
                         RowState::Due { .. } => "waiting",
-                        RowState::Dead { .. } => "dead",
+                        RowState::Failed { .. } | RowState::Mismatch { .. } => "dead",
                         RowState::Finished => continue,
                     };
                     let sink = state

@@ -221,7 +221,7 @@ fn outline(
         Some(_) => None,
     };
     let has_state = match selection.state.as_deref() {
-        Some("dead") => rows().any(|row| matches!(row.state, RowState::Dead { .. })),
+        Some("dead") => rows().any(|row| row.state.is_dead_letter()),
         Some("waiting") => rows().any(|row| matches!(row.state, RowState::Due { .. })),
         Some("quarantined") => quarantined.is_some(),
         _ => true,

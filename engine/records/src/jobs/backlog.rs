@@ -72,13 +72,13 @@ pub fn of_core(core: &Core) -> Vec<Backlog> {
         let state = shard.store.state();
         for name in state.names().iter() {
             let counts = state.sink_counts(name.sink);
-            if counts.waiting + counts.dead > 0 {
+            if counts.waiting + counts.dead_letters() > 0 {
                 found.push(Backlog {
                     tenant: text(&name.tenant),
                     source: text(&name.source),
                     sink: text(&name.name),
                     waiting: counts.waiting,
-                    dead: counts.dead,
+                    dead: counts.dead_letters(),
                     keeps_up: counts.waiting == 0 || shard.dispatch.keeps_up(name.sink),
                 });
             }

@@ -130,7 +130,7 @@ impl<'a, D: Disk> Finder<'a, D> {
     fn dead_row(&self, seq: Seq, sink: SinkNo) -> Option<Row> {
         let state = self.store.state();
         let row = state.row(state.row_of(seq, sink)?);
-        matches!(row.state, RowState::Dead { .. }).then_some(row)
+        row.state.is_dead_letter().then_some(row)
     }
 
     /// A dead letter can be replayed or purged while others are read.

@@ -308,6 +308,6 @@ fn missing<D: Disk>(store: &Store<D>, mark: Resequenced, waiting: SinkNo) -> Vec
 fn id_of_dead<D: Disk>(store: &Store<D>, seq: Seq, sink: SinkNo) -> Option<HookId> {
     let state = store.state();
     let row = state.row(state.row_of(seq, sink)?);
-    let is_dead = matches!(row.state, RowState::Dead { .. });
+    let is_dead = row.state.is_dead_letter();
     state.hook(row.slot).filter(|_| is_dead).map(|hook| hook.id)
 }

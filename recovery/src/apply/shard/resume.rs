@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use ankusa_wal::format::mismatch;
 use ankusa_wal::state::{Row, RowState};
 use ankusa_wal::{Delivery, Disk, Envelope, HookId, Record, Seq, SinkNo};
 
@@ -57,8 +56,7 @@ impl<D: Disk> ShardApply<D> {
             (slice, next) = self.unfinished(from, &sinks);
             for Unfinished { hook, id, row, .. } in slice {
                 let end = ended.of(&sinks[&row.sink], hook);
-                let is_skipped = matches!(row.state, RowState::Dead { reason, .. }
-                    if reason == mismatch::DEAD_REASON || !blocks[&row.sink]);
+                let is_skipped = order::is_skipped(row.state, blocks[&row.sink]);
                 let of_sink = members.entry(row.sink).or_default();
                 of_sink.extend(Member::new(hook, id, end, is_skipped));
             }

@@ -74,7 +74,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.backlog.with_state(|state| {
             let row = state.row_of(seq, sink)?;
             let row_state = match state.row(row).state {
-                RowState::Due { .. } if is_cancelled => RowState::Dead {
+                RowState::Due { .. } if is_cancelled => RowState::Failed {
                     at_s: 0,
                     reason: CANCELLED,
                 },

@@ -160,7 +160,7 @@ impl<B: Backlog + 'static> Dispatch<B> {
             let counts = inner
                 .backlog
                 .with_state(|state| Some(state.sink_counts(sink)));
-            if counts.is_some_and(|counts| counts.waiting + counts.dead > 0)
+            if counts.is_some_and(|counts| counts.waiting + counts.failed > 0)
                 && inner.rules(sink).keeps_order()
             {
                 sinks.insert(sink);
@@ -275,7 +275,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         self.order.get().is_some()
             && self
                 .backlog
-                .with_state(|state| Some(state.sink_counts(sink).dead))
+                .with_state(|state| Some(state.sink_counts(sink).failed))
                 > Some(0)
             && self.rules(sink).blocks
     }

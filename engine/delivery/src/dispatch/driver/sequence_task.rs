@@ -105,7 +105,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let wants_due =
             sequenced.is_adopting_backlog() && counts.is_some_and(|counts| counts.waiting > 0);
         let wants_dead =
-            sequenced.grouping.rules.blocks && counts.is_some_and(|counts| counts.dead > 0);
+            sequenced.grouping.rules.blocks && counts.is_some_and(|counts| counts.failed > 0);
         let scan = |state: &State, mut at| {
             for _ in 0..SLICE_ROWS {
                 let slot = match state.next_hook(at) {
@@ -118,8 +118,8 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 };
                 let is_wanted = match state.row(row).state {
                     RowState::Due { .. } => wants_due,
-                    RowState::Dead { .. } => wants_dead,
-                    RowState::Finished => false,
+                    RowState::Failed { .. } => wants_dead,
+                    RowState::Mismatch { .. } | RowState::Finished => false,
                 };
                 if let Some(hook) = state.hook(slot).filter(|hook| is_wanted && hook.is_durable) {
                     sequenced.sequence.borrow_mut().add(hook.seq, false);
@@ -292,7 +292,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let sink = sequenced.sink;
         let is_dead = match self.row_state(seq, sink) {
             Some((row, RowState::Due { due_ms })) => return Some(DueRow { row, sink, due_ms }),
-            other => matches!(other, Some((_, RowState::Dead { .. }))),
+            other => matches!(other, Some((_, RowState::Failed { .. }))),
         };
         sequenced.sequence.borrow_mut().end(seq, is_dead);
         None

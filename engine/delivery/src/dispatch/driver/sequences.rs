@@ -290,7 +290,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 .rows(state.slot_of_seq(seq)?)
                 .map(|row| state.row(row))
             {
-                if let (RowState::Dead { .. }, Some(sequenced)) =
+                if let (RowState::Failed { .. }, Some(sequenced)) =
                     (row.state, self.sequence(row.sink))
                     && sequenced.grouping.rules.blocks
                 {

@@ -57,7 +57,7 @@ impl SinkGauges {
         for sink in state.names().iter().map(|name| name.sink) {
             let counts = state.sink_counts(sink);
             // A shard can have tens of thousands of removed or unused sinks, whose gauges are all zero.
-            if counts.waiting + counts.dead == 0
+            if counts.waiting + counts.dead_letters() == 0
                 && !matches!(scheduler.sink(sink), LaneState::Live(_))
             {
                 continue;
@@ -65,7 +65,7 @@ impl SinkGauges {
             let label = inner.label(sink);
             let values = self.0.entry(label).or_default();
             values.backlog += counts.waiting;
-            values.dead += counts.dead;
+            values.dead += counts.dead_letters();
             values.blocked_groups += inner
                 .sequence(sink)
                 .map_or(0, |sequenced| sequenced.blocked());

@@ -110,7 +110,7 @@ impl Rig {
             let slot = state.slot_of_seq(Seq(5)).unwrap();
             let row = state.row(state.rows(slot).next().unwrap());
             let reason = DeadReason::SourceUnknown.code();
-            assert!(matches!(row.state, RowState::Dead { reason: r, .. } if r == reason));
+            assert!(matches!(row.state, RowState::Failed { reason: r, .. } if r == reason));
             assert!(Reviver::is_waiting(state.names().get(row.sink).unwrap()));
             row.sink
         };

@@ -28,7 +28,7 @@ pub(crate) async fn apply_filters<D: Disk>(
 /// Whether the hook's delivery to this sink is a dead letter because of the sink's filter.
 pub(super) fn is_held_back(state: &State, seq: Seq, sink: SinkNo) -> bool {
     let row = state.row_of(seq, sink).map(|row| state.row(row).state);
-    matches!(row, Some(RowState::Dead { reason, .. }) if reason == DEAD_REASON)
+    matches!(row, Some(RowState::Failed { reason, .. }) if reason == DEAD_REASON)
 }
 
 /// Whether a dead letter must stay one, because a filter has held it back and is now false for it.

@@ -114,7 +114,7 @@ impl Watched {
         for (seq, sink) in &self.0 {
             match state.row_of(*seq, *sink).map(|row| state.row(row).state) {
                 Some(RowState::Due { .. }) => {}
-                Some(RowState::Dead { .. }) => (died, ended) = (died + 1, ended + 1),
+                Some(RowState::Failed { .. }) => (died, ended) = (died + 1, ended + 1),
                 _ => ended += 1,
             }
         }

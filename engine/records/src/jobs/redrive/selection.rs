@@ -8,6 +8,7 @@ use ankusa_delivery::dispatch::NO_SOURCE;
 use ankusa_delivery::dispatch::retry::dead_code::{MISMATCH, StatusFilter, reason_word};
 use ankusa_runtime::element_id;
 use ankusa_wal::HookId;
+use ankusa_wal::state::RowState;
 use serde_json::{Map, Value, json};
 
 use super::Wanted;
@@ -431,6 +432,15 @@ impl Selection {
 
     pub(crate) fn has_reason(&self, reason: &[u8]) -> bool {
         matches(self.reason.as_deref(), reason)
+    }
+
+    /// Whether a row of this hook is a dead letter that the job may send.
+    pub(crate) fn may_send(&self, id: HookId, state: RowState) -> bool {
+        match state {
+            RowState::Failed { .. } => true,
+            RowState::Mismatch { .. } => self.names_mismatch(id),
+            RowState::Due { .. } | RowState::Finished => false,
+        }
     }
 
     /// Whether the job may send this hook if it is a mismatch. The operator must have named its ID or that reason.

@@ -6,12 +6,11 @@
 use std::collections::VecDeque;
 
 use ankusa_runtime::merge::{Merge, Next};
-use ankusa_wal::state::{DeadCursor, HookSlot, Row, RowState};
+use ankusa_wal::state::{DeadCursor, DeadLetter, HookSlot, Row};
 use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo, State, Store, mutations};
 
 use super::job::Page;
 use crate::jobs::scan::dead_letters::{died_ms, received_ms};
-use ankusa_delivery::dispatch::retry::dead_code::MISMATCH;
 
 /// The rows that are examined before other tasks may run.
 const SLICE_ROWS: usize = 2048;
@@ -172,9 +171,7 @@ impl Walk {
 
 /// The letter of a row that matches the job's filters, and was dead when the job started.
 pub(super) fn selected(state: &State, page: &Page, row: Row) -> Option<Letter> {
-    let RowState::Dead { at_s, reason } = row.state else {
-        return None;
-    };
+    let DeadLetter { at_s, reason } = row.state.dead_letter()?;
     let (wanted, hook, name) = (
         &page.selection,
         state.hook(row.slot)?,
@@ -185,7 +182,7 @@ pub(super) fn selected(state: &State, page: &Page, row: Row) -> Option<Letter> {
         && wanted.has_source(&name.tenant, &name.source)
         && wanted.has_sink(&name.name)
         && wanted.has_dead_code(reason)
-        && (reason != MISMATCH || wanted.names_mismatch(hook.id))
+        && wanted.may_send(hook.id, row.state)
         && wanted.died_period().contains(&died_ms(at_s, &hook.id.0));
     is_selected.then_some(Letter {
         id: hook.id,

@@ -2,7 +2,7 @@
 
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::retry::dead_code::StatusFilter;
-use ankusa_wal::state::{DeadCursor, Hook, Row, RowState};
+use ankusa_wal::state::{DeadCursor, DeadLetter, Hook, Row};
 use ankusa_wal::{Disk, Host, State};
 
 use crate::jobs::redrive::Wanted;
@@ -32,7 +32,7 @@ impl DeadFilter {
     }
 
     pub fn matches(&self, state: &State, hook: &Hook, row: &Row) -> bool {
-        let RowState::Dead { reason, at_s } = row.state else {
+        let Some(DeadLetter { reason, at_s }) = row.state.dead_letter() else {
             return false;
         };
         self.has_hook_and_sink(state, hook, row)
@@ -56,7 +56,9 @@ pub fn count(state: &State, wanted: &Wanted) -> u64 {
         return state.counts().rows_dead;
     }
     let names = state.names().iter().filter(|name| wanted.is(name));
-    names.map(|name| state.sink_counts(name.sink).dead).sum()
+    names
+        .map(|name| state.sink_counts(name.sink).dead_letters())
+        .sum()
 }
 
 /// One shard's candidates for a page.
@@ -120,7 +122,7 @@ fn scan_batch<D: Disk, T>(
         let Some(hook) = state.hook(row.slot) else {
             continue;
         };
-        let RowState::Dead { at_s, .. } = row.state else {
+        let Some(DeadLetter { at_s, .. }) = row.state.dead_letter() else {
             continue;
         };
         if !filter.matches(&state, &hook, &row) {

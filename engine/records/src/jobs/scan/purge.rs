@@ -94,11 +94,11 @@ async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row
     };
     let is_applied = |state: &State| {
         let row = state.row_of(last_hook.seq, last_row.sink);
-        !row.is_some_and(|row| matches!(state.row(row).state, RowState::Dead { .. }))
+        !row.is_some_and(|row| state.row(row).state.is_dead_letter())
     };
     let purge = |(hook, row): &(Hook, Row)| {
         let end = match row.state {
-            RowState::Dead { reason, .. } if reason == CANCELLED => End::PurgedCancelled,
+            RowState::Failed { reason, .. } if reason == CANCELLED => End::PurgedCancelled,
             _ => End::Purged,
         };
         shard

@@ -134,7 +134,7 @@ impl<D: Disk> Scan<'_, D> {
                 };
                 match row.state {
                     RowState::Finished => {}
-                    RowState::Dead { .. } => counts.dead += 1,
+                    RowState::Failed { .. } | RowState::Mismatch { .. } => counts.dead += 1,
                     _ if row.attempts == 0 && (self.before_ms.is_some() || is_on_time()) => {
                         counts.running += 1
                     }

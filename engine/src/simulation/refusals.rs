@@ -81,6 +81,7 @@ pub(super) struct Conditions {
     pub(super) may_fail_verification: bool,
     /// Of the request's tenant.
     backlog: Amount,
+    mismatches: Amount,
 }
 
 impl World {
@@ -94,6 +95,8 @@ impl World {
                     .settled_file()
                     .is_none_or(|file| file.has_wrong_secret),
             backlog: (process.backlog(source.tenant))
+                .plus(self.being_released(process, source.tenant)),
+            mismatches: (process.mismatches(source.tenant))
                 .plus(self.being_released(process, source.tenant)),
         }
     }
@@ -244,14 +247,13 @@ impl World {
                     }
             }
             Excuse::Quota => {
-                let backlog = conditions.backlog.plus(in_progress);
                 let quota = &file["rate_limits"]["default"];
-                // A mismatch gets 503 at half of the quota.
-                let factor = if status == 503 {
-                    2 * u64::from(shares_id(request))
-                } else {
-                    1
+                // Mismatches are counted apart, and get 503 at half of the quota.
+                let (stored, factor) = match status {
+                    503 => (conditions.mismatches, 2 * u64::from(shares_id(request))),
+                    _ => (conditions.backlog, 1),
                 };
+                let backlog = stored.plus(in_progress);
                 exceeds(factor * backlog.count, &quota["max_queue"])
                     || exceeds(factor * backlog.bytes, &quota["max_queue_bytes"])
             }

@@ -77,14 +77,23 @@ impl Process {
         found
     }
 
-    /// The number and size of a tenant's hooks that have an unfinished delivery.
+    /// The number and size of a tenant's hooks that are owed to a sink.
     pub(super) fn backlog(&self, tenant: &str) -> Amount {
+        let unfinished = self.hooks_with(tenant, |state| state != RowState::Finished);
+        unfinished.minus(self.mismatches(tenant))
+    }
+
+    pub(super) fn mismatches(&self, tenant: &str) -> Amount {
+        self.hooks_with(tenant, |state| matches!(state, RowState::Mismatch { .. }))
+    }
+
+    fn hooks_with(&self, tenant: &str, is_wanted: fn(RowState) -> bool) -> Amount {
         let mut backlog = Amount::default();
         for shard in self.shards() {
             let state = shard.store.state();
             let is_open = |row| {
                 let row = state.row(row);
-                row.state != RowState::Finished
+                is_wanted(row.state)
                     && *state.names().get(row.sink).unwrap().tenant == *tenant.as_bytes()
             };
             for slot in state.hooks().filter(|slot| state.rows(*slot).any(is_open)) {

@@ -40,7 +40,7 @@ pub mod tally;
 mod tests;
 mod writers;
 
-pub use backlog::Backlog;
+pub use backlog::{Backlog, SinkBacklog};
 pub use dead::DeadCursor;
 pub use finished::SeqSet;
 pub use hooks::{HOOKS_ADMITTED_MAX, HOOKS_MAX, HookSlot};

@@ -56,7 +56,8 @@ impl State {
         let count = match row.tag {
             RowTag::Due => &mut sink.unfinished.waiting,
             RowTag::Dead if row.dead_reason() == mismatch::DEAD_REASON => {
-                &mut sink.unfinished.mismatches
+                self.count_mismatch(row.slot, change);
+                &mut self.by_sink[index].unfinished.mismatches
             }
             RowTag::Dead => &mut sink.unfinished.failed,
             RowTag::Finished => return,

@@ -49,6 +49,13 @@ impl<D: Disk> Commit<D> {
                 .is_none_or(|budgets| budgets.get(Resource::LiveHooks).stays_half_empty(size))
     }
 
+    /// The hooks that the node keeps as a mismatch.
+    pub fn mismatches(&self) -> Amount {
+        (self.budgets()).map_or_else(Amount::default, |budgets| {
+            budgets.get(Resource::Mismatches).used()
+        })
+    }
+
     /// Checks that `bytes` fit on the disk without using the reserve.
     fn check_disk(&self, bytes: u64) -> Result<(), Shortage> {
         self.report_space();

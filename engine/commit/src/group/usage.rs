@@ -20,6 +20,7 @@ pub(super) struct Usage {
     pub(super) budgets: Arc<Budgets>,
     queue: Lease,
     live: Lease,
+    mismatches: Lease,
     /// The store counts each hook under its first sink, which identifies the tenant.
     backlogs: BTreeMap<SinkNo, Backlog>,
 }
@@ -28,7 +29,8 @@ pub(super) struct Usage {
 struct Backlog {
     /// A sink's number can be reused for another tenant, so this is compared on each change.
     tenant: Box<[u8]>,
-    lease: Lease,
+    owed: Lease,
+    mismatches: Lease,
 }
 
 impl Usage {
@@ -47,6 +49,7 @@ impl Usage {
                 queue.bytes_max as u64,
             ),
             live: lease(Resource::LiveHooks, live_max, u64::MAX),
+            mismatches: Lease::new(budgets.get(Resource::Mismatches)),
             backlogs: BTreeMap::new(),
         }
     }
@@ -88,20 +91,20 @@ impl Usage {
                 self.backlogs.remove(&sink);
                 continue;
             };
-            let new = || {
-                let budget = self
-                    .budgets
-                    .get(Resource::TenantBacklog(name.tenant.clone()));
-                Backlog {
-                    tenant: name.tenant.clone(),
-                    lease: Lease::new(budget),
-                }
+            let lease = |resource| Lease::new(self.budgets.get(resource));
+            let new = || Backlog {
+                tenant: name.tenant.clone(),
+                owed: lease(Resource::TenantBacklog(name.tenant.clone())),
+                mismatches: lease(Resource::TenantMismatches(name.tenant.clone())),
             };
             let entry = self.backlogs.entry(sink).or_insert_with(new);
             if entry.tenant != name.tenant {
                 *entry = new();
             }
-            entry.lease.set(Amount::new(backlog.hooks, backlog.bytes));
+            let amount = |of: ankusa_wal::state::Backlog| Amount::new(of.hooks, of.bytes);
+            entry.owed.set(amount(backlog.owed));
+            entry.mismatches.set(amount(backlog.mismatches));
+            self.mismatches.set(amount(state.mismatches()));
         }
         // A reservation counts a hook in its tenant's backlog until the store does. Drop the reservations only
         // after the leases are updated, so that the hook is counted at all times.

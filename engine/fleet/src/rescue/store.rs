@@ -105,15 +105,18 @@ pub(super) async fn write(
         .saturating_sub(gauge(Metric::StoreMinFreeBytes));
     // Each core judges its share, which needs no message to the others.
     let cores = core.port.cores() as u64;
-    let (hooks, bytes) = {
+    // Mismatches may hold the same half for ever, so they do not count.
+    let own = {
         let state = home.store.state();
-        (state.live_hooks(), state.live_bytes())
+        let mismatches = state.mismatches();
+        Amount::new(state.live_hooks(), state.live_bytes())
+            .minus(Amount::new(mismatches.hooks, mismatches.bytes))
     };
+    let of_node = gauge(Metric::StoreHooks).saturating_sub(home.commit.mismatches().count);
     let mut node = Usage {
-        used: Amount::new(hooks * cores, bytes * cores),
+        used: Amount::new((own.count * cores).max(of_node), own.bytes * cores),
         limit: Amount::new(config.wal.max_live_hooks, capacity),
     };
-    node.used.count = node.used.count.max(gauge(Metric::StoreHooks));
     let quarantine = Usage {
         used: Amount::new(
             gauge(Metric::QuarantineHooks),

@@ -172,7 +172,11 @@ pub enum Resource {
     LiveHooks,
     DedupeRows,
     Deliveries,
+    /// The hooks that are kept as a mismatch. It has no limit of its own.
+    Mismatches,
     TenantBacklog(Box<[u8]>),
+    /// Its limit is the tenant's quota, of which mismatches may use half beside the backlog.
+    TenantMismatches(Box<[u8]>),
     TenantDeliveries(Box<[u8]>),
     SinkDeliveries([Box<[u8]>; 3]),
     SinkRetries([Box<[u8]>; 3]),

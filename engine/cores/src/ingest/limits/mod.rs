@@ -92,6 +92,12 @@ impl Limiter {
             .map(Lease::new)
     }
 
+    /// The same for the tenant's mismatches.
+    pub(super) fn mismatches(&self, source: &Source) -> Option<Lease> {
+        let budget = self.node.of_source(source, &*self.host).mismatches.clone();
+        budget.map(Lease::new)
+    }
+
     /// Reserves room for a hook in its tenant's backlog. Returns `None` if there is no quota.
     pub(super) fn reserve(
         &self,

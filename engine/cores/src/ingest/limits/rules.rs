@@ -25,6 +25,7 @@ pub(super) struct Resolved {
     pub(super) addresses: Option<Arc<Addresses>>,
     pub(super) buckets: Vec<(Scope, Arc<(Rates, Bucket)>)>,
     pub(super) backlog: Option<Arc<Budget>>,
+    pub(super) mismatches: Option<Arc<Budget>>,
     pub(super) body_bytes_max: Option<u64>,
 }
 
@@ -173,6 +174,12 @@ impl RateLimits {
             version: self.version.load(Ordering::SeqCst),
             addresses: rules.addresses.clone(),
             buckets,
+            mismatches: (backlog.as_ref())
+                .map(|_| {
+                    self.budgets
+                        .get(Resource::TenantMismatches(tenant.as_bytes().into()))
+                })
+                .inspect(|budget| budget.set_limit(quota)),
             backlog: backlog.inspect(|budget| budget.set_limit(quota)),
             body_bytes_max: of_tenant.max_body_bytes,
         }

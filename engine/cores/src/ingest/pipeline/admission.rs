@@ -21,6 +21,8 @@ use ankusa_wal::Disk;
 use super::Ingest;
 use super::accept::{NewHook, NotStored};
 use crate::ingest::item::IngestItem;
+use crate::ingest::limits::Limiter;
+use crate::ingest::sources::Source;
 
 /// How long an element of an admitted batch waits for room.
 const ROOM_TIMEOUT_US: u64 = 5_000_000;
@@ -52,7 +54,10 @@ type Queued = Result<Option<Lease>, NotStored>;
 
 impl<D: Disk> Ingest<D> {
     pub(super) fn enqueue(&self, item: &Rc<IngestItem>, started_us: u64) -> Queued {
-        let reservation = self.check(|l| l.reserve(&item.source, item.request.peer.ip(), &**item));
+        let reservation = self.check(|limiter| match item.is_mismatch() {
+            true => Ok(self.exceed_quota(item, || amount_of(item))),
+            false => limiter.reserve(&item.source, item.request.peer.ip(), &**item),
+        });
         let reservation = reservation.map_err(NotStored::Limited)?;
         match self
             .commit
@@ -65,7 +70,8 @@ impl<D: Disk> Ingest<D> {
 
     pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
         let since_us = self.host.mono_us();
-        let Some(decided) = batch.result.get() else {
+        // A mismatch has been checked against its own limits, and says nothing about the others.
+        let Some(decided) = (batch.result.get()).or(item.is_mismatch().then_some(Ok(()))) else {
             let wal = self.commit.wal();
             let has_room = wal.is_none_or(|wal| wal.has_room(batch.size.count));
             let queued = match has_room {
@@ -99,21 +105,30 @@ impl<D: Disk> Ingest<D> {
     }
 
     /// Mismatches and unwanted hooks are dead letters from the start. They stay until an operator acts, and a sender may
-    /// never stop adding them. They may therefore use only half of the store and of their tenant's quota. Without a WAL,
+    /// never stop adding them. They may therefore use only half of the store and of their tenant's `quota`. Without a WAL,
     /// none can be kept.
-    pub(super) fn has_room_for_dead_letter(&self, hook: &NewHook) -> bool {
+    fn has_room_for_dead_letter(
+        &self,
+        hook: &NewHook,
+        quota: fn(&Limiter, &Source) -> Option<Lease>,
+    ) -> bool {
         let size = Amount::new(1, hook.request.body.len() as u64);
         let limiter = self.services.limiter.as_ref();
-        let backlog = limiter.and_then(|limiter| limiter.backlog(&hook.source));
+        let backlog = limiter.and_then(|limiter| quota(limiter, &hook.source));
         self.commit
             .wal()
             .is_some_and(|wal| wal.stays_half_empty(size))
             && backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(size))
     }
 
+    /// Mismatches are not part of their tenant's backlog, so that they never make it refuse a hook.
+    pub(super) fn has_room_for_mismatch(&self, hook: &NewHook) -> bool {
+        self.has_room_for_dead_letter(hook, Limiter::mismatches)
+    }
+
     #[inline]
     pub(super) fn check_room_if_unwanted(&self, hook: &NewHook) -> Result<(), NotStored> {
-        if !hook.is_unwanted() || self.has_room_for_dead_letter(hook) {
+        if !hook.is_unwanted() || self.has_room_for_dead_letter(hook, Limiter::backlog) {
             return Ok(());
         }
         ankusa_runtime::log_limited!(
@@ -126,9 +141,13 @@ impl<D: Disk> Ingest<D> {
         Err(NotStored::Unwanted)
     }
 
-    /// Adds to the tenant's backlog regardless of its quota.
+    /// Adds to the tenant's backlog, or to its mismatches, regardless of its quota.
     fn exceed_quota(&self, item: &IngestItem, amount: impl FnOnce() -> Amount) -> Option<Lease> {
-        let mut lease = self.services.limiter.as_ref()?.backlog(&item.source)?;
+        let limiter = self.services.limiter.as_ref()?;
+        let mut lease = match item.is_mismatch() {
+            true => limiter.mismatches(&item.source)?,
+            false => limiter.backlog(&item.source)?,
+        };
         lease.set(amount());
         Some(lease)
     }

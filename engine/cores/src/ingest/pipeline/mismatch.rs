@@ -131,7 +131,7 @@ impl<D: Disk> Ingest<D> {
         decision: Option<&Decision>,
     ) -> Result<(), NotStored> {
         self.observer.mismatched(hook.source.index);
-        let has_room = self.has_room_for_dead_letter(hook);
+        let has_room = self.has_room_for_mismatch(hook);
         log(hook, &dedupe.key, mismatch, has_room);
         let counts = &hook.source.counts.keys;
         if !has_room {

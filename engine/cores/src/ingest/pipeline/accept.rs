@@ -418,11 +418,16 @@ impl<D: Disk> Ingest<D> {
     fn duplicate(&self, hook: &NewHook, original: HookId) -> NotStored {
         let NewHook { ref source, id, .. } = *hook;
         self.count_duplicate(source, id);
-        if source.endpoint.config.retries_on_duplicate
+        self.revive(hook, original);
+        NotStored::Duplicate(original)
+    }
+
+    /// `retry.on_duplicate`: replays the dead letters of `original`, whose event the provider has sent again.
+    pub(super) fn revive(&self, hook: &NewHook, original: HookId) {
+        if hook.source.endpoint.config.retries_on_duplicate
             && let Some(retry) = &self.services.on_duplicate
         {
             retry(original);
         }
-        NotStored::Duplicate(original)
     }
 }

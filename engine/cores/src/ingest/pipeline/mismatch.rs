@@ -103,7 +103,7 @@ impl<D: Disk> Ingest<D> {
         decision: Option<&Decision>,
     ) -> Result<Claim, NotStored> {
         let claim = loop {
-            self.rekey(hook, dedupe, mismatch.difference).await;
+            self.rekey(hook, dedupe, mismatch).await;
             let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
             match claimed.await {
                 Ok(claim) => break claim,
@@ -146,9 +146,12 @@ impl<D: Disk> Ingest<D> {
         Ok(())
     }
 
-    /// Replaces `dedupe` with the key of a mismatch.
-    pub(super) async fn rekey(&self, hook: &NewHook, dedupe: &mut Dedupe, difference: Difference) {
-        let key = self.key_of_mismatch(hook, &dedupe.key, difference).await;
+    /// Replaces `dedupe` with the key of a mismatch. The request may be a resend, so it also revives the first hook.
+    pub(super) async fn rekey(&self, hook: &NewHook, dedupe: &mut Dedupe, mismatch: Mismatch) {
+        self.revive(hook, mismatch.original);
+        let key = self
+            .key_of_mismatch(hook, &dedupe.key, mismatch.difference)
+            .await;
         dedupe.hash = self.hash_of(&hook.source, &key);
         dedupe.key = key;
     }

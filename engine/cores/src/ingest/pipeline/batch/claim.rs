@@ -153,7 +153,7 @@ impl<D: Disk> Ingest<D> {
                     Fate::ClaimAgain(mismatch) => {
                         let Candidate { hook, prepared, .. } = &mut candidate;
                         let dedupe = prepared.dedupe.as_mut().expect("a mismatch has a key");
-                        self.rekey(hook, dedupe, mismatch.difference).await;
+                        self.rekey(hook, dedupe, mismatch).await;
                         candidate.mismatch = Some(mismatch);
                         entries.push_back(Entry::new(candidate));
                         continue;

@@ -29,7 +29,7 @@ pub enum End {
     Moved = 8,
     /// An existing handler has rejected a test hook, or the only attempt of an unsigned one has failed.
     Tested = 9,
-    /// An operator deleted a delivery that they had cancelled.
+    /// An operator deleted a delivery that the sink was not owed: one that they had cancelled, or a mismatch.
     PurgedCancelled = 10,
 }
 

@@ -291,7 +291,7 @@ responses! {
         /// Dropped by a pull queue after `discard_after_ms`.
         pub discarded: u64,
         pub purged: u64,
-        /// Those of `purged` that an operator had cancelled. They fail no check.
+        /// Those of `purged` that an operator had cancelled, or that were mismatches. They fail no check.
         pub purged_cancelled: u64,
         /// Those of `filtered` that are test hooks, which the handler has rejected.
         pub rejected_tests: u64,

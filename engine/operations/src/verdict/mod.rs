@@ -344,7 +344,7 @@ impl Report {
         if deliveries.waiting > 0 || deliveries.dead > 0 {
             "Only hooks that arrived during this check are not delivered yet."
         } else if deliveries.purged_cancelled > 0 {
-            "Apart from those that were cancelled and purged, no accepted hook is missing."
+            "Apart from cancelled hooks and mismatches that were purged, no accepted hook is missing."
         } else if deliveries.filtered > 0 || deliveries.superseded > 0 {
             "Every accepted hook was delivered, filtered or superseded."
         } else if deliveries.accepted > 0 || deliveries.delivered > 0 {

@@ -99,6 +99,7 @@ async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row
     let purge = |(hook, row): &(Hook, Row)| {
         let end = match row.state {
             RowState::Failed { reason, .. } if reason == CANCELLED => End::PurgedCancelled,
+            RowState::Mismatch { .. } => End::PurgedCancelled,
             _ => End::Purged,
         };
         shard

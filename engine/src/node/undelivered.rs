@@ -85,6 +85,13 @@ impl Node<'_> {
                 "stopped; no undelivered hooks remain"
             );
         }
+        // No sink is owed a mismatch, so the keys of the fleet can stay valid without this node.
+        let mismatches = self
+            .ask_cores(count_mismatches)
+            .map(|parts| parts.iter().sum());
+        if mismatches == Some(waiting + dead_letters + quarantined) {
+            self.set_drained();
+        }
         let sharing = &self.config.sharing;
         let next = match sharing.rescue_after.filter(|_| sharing.is_shared) {
             Some(_) => {
@@ -151,6 +158,21 @@ fn count_undelivered(core: &Core) -> [u64; 3] {
         .iter()
         .map(|shard| shard.store.state().table(table::QUARANTINE).len() as u64);
     [sum(|b| b.waiting), sum(|b| b.dead), quarantined.sum()]
+}
+
+/// Those of the dead letters of a core that are mismatches.
+fn count_mismatches(core: &Core) -> u64 {
+    let of_shard = |state: &ankusa_wal::State| -> u64 {
+        let sinks = state.names().iter();
+        sinks
+            .map(|name| state.sink_counts(name.sink).mismatches)
+            .sum()
+    };
+    let shards = core.shards.borrow();
+    shards
+        .iter()
+        .map(|shard| of_shard(&shard.store.state()))
+        .sum()
 }
 
 fn sum_counts(parts: &[[u64; 3]]) -> [u64; 3] {

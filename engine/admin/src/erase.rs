@@ -112,6 +112,12 @@ pub(super) async fn erase(
     let left = found.whole_batches.iter().filter(is_left);
     response.whole_batches = left.map(HookId::to_string).collect();
     response.incomplete |= !response.whole_batches.is_empty();
+    // A selection by filters has the mismatches that match them.
+    if has_batches && !ids.is_empty() {
+        let left = ankusa_records::erase_mismatches::find(core, ids[..].into()).await;
+        response.incomplete |= left.has_gap || !left.ids.is_empty();
+        response.mismatches = left.ids.iter().map(HookId::to_string).collect();
+    }
     if !ids.is_empty() {
         let deadline_ms = erasure::bytes::deadline_ms(&core.config.borrow());
         response.cleared_by = Some(core.host.wall_ms() + deadline_ms);

@@ -10,6 +10,7 @@
 pub mod archive;
 pub mod counts;
 pub mod erase;
+pub mod erase_mismatches;
 pub mod health;
 pub mod history;
 mod index;

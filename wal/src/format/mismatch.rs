@@ -5,6 +5,7 @@
 //! holds after a recovery from the intake log, and for a copy on another node.
 
 use super::envelope::{self, Envelope};
+use crate::ids::HookId;
 use crate::state::RowState;
 
 /// The name of a mismatch's first header. The value is the ID of the hook that had the key.
@@ -42,6 +43,12 @@ pub fn release(bytes: &mut [u8]) {
 }
 
 impl Envelope<'_> {
+    /// For a mismatch, the hook that had its key.
+    pub fn mismatch_of(&self) -> Option<HookId> {
+        let (_, id) = self.headers().next().filter(|(name, _)| *name == MARK)?;
+        HookId::parse(str::from_utf8(id).ok()?)
+    }
+
     /// Whether the hook has the mark of a mismatch.
     pub fn is_mismatch(&self) -> bool {
         self.headers().next().is_some_and(|(name, _)| name == MARK)

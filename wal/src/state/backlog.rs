@@ -98,6 +98,12 @@ impl State {
         }
     }
 
+    /// The first hook at or after slot number `from` that is kept as a mismatch.
+    pub fn next_mismatch(&self, from: u32) -> Option<HookSlot> {
+        let mut slots = self.backlogs.mismatches.range(from..);
+        slots.next().map(|(slot, _)| HookSlot(*slot))
+    }
+
     /// Adds (`sign` 1) or removes (-1) a row in the state `Mismatch`. Its hook counts while it has one.
     #[cold]
     pub(super) fn count_mismatch(&mut self, slot: HookSlot, sign: i64) {

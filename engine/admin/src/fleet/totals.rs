@@ -95,7 +95,7 @@ totals! {
     Cancellation { sum: matched cancelled running, max: until, extend: examples, some: next }
     DeadLetterPurge { sum: purged matched, some: next }
     QuarantinePurge { sum: deleted bytes, any: more }
-    Erasure { sorted_union: ids kept_by whole_batches, max: cleared_by expires_at, sum: removed, any: marked incomplete, first: search, extend: debounced }
+    Erasure { sorted_union: ids kept_by whole_batches mismatches, max: cleared_by expires_at, sum: removed, any: marked incomplete, first: search, extend: debounced }
     Sink {
         first: tenant source sink kind url, any: paused, sum: waiting in_flight, worst_breaker: breaker,
         max: next_probe_at retry_after_until, optional: pace, latest: failure,

@@ -9,7 +9,7 @@ use ankusa_runtime::{element_id, eprintln, escape};
 use ankusa_wal::HookId;
 use serde_json::{Value, json};
 
-use super::filters::{Page, confirm_deletion};
+use super::filters::{Page, ask, confirm_deletion};
 use super::requests::{Filter, Query};
 use super::search::{collect, note_unsearched, warn_of_gaps};
 use super::{Context, Failure, Format};
@@ -32,7 +32,7 @@ const ERASE_BATCH: usize = 100;
 /// The hooks that an erasure lists before it asks.
 const ERASE_LISTED_MAX: usize = 100;
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct EraseArgs {
     /// Only the hooks with this event id of the provider, as in `hook find`
     #[arg(long, requires = "source", conflicts_with = "ids", allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -212,7 +212,7 @@ pub(super) fn erase(
     let (mut progress, total) = (Progress::new("erasing"), ids.len() as u64);
     let mut debounced = Vec::new();
     let mut expiry = String::new();
-    let mut whole_batches = BTreeSet::new();
+    let (mut whole_batches, mut mismatches) = (BTreeSet::new(), BTreeSet::new());
     // Requests come before elements, so that the node does not report one that is about to be erased.
     ids.sort_by_cached_key(|id| HookId::parse(id).map(|id| (element_id::is_derived(id), id)));
     for ids in ids.chunks(ERASE_BATCH) {
@@ -223,6 +223,7 @@ pub(super) fn erase(
         expiry = describe_expiry(&done).unwrap_or(expiry);
         erased.extend(done.body.ids);
         whole_batches.extend(done.body.whole_batches);
+        mismatches.extend(done.body.mismatches);
         debounced.extend(done.body.debounced);
         (json, removed) = (done.json, removed + done.body.removed);
     }
@@ -241,6 +242,7 @@ pub(super) fn erase(
     (json["ids"], json["removed"]) = (erased.into(), removed.into());
     json["debounced"] = json!(debounced);
     json["whole_batches"] = json!(whole_batches);
+    json["mismatches"] = json!(mismatches);
     json["incomplete"] = (!is_complete || scope::is_partial()).into();
     context.print(args.format, &json, summary)?;
     super::stranded::warn(context, &debounced);
@@ -250,6 +252,23 @@ pub(super) fn erase(
             text(batch)
         );
     }
+    for mismatch in &mismatches {
+        eprintln!(
+            "warning: hook {} is kept as a mismatch of an erased hook. It may be a retry of that event, or another event",
+            text(mismatch)
+        );
+    }
+    let listed = counted(mismatches.len() as u64, "hook");
+    let may_ask = !args.yes && !has_unknown && (1..=ERASE_BATCH).contains(&mismatches.len());
+    if may_ask && ask(&format!("Permanently erase {listed} too?"))? == Some(true) {
+        // The first hooks are named again, so that the result covers them.
+        ids.extend(mismatches);
+        let confirmed = EraseArgs {
+            yes: true,
+            ..args.clone()
+        };
+        return erase(context, ids, Filter::default(), &confirmed);
+    }
     match is_complete {
         _ if has_unknown => Err(Failure::Failed(
             "some hooks were not erased, because they were not found in this credential's tenants",
@@ -257,6 +276,9 @@ pub(super) fn erase(
         true => Ok(()),
         false if !whole_batches.is_empty() => Err(Failure::Failed(
             "the erasure is incomplete. Give the ID of each batch above to erase it with all its elements, and repeat this command",
+        )),
+        false if !mismatches.is_empty() => Err(Failure::Failed(
+            "the erasure is incomplete. Look at each mismatch above with `ankusa hook show --body`, and give its ID to erase it",
         )),
         false => Err(Failure::Failed(
             "the search was incomplete, so other matching hooks may remain",

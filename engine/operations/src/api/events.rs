@@ -105,7 +105,9 @@ responses! {
         pub debounced: Vec<DebouncedDelivery>,
         /// The requests that are kept whole, and still have the content of an erased element. Erase them too.
         pub whole_batches: Vec<String>,
-        /// A search could not examine every hook, so matching hooks or elements of a batch may remain, or there are `whole_batches`.
+        /// The dead letters that are kept as a mismatch of an erased hook. Erase those that are retries of its event.
+        pub mismatches: Vec<String>,
+        /// A search could not examine every hook, so matching hooks or elements of a batch may remain, or there are `whole_batches` or `mismatches`.
         pub incomplete: bool,
         /// With filters, the hooks of this step and the gaps of their search. Its `next` is the `cursor` of the next step.
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,0 +1,76 @@
+//! Finds the mismatches of erased hooks. One may be a retry with the same content, or another event, so an erasure only
+//! names them.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_cores::{Core, ask};
+use ankusa_runtime::element_id;
+use ankusa_wal::{Envelope, HookId, Host, ReadError};
+
+/// How long a core reads its mismatches.
+const SEARCH_US: u64 = 5_000_000;
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The most mismatches that a core names. One command erases as many.
+const NAMED_MAX: usize = 100;
+
+#[derive(Default)]
+pub struct Mismatches {
+    pub ids: Vec<HookId>,
+    /// There may be others.
+    pub has_gap: bool,
+}
+
+/// The mismatches in this node's store whose first hook is one of the sorted `erased`, or an element of one.
+pub async fn find(core: &Rc<Core>, erased: Arc<[HookId]>) -> Mismatches {
+    let answers = ask::every_core(core, TIMEOUT, move |core| {
+        let erased = Arc::clone(&erased);
+        Box::pin(async move { of_core(&core, &erased).await })
+    });
+    let mut all = Mismatches::default();
+    for answer in answers.await {
+        all.has_gap |= answer.as_ref().is_ok_and(|own| own.has_gap) || answer.is_err();
+        all.ids.extend(answer.into_iter().flat_map(|own| own.ids));
+    }
+    all.ids.sort_unstable();
+    all.ids.dedup();
+    all
+}
+
+async fn of_core(core: &Core, erased: &[HookId]) -> Mismatches {
+    let (mut found, end_us) = (Mismatches::default(), core.host.mono_us() + SEARCH_US);
+    let shards = core.shards.borrow().clone();
+    for shard in shards {
+        let next = |from| {
+            let state = shard.store.state();
+            let slot = state.next_mismatch(from)?;
+            Some((slot.0 + 1, state.hook(slot)?))
+        };
+        let mut from = 0;
+        while let Some((after, hook)) = next(from) {
+            from = after;
+            if found.ids.len() == NAMED_MAX || core.host.mono_us() > end_us {
+                found.has_gap = true;
+                return found;
+            }
+            // Only the stored request names the first hook.
+            match shard.store.read(hook.seq).await {
+                Ok(bytes) => {
+                    let first = Envelope::parse(&bytes)
+                        .ok()
+                        .and_then(|own| own.mismatch_of());
+                    if first.is_some_and(|first| element_id::covers(erased, first))
+                        && !element_id::covers(erased, hook.id)
+                    {
+                        found.ids.push(hook.id);
+                    }
+                }
+                Err(ReadError::NotFound(_)) => {}
+                Err(_) => found.has_gap = true,
+            }
+            ankusa_routing::yield_if_due(&*core.host).await;
+        }
+    }
+    found
+}

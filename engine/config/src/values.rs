@@ -35,6 +35,8 @@ pub struct Values {
     pub notes: Vec<super::Warning>,
     /// Secrets and headers that look like placeholders.
     pub placeholders: Vec<super::placeholder::Placeholder>,
+    /// The paths of the sources whose default is [`UrlRule::OneQuery`](crate::dedupe_key::UrlRule::OneQuery).
+    pub with_one_query: std::collections::BTreeSet<String>,
     /// The values come from the API, so they must not name files.
     pub is_managed: bool,
     /// From the [`Env`](crate::Env).

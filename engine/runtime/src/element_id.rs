@@ -26,6 +26,8 @@ use ankusa_wal::{HookId, mutations};
 
 /// Set in the id of every request since release 0.3.0.
 const REQUEST_BIT: u128 = 1 << 75;
+const VERSION: u128 = 0xF << 76;
+const ALIAS_VERSION: u128 = 8 << 76;
 const LOWER_HALF: u128 = u64::MAX as u128;
 const VARIANT: u128 = 1 << 63;
 const TAG: u128 = 0xF000_FFFF_F000;
@@ -52,6 +54,23 @@ pub fn derive(request: HookId, index: usize, count: usize, fingerprint: u32) -> 
     HookId(
         (upper | VARIANT | position | tag(request) | u128::from(fingerprint & 0xFFF)).to_be_bytes(),
     )
+}
+
+/// Stands for a hook in a dedupe key that is not its own. It differs in the UUID version, which is 7 in every hook's id.
+pub fn alias(id: HookId) -> HookId {
+    HookId((bits(id) & !VERSION | ALIAS_VERSION).to_be_bytes())
+}
+
+pub fn is_alias(id: HookId) -> bool {
+    bits(id) & VERSION == ALIAS_VERSION
+}
+
+/// The hook that the holder of a dedupe key is, or stands for.
+pub fn without_alias(id: HookId) -> HookId {
+    match is_alias(id) {
+        true => HookId((bits(id) & !VERSION | 7 << 76).to_be_bytes()),
+        false => id,
+    }
 }
 
 /// Whether the id has this layout. The ids of releases up to 0.2.0 look the same.

@@ -20,6 +20,9 @@ pub enum UrlRule {
     Compare,
     /// Another sub-path makes another hook, and another query a mismatch.
     SubPath,
+    /// Like `SubPath`, but the query is part of the key, as with `Separate`. For a preset whose signature covers the
+    /// key and not the URL, so that whoever has seen a request could repeat it with other queries.
+    OneQuery,
     /// They are different hooks.
     Separate,
 }
@@ -32,9 +35,34 @@ impl UrlRule {
             true if dedupe.boolean("per_url") => UrlRule::Separate,
             true => UrlRule::Merge,
             false if about(&provider, "single_use_key").is_some() => UrlRule::Compare,
+            false if source.values.with_one_query.contains(&source.path) => UrlRule::OneQuery,
             false => UrlRule::SubPath,
         }
     }
+}
+
+/// Whether a source's signature covers its dedupe key, but not the query.
+pub(crate) fn signs_key_without_query(source: &Reader<'_>) -> bool {
+    let verify = source.at("verify");
+    let signed = verify.text_opt("signed").unwrap_or_default();
+    let has_signature = match verify.text("type").as_str() {
+        "none" | "bearer" | "basic" => false,
+        "jwt" => verify.has("body_hash_claim"),
+        _ => !["{url", "{path"].iter().any(|part| signed.contains(part)),
+    };
+    let is_signed_header = |name: String| {
+        signed.contains(&format!("{{header:{name}}}"))
+            || verify.text_opt("signature_header") == Some(name)
+    };
+    let is_signed = |key: &Reader<'_>| key.text_opt("header").is_none_or(is_signed_header);
+    let (dedupe, parts) = (source.at("dedupe"), source.at("dedupe.parts"));
+    has_signature
+        && !matches!(
+            dedupe.text_opt("preset").as_deref(),
+            Some("github" | "shopify")
+        )
+        && is_signed(&dedupe)
+        && (0..parts.len()).all(|at| is_signed(&parts.item(at)))
 }
 
 /// Reads `sources.<name>.dedupe`. Returns `None` after reporting a fault.

@@ -78,7 +78,7 @@ pub fn schedule(provider: &str) -> [(&'static str, u64); 3] {
 
 /// Adds the defaults of every source. `own_keys` names the sources that replace the dedupe key of their preset.
 pub(crate) fn supply(values: &mut Values, own_keys: &BTreeSet<String>) {
-    let mut found = Vec::new();
+    let (mut found, mut with_one_query) = (Vec::new(), BTreeSet::new());
     let sources = Reader::new(values).at("sources");
     for name in sources.names() {
         let source = sources.named(name);
@@ -87,10 +87,12 @@ pub(crate) fn supply(values: &mut Values, own_keys: &BTreeSet<String>) {
             has_wal: source.root().text("wal.type") != "none",
             source,
             found: &mut found,
+            with_one_query: &mut with_one_query,
         };
         defaults.of_source(own_keys.contains(name));
     }
     values.found.extend(found);
+    values.with_one_query = with_one_query;
 }
 
 /// Why a key has its default.
@@ -107,6 +109,7 @@ struct Defaults<'a> {
     provider: String,
     has_wal: bool,
     found: &'a mut Vec<(String, Found)>,
+    with_one_query: &'a mut BTreeSet<String>,
 }
 
 impl<'a> Defaults<'a> {
@@ -137,7 +140,11 @@ impl<'a> Defaults<'a> {
             .try_fold(&*PRESETS, member)
             .is_some_and(|_| !has_own_key && source.has("dedupe"));
         if has_preset_key && self.about("single_use_key").is_none() {
-            self.add(&source, "dedupe.per_url", Data::Bool(true), Cause::Provider);
+            if crate::dedupe_key::signs_key_without_query(&source) {
+                self.with_one_query.insert(source.path.clone());
+            } else {
+                self.add(&source, "dedupe.per_url", Data::Bool(true), Cause::Provider);
+            }
         }
         for sink in &sinks {
             self.of_sink(sink, &forwarded);

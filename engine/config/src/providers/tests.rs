@@ -88,9 +88,13 @@ fn a_preset_accepts_and_keeps_what_its_provider_sends() {
 fn the_key_of_a_preset_includes_the_url() {
     check(
         "per_url",
-        "| provider: gocardless | PLAIN | dedupe.per_url=true
-        | provider: gocardless, split: true, dedupe: { ttl_seconds: 1h } | PLAIN | dedupe.per_url=true
-        | provider: gocardless, dedupe: { per_url: false } | PLAIN |
+        "| provider: razorpay | PLAIN | dedupe.per_url=true
+        | provider: razorpay, dedupe: { ttl_seconds: 1h } | PLAIN | dedupe.per_url=true
+        | provider: square, public_url: 'https://example.com/in' | PLAIN | dedupe.per_url=true
+        | provider: gocardless | PLAIN |
+        | provider: gocardless, split: true | PLAIN |
+        | provider: twitch | PLAIN |
+        | provider: razorpay, dedupe: { per_url: false } | PLAIN |
         | provider: gocardless, dedupe: { json: id } | PLAIN |
         | provider: stripe, dedupe: stripe | PLAIN |
         | provider: gocardless, dedupe: none | PLAIN |

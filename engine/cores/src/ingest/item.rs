@@ -22,6 +22,7 @@ use super::element::Element;
 use super::headers::{HopByHop, is_kept};
 use super::sources::Source;
 use super::tags::Tags;
+use super::urls::UrlCheck;
 
 /// An upper bound on the fixed part of a record, which excludes the head, the body and the names.
 const RECORD_FIXED_BYTES: usize = 256;
@@ -34,8 +35,7 @@ pub(crate) struct Dedupe {
     pub hash: KeyHash,
     /// The time to live in seconds.
     pub ttl_s: u32,
-    /// A checksum of the request's URL, if another URL makes a request with this key a mismatch.
-    pub(super) url: Option<u32>,
+    pub(super) url: UrlCheck,
 }
 
 /// A hook between its claim and its response.
@@ -326,7 +326,12 @@ impl Item for IngestItem {
             .set(matches!(stored, StoredState::Carried { log: true, .. }));
         if let Some(claim) = self.claim {
             match stored {
-                StoredState::Complete => self.promote(claim),
+                StoredState::Complete => {
+                    self.promote(claim);
+                    if let Some(bare) = self.tags.as_ref().and_then(|tags| tags.bare_key.as_ref()) {
+                        bare.keep(seq, self.now_s());
+                    }
+                }
                 StoredState::Nothing => self.claims.release(claim),
                 StoredState::Undone => {}
                 StoredState::Carried { local, log } => self.hold(claim, local || log),

@@ -12,6 +12,7 @@ pub(super) struct Tags {
     pub(super) is_decision: bool,
     /// For a mismatch, the hook that had its dedupe key.
     pub(super) mismatch_of: Option<ankusa_wal::HookId>,
+    pub(super) bare_key: Option<Box<super::pipeline::bare_key::BareClaim>>,
     pub(super) filter_mark: Option<FilterMark>,
     pub(super) element: Option<Element>,
     /// Set in place of `element` for the invalid lines of a batch.

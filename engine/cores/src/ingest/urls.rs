@@ -12,6 +12,15 @@ use siphasher::sip::SipHasher13;
 use super::Source;
 use super::pipeline::accept::NewHook;
 
+/// How the node notices that a request repeats an event with another query.
+pub(super) enum UrlCheck {
+    None,
+    /// The copy has the same key, and this checksum of the URL differs.
+    Checksum(u32),
+    /// The copy has another key, so each request with a query also claims this one, which lacks the query.
+    BareKey(Box<DedupeKey>),
+}
+
 /// What a request's URL adds to that of its source. It can contain secrets, so only hashes of it leave this type.
 #[derive(Default)]
 pub(super) struct Url {
@@ -47,7 +56,7 @@ impl Url {
     #[inline]
     pub(super) fn part_of_key(&self, source: &Source) -> &str {
         match source.endpoint.config.urls {
-            UrlRule::Separate => &self.text,
+            UrlRule::Separate | UrlRule::OneQuery => &self.text,
             UrlRule::SubPath if self.sub_path_bytes > 0 => &self.text[..=self.sub_path_bytes],
             UrlRule::SubPath | UrlRule::Compare | UrlRule::Merge => "",
         }
@@ -66,13 +75,26 @@ impl Url {
         hash(&self.text)
     }
 
-    /// What is remembered of the URL, if the source compares the URLs of requests with one key.
+    /// How a copy for another URL is recognized. `key` does not include the URL.
     #[inline]
-    pub(super) fn checksum(&self, source: &Source) -> Option<u32> {
+    pub(super) fn check(&self, source: &Source, key: &DedupeKey) -> UrlCheck {
         match source.endpoint.config.urls {
-            UrlRule::Separate | UrlRule::Merge => None,
-            UrlRule::SubPath | UrlRule::Compare if self.text.is_empty() => Some(0),
-            UrlRule::SubPath | UrlRule::Compare => Some(checksum(self.text.as_bytes())),
+            UrlRule::SubPath | UrlRule::Compare if self.text.is_empty() => UrlCheck::Checksum(0),
+            UrlRule::SubPath | UrlRule::Compare => {
+                UrlCheck::Checksum(checksum(self.text.as_bytes()))
+            }
+            UrlRule::OneQuery if self.text.len() > self.sub_path_bytes + 1 => {
+                UrlCheck::BareKey(Box::new(self.without_query(key)))
+            }
+            UrlRule::OneQuery | UrlRule::Separate | UrlRule::Merge => UrlCheck::None,
+        }
+    }
+
+    /// The key that the request would have without its query.
+    fn without_query(&self, key: &DedupeKey) -> DedupeKey {
+        match self.sub_path_bytes {
+            0 => key.clone(),
+            end => key.with(hash(&self.text[..=end]).as_bytes()),
         }
     }
 }

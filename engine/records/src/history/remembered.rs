@@ -78,7 +78,10 @@ async fn key_holders(core: &Core, filter: &ContentFilter) -> Vec<Trace> {
             continue;
         }
         let hash = dedupe_hash(secret, tenant.as_bytes(), source.as_bytes(), key.as_bytes());
-        found.extend(core.desk.holder(KeyHash(hash), now_s).map(|id| Trace {
+        // A hook with a query has a longer key, of which the search finds this one as a part.
+        let holder = (core.desk.holder(KeyHash(hash), now_s))
+            .filter(|id| !ankusa_runtime::element_id::is_alias(*id));
+        found.extend(holder.map(|id| Trace {
             tenant: Some(tenant),
             source: Some(source),
             key: Some(key.clone()),

@@ -29,6 +29,7 @@ use ankusa_wal::{Disk, HookId, Seq};
 use futures_util::FutureExt as _;
 
 use super::Ingest;
+use super::bare_key::IfBusy;
 use super::prepare::Prepared;
 use crate::ingest::answers;
 use crate::ingest::element::Element;
@@ -36,6 +37,7 @@ use crate::ingest::item::{Dedupe, HeaderSet, IngestItem};
 use crate::ingest::limits::Limited;
 use crate::ingest::sources::Source;
 use crate::ingest::tags::Tags;
+use crate::ingest::urls::UrlCheck;
 
 /// A request that is to be stored as a hook, or one element of a request that `split` has divided.
 pub(in crate::ingest) struct NewHook {
@@ -223,20 +225,30 @@ impl<D: Disk> Ingest<D> {
         } = prepared;
         let mut claim = None;
         if let Some(dedupe) = &mut dedupe {
-            let claimed = self.claim(&hook.source, dedupe, hook.id, hook.started_us);
-            claim = Some(match claimed.await {
-                Ok(claim) => claim,
+            let mut mismatch = None;
+            if let UrlCheck::BareKey(_) = dedupe.url {
                 // Boxed, so that its state does not enlarge the future of every other request.
-                Err(why)
-                    if let Some(original) = hook.holder_to_compare(why)
-                        && let Some(mismatch) =
-                            self.mismatch_with(hook, dedupe, original, None) =>
+                let bare = Box::pin(self.claim_bare_key(hook, dedupe, IfBusy::Wait)).await;
+                mismatch = bare.map_err(|why| self.without_claim(hook, why))?;
+            }
+            if mismatch.is_none() {
+                match self
+                    .claim(&hook.source, dedupe, hook.id, hook.started_us)
+                    .await
                 {
-                    Box::pin(self.claim_as_mismatch(hook, dedupe, mismatch, decision.as_ref()))
-                        .await?
+                    Ok(own) => claim = Some(own),
+                    Err(why) => {
+                        let holder = hook.holder_to_compare(why);
+                        let found =
+                            holder.and_then(|id| self.mismatch_with(hook, dedupe, id, None));
+                        mismatch = Some(found.ok_or_else(|| self.without_claim(hook, why))?);
+                    }
                 }
-                Err(why) => return Err(self.without_claim(hook, why)),
-            });
+            }
+            if let Some(mismatch) = mismatch {
+                let claimed = self.claim_as_mismatch(hook, dedupe, mismatch, decision.as_ref());
+                claim = Some(Box::pin(claimed).await?);
+            }
             self.remember_url(hook, dedupe);
         }
         if may_have_legacy_key && !hook.is_mismatch() {
@@ -417,6 +429,7 @@ impl<D: Disk> Ingest<D> {
     /// Answers `hook` as a duplicate of `original`.
     fn duplicate(&self, hook: &NewHook, original: HookId) -> NotStored {
         let NewHook { ref source, id, .. } = *hook;
+        let original = ankusa_runtime::element_id::without_alias(original);
         self.count_duplicate(source, id);
         self.revive(hook, original);
         NotStored::Duplicate(original)

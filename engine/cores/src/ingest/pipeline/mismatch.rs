@@ -9,8 +9,10 @@
 use std::time::Duration;
 
 use ankusa_commit::claims::Claim;
+use ankusa_config::dedupe_key::UrlRule;
 use ankusa_routing::dedupe::{DedupeKey, KeyPlan};
 use ankusa_routing::{Decision, yield_if_due};
+use ankusa_runtime::element_id;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_syntax::{Lookup, TEST_AGENT, TEST_FIELD};
 use ankusa_wal::{Disk, HookId, mutations};
@@ -19,7 +21,7 @@ use super::Ingest;
 use super::accept::{NewHook, NotStored};
 use crate::ingest::element::bodies_differ;
 use crate::ingest::item::Dedupe;
-use crate::ingest::urls::Url;
+use crate::ingest::urls::{Url, UrlCheck};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -56,7 +58,7 @@ impl<D: Disk> Ingest<D> {
     /// Notes the URL of a hook that has got its key.
     #[inline]
     pub(super) fn remember_url(&self, hook: &NewHook, dedupe: &Dedupe) {
-        if let Some(url) = dedupe.url {
+        if let UrlCheck::Checksum(url) = dedupe.url {
             (self.services.recent_urls).insert(hook.source.name_hash, hook.id, url);
         }
     }
@@ -71,6 +73,12 @@ impl<D: Disk> Ingest<D> {
         earlier: Option<Mismatch>,
     ) -> Option<Mismatch> {
         let difference = match earlier.map(|earlier| earlier.difference) {
+            // The event has come with a query, and this request has none.
+            None if element_id::is_alias(holder)
+                && hook.source.endpoint.config.urls != UrlRule::Merge =>
+            {
+                Difference::Url
+            }
             None if bodies_differ(&hook.source, holder, hook.id) && hook.compares_bodies() => {
                 Difference::Body
             }
@@ -81,14 +89,16 @@ impl<D: Disk> Ingest<D> {
             _ => return None,
         };
         Some(Mismatch {
-            original: earlier.map_or(holder, |earlier| earlier.original),
+            original: earlier.map_or(element_id::without_alias(holder), |earlier| {
+                earlier.original
+            }),
             difference,
         })
     }
 
     pub(super) fn has_other_url(&self, hook: &NewHook, dedupe: &Dedupe, original: HookId) -> bool {
         let first = || (self.services.recent_urls).get(hook.source.name_hash, original);
-        dedupe.url.is_some_and(|own| first().is_some_and(|first| first != own))
+        matches!(dedupe.url, UrlCheck::Checksum(own) if first().is_some_and(|first| first != own))
             // The query of such a request is compared as its body.
             && hook.source.endpoint.query_as_body(&hook.request).is_none()
             && !mutations::is("copy_for_other_url_is_discarded")
@@ -142,7 +152,8 @@ impl<D: Disk> Ingest<D> {
         if (0..hook.source.sinks.len()).all(is_skipped) && !hook.is_unwanted() {
             (counts.unwanted_mismatches).add_example(self.host.wall_ms(), hook.id);
         }
-        hook.tags.get_or_insert_default().mismatch_of = Some(mismatch.original);
+        let tags = hook.tags.get_or_insert_default();
+        (tags.mismatch_of, tags.bare_key) = (Some(mismatch.original), None);
         Ok(())
     }
 

@@ -16,6 +16,7 @@
 
 pub(super) mod accept;
 mod admission;
+pub(super) mod bare_key;
 pub(crate) mod batch;
 pub(crate) mod counts;
 mod handler;

@@ -16,7 +16,7 @@ use super::accept::NewHook;
 use crate::ingest::element::key_of_whole;
 use crate::ingest::item::{Dedupe, HeaderSet};
 use crate::ingest::sources::Source;
-use crate::ingest::urls::{self, Url};
+use crate::ingest::urls::{self, Url, UrlCheck};
 
 const QUARANTINE_KEY_TTL_S: u32 = 72 * 3600;
 
@@ -121,7 +121,7 @@ impl<D: Disk> Ingest<D> {
         urls::watch_for_retries(hook, &key);
         let url = Url::of(source, head.target());
         Some(Dedupe {
-            url: url.checksum(source),
+            url: url.check(source, &key),
             ..self.hashed(source, url.scope(key, source), *ttl_s)
         })
     }
@@ -151,7 +151,7 @@ impl<D: Disk> Ingest<D> {
             hash: self.hash_of(source, &key),
             key,
             ttl_s,
-            url: None,
+            url: UrlCheck::None,
         }
     }
 

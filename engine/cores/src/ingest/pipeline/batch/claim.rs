@@ -23,8 +23,10 @@ use futures_util::future::join_all;
 use crate::ingest::pipeline::Ingest;
 use crate::ingest::pipeline::accept::{NewHook, NotStored, Submitted};
 use crate::ingest::pipeline::admission::Admission;
+use crate::ingest::pipeline::bare_key::IfBusy;
 use crate::ingest::pipeline::mismatch::{Difference, Mismatch};
 use crate::ingest::pipeline::prepare::Prepared;
+use crate::ingest::urls::UrlCheck;
 
 /// How many claims are sent to other cores at once. Far more would fill their inboxes, and other requests would get 503.
 const MESSAGES_MAX: usize = 256;
@@ -88,6 +90,8 @@ enum State<'a> {
     Refused(NotStored),
     /// An earlier release has stored the event as this hook, under another key.
     Legacy(HookId),
+    /// This hook has the event, with another query.
+    OtherQuery(HookId),
 }
 
 struct Entry<'a> {
@@ -137,6 +141,8 @@ impl<D: Disk> Ingest<D> {
             ends_batch: false,
         };
         let mut entries = VecDeque::from_iter(candidates.into_iter().map(Entry::new));
+        self.claim_bare_keys(entries.make_contiguous(), holders)
+            .await;
         while !entries.is_empty() {
             let all = entries.make_contiguous();
             let ready = self.claim_until_busy(all, holders).await;
@@ -173,6 +179,39 @@ impl<D: Disk> Ingest<D> {
             }
         }
         window
+    }
+
+    /// Claims the bare keys, if the request has a query that needs them. Waits only for the first.
+    async fn claim_bare_keys(&self, entries: &mut [Entry<'_>], holders: &Holders) {
+        let mut asked = HashSet::<KeyHash, RandomState>::default();
+        let mut wanted = Vec::from_iter(entries.iter_mut().filter(|entry| {
+            (entry.candidate.prepared.dedupe.as_ref()).is_some_and(|dedupe| {
+                matches!(dedupe.url, UrlCheck::BareKey(_))
+                    && !holders.0.contains_key(&dedupe.hash)
+                    && asked.insert(dedupe.hash)
+            })
+        }));
+        let Some((first, later)) = wanted.split_first_mut() else {
+            return;
+        };
+        self.claim_bare_key_of(first, IfBusy::Wait).await;
+        for chunk in later.chunks_mut(MESSAGES_MAX) {
+            self.until_uncongested().await;
+            let claims = chunk.iter_mut();
+            join_all(claims.map(|entry| self.claim_bare_key_of(entry, IfBusy::Refuse))).await;
+        }
+    }
+
+    async fn claim_bare_key_of(&self, Entry { candidate, state }: &mut Entry<'_>, if_busy: IfBusy) {
+        let dedupe = (candidate.prepared.dedupe.as_ref()).expect("a bare key belongs to a key");
+        match self
+            .claim_bare_key(&mut candidate.hook, dedupe, if_busy)
+            .await
+        {
+            Ok(None) => {}
+            Ok(Some(mismatch)) => *state = State::OtherQuery(mismatch.original),
+            Err(why) => *state = State::Refused(why),
+        }
     }
 
     /// Claims the keys on this node, and returns the number of entries before the first busy key. Waits only for the
@@ -329,6 +368,11 @@ impl<D: Disk> Ingest<D> {
                 (holders.0).insert(dedupe.hash, Ok(Holder { id, fingerprint }));
                 return Fate::Answer(NotStored::Duplicate(id));
             }
+            // Later elements with this key are mismatches too.
+            State::OtherQuery(id) => Ok(Holder {
+                id: ankusa_runtime::element_id::alias(id),
+                fingerprint: None,
+            }),
             State::Refused(NotStored::Duplicate(id)) => Ok(Holder {
                 id,
                 fingerprint: None,

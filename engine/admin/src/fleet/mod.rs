@@ -85,6 +85,8 @@ impl Admin {
         if route.action == Action::Settle {
             return Box::pin(self.settle(request, route)).await;
         }
+        let completed = with_replay_defaults(request, route);
+        let request = completed.as_ref().unwrap_or(request);
         let (query, shared) = (
             request.uri().query().unwrap_or_default(),
             ankusa_fleet::shared(&self.core),
@@ -163,6 +165,23 @@ impl Admin {
         }
         asker.everywhere(route, question, body).await
     }
+}
+
+/// A client's request to start a replay, with the default of `skip_decisions` written out. That is done here and not where
+/// the job is made, because a stored job or a peer's request without the member includes decisions.
+fn with_replay_defaults(request: &Request<Bytes>, route: &Route) -> Option<Request<Bytes>> {
+    (route.action == Action::ReplayStart).then_some(())?;
+    let mut body = read_body(request, route).ok()?;
+    let is_decided = ["skip_decisions", "id", "ids"]
+        .iter()
+        .any(|key| body.contains_key(*key));
+    (!is_decided && body.get("kind")? != "quarantine").then_some(())?;
+    body.insert("skip_decisions".into(), true.into());
+    Some(
+        request
+            .clone()
+            .map(|_| Value::Object(body).to_string().into()),
+    )
 }
 
 fn read_body(request: &Request<Bytes>, route: &Route) -> Result<Map<String, Value>, Refused> {

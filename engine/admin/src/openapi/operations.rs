@@ -252,7 +252,7 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "allow_gap") => (boolean, "Accept the faults of a rescue that has ended incomplete."),
         (_, "drain_ms") => (json!({ "type": "integer", "minimum": 0, "maximum": 86_400_000, "default": 60_000 }), "How long to wait for deliveries."),
         (_, "confirm") => (boolean, "Must be true."),
-        (_, "skip_decisions") => (boolean, "Send no decision to the sink that decides it. Not for `quarantine`."),
+        (_, "skip_decisions") => (boolean, "Send no decision to the sink that decides it. The default is true, unless the request names hooks by ID. Not for `quarantine`."),
         (_, "only_decisions") => (boolean, "Only the dead letters that are decisions."),
         (_, "dry_run") => (boolean, "Count the hooks and change nothing."),
         (_, "kind") => (one_of(&["dlq", "quarantine", "archive", "events"]), ""),

@@ -186,7 +186,7 @@ fn matches_nothing(
                     "If that is unexpected, try the filter",
                     format!("ankusa sink test {options} --last 5"),
                 )
-                .step("After you have corrected it, replay from the archive with --sink and --skip-decisions."),
+                .step("After you have corrected it, replay from the archive with --sink."),
             false => "If that is unexpected, correct the filter. Without the archive, skipped hooks are lost.".into(),
         },
     ))

@@ -163,12 +163,11 @@ fn causes(context: &mut Context<'_>, names: Names, format: Format) -> Result<(),
             counted(group.count, "dead letter"),
             date(group.died_at)
         )];
-        match group.decisions {
-            None => lines.push(command("replay start", "")),
-            Some(decisions) if decisions < group.count => {
-                lines.push(command("replay start", " --skip-decisions"))
-            }
-            Some(_) => {}
+        if group
+            .decisions
+            .is_none_or(|decisions| decisions < group.count)
+        {
+            lines.push(command("replay start", ""));
         }
         if let Some(decisions @ 1..) = group.decisions {
             lines.push(format!(

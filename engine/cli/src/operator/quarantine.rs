@@ -33,6 +33,7 @@ pub(crate) enum QuarantineCommand {
     },
     /// Verify hooks again with the current secrets, and deliver those that pass
     #[command(mut_arg("skip_decisions", |arg| arg.hide(true)))]
+    #[command(mut_arg("include_decisions", |arg| arg.hide(true)))]
     Release {
         #[command(flatten)]
         filter: QuarantineFilter,

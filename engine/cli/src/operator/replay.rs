@@ -93,7 +93,10 @@ pub(crate) struct JobArgs {
     /// Hooks per second, 1 to 10000, or auto for as many as the consumer takes after new hooks [default: 200]
     #[arg(long, value_parser = rate)]
     rate: Option<Value>,
-    /// Send no decision, such as a Slack command, to the sink that decides it
+    /// Also send decisions, such as Slack commands, to the sink that decides them [default with --id]
+    #[arg(long, conflicts_with = "skip_decisions")]
+    include_decisions: bool,
+    /// Send no decision to the sink that decides it [default without --id]
     #[arg(long)]
     skip_decisions: bool,
     /// Only count what would be sent
@@ -175,7 +178,12 @@ pub(super) fn start(
         ));
     }
     context.resolve_tenant(&mut request.filter.names)?;
-    request.skip_decisions = args.skip_decisions.then_some(true);
+    // The default is written out, so that a node of an earlier release applies it too.
+    let is_default = args.ids.is_none() && kind != "quarantine";
+    request.skip_decisions = match args.include_decisions {
+        true => Some(false),
+        false => (args.skip_decisions || is_default).then_some(true),
+    };
     (request.ids, request.per_second) = (args.ids.clone(), args.rate.clone());
     let needs_match = needs_match(&request);
     if asks && kind == "dlq" {

@@ -47,7 +47,7 @@ pub(super) fn check_match(
     } else if request.kind == "quarantine" {
         "no job was started: no quarantined hook matches"
     } else if request.kind == "events" {
-        "no job was started: no hook matches. For an id of the provider, use --key. For the archived hooks of other nodes, add --since or --id to `ankusa replay start --archive --skip-decisions`"
+        "no job was started: no hook matches. For an id of the provider, use --key. For the archived hooks of other nodes, add --since or --id to `ankusa replay start --archive`"
     } else if request.to_sink.is_some() && names.sink.is_none() {
         "no job was started: no dead letter of a removed sink matches. To move those of a configured sink, name it with --sink"
     } else if ids > 0 {
@@ -143,9 +143,9 @@ pub(super) fn note_decisions(request: &ReplayRequest, count: &DryRun) {
         (_, possible) => decisions += &format!(" and possibly up to {possible} more"),
     }
     match request.skip_decisions {
-        Some(true) => eprintln!("note: this leaves out {decisions}"),
-        _ => eprintln!(
-            "warning: this includes {decisions}, which the handler will run again. --skip-decisions leaves them out"
-        ),
+        Some(true) => {
+            eprintln!("note: this leaves out {decisions}; --include-decisions runs them again")
+        }
+        _ => eprintln!("warning: this includes {decisions}, which the handler will run again"),
     }
 }

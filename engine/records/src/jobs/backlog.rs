@@ -126,7 +126,7 @@ pub fn warnings(mut removed: Vec<Backlog>, file: Option<&Config>) -> Vec<String>
         let step = match sources.find(|s| s.name == backlog.source && s.tenant != backlog.tenant) {
             Some(moved) => format!(
                 "The file has this source in tenant {}, and a replay cannot change the tenant. \
-                 Configure it in tenant {} again, reload, and run `ankusa replay start {} --skip-decisions`.",
+                 Configure it in tenant {} again, reload, and run `ankusa replay start {}`.",
                 moved.tenant,
                 backlog.tenant,
                 names.source_id().name_options()
@@ -161,15 +161,15 @@ pub fn replay_step(names: SinkId<&str>) -> Advice {
     let same_source = match names.sink.as_bytes() == NO_SOURCE {
         true => Advice::new().run(
             "If the source is configured again, replay them",
-            format!("ankusa replay start {source_options} --skip-decisions"),
+            format!("ankusa replay start {source_options}"),
         ),
         false => Advice::new().run(
             "If the sink was renamed, replay them to the new one",
-            format!("ankusa replay start {options} --to-sink NEW --skip-decisions"),
+            format!("ankusa replay start {options} --to-sink NEW"),
         ),
     };
     same_source.run(
         "If the source was renamed, replay them to the new one",
-        format!("ankusa replay start {source_options} --to-source NEW --skip-decisions"),
+        format!("ankusa replay start {source_options} --to-source NEW"),
     )
 }

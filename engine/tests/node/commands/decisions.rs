@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use serde_json::{Value, json};
+
 use super::{expect, json_of};
 use crate::harness::*;
 use crate::reload::edit;
@@ -57,7 +59,7 @@ fn take(sink: &Sink) -> String {
 }
 
 #[test]
-fn a_dead_decision_is_marked_and_runs_again_only_without_the_filter() {
+fn a_dead_decision_is_marked_and_runs_again_only_on_request() {
     for command in ["replay start --source bot", "hook resend --source bot"] {
         let mut site = Site::start(500);
         super::restart(&mut site.node);
@@ -68,13 +70,29 @@ fn a_dead_decision_is_marked_and_runs_again_only_without_the_filter() {
                 "{list}"
             );
         }
-        let filtered = format!("{command} --skip-decisions");
+        let included = format!("{command} --include-decisions");
         assert_eq!(
-            site.run(&filtered, "leaves out 1 decision"),
+            site.run(command, "leaves out 1 decision"),
             ["event", "deploy event"]
         );
-        assert!(site.run(command, "includes 1 decision")[0].contains("deploy"));
+        assert!(site.run(&included, "includes 1 decision")[0].contains("deploy"));
     }
+}
+
+#[test]
+fn the_api_leaves_out_a_decision_unless_the_request_names_it() {
+    let site = Site::start(500);
+    let start = |job: Value| {
+        let (status, job) = site.node.send("POST", "/v1/replays", &job);
+        assert_eq!(status, 201, "{job}");
+        let path = format!("/v1/replays/{}", job["id"].as_str().unwrap());
+        site.node.until_is(&path, "/state", "done");
+        site.node.until_is("/v1/status", "/queue/waiting", 0);
+        take(&site.app)
+    };
+    assert_eq!(start(json!({ "kind": "dlq" })), "event");
+    let id = site.node.get("/v1/dlq").1["items"][0]["id"].clone();
+    assert_eq!(start(json!({ "kind": "dlq", "id": id })), "deploy");
 }
 
 #[test]
@@ -85,7 +103,10 @@ fn the_printed_purge_deletes_only_the_decision() {
         &site.node,
         "dlq causes",
         0,
-        &[purge, "--sink app --status 500 --skip-decisions"],
+        &[
+            purge,
+            "replay start --tenant default --source bot --sink app --status 500\n",
+        ],
     );
     assert_eq!(json_of(&site.node, &format!("{purge} --yes"))["purged"], 1);
     assert_eq!(site.run("replay start", ""), ["event", "deploy event"]);
@@ -96,7 +117,7 @@ fn a_renamed_sink_gets_no_old_decision() {
     let site = Site::start(500);
     edit(&site.node, "name: app,", "name: new,");
     site.node.reload();
-    let command = "replay start --source bot --sink app --to-sink new --skip-decisions";
+    let command = "replay start --source bot --sink app --to-sink new";
     assert_eq!(site.run(command, "leaves out 1 decision"), ["event", ""]);
     assert_eq!(
         json_of(&site.node, "dlq list --sink app")["items"][0]["decision"],
@@ -112,13 +133,13 @@ fn an_answered_decision_is_resent_only_to_other_sinks() {
         "hook resend --source bot",
         "replay start --archive --since 1h",
     ] {
-        let filtered = format!("{command} --skip-decisions");
+        let included = format!("{command} --include-decisions");
         assert_eq!(
-            site.run(&filtered, "leaves out 1 decision"),
+            site.run(command, "leaves out 1 decision"),
             ["event", "deploy event"]
         );
         assert_eq!(
-            site.run(command, "includes 1 decision"),
+            site.run(&included, "includes 1 decision"),
             ["deploy event"; 2]
         );
     }

@@ -6,7 +6,7 @@ use ankusa_config::reply::ReplyRule;
 use ankusa_config::{SinkConfig, SourceConfig};
 use ankusa_net::server::{Body, HeaderValue, Response};
 use ankusa_runtime::metrics::ReplyResult;
-use ankusa_syntax::DECISION_MARK;
+use ankusa_syntax::{DECISION_MARK, EVENT_SINKS};
 use ankusa_wal::{Envelope, HookId, SinkNo};
 use bytes::Bytes;
 use futures_channel::oneshot;
@@ -111,11 +111,23 @@ impl Decider {
         }
     }
 
-    /// Whether a decision that was stored for the sink `name` is this sink's. Either the name or the settings of this sink
-    /// may have changed since.
-    pub fn is(&self, name: &[u8]) -> bool {
-        let is_same = |other: &String| other.as_bytes() == name;
-        let may_be_renamed = |others: &Vec<String>| !others.iter().any(is_same);
-        is_same(&self.name) || self.others.as_ref().is_some_and(may_be_renamed)
+    /// Whether a stored hook is a decision for this sink. That is fixed when the hook is received. A delivery that was
+    /// added later, by a replay or a recovery, needs a guess: this sink may be the deciding one under a new name.
+    #[inline]
+    pub fn decides(&self, hook: &Envelope<'_>) -> bool {
+        deciding_sink(hook).is_some_and(|name| self.is(name, hook))
+    }
+
+    fn is(&self, name: &[u8], hook: &Envelope<'_>) -> bool {
+        let own = self.name.as_bytes();
+        let gets_event = || {
+            let listed = hook.headers().find(|(header, _)| *header == EVENT_SINKS);
+            listed
+                .is_some_and(|(_, names)| names.split(|byte| *byte == b',').any(|sink| sink == own))
+                && !ankusa_wal::mutations::is("role_follows_settings")
+        };
+        let may_be_renamed =
+            |others: &Vec<String>| others.iter().all(|other| other.as_bytes() != name);
+        name == own || (self.others.as_ref().is_some_and(may_be_renamed) && !gets_event())
     }
 }

@@ -37,6 +37,8 @@ pub const TEST_AGENT: &str = "ankusa-send";
 pub const TEST_FIELD: &str = "ankusa_test";
 /// The first stored header of a decision, with the name of the sink that answers it. It is not forwarded.
 pub const DECISION_MARK: &[u8] = b"x-ankusa-decision";
+/// Stored with a decision, with the names of the sinks that get it as an event, separated by commas. It is not forwarded.
+pub const EVENT_SINKS: &[u8] = b"x-ankusa-event-sinks";
 /// Stores a credential as `NAME:VALUE`. Only a sink with `forward: [credentials]` may read it.
 pub const CREDENTIAL: &[u8] = b"x-ankusa-credential";
 /// Stores the request line and headers of a quarantined hook as received, including credentials, because a

@@ -50,6 +50,6 @@ pub const KEY_BYTES_MAX: usize = 200;
 pub use digits::{decode_hex, write_ipv4};
 pub use headers::{
     BATCH_CONTEXT, BATCH_HEADERS, BATCH_ID, BATCH_ITEM, BATCH_SINGLE, CLOUD_EVENT,
-    CLOUD_EVENT_BATCH, CREDENTIAL, DECISION_MARK, RAW_HEAD, TEST_AGENT, TEST_FIELD, TEST_MARK,
-    describes_body, has_credentials,
+    CLOUD_EVENT_BATCH, CREDENTIAL, DECISION_MARK, EVENT_SINKS, RAW_HEAD, TEST_AGENT, TEST_FIELD,
+    TEST_MARK, describes_body, has_credentials,
 };

@@ -447,6 +447,13 @@ const MUTATIONS: &[Mutation] = &[
         "stores the rescued hooks of one group on several cores",
     ),
     of(
+        "role_follows_settings",
+        Test(
+            "simulation::decisions::each_decision_runs_once_while_reloads_remove_and_reorder_the_sinks",
+        ),
+        "takes a waiting event for a decision after a reload has changed the sinks",
+    ),
+    of(
         "window_always_waits",
         Test("dispatch::tests::catching_up::the_backlog_falls_soon_after_any_fault"),
         "waits for a timeout before each step of the pacer's window",

@@ -341,11 +341,10 @@ impl Current<'_> {
         let asked = replying.split_inclusive(|own| *own == sink).next()?;
         let effect = match self.default_deciders().find(|own| !asked.contains(own)) {
             Some(next) => {
-                let answer = match has_filter(next) {
+                match has_filter(next) {
                     true => "the first remaining sink that receives a decision answers it. The node answers the others with a success".into(),
                     false => format!("sink {} answers its decisions", sink_name(next)),
-                };
-                format!("{answer}. Answered decisions that still wait for a sink with `sign_as: provider` become dead letters")
+                }
             }
             None if decides => "the node answers every decision with a success, and other sinks retry it like an event".into(),
             None => "the provider gets a fixed response".into(),

@@ -11,7 +11,7 @@ use ankusa_commit::group::{Item, LogHalf, StoredState, Verdict};
 use ankusa_net::server::{Head, Request};
 use ankusa_routing::Skipped;
 use ankusa_routing::dedupe::DedupeKey;
-use ankusa_syntax::{CREDENTIAL, DECISION_MARK, TEST_MARK, same_name};
+use ankusa_syntax::{CREDENTIAL, DECISION_MARK, EVENT_SINKS, TEST_MARK, same_name};
 use ankusa_wal::format::filter_mark::FilterMark;
 use ankusa_wal::format::mismatch;
 use ankusa_wal::hook::{Headers, HookDraft, HookExtra, Verification};
@@ -213,6 +213,9 @@ impl Headers for Kept<'_> {
             if let Some(mark) = tags.filter_mark {
                 each(mark.name(), FilterMark::VALUE);
             }
+            if !tags.event_sinks.is_empty() {
+                each(EVENT_SINKS, tags.event_sinks.as_bytes());
+            }
         }
         for (at, (name, value)) in self.head.headers().enumerate() {
             if self.set.0[at / 64] >> (at % 64) & 1 == 1 {
@@ -291,6 +294,7 @@ impl Item for IngestItem {
             + self
                 .deciding_sink()
                 .map_or(0, |name| 8 + DECISION_MARK.len() + name.len())
+            + (self.tags.as_ref()).map_or(0, |tags| 8 + EVENT_SINKS.len() + tags.event_sinks.len())
             + usize::from(self.is_mismatch()) * (8 + mismatch::MARK.len() + 36)
             + (self.filter_mark()).map_or(0, |mark| 8 + mark.name().len() + FilterMark::VALUE.len())
             + element.map_or(0, Element::record_bytes)

@@ -10,6 +10,8 @@ use super::element::Element;
 pub(super) struct Tags {
     pub(super) group: GroupKey,
     pub(super) is_decision: bool,
+    /// For a decision, the value of the header `EVENT_SINKS`.
+    pub(super) event_sinks: Box<str>,
     /// For a mismatch, the hook that had its dedupe key.
     pub(super) mismatch_of: Option<ankusa_wal::HookId>,
     pub(super) bare_key: Option<Box<super::pipeline::bare_key::BareClaim>>,

@@ -20,7 +20,7 @@ use crate::dispatch::{
     Attempt, AttemptCause, AttemptOutcome, AutoShare, Demand, Parsed, Report, RetryOptions,
     SinkHealth, Target,
 };
-use crate::reply::{Decider, deciding_sink};
+use crate::reply::Decider;
 
 /// Delay before retrying an envelope that could not be parsed.
 const UNREADABLE_AGAIN_MS: u64 = 30_000;
@@ -66,7 +66,7 @@ impl NamedSink {
 
     /// Whether the hook is a decision for this sink.
     pub fn decides(&self, hook: &Envelope<'_>) -> bool {
-        deciding_sink(hook).is_some_and(|name| self.decider.is(name))
+        self.decider.decides(hook)
     }
 
     pub(crate) fn is_unsigned_test(&self, hook: &Envelope<'_>) -> bool {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use ankusa_cores::ingest::is_kept;
 use ankusa_syntax::{
-    BATCH_HEADERS, BATCH_SINGLE, DECISION_MARK, TEST_MARK, as_json_text, is_plain_json,
+    BATCH_HEADERS, BATCH_SINGLE, DECISION_MARK, EVENT_SINKS, TEST_MARK, as_json_text, is_plain_json,
 };
 use ankusa_wal::format::{envelope, mismatch};
 use ankusa_wal::hook::Headers;
@@ -66,7 +66,14 @@ impl<'a> Line<'a> {
         let kept = hook.headers().filter(|(name, _)| {
             is_kept(name)
                 || BATCH_HEADERS.contains(name)
-                || [BATCH_SINGLE, DECISION_MARK, mismatch::MARK, TEST_MARK].contains(name)
+                || [
+                    BATCH_SINGLE,
+                    DECISION_MARK,
+                    EVENT_SINKS,
+                    mismatch::MARK,
+                    TEST_MARK,
+                ]
+                .contains(name)
         });
         let mut headers = Vec::with_capacity(hook.headers().count());
         headers.extend(kept.map(|(name, value)| (text(name), text(value))));

@@ -1,7 +1,7 @@
 //! Finds the decisions among dead letters, so that a replay can leave them out.
 //!
-//! Only the stored request shows that a hook is a decision. It is read only if its sink has `decisions` or is no
-//! longer configured, and has not retried it.
+//! Only the stored request shows that a hook is a decision. It is read only if its source has `decisions` or its sink is no
+//! longer configured, and the sink has not retried it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,14 +47,13 @@ fn test_sink(config: &Config, sink: &SinkName, test: impl Fn(Sink<'_>) -> bool) 
 
 /// Whether the hook is a decision for this sink. Other sinks get it as an event.
 fn is_decided_by(config: &Config, envelope: &[u8], sink: &SinkName) -> bool {
-    let name = Envelope::parse(envelope)
-        .ok()
-        .and_then(|hook| deciding_sink(&hook));
-    name.is_some_and(|name| {
-        test_sink(config, sink, |own| {
-            Decider::new(own.source, own.config).is(name)
+    Envelope::parse(envelope).is_ok_and(|hook| {
+        deciding_sink(&hook).is_some_and(|name| {
+            test_sink(config, sink, |own| {
+                Decider::new(own.source, own.config).decides(&hook)
+            })
+            .unwrap_or(*name == *sink.name)
         })
-        .unwrap_or(*name == *sink.name)
     })
 }
 
@@ -122,7 +121,10 @@ impl<'a, D: Disk> Finder<'a, D> {
         *self.sinks.entry(sink).or_insert_with(|| {
             let state = self.store.state();
             state.names().get(sink).is_some_and(|name| {
-                test_sink(&self.config, name, |own| own.config.handler.decides) != Some(false)
+                // A reload may have given the sink's role to another one.
+                let has_decisions =
+                    |own: Sink<'_>| own.source.sinks.iter().any(|sink| sink.handler.decides);
+                test_sink(&self.config, name, has_decisions) != Some(false)
             })
         })
     }

@@ -38,7 +38,10 @@ impl<D: Disk> Ingest<D> {
         let decision = self.group_and_filter(hook, kept).await;
         self.note_signature(hook);
         let dedupe = match hook.is_keyless() {
-            true => None,
+            true => {
+                hook.note_event_sinks(decision.as_ref());
+                None
+            }
             false => (self.dedupe_key(hook).await).or_else(|| self.quarantine_key(hook)),
         };
         Prepared {

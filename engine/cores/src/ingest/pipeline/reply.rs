@@ -110,6 +110,24 @@ impl Source {
     }
 }
 
+impl NewHook {
+    /// Notes which sinks get a decision as an event, so that no later change of the settings makes it theirs. `filtered`
+    /// is the result of the source's filters.
+    pub(super) fn note_event_sinks(&mut self, filtered: Option<&Decision>) {
+        let skipped = filtered.map(Decision::skipped).unwrap_or_default();
+        let rule = self.source.reply_rule_for(skipped);
+        let Some((tags, rule)) = (self.tags.as_mut().filter(|tags| tags.is_decision)).zip(rule)
+        else {
+            return;
+        };
+        let sinks = self.source.endpoint.config.sinks.iter().enumerate();
+        let others =
+            sinks.filter(|(index, _)| *index != rule.sink_index && !skipped.contains(*index));
+        let names = Vec::from_iter(others.map(|(_, sink)| sink.name.as_str()));
+        tags.event_sinks = names.join(",").into();
+    }
+}
+
 impl<D: Disk> Ingest<D> {
     pub(super) async fn is_decision(&self, source: &Source, request: &Request) -> bool {
         let Some(rule) = source.reply_rule().and_then(|rule| rule.decisions.as_ref()) else {

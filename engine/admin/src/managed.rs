@@ -322,6 +322,7 @@ pub(super) fn plan(
         if let Some(placeholder) = findings.placeholders().next() {
             return Err(placeholder.into());
         }
+        source.check_deciders(old.as_deref())?;
         let source = Arc::new(source);
         managed::validate(&source, config)?;
         let found = findings.warnings(&source, config).into_iter();

@@ -4,6 +4,7 @@
 //! not write, and `print-config` shows the result. `defaults` has the settings that depend on other keys.
 //! Runs at boot, on reload and offline.
 
+pub mod deciders;
 pub mod defaults;
 mod facts;
 #[cfg(test)]

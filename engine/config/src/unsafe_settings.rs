@@ -1,6 +1,7 @@
-//! Settings with which anyone could pass a verification, such as a placeholder in place of a secret. Pure.
+//! Settings with which anyone could pass a verification, such as a placeholder in place of a secret, or with
+//! which the wrong handler could approve a request. Pure.
 //!
-//! Such a setting verifies nothing. It is an error for `check-config`, and for the reload that would introduce it, because
+//! Such a setting is an error for `check-config`, and for the reload that would introduce it, because
 //! the operator can then correct it while the old configuration stays in effect. At a start it is only a warning, so that
 //! it does not stop the other sources. A source that has no other way to verify a request is *closed*.
 //!
@@ -49,7 +50,33 @@ pub(super) fn find(config: &Config, values: &Values, env: &Env) -> Vec<UnsafeSet
             warning,
         })
     });
-    placeholders.chain(open_sources).collect()
+    let rivals = config.sources.iter().filter_map(|source| {
+        let warning = rival_deciders_warning(&source.name, values)?;
+        Some(UnsafeSetting {
+            // It names the sinks in their order, so a reload that swaps them fails.
+            key: format!("{} {}", warning.path, warning.text),
+            placeholders: Vec::new(),
+            warning,
+        })
+    });
+    placeholders.chain(open_sources).chain(rivals).collect()
+}
+
+pub(super) fn rival_deciders_warning(source: &str, values: &Values) -> Option<Warning> {
+    let source = Reader::new(values).at("sources").named(source);
+    let path = source.at("sinks").path.clone();
+    Some(Warning {
+        text: rival_deciders_text(values.rival_deciders.get(&source.path)?),
+        place: values.place(&path),
+        path,
+    })
+}
+
+pub(super) fn rival_deciders_text([first, other]: &[String; 2]) -> String {
+    format!(
+        "the sinks {first} and {other} could both answer the provider's decisions, and {first} is asked; \
+         give the one that must not answer `decisions: none`"
+    )
 }
 
 fn with_sink_name(path: &str, values: &Values) -> String {

@@ -37,6 +37,8 @@ pub struct Values {
     pub placeholders: Vec<super::placeholder::Placeholder>,
     /// The paths of the sources whose default is [`UrlRule::OneQuery`](crate::dedupe_key::UrlRule::OneQuery).
     pub with_one_query: std::collections::BTreeSet<String>,
+    /// By the path of a source, the names of its [`rivals`](crate::providers::deciders::rivals).
+    pub rival_deciders: BTreeMap<String, [String; 2]>,
     /// The values come from the API, so they must not name files.
     pub is_managed: bool,
     /// From the [`Env`](crate::Env).

@@ -134,6 +134,9 @@ pub(super) fn warnings(c: &Config, sources: &[Source], values: &Values, env: &En
         if let Some(open) = unsafe_settings::any_google_account_warning(&source.name, values) {
             warn(open.path, open.text);
         }
+        if let Some(rivals) = unsafe_settings::rival_deciders_warning(&source.name, values) {
+            warn(rivals.path, rivals.text);
+        }
         if let Some(text) = super::areas::dedupe_key::preset_mismatch(source) {
             warn(format!("sources.{}.dedupe", source.name), text);
         }

@@ -7,6 +7,7 @@ use ankusa_config::edit::{Action, Edit, items};
 use ankusa_config::managed::{SECRET_POINTERS, as_written};
 use ankusa_config::parse_url;
 use ankusa_config::providers::about;
+use ankusa_config::providers::deciders::{self, Candidate};
 use ankusa_runtime::eprintln;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
@@ -252,12 +253,12 @@ fn header_key<'a>(sink: &'a Value, name: &str) -> Option<&'a str> {
     keys.find(|key| key.eq_ignore_ascii_case(name))
 }
 
-/// Whether a sink, as it is written, answers decisions if no other does.
-fn decides_by_default(sink: &Value) -> bool {
-    sink["type"] == "http"
-        && sink["sign_as"] == "provider"
-        && sink["decisions"] != "none"
-        && sink["debounce"].is_null()
+fn candidate(sink: &Value) -> Candidate {
+    Candidate::of(|key| match &sink[key] {
+        Value::Null => None,
+        Value::String(text) => Some(text.clone()),
+        value => Some(value.to_string()),
+    })
 }
 
 fn changes_host(sink: &Value, to: &HandlerUrl) -> bool {
@@ -289,10 +290,6 @@ fn following_credentials(sink: &Value, to: &HandlerUrl) -> Option<String> {
     (!keys.is_empty()).then(|| format!("the new host gets the sink's {}. If those credentials were only for the old host, remove them from the sink and replace them", keys.join(", ")))
 }
 
-fn has_filter(sink: &Value) -> bool {
-    !(sink["events"].is_null() && sink["when"].is_null())
-}
-
 impl Current<'_> {
     fn provider(&self) -> String {
         let written = self.settings["provider"].as_str();
@@ -309,45 +306,38 @@ impl Current<'_> {
         items(&self.settings["sinks"])
     }
 
-    /// The sinks that can answer decisions without a setting for it, in their order.
-    fn default_deciders(&self) -> impl Iterator<Item = &Value> {
+    /// The sinks as possible deciders. Empty if the source gets no decisions by default.
+    fn candidates(&self) -> Vec<Candidate> {
         let has_decisions = about(&self.provider(), "decisions").is_some()
             && [Value::Null, false.into(), "false".into()].contains(&self.settings["split"]);
-        (self.sinks().iter()).filter(move |sink| has_decisions && decides_by_default(sink))
-    }
-
-    /// The sinks that answer the provider. A later one answers what the filters of the earlier ones leave out.
-    fn replying_sinks(&self) -> Vec<&Value> {
-        let is_chosen = |sink: &&Value| !sink["reply_timeout_ms"].is_null();
-        let by_default = self.default_deciders().filter(|sink| !is_chosen(sink));
-        let mut replying = Vec::new();
-        for sink in self.sinks().iter().filter(is_chosen).chain(by_default) {
-            replying.push(sink);
-            if !(has_filter(sink) && decides_by_default(sink) && sink["decisions"].is_null()) {
-                break;
-            }
-        }
-        replying
+        self.sinks()
+            .iter()
+            .filter(|_| has_decisions)
+            .map(candidate)
+            .collect()
     }
 
     /// What changes for the provider when this sink is removed.
     fn lost_answers(&self, index: usize) -> Option<String> {
-        let name = sink_name(&self.sinks()[index]);
-        let sink = (self.replying_sinks().into_iter()).find(|sink| sink_name(sink) == name)?;
-        let decides = !(sink["decisions"].is_null() || sink["decisions"] == "none")
-            || self.default_deciders().any(|own| own == sink);
+        let all = Vec::from_iter(self.sinks().iter().map(candidate));
+        let mut candidates = self.candidates();
+        let before = deciders::deciding(&candidates);
+        let place = before.iter().position(|at| *at == index);
+        (place.is_some() || deciders::chosen(&all) == Some(index)).then_some(())?;
         // The filter of a sink that is asked earlier has left these decisions out.
-        let replying = self.replying_sinks();
-        let asked = replying.split_inclusive(|own| *own == sink).next()?;
-        let effect = match self.default_deciders().find(|own| !asked.contains(own)) {
-            Some(next) => {
-                match has_filter(next) {
-                    true => "the first remaining sink that receives a decision answers it. The node answers the others with a success".into(),
-                    false => format!("sink {} answers its decisions", sink_name(next)),
-                }
-            }
-            None if decides => "the node answers every decision with a success, and other sinks retry it like an event".into(),
-            None => "the provider gets a fixed response".into(),
+        let asked = &before[..place.unwrap_or(0)];
+        if index < candidates.len() {
+            candidates.remove(index);
+        }
+        let mut after = deciders::deciding(&candidates)
+            .into_iter()
+            .map(|at| at + usize::from(at >= index));
+        let name = sink_name(&self.sinks()[index]);
+        let effect = match after.find(|at| !asked.contains(at)) {
+            Some(next) if all[next].has_filter() => "the first remaining sink that receives a decision answers it. The node answers the others with a success".into(),
+            Some(next) => format!("sink {} answers its decisions", sink_name(&self.sinks()[next])),
+            None if place.is_some() || all[index].has_decisions => "the node answers every decision with a success, and other sinks retry it like an event".into(),
+            None => "the provider gets a fixed response".to_owned(),
         };
         Some(format!(
             "sink {name} answers the provider. Without it, {effect}. To move a handler, keep its sink and use `ankusa source set-url`"
@@ -552,7 +542,11 @@ impl Plan {
             settings: &settings,
             ..*current
         };
-        if !current.sinks().is_empty() && after.replying_sinks().contains(&&sink) {
+        let (candidates, new) = (after.candidates(), current.sinks().len());
+        if deciders::rivals(&candidates).is_some() && options.sign_as.is_some() {
+            sink["decisions"] = "none".into();
+            self.notes += "The new sink has `decisions: none`, because another sink answers the provider's decisions.\n";
+        } else if new > 0 && deciders::deciding(&candidates).contains(&new) {
             self.warning = about(options.provider(), "decisions").map(|requests| {
                 format!(
                     "the new sink answers {requests}. To prevent that, give it `decisions: none`"

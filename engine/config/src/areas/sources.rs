@@ -124,6 +124,8 @@ pub struct SourceConfig {
     pub expect_every_ms: Option<u64>,
     /// In the order in which the sinks are asked for a reply.
     pub replies: Vec<Arc<ReplyRule>>,
+    /// The names of two sinks that could both answer a decision. The first one does.
+    pub rival_deciders: Option<Box<[String; 2]>>,
     pub urls: UrlRule,
     /// `retry.on_duplicate`.
     pub retries_on_duplicate: bool,
@@ -220,6 +222,7 @@ impl SourceConfig {
             closed: crate::unsafe_settings::why_closed(&r.at("verify")),
             expect_every_ms: r.int_opt("expect_every_ms"),
             replies: ReplyRule::read_all(r),
+            rival_deciders: r.values.rival_deciders.get(&r.path).cloned().map(Box::new),
             urls: UrlRule::read(r),
             retries_on_duplicate: r.at("retry").boolean("on_duplicate"),
             keeps_in_outage: r.text_or("on_intake_down", || "refuse".into()) == "keep",

@@ -134,6 +134,18 @@ impl Findings {
 }
 
 impl ManagedSource {
+    /// Fails if two sinks could answer one decision, unless that was already so in the `old` revision.
+    pub fn check_deciders(&self, old: Option<&ManagedSource>) -> Result<(), InvalidSource> {
+        let known = old.and_then(|old| old.source.rival_deciders.as_ref());
+        match &self.source.rival_deciders {
+            Some(rivals) if Some(rivals) != known => Err(InvalidSource::new(
+                "sinks",
+                crate::unsafe_settings::rival_deciders_text(rivals),
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Like [`ManagedSource::read`], without the findings.
     #[cfg(test)]
     pub(crate) fn parse(

@@ -4,7 +4,9 @@
 //! never replaces a key that is set, and is left out if it would conflict with one. It therefore causes no error.
 //! The body limit also depends on the node; see `fit::bodies`. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::deciders::{self, Candidate};
 
 use super::facts::{facts, millis};
 use super::{PRESETS, Retries, about, member};
@@ -79,6 +81,7 @@ pub fn schedule(provider: &str) -> [(&'static str, u64); 3] {
 /// Adds the defaults of every source. `own_keys` names the sources that replace the dedupe key of their preset.
 pub(crate) fn supply(values: &mut Values, own_keys: &BTreeSet<String>) {
     let (mut found, mut with_one_query) = (Vec::new(), BTreeSet::new());
+    let mut rivals = BTreeMap::new();
     let sources = Reader::new(values).at("sources");
     for name in sources.names() {
         let source = sources.named(name);
@@ -88,11 +91,12 @@ pub(crate) fn supply(values: &mut Values, own_keys: &BTreeSet<String>) {
             source,
             found: &mut found,
             with_one_query: &mut with_one_query,
+            rivals: &mut rivals,
         };
         defaults.of_source(own_keys.contains(name));
     }
     values.found.extend(found);
-    values.with_one_query = with_one_query;
+    (values.with_one_query, values.rival_deciders) = (with_one_query, rivals);
 }
 
 /// Why a key has its default.
@@ -110,6 +114,7 @@ struct Defaults<'a> {
     has_wal: bool,
     found: &'a mut Vec<(String, Found)>,
     with_one_query: &'a mut BTreeSet<String>,
+    rivals: &'a mut BTreeMap<String, [String; 2]>,
 }
 
 impl<'a> Defaults<'a> {
@@ -284,7 +289,18 @@ impl<'a> Defaults<'a> {
         let Some(decisions) = Decisions::of(&self.provider).filter(|_| is_possible) else {
             return false;
         };
-        let (deciding, cause) = (deciding_sinks(sinks), Cause::SignAs);
+        let candidates = Vec::from_iter(sinks.iter().map(candidate));
+        if let Some(rivals) = deciders::rivals(&candidates) {
+            let name = |at: usize| {
+                sinks[at]
+                    .text_opt("name")
+                    .unwrap_or_else(|| sinks[at].text("type"))
+            };
+            self.rivals
+                .insert(self.source.path.clone(), rivals.map(name));
+        }
+        let deciding = deciders::deciding(&candidates).into_iter();
+        let (deciding, cause) = (Vec::from_iter(deciding.map(|at| &sinks[at])), Cause::SignAs);
         for sink in &deciding {
             self.add(sink, "decisions", Data::Text("provider".into()), cause);
             self.add(sink, reply::KEY, Data::Int(decisions.wait_ms), cause);
@@ -311,34 +327,16 @@ fn reads_responses(sink: &Reader<'_>) -> bool {
     sink.int("max_response_bytes") > 0
 }
 
-/// The sinks that answer decisions, in the order in which they are asked. A sink that is set up for replies comes first.
-/// The next sink gets only the decisions that the filters of the earlier ones leave out, and a sink that sets `decisions`
-/// leaves none to it.
-fn deciding_sinks<'s, 'a>(sinks: &'s [Reader<'a>]) -> Vec<&'s Reader<'a>> {
-    let can_decide = |sink: &&Reader<'_>| {
-        sink.text("type") == "http"
-            && sink_request::signs_as_provider(sink)
-            && sink.text("decisions") != reply::NO_DECISIONS
-            && reads_responses(sink)
-            // A decision cannot wait for the end of a burst.
-            && !sink.at("debounce").present()
-    };
-    let chosen = (sinks.iter().find(|sink| sink.has(reply::KEY)))
-        .or_else(|| sinks.iter().find(|sink| reply::has_decisions(sink)));
-    if chosen.is_some_and(|sink| !can_decide(&sink)) {
-        return Vec::new();
-    }
-    let by_default = (sinks.iter().filter(can_decide))
-        .filter(|sink| !sink.has(reply::KEY) && !reply::has_decisions(sink));
-    let mut deciding = Vec::new();
-    for sink in chosen.into_iter().chain(by_default) {
-        deciding.push(sink);
-        let has_filter = sink.has("events") || sink.has("when");
-        if !has_filter || reply::has_decisions(sink) {
-            break;
-        }
-    }
-    deciding
+fn candidate(sink: &Reader<'_>) -> Candidate {
+    Candidate::of(|key| match key {
+        "debounce" => sink.at(key).present().then(String::new),
+        "events" => sink
+            .texts(key)
+            .filter(|_| sink.has(key))
+            .map(|types| types.join(",")),
+        "max_response_bytes" | reply::KEY => sink.int_opt(key).map(|number| number.to_string()),
+        _ => sink.text_opt(key),
+    })
 }
 
 fn texts<'t>(items: impl Iterator<Item = &'t str>) -> Data {

@@ -126,9 +126,7 @@ impl World {
             .iter()
             .all(|event| ledger.request_of(*event).is_regular(source));
         // A mismatch has no place in a group.
-        let may_be_mismatch = [one, other]
-            .iter()
-            .any(|event| ledger.events[*event].shares_id);
+        let may_be_mismatch = ledger.may_be_mismatch(one) || ledger.may_be_mismatch(other);
         source.name == self.source_of(other).name
             && !may_be_mismatch
             && (!source.has_groups

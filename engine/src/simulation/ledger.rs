@@ -85,6 +85,8 @@ pub(super) struct Event {
     pub(super) has_id: bool,
     /// Another event has the same ID, so either may be kept as a mismatch.
     pub(super) shares_id: bool,
+    /// The value of its ID, if it has one.
+    pub(super) id: usize,
     pub(super) receipts: Vec<Receipt>,
     /// The operator has tried to erase it.
     pub(super) is_unwanted: bool,
@@ -172,6 +174,29 @@ impl Event {
 }
 
 impl Ledger {
+    /// Whether another event with the same ID can have got the key before this one.
+    pub(super) fn may_be_mismatch(&self, event: usize) -> bool {
+        let (own, request) = (&self.events[event], self.request_of(event));
+        // A release from quarantine claims the key at any later time.
+        let claimed_ms = |send: &Attempt| match send.ack {
+            Some(ack) if !ack.is_quarantined => send.ended_ms,
+            _ => u64::MAX,
+        };
+        let claimed_ms = request
+            .sends
+            .iter()
+            .map(claimed_ms)
+            .max()
+            .unwrap_or(u64::MAX);
+        let is_rival = |other: &Event| {
+            let mut sends = self.requests[other.request].sends.iter();
+            other.id == own.id
+                && other.request != own.request
+                && sends.any(|send| send.began_ms <= claimed_ms)
+        };
+        own.shares_id && self.events.iter().any(is_rival)
+    }
+
     pub(super) fn sends(&self) -> impl Iterator<Item = &Attempt> {
         self.requests.iter().flat_map(|request| &request.sends)
     }

@@ -90,6 +90,7 @@ impl World {
             let event = Event {
                 request,
                 shares_id: twin.is_some(),
+                id: twin.unwrap_or(number),
                 kind: self
                     .pick(&["paid", "paid", "sent"])
                     .filter(|_| !is_wrong(8)),

@@ -82,6 +82,8 @@ pub(super) struct Conditions {
     /// Of the request's tenant.
     backlog: Amount,
     mismatches: Amount,
+    /// The volume has no room for as many bytes again as a shard holds, and this request.
+    is_half_full: bool,
 }
 
 impl World {
@@ -96,6 +98,13 @@ impl World {
                     .is_none_or(|file| file.has_wrong_secret),
             backlog: (process.backlog(source.tenant))
                 .plus(self.being_released(process, source.tenant)),
+            is_half_full: process.device.capacity.get().is_some()
+                && process.shards().iter().any(|shard| {
+                    let held_bytes = shard.store.state().live_bytes();
+                    !(shard.commit).admits_unverified(
+                        held_bytes + self.ledger.borrow().requests[request].body.len() as u64,
+                    )
+                }),
             mismatches: (process.mismatches(source.tenant))
                 .plus(self.being_released(process, source.tenant)),
         }
@@ -189,6 +198,7 @@ impl World {
         let in_progress = self.in_progress(send);
         let ledger = self.ledger.borrow();
         let shares_id = |request: &Request| ledger.events[request.events.start].shares_id;
+        let may_be_mismatch = || ledger.may_be_mismatch(request.events.start);
         let is_possible = |excuse: &Excuse| match excuse {
             Excuse::Node => self.is_taken_down(process),
             Excuse::Disk => follows(process.device.fails_until_ms.get(), DISK_RECOVERY_MS),
@@ -250,16 +260,14 @@ impl World {
                 let quota = &file["rate_limits"]["default"];
                 // Mismatches are counted apart, and get 503 at half of the quota.
                 let (stored, factor) = match status {
-                    503 => (conditions.mismatches, 2 * u64::from(shares_id(request))),
+                    503 => (conditions.mismatches, 2 * u64::from(may_be_mismatch())),
                     _ => (conditions.backlog, 1),
                 };
                 let backlog = stored.plus(in_progress);
                 exceeds(factor * backlog.count, &quota["max_queue"])
                     || exceeds(factor * backlog.bytes, &quota["max_queue_bytes"])
             }
-            Excuse::MismatchOnSmallVolume => {
-                shares_id(request) && process.device.capacity.get().is_some()
-            }
+            Excuse::MismatchOnSmallVolume => may_be_mismatch() && conditions.is_half_full,
             Excuse::RateLimit => self.exceeds_rate(send, &file["rate_limits"]["node"]),
             Excuse::Queue => exceeds(in_progress.count, &file["queue"]["max_records"]),
         };

@@ -54,6 +54,10 @@ fn run_in(options: &HostLossOptions, dir: &Path) -> Result<bool> {
     let mut brokers = options.log.start(dir)?;
     host.set_wal(wal);
     host.set_cores(first_cores);
+    // Unlike in the other drills, a replacement waits for the lost host as it does by default.
+    if let Some(backup) = host.config["backup"].as_object_mut() {
+        backup.remove("wait_for_owner");
+    }
     if let Some(brokers) = &brokers {
         brokers.configure(&mut host);
     }

@@ -15,7 +15,7 @@ use ankusa_operations::api::{DeadLetter, DeadLetters, Names};
 use ankusa_records::jobs::redrive::Wanted;
 use ankusa_records::jobs::scan::dead_letters::{DeadFilter, Offer, count, offer, received_ms};
 use ankusa_wal::State;
-use ankusa_wal::state::{DeadCursor, Hook, Row, RowState};
+use ankusa_wal::state::{DeadCursor, Hook, Row};
 
 use super::gather::every_shard;
 use super::hooks::dead_delivery;

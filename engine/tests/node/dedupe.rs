@@ -2,6 +2,7 @@
 
 mod mismatches;
 mod previous_keys;
+mod queries;
 mod with_valkey;
 
 use std::io::Write;

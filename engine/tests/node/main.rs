@@ -69,6 +69,7 @@ mod routing;
 
 mod messages;
 
+mod sending_again;
 mod settle;
 mod signed;
 mod signed_bursts;

@@ -188,7 +188,7 @@ fn walk_resumes_at_every_position_and_skips_second_copies() {
 }
 
 /// The times of the hooks that a walk returns from a position, and its position after the first `count`.
-fn walked(store: &dyn BackupStore, position: Position, count: usize) -> (Vec<u64>, Position) {
+fn walked(store: &LocalStore, position: Position, count: usize) -> (Vec<u64>, Position) {
     let mut walk = Walk::new(System::REAL, store, ALWAYS, position, 300_000).unwrap();
     let mut times = Vec::new();
     while times.len() < count {

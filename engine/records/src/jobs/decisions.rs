@@ -10,7 +10,7 @@ use ankusa_config::Config;
 use ankusa_config::resolved::Sink;
 use ankusa_delivery::reply::{Decider, deciding_sink};
 use ankusa_routing::Request;
-use ankusa_wal::state::{Row, RowState};
+use ankusa_wal::state::Row;
 use ankusa_wal::{Disk, Envelope, Host, Seq, SinkName, SinkNo, Store};
 
 /// What a step of a job does with decisions.

@@ -21,7 +21,7 @@ use ankusa_delivery::End;
 use ankusa_delivery::dispatch::NO_SOURCE;
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
-use ankusa_wal::state::{DeadCursor, RowState};
+use ankusa_wal::state::DeadCursor;
 use ankusa_wal::{
     CopyKind, Disk, Envelope, GroupBuilder, HookExtra, HookId, Host, Outcome, Record, Resequenced,
     Seq, ShardId, SinkName, SinkNo, Store, TaskClass,

@@ -83,7 +83,7 @@ fn a_dead_decision_is_marked_and_runs_again_only_on_request() {
 fn the_api_leaves_out_a_decision_unless_the_request_names_it() {
     let site = Site::start(500);
     let start = |job: Value| {
-        let (status, job) = site.node.send("POST", "/v1/replays", &job);
+        let (status, job) = site.node.order("POST", "/v1/replays", &job);
         assert_eq!(status, 201, "{job}");
         let path = format!("/v1/replays/{}", job["id"].as_str().unwrap());
         site.node.until_is(&path, "/state", "done");
@@ -173,4 +173,42 @@ fn a_release_from_quarantine_runs_no_old_decision() {
         site.run("quarantine release", ""),
         ["event", "deploy event"]
     );
+}
+
+/// A Slack source with these sinks, which all sign as the provider. Each is a name and its further keys.
+fn slack(sinks: &[(&str, &str)]) -> String {
+    let sink = |(name, keys): &(&str, &str)| {
+        format!(
+            "{{ name: {name}, type: http, url: 'http://127.0.0.1:9/', sign_as: provider{keys} }}"
+        )
+    };
+    let sinks = Vec::from_iter(sinks.iter().map(sink)).join(", ");
+    format!("  chat: {{ provider: slack, secret: sixteen-byte-key, sinks: [{sinks}] }}\n")
+}
+
+#[test]
+fn two_sinks_that_could_both_answer_fail_every_check_but_the_start() {
+    const FAULT: &str = "staging and production could both answer";
+    let rivals = slack(&[("staging", ""), ("production", "")]);
+    let node = Node::start_as(free_port(), &[], "", &rivals);
+    node.until_logged(FAULT);
+    expect(&node, "check-config", 78, &[FAULT]);
+    edit(&node, "sixteen-byte-key", "another-long-key");
+    expect(&node, "reload", 0, &[]);
+
+    for valid in [
+        [("staging", ", decisions: none"), ("production", "")],
+        [("staging", ""), ("production", ", decisions: provider")],
+        [
+            ("staging", ", when: body.team_id == 'T1'"),
+            ("production", ""),
+        ],
+    ] {
+        node.config(&slack(&valid));
+        expect(&node, "check-config", 0, &[]);
+        expect(&node, "reload", 0, &[]);
+    }
+    node.config(&rivals);
+    let refused = super::run(&node, "reload");
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains(FAULT));
 }

@@ -1,5 +1,7 @@
 //! Requests with a known key and a different body or URL.
 
+use std::sync::atomic::Ordering;
+
 use serde_json::{Value, json};
 
 use super::send;
@@ -243,6 +245,59 @@ fn retries_that_all_differ_leave_half_of_the_store_and_of_the_quota_to_other_hoo
         assert_eq!([retry(2 * half), retry(1)], [503, 201]);
         node.post("other", &event("paid"));
     }
+}
+
+#[test]
+fn mismatches_leave_the_whole_quota_to_other_hooks() {
+    let sink = Sink::start(200);
+    let quota = format!("{SETTINGS}rate_limits: {{ default: {{ max_queue: 20 }} }}\n");
+    let node = start(&sink, &quota, &[("pay", "dedupe: { json: id }")]);
+    let retry = |n: usize| send(&node, "pay", event(&n.to_string()).to_string().as_bytes()).0;
+    assert!((0..20).take_while(|n| retry(*n) == 201).count() >= 9);
+    assert_eq!(delivered(&node, &sink).len(), 1);
+    expect(&node, "sink pause --source app --sink out", 0, &[]);
+    let accepted = (0..30).take_while(|_| send(&node, "app", b"{}").0 == 201);
+    assert_eq!(accepted.count(), 20);
+}
+
+#[test]
+fn a_changed_resend_revives_the_first_hook_and_its_purge_fails_no_check() {
+    let sink = Sink::start(422);
+    let keys = "dedupe: { json: id }, retry: { on_duplicate: true }";
+    let node = start(&sink, SETTINGS, &[("pay", keys)]);
+    node.post("pay", &event("first"));
+    node.until_is("/v1/dlq", "/total", 1);
+    sink.status.store(200, Ordering::SeqCst);
+    node.post("pay", &event("second"));
+    node.until("the first hook", || sink.ids().count() == 2);
+    assert_eq!(
+        sink.seen.lock().unwrap()[1].1,
+        event("first").to_string().as_bytes()
+    );
+    assert_eq!((delivered(&node, &sink).len(), kept(&node)), (2, 1));
+
+    expect(
+        &node,
+        "dlq purge --source pay --status mismatch --yes",
+        0,
+        &[],
+    );
+    expect(&node, "report --check --strict", 0, &[]);
+}
+
+#[test]
+fn an_erasure_fails_until_the_mismatches_of_its_hook_are_named() {
+    let sink = Sink::start(200);
+    let node = start(&sink, SETTINGS, &[("pay", "dedupe: { json: id }")]);
+    let [first, retry] = ["first", "second"].map(|state| node.post("pay", &event(state)));
+    let other = [1, 2].map(|n| node.post("pay", &json!({ "id": "p2", "n": n })));
+    for _ in 0..2 {
+        let text = expect(&node, &format!("hook erase {first} --yes"), 1, &[&retry]);
+        assert!(!text.contains(&other[1]), "{text}");
+    }
+    assert_eq!(kept(&node), 2);
+    expect(&node, &format!("hook erase {first} {retry} --yes"), 0, &[]);
+    assert_eq!(kept(&node), 1);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ankusa_wal::{Delivery, Disk, Envelope, HookId, Record, Seq, SinkNo};
 use super::{ShardApply, Subject};
 use crate::apply::Grouping;
 use crate::port::PortError;
-use crate::resume::order::Member;
+use crate::resume::order::{self, Member};
 use crate::resume::{Ended, HookKey, SinkNames};
 
 /// The hooks that are examined between two pauses. Their ends are written in one group.

@@ -126,7 +126,10 @@ fn file_of(handlers: &[&str]) -> String {
 #[test]
 fn each_decision_runs_once_while_reloads_remove_and_reorder_the_sinks() {
     with_seeds(|seed, resolver| {
-        let setup = Setup { skews_ms: &[0], ..Setup::default() };
+        let setup = Setup {
+            skews_ms: &[0],
+            ..Setup::default()
+        };
         let world = World::enter(seed, setup, resolver);
         let consumers = Rc::clone(world.consumers.get_or_init(Rc::default));
         let mut handlers = HANDLERS.to_vec();

@@ -19,6 +19,7 @@ mod reader;
 mod remembered;
 pub(super) mod requests;
 mod resend;
+mod resend_letters;
 mod resend_order;
 mod resend_stream;
 mod resend_window;

@@ -183,7 +183,9 @@ fn slack(sinks: &[(&str, &str)]) -> String {
         )
     };
     let sinks = Vec::from_iter(sinks.iter().map(sink)).join(", ");
-    format!("  chat: {{ provider: slack, secret: sixteen-byte-key, on_no_match: discard, sinks: [{sinks}] }}\n")
+    format!(
+        "  chat: {{ provider: slack, secret: sixteen-byte-key, on_no_match: discard, sinks: [{sinks}] }}\n"
+    )
 }
 
 #[test]

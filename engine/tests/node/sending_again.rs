@@ -13,7 +13,7 @@ use crate::reload::edit;
 
 const OBJECTS: u64 = 40;
 const EVENTS: u64 = 5 * OBJECTS;
-const ARCHIVE: &str = "archive: { roll_ms: 200, store: { type: local, root: ./archive } }\n";
+const SETTINGS: &str = "archive: { roll_ms: 200, store: { type: local, root: ./archive } }\nquarantine: { burst: 1000 }\n";
 const OPEN: &str = "verify: none";
 
 struct Site {
@@ -29,7 +29,7 @@ impl Site {
             "  shop: {{ {source}, group_by: body.object, sinks: [{{ name: app, type: http, url: 'http://{}/', allow_unsigned: true, {keys} }}] }}\n",
             sink.address
         );
-        let node = Node::start_as(sink.address, &[], ARCHIVE, &source);
+        let node = Node::start_as(sink.address, &[], SETTINGS, &source);
         Site { node, sink }
     }
 

@@ -20,7 +20,7 @@ use ankusa_wal::state::RowState;
 use ankusa_wal::{HookId, Host, SinkName};
 
 use super::Writers;
-use super::resend_letters::retry;
+use super::resend_letters::{retry, until_started};
 use super::resend_order::LastCopies;
 use super::resend_stream::{BODIES_BYTES_MAX, READ_TIME, Stream, objects_for};
 use super::resend_window::Window;
@@ -324,8 +324,12 @@ impl Resend {
             .order()
             .filter(|_| is_ordered && !dead.is_empty());
         let pause = order.map(|order| order.pause());
-        retry(&self.core, dead.into(), &page, &mut step).await?;
+        let dead = Arc::from(dead);
+        retry(&self.core, Arc::clone(&dead), &page, &mut step).await?;
         drop(pause);
+        if step.moved > 0 && !page.dry_run && self.shard.dispatch.replays().is_some() {
+            until_started(&self.core, dead).await?;
+        }
         self.target.add(copies, &page, &mut step).await?;
         stream.end_step(&step.cursor);
         self.stream.set(Some(stream));

@@ -19,6 +19,9 @@ use crate::jobs::redrive::split::Splitter;
 use crate::jobs::scan::dead_letters::received_ms;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a step waits for the attempts at its dead letters to start.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What one core has done with the dead letters of a step.
 #[derive(Default)]
@@ -83,6 +86,41 @@ pub(super) async fn retry(
     step.moved = moved.len() as u64;
     step.skipped += (count - moved.union(&left_out).count()) as u64;
     Ok(())
+}
+
+/// Waits until the retries of `ids` have started in every shard. Otherwise a shard with a short queue would overtake one
+/// with a long queue. An `ordered` sink keeps the order by itself.
+pub(super) async fn until_started(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<(), HistoryError> {
+    let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
+        let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
+        Box::pin(async move {
+            let deadline = core.node.system.deadline(START_TIMEOUT);
+            loop {
+                // The dispatcher needs a turn to queue the rows.
+                core.host.sleep(START_POLL_INTERVAL).await;
+                if deadline.has_passed() || !shards.iter().any(|shard| has_unstarted(shard, &ids)) {
+                    return;
+                }
+            }
+        })
+    });
+    for answer in answers.await {
+        answer?;
+    }
+    Ok(())
+}
+
+fn has_unstarted(shard: &Shard<NodeDisk>, ids: &[HookId]) -> bool {
+    let (state, dispatch) = (shard.store.state(), &shard.dispatch);
+    let slots = ids.iter().filter_map(|id| state.slot_of_id(*id));
+    let mut rows = slots
+        .flat_map(|slot| state.rows(slot))
+        .map(|row| state.row(row));
+    rows.any(|row| {
+        !dispatch.keeps_order(row.sink)
+            && (state.hook(row.slot))
+                .is_some_and(|hook| dispatch.is_about_to_start(hook.seq, row.sink))
+    })
 }
 
 /// The dead letters of `ids` whose sink is configured, without the mismatches that the job does not name.

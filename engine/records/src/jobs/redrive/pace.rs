@@ -101,6 +101,10 @@ impl Watched {
         self.0.push_back((seq, sink));
     }
 
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = (Seq, SinkNo)> {
+        self.0.iter().rev().copied()
+    }
+
     /// The newest delivery to each sink.
     pub(super) fn newest(&self) -> BTreeMap<SinkNo, Seq> {
         let mut newest = BTreeMap::new();

@@ -277,9 +277,9 @@ impl<D: Disk> Task<D> {
     }
 
     fn has_unstarted_row(&self) -> bool {
-        let mut newest = self.watched.newest().into_iter();
+        let mut rows = self.watched.newest_first();
         !self.has_waited_enough()
-            && newest.any(|(sink, seq)| self.shard.dispatch.is_about_to_start(seq, sink))
+            && rows.any(|(seq, sink)| self.shard.dispatch.is_about_to_start(seq, sink))
     }
 
     /// How many hooks the next step may store, so that the job yields to new hooks.

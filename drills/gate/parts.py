@@ -206,7 +206,8 @@ FLEET_DRILLS = Lane([
     Part("tests on the OTLP receiver", LONG, "installing drills/servers/collector/install && vet drills/servers/collector && run_tests",
          ignored("with_collector"), needs="go"),
     Part("comparison with 0.13.0", LONG, f"with_release 7c44eea3 compare_with_release --seed {SEED} --seeds 20", needs="nginx", reads_manual=True),
-    Part("rolling upgrade, 0.13.0", LONG, "with_release 7c44eea3 run_tests", ignored("with_old_release")),
+    Part("rolling upgrade, 0.13.0", LONG, "with_release 7c44eea3 run_tests", ignored("with_old_release"),
+         needs="valkey-server"),
 ])
 
 BUSY = Lane([

@@ -302,7 +302,7 @@ fn limits_refuse_new_hooks_until_a_purge_frees_space() {
         let text = fs::read(node.dir.path().join("data/store.json")).unwrap();
         serde_json::from_slice::<Value>(&text).unwrap()["format"].clone()
     };
-    start_job(&node, &json!({ "kind": "dlq" }));
+    start_job(&node, &json!({ "kind": "dlq", "skip_decisions": false }));
     assert_eq!(format(), 1);
     let first = hold(to, "token", GENUINE, None, &large);
     assert_eq!(format(), 2);

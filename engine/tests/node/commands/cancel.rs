@@ -113,7 +113,12 @@ fn only_the_purge_of_a_cancelled_delivery_ends_the_failure_of_the_check() {
     expect(&node, "report --check --strict", 0, &["1 purged"]);
     node.kill();
     node.start_again(&[]);
-    expect(&node, "report --check", 0, &["cancelled and purged"]);
+    expect(
+        &node,
+        "report --check",
+        0,
+        &["cancelled hooks and mismatches that were purged"],
+    );
 
     sink.status.store(422, SeqCst);
     let rejected = node.post("pay", &json!({ "id": 2 }));

@@ -380,8 +380,9 @@ fn a_change_names_the_credentials_and_the_answers_that_it_affects() {
         &node,
         &format!("source add-sink bot --sink new {handler}"),
         0,
-        &["sinks.new.sign_as: provider"],
+        &["sinks.new.sign_as: provider", "sinks.new.decisions: none"],
     );
+    crate::reload::edit(&node, "decisions: none", "");
     expect(
         &node,
         "source remove-sink bot --sink app",
@@ -397,6 +398,7 @@ fn a_change_names_the_credentials_and_the_answers_that_it_affects() {
     expect(&node, &add.replace("--sink app", "--sink pay"), 0, &[]);
     let filter = "- when: body.command == '/pay'\n        name: pay";
     crate::reload::edit(&node, "- name: pay", filter);
+    crate::reload::edit(&node, "decisions: none", "");
     let divided = "The node answers the others with a success";
     expect(&node, "source remove-sink bot --sink app", 0, &[divided]);
     write(&node, "env", &format!("NEW_SECRET={NEW}\n"));

@@ -181,7 +181,12 @@ fn a_decision_that_the_handler_does_not_answer_gets_an_error_and_runs_only_in_a_
     assert_eq!(rig.ask("wait").status(), Some(504));
     until_dead(5);
     drop(closed);
-    expect(&rig.node, "replay start --yes --wait", 0, &[]);
+    expect(
+        &rig.node,
+        "replay start --include-decisions --yes --wait",
+        0,
+        &[],
+    );
     rig.node.until_is("/v1/status", "/queue/waiting", 0);
     until_dead(0);
     assert!(rig.seen.lock().unwrap().contains(&"paused".into()));

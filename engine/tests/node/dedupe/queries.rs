@@ -125,7 +125,26 @@ fn a_hook_has_the_idempotency_key_that_per_url_gives_it() {
 
 /// `ANKUSA_OLD_BINARY` is the path of the previous release's program.
 mod with_old_release {
+    use ankusa_harness::valkey::Valkey;
+
     use super::*;
+
+    #[test]
+    #[ignore = "needs valkey-server, and the program of an earlier release"]
+    fn a_retry_to_a_fixed_url_is_a_duplicate_in_a_mixed_fleet() {
+        for old in 0..2 {
+            let (server, sink) = (Valkey::start("").unwrap(), Sink::start(200));
+            let mut nodes =
+                [(); 2].map(|()| crate::dedupe::with_valkey::queries::start(&server, &sink));
+            nodes[old].stop();
+            nodes[old].start_old_release();
+            for (attempt, node) in (1..).zip(&mut nodes) {
+                pay(node, "?shop=eu", attempt);
+                assert_eq!(outcome(node, &sink), [1, 0]);
+                node.stop();
+            }
+        }
+    }
 
     #[test]
     #[ignore = "needs the program of an earlier release"]

@@ -2,6 +2,7 @@
 
 mod leases;
 mod lost;
+pub(super) mod queries;
 mod resets;
 
 use std::collections::BTreeSet;

@@ -113,6 +113,28 @@ fn a_rescue_pauses_at_half_of_a_limit_and_reports_what_may_be_lost() {
 }
 
 #[test]
+fn mismatches_leave_a_rescue_its_room() {
+    let fleet = Fleet::new(503);
+    let mut a = fleet.start("a", SHARED);
+    let ids: BTreeSet<_> = (0..10).map(|n| a.post("app", &json!(n))).collect();
+    a.stop();
+    fleet.sink.status.store(200, Ordering::SeqCst);
+    fleet.sink.seen.lock().unwrap().clear();
+
+    let b = fleet.start_with("b", SHARED, &[("ANKUSA_WAL_MAX_LIVE_HOOKS", "1000")]);
+    let keyed = "  keyed: { verify: { type: none }, dedupe: { json: id }, sinks: [ { type: log } ] }\n  signed:";
+    edit(&b, "  signed:", keyed);
+    b.reload();
+    let retry = |n: &u32| {
+        let body = json!({ "id": 1, "attempt": n }).to_string();
+        post_to(b.ingest, "/webhooks/keyed", "", body.as_bytes()).0 == 201
+    };
+    assert!((490..600).contains(&(0..600).take_while(retry).count()));
+    expect(&b, "node rescue a", 0, &["Rescued 10 hooks of a"]);
+    b.until("the deliveries", || delivered(&fleet.sink) == ids);
+}
+
+#[test]
 fn a_rescue_pauses_while_the_disk_space_is_reserved_for_new_hooks() {
     let fleet = Fleet::new(422);
     let mut a = fleet.start("a", SHARED);

@@ -127,6 +127,8 @@ fn a_tenant_finishes_routine_tasks_with_a_url_and_a_token() {
     std::fs::write(elsewhere.path().join("ankusa.yml"), "not: [read").unwrap();
     std::fs::write(elsewhere.path().join("token"), token("acme-viewer") + "\n").unwrap();
     let url = format!("--url http://localhost:{}", node.admin.port());
+    let kept = node.get("/v1/dlq?tenant=acme&status=mismatch").1["items"][0]["id"].take();
+    let kept = kept.as_str().unwrap();
     let (pause, resume) = (
         "sink pause --tenant acme --source pay --sink out",
         "sink resume --tenant acme --source pay --sink out",
@@ -160,7 +162,13 @@ fn a_tenant_finishes_routine_tasks_with_a_url_and_a_token() {
             1,
             "Erased 1 hook.",
         ),
-        ("acme-admin", &*erase(&[&*own.dead]), 0, "Erased 1 hook."),
+        ("acme-admin", &*erase(&[&*own.dead]), 1, kept),
+        (
+            "acme-admin",
+            &*erase(&[&*own.dead, kept]),
+            0,
+            "Erased 2 hooks.",
+        ),
         ("viewer", "dlq list", 0, &*foreign.dead),
         (
             "admin",

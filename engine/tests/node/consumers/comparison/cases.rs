@@ -60,23 +60,23 @@ fn without_defaults(text: String) -> String {
 #[test]
 fn unused_event_types_delay_nothing_and_are_named() {
     let pair = Pair::start("stripe");
-    let [unused, used] = ["charge.updated", "invoice.paid"].map(|name| pair.of_type(name));
-    let send_six = |request, status| {
-        for number in 0..6 {
-            pair.event(&at(request, &format!("?n={status}{number}")), status);
+    let (unused, used) = ("charge.updated", "invoice.paid");
+    let send_six = |event_type, status| {
+        for _ in 0..6 {
+            pair.event(&pair.of_type(event_type), status);
         }
     };
-    send_six(&unused, "400");
+    send_six(unused, "400");
     expect(&pair.node, "status", 1, &["rejects most hooks"]);
-    pair.event(&used, "200");
-    send_six(&unused, "404");
+    pair.event(&pair.of_type(used), "200");
+    send_six(unused, "404");
     expect(
         &pair.node,
         "status",
         0,
         &["but not these: charge.updated.", "`events`"],
     );
-    send_six(&used, "401");
+    send_six(used, "401");
     expect(&pair.node, "status", 1, &["rejects most hooks"]);
     pair.until_queue(18, 0);
 }
@@ -220,11 +220,8 @@ fn a_handler_that_returns_gets_its_events_at_once_and_no_old_command() {
     assert_eq!(handler.requests.lock().unwrap().len(), 1);
 
     // A backlog leaves the handler room for a command.
-    for number in 0..12 {
-        assert_eq!(
-            send(&at(&event, &format!("?n={number}")), "hang"),
-            Some(200)
-        );
+    for _ in 0..12 {
+        assert_eq!(send(&pair.of_type("message"), "hang"), Some(200));
     }
     pair.node.until_is("/v1/status", "/queue/in_flight", 4);
     for _ in 0..20 {

@@ -1,6 +1,6 @@
 //! Handlers that redirect, need their public name or have a bug, and the advice that `status` gives for them.
 
-use super::pair::{Pair, at, exchange};
+use super::pair::{Pair, exchange};
 use super::*;
 use crate::commands::expect;
 use crate::reload::problem;
@@ -239,10 +239,9 @@ fn a_hook_without_attempts_waits_until_another_succeeds() {
     let pair = Pair::start_with("stripe", |text| {
         text.replace("max_attempts: 880", "max_attempts: 1")
     });
-    let request = pair.signed(&[]);
-    pair.event(&request, "500");
+    pair.event(&pair.signed(&[]), "500");
     pair.until_queue(1, 0);
-    exchange(pair.node.ingest, &at(&request, "?other"), "200");
+    exchange(pair.node.ingest, &pair.signed(&[]), "200");
     pair.until_queue(0, 1);
     assert_eq!(pair.adopted.requests.lock().unwrap().len(), 3);
 }

@@ -151,6 +151,23 @@ fn a_node_that_leaves_with_no_undelivered_hook_keeps_all_keys_valid() {
 
 #[test]
 #[ignore = "needs valkey-server"]
+fn a_node_that_leaves_with_only_a_mismatch_keeps_all_keys_valid() {
+    let (server, sink) = (Valkey::start("").unwrap(), Sink::start(200));
+    let (mut a, b) = (start(&server, &sink, "disk"), start(&server, &sink, "disk"));
+    let ids = share(&a, &b, 0..10);
+    let token = "authorization: Bearer the-genuine-secret\r\n";
+    post_to(a.ingest, "/webhooks/keyed", token, br#"{"id":9,"state":2}"#);
+    a.until_is("/v1/dlq?status=mismatch", "/total", 1);
+    a.until("delivery", || sink.ids().count() == 10);
+    a.stop();
+    b.until("the end of the lease", || {
+        lease_key(&server, &name(&a)).is_none()
+    });
+    assert_eq!(send(&b, "keyed", 0..10), ids);
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
 fn a_rollback_to_a_snapshot_frees_the_keys_of_later_hooks() {
     let (server, sink) = (Valkey::start("").unwrap(), Sink::start(503));
     let (mut a, b) = (start(&server, &sink, "disk"), start(&server, &sink, "disk"));

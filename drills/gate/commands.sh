@@ -122,12 +122,18 @@ with_release() {
 
 compare_with_release() { drill operator --against "$ANKUSA_OLD_BINARY" "$@"; }
 
+# The packages that building $1 compiles, each with its features. Cargo marks a repeated one with (*).
+compiled_for() {
+  cargo tree --locked --edges "normal,build" --prefix none --format '{p} {f}' --package "$1" | sed 's/ (\*)$//' | sort -u
+}
+
 # Cargo compiles a dependency again if another package asks for other features of it.
 one_release_build() {
-  local tree=(cargo tree --locked --edges "normal,build" --prefix none --no-dedupe --format '{p} {f}' --package) other
-  other=$(comm -23 <("${tree[@]}" ankusa-engine | sort -u) <("${tree[@]}" ankusa-bench | sort -u)) &&
+  local node other
+  node=$(compiled_for ankusa-engine) &&
+    other=$(comm -23 - <(compiled_for ankusa-bench) <<<"$node") &&
     { [ -z "$other" ] || fail "building ankusa-bench would compile these again, with other features:"$'\n'"$other"; } &&
-    { ! grep -w mutations <("${tree[@]}" ankusa-engine) || fail "the release build has the deliberate bugs"; }
+    { ! grep -w mutations <<<"$node" || fail "the release build has the deliberate bugs"; }
 }
 
 # The fleet drill at 1,000 hooks per second. Debug nodes cannot keep up with that on two cores.

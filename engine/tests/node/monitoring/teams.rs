@@ -127,7 +127,7 @@ fn a_tenant_finishes_routine_tasks_with_a_url_and_a_token() {
     std::fs::write(elsewhere.path().join("ankusa.yml"), "not: [read").unwrap();
     std::fs::write(elsewhere.path().join("token"), token("acme-viewer") + "\n").unwrap();
     let url = format!("--url http://localhost:{}", node.admin.port());
-    let kept = node.get("/v1/dlq?tenant=acme&status=mismatch").1["items"][0]["id"].take();
+    let kept = get(&node, "acme-viewer", "/v1/dlq?status=mismatch").1["items"][0]["id"].take();
     let kept = kept.as_str().unwrap();
     let (pause, resume) = (
         "sink pause --tenant acme --source pay --sink out",

@@ -284,8 +284,6 @@ impl ClaimStore for Claims {
         self.desk(|desk| desk.carry(claim));
     }
 
-    fn renew(&self, _claim: Claim) {}
-
     fn promote(&self, claim: Claim, expiry_s: u32, now_s: u32) {
         self.desk(|desk| desk.promote(claim, expiry_s, now_s));
     }

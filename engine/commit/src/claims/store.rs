@@ -58,10 +58,6 @@ pub trait ClaimStore {
         self.release(claim);
     }
 
-    /// Reports that the claim is still needed, for an implementation whose claims expire. Called every few seconds
-    /// while the hook's commit is in progress or its record is carried. The node's own implementation ignores it.
-    fn renew(&self, claim: Claim);
-
     /// Frees the claim of a hook that was stored nowhere. A waiting request may then get the key.
     fn release(&self, claim: Claim);
 
@@ -142,10 +138,6 @@ impl ClaimStore for ClaimRouter {
         if let Some(fleet) = self.fleet.get() {
             fleet.suspend(claim.id);
         }
-    }
-
-    fn renew(&self, _claim: Claim) {
-        // Local claims do not expire, and the Redis thread renews fleet claims on its own timer.
     }
 
     fn release(&self, claim: Claim) {

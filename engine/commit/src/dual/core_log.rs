@@ -56,7 +56,7 @@ pub struct CoreLogParts {
     pub publisher: Rc<dyn Publisher>,
     /// The clock and the task spawner.
     pub host: Rc<dyn Host>,
-    /// Renews, promotes and frees the claims of carried hooks.
+    /// Promotes and frees the claims of carried hooks.
     pub claims: Rc<dyn ClaimStore>,
     /// The core's metrics.
     pub metrics: Rc<CoreMetrics>,

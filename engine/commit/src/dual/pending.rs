@@ -472,15 +472,6 @@ impl PendingSet {
         Some((seq, self.entries.get(&seq)?))
     }
 
-    /// The claims to renew among `most` entries starting at `from`, and the seq at which to
-    /// continue. Stuck entries are skipped, because their fleet claims were freed.
-    pub(crate) fn held(&self, from: Seq, most: usize) -> (Vec<CarriedClaim>, Option<Seq>) {
-        let mut entries = self.entries.range(from..);
-        let some = entries.by_ref().take(most);
-        let held = some.filter(|(_, e)| !e.stuck).filter_map(|(_, e)| e.held);
-        (held.collect(), entries.next().map(|(seq, _)| *seq))
-    }
-
     /// The lowest seq that the log has not confirmed and that is not stuck.
     pub(crate) fn lowest_unconfirmed(&self) -> Option<Seq> {
         self.unconfirmed.first().copied()

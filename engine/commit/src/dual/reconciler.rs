@@ -7,8 +7,8 @@
 //! and a confirmed retry closes it.
 //!
 //! It also marks records as *stuck* once they have been carried past their deadline. A *fleet claim* is the copy of
-//! a hook's dedupe claim in Redis. It expires unless it is renewed. It is freed when the hook is stuck, so that
-//! another node can accept the provider's retry.
+//! a hook's dedupe claim in Redis. It is freed when the hook is stuck, so that another node can accept the provider's
+//! retry.
 //!
 //! Does no I/O. The task in `work.rs` calls it once per *turn* and carries out the decisions, on the shard's core.
 
@@ -31,10 +31,6 @@ const STUCK_MAX: usize = 256;
 
 /// The backoff after the first failure.
 pub(crate) const BACKOFF_MIN_US: u64 = 100_000;
-
-/// The interval between renewals of the carried hooks' claims. One turn looks at no more than `RENEW_MAX` hooks.
-const RENEW_US: u64 = 5_000_000;
-const RENEW_MAX: usize = 256;
 
 /// The minimum interval between log messages about stuck hooks with the same cause.
 const LOG_INTERVAL_US: u64 = 60_000_000;
@@ -84,8 +80,6 @@ pub(crate) struct Actions {
     pub complete_local: Vec<Seq>,
     /// Fleet claims to free: their records are stuck.
     pub release: Vec<CarriedClaim>,
-    /// The claims of carried hooks to renew.
-    pub renew: Vec<CarriedClaim>,
     /// More work is due. Yield, then decide again.
     pub more: bool,
 }
@@ -122,9 +116,6 @@ pub(crate) struct Reconciler {
     /// smaller batches isolate it.
     halved: u32,
     local_pause: Pause,
-    renewed_us: u64,
-    /// The seq at which the current round of claim renewals continues.
-    renew_from: Option<Seq>,
     /// When a stuck hook was last logged, for each cause.
     logged_us: [Option<u64>; 3],
 }
@@ -144,14 +135,6 @@ impl Reconciler {
             more,
             ..Actions::default()
         };
-        if now_us.saturating_sub(self.renewed_us) >= RENEW_US {
-            self.renewed_us = now_us;
-            self.renew_from = Some(Seq(0));
-        }
-        if let Some(from) = self.renew_from {
-            (actions.renew, self.renew_from) = set.held(from, RENEW_MAX);
-            actions.more |= self.renew_from.is_some();
-        }
         if !self.is_writing && now_us >= self.local_pause.until_us {
             actions.complete_local = set.take_local(BATCH_RECORDS_MAX, bytes_max);
             self.is_writing = !actions.complete_local.is_empty();

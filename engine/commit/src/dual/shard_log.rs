@@ -541,13 +541,6 @@ impl ShardLog {
         }
     }
 
-    /// Renews claims that carried records hold.
-    pub(super) fn renew(&self, claims: &[CarriedClaim]) {
-        for held in claims {
-            self.core.claims().renew(held.claim);
-        }
-    }
-
     /// Lets the watermark advance, once every hook not known to be in the log in `epoch` is queued
     /// for a republish. Does nothing if the log has lost records since, because all hooks are then
     /// queued again.

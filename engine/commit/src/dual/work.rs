@@ -86,7 +86,6 @@ impl<D: Disk> Work<D> {
         if actions.more {
             self.log.wake_work();
         }
-        self.log.renew(&actions.renew);
         if !actions.republish.is_empty() {
             self.log
                 .republish(&actions.republish, &self.store().state());

@@ -73,10 +73,6 @@ pub trait Item {
     /// Reports the result, exactly once. Must wake the request and must not block.
     fn settle(&self, seq: Seq, verdict: Verdict, stored: StoredState);
 
-    /// Renews the hook's claim. A claim in Redis expires otherwise. Called every few seconds until the hook is
-    /// settled, or until `cut` after a rollback.
-    fn renew(&self) {}
-
     /// Called once after [`StoredState::Undone`], when the rollback is durable and the hook cannot reappear. The
     /// item then frees its claim.
     fn cut(&self);

@@ -534,17 +534,6 @@ impl Committer {
         }
     }
 
-    /// Renews the claim of every hook whose commit is open or whose rollback is not durable yet. A claim in Redis
-    /// would otherwise expire.
-    pub(crate) fn renew(&self) {
-        let waiting = self.waiting.iter().map(|waiting| &waiting.item);
-        let issued = self.groups.iter().flat_map(|group| &group.entries);
-        let issued = issued.filter_map(|entry| entry.item.as_ref());
-        for item in waiting.chain(issued).chain(&self.undone) {
-            item.renew();
-        }
-    }
-
     fn keep_spare(&mut self, mut entries: Vec<Entry>) {
         entries.clear();
         if self.spare.len() < 4 {

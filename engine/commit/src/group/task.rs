@@ -52,10 +52,6 @@ const HAND_OVER_BYTES: usize = 64 << 10;
 /// The interval between checks of request deadlines.
 const SWEEP: Duration = Duration::from_millis(100);
 
-/// The task calls `ClaimStore::renew` for its dedupe claims once per this many checks of the deadlines. That serves
-/// only other implementations of the trait, because the node renews its claims in Redis on another thread.
-const SWEEPS_TO_RENEW: u32 = 50;
-
 /// If an internal group with hooks waits for space in the WAL, the task warns after this many checks of the
 /// deadlines, and then every [`SWEEPS_BETWEEN_WARNINGS`] checks.
 const SWEEPS_HELD: u32 = 50;
@@ -124,21 +120,14 @@ fn mark_bytes(mark: &Record) -> usize {
     }
 }
 
-/// Periodically enforces the deadlines of requests and renews their claims, so that no request needs a timer of its
-/// own.
+/// Periodically enforces the deadlines of requests, so that no request needs a timer of its own.
 pub(super) async fn sweep<D: Disk>(task: Rc<CommitTask<D>>) {
-    let mut sweeps = 0;
     let mut held_for = 0;
     loop {
         next_tick(&*task.host, SWEEP).await;
         let now_us = task.host.mono_us();
         let mut committer = task.committer.borrow_mut();
         committer.expire(now_us);
-        sweeps += 1;
-        if sweeps >= SWEEPS_TO_RENEW {
-            sweeps = 0;
-            committer.renew();
-        }
         if !task.store.is_fenced() {
             // The rollback of any fence is durable now, so its hooks free their claims.
             committer.cut();

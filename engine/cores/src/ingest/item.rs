@@ -344,12 +344,6 @@ impl Item for IngestItem {
         self.respond(verdict);
     }
 
-    fn renew(&self) {
-        if let Some(claim) = self.claim {
-            self.claims.renew(claim);
-        }
-    }
-
     fn cut(&self) {
         if let Some(claim) = self.claim {
             self.claims.release(claim);

@@ -1,7 +1,7 @@
-//! Tests fleet-scope claims with the real pipeline and a fake shared store whose pending claims
-//! expire.
+//! Tests fleet-scope claims with the real pipeline and a fake shared store. The expiry and the renewal of claims
+//! belong to `dedupe/ledger.rs`, and are tested there.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
@@ -13,35 +13,28 @@ use ankusa_wal::sim::SimWorld;
 use super::rig::{Answered, Rig, settings};
 use super::script::Script;
 
-const TTL_US: u64 = 30_000_000;
-
 #[derive(Clone, Copy)]
 struct Row {
     id: HookId,
-    expires_us: u64,
     promoted: bool,
     /// One half of the commit failed. The hook's own node answers retries with `intake_pending`.
     carried: bool,
 }
 
 struct Fleet {
-    world: SimWorld,
     rows: RefCell<HashMap<KeyHash, Row>>,
-    renewed: Cell<u32>,
 }
 
 impl Fleet {
     /// Claims a key as any node of the fleet would.
     fn ask(&self, key: KeyHash, id: HookId) -> Claimed {
-        let now_us = self.world.now_us();
         let mut rows = self.rows.borrow_mut();
         match rows.get(&key) {
             Some(row) if row.promoted => Claimed::Duplicate(row.id),
-            Some(row) if row.expires_us > now_us => Claimed::Pending,
-            _ => {
+            Some(_) => Claimed::Pending,
+            None => {
                 let row = Row {
                     id,
-                    expires_us: now_us + TTL_US,
                     promoted: false,
                     carried: false,
                 };
@@ -79,16 +72,6 @@ impl ClaimStore for Fleet {
         })
     }
 
-    fn renew(&self, claim: Claim) {
-        let expires_us = self.world.now_us() + TTL_US;
-        if let Some(row) = self.rows.borrow_mut().get_mut(&claim.key)
-            && row.id == claim.id
-        {
-            row.expires_us = expires_us;
-            self.renewed.set(self.renewed.get() + 1);
-        }
-    }
-
     fn release(&self, claim: Claim) {
         self.free(claim);
     }
@@ -106,7 +89,6 @@ impl ClaimStore for Fleet {
         if rows.get(&claim.key).is_none_or(|row| row.id == claim.id) {
             let row = Row {
                 id: claim.id,
-                expires_us: 0,
                 promoted: true,
                 carried: false,
             };
@@ -132,9 +114,7 @@ struct FleetRig {
 fn fleet_rig() -> FleetRig {
     let world = SimWorld::new(1).in_order();
     let fleet = Rc::new(Fleet {
-        world: world.clone(),
         rows: RefCell::default(),
-        renewed: Cell::new(0),
     });
     let disk = SimDisk::new(&world, SimDiskConfig::new(1));
     let script = Script::new(&world);
@@ -199,7 +179,6 @@ fn fleet_publish_fails_after_the_local_commit_the_claim_is_pending_until_the_rep
     assert_eq!(f.post(), response(503, "intake_unavailable"));
     f.rig.run_ms(10_000);
     f.is_pending();
-    assert!(f.fleet.renewed.get() > 0);
     f.rig.log_up();
     f.rig.run_ms(2_000);
     f.is_complete();
@@ -238,21 +217,18 @@ fn fleet_a_stuck_records_claim_is_released_and_its_late_completion_overwrites_no
     f.rig.run_ms(17_000);
     assert_eq!(f.elsewhere(), Claimed::Pending);
     f.rig.run_ms(3_100);
-    let renewed = f.fleet.renewed.get();
     let elsewhere = f.fleet.ask(key, OTHER);
     assert!(matches!(elsewhere, Claimed::Granted(_)), "{elsewhere:?}");
     f.rig.log_up();
     f.rig.run_ms(10_000);
     assert_eq!(f.rig.log().facts().carried, 0);
-    let renewals = f.fleet.renewed.get();
-    assert_eq!(renewals, renewed, "a claim given up is not renewed");
     let row = f.row().1;
     assert_eq!((row.id, row.promoted), (OTHER, false));
 }
 
-/// The request times out long before the commit ends. The claim must be renewed until then.
+/// The request times out long before the commit ends. The claim must be held until then.
 #[test]
-fn fleet_a_claim_outlives_its_expiry_while_the_commit_is_open() {
+fn fleet_a_claim_outlives_its_request_while_the_commit_is_open() {
     let f = fleet_rig();
     f.rig.syncs_meet(&[Fault::Delay(50_000_000)]);
     assert_eq!(f.post(), response(503, "store_unavailable"));

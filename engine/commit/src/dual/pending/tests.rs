@@ -139,7 +139,6 @@ fn past_the_deadline_every_state_is_stuck_once_and_goes_on() {
         assert_eq!(set.expire(1_000 + 100, 100, 1), (vec![held(1)], true));
         assert_eq!(set.expire(u64::MAX, 100, 9), (vec![], false));
         assert_eq!(set.stuck(), 1);
-        assert_eq!(set.held(Seq(0), 9), (vec![], None), "given up, not renewed");
         assert_eq!(set.lowest_unconfirmed(), None);
         let named: Vec<Seq> = set.stuck_unconfirmed().collect();
         assert_eq!(named.len(), usize::from(!log), "{done:?}");
@@ -190,16 +189,6 @@ fn refused_records_and_the_others_take_turns() {
     let now_us = REFUSED_AGAIN_US;
     let taken: Vec<u64> = (0..6).map(|_| set.take_log(now_us, 1, 1).0[0].0).collect();
     assert_eq!(taken, [1, 4, 2, 5, 3, 6]);
-}
-
-#[test]
-fn claims_to_renew_are_told_in_slices() {
-    let mut set = set_of(1, true, false);
-    set.carry(Seq(2), kept(2), true, false);
-    set.carry(Seq(3), kept(3), true, false);
-    set.hold(HookId([3; 16]), held(3));
-    assert_eq!(set.held(Seq(0), 2), (vec![held(1)], Some(Seq(3))));
-    assert_eq!(set.held(Seq(3), 2), (vec![held(3)], None));
 }
 
 #[test]

@@ -120,7 +120,7 @@ def check(binaries: Path) -> None:
         pattern = r'ankusa_ingest_requests_total{source_id="(\w+)",outcome="duplicate"} 1\n'
         matched = re.findall(pattern, fetch(f"{node.admin}/metrics"))
     if lost := [f"no longer matches: {' '.join(row)}" for source, row in rows.items() if source not in matched]:
-        sys.exit("\n".join([*lost, "Add the old key to engine/config/src/previous_keys.rs."]))
+        sys.exit("\n".join([*lost, "An event that is retried across the upgrade would be delivered twice."]))
     print(f"all {len(rows)} released dedupe keys match")
 
 

@@ -1,7 +1,6 @@
 //! Dedupe keys on a running node.
 
 mod mismatches;
-mod previous_keys;
 mod queries;
 mod with_valkey;
 

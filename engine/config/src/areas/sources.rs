@@ -16,7 +16,6 @@ use super::sink_request::RequestRules;
 use super::sinks::SinkConfig;
 use super::verify::VerifyConfig;
 use crate::key::{Key, Unit};
-use crate::previous_keys::{self, PreviousKey};
 use crate::problem::Fault;
 use crate::values::Reader;
 use crate::{providers, text};
@@ -120,7 +119,6 @@ pub struct SourceConfig {
     pub closed: Option<String>,
     /// `dedupe.on_mismatch: ignore`.
     pub ignores_mismatch: bool,
-    pub previous_key: Option<PreviousKey>,
     pub expect_every_ms: Option<u64>,
     /// In the order in which the sinks are asked for a reply.
     pub replies: Vec<Arc<ReplyRule>>,
@@ -217,8 +215,6 @@ impl SourceConfig {
                 .collect(),
             sender: (r.text_opt("provider")).unwrap_or_else(|| r.at("verify").text("type")),
             ignores_mismatch: super::dedupe_key::ignores_mismatch(r),
-            previous_key: (r.text_opt("provider").zip(source.dedupe.as_ref()))
-                .and_then(|(provider, dedupe)| previous_keys::of(&provider, &dedupe.key)),
             closed: crate::unsafe_settings::why_closed(&r.at("verify")),
             expect_every_ms: r.int_opt("expect_every_ms"),
             replies: ReplyRule::read_all(r),

@@ -2,8 +2,7 @@
 //!
 //! It tells a retry from a different event with the same dedupe key. When the second request
 //! arrives, the first body may be gone or on another node, but every dedupe entry holds the first
-//! hook's id. The fingerprint therefore depends on nothing but the body. A collision hides a
-//! mismatch, or makes a hook match an ambiguous key of an earlier release, as it did in that release.
+//! hook's id. The fingerprint therefore depends on nothing but the body. A collision hides a mismatch.
 
 use ankusa_routing::yield_if_due;
 use ankusa_wal::{HookId, Host};
@@ -34,11 +33,6 @@ pub(super) async fn of(host: &dyn Host, body: &[u8]) -> u32 {
 /// 0.2.0 depend on the store that made them, so they cannot be compared.
 pub(super) fn differ(a: HookId, b: HookId) -> bool {
     is_current_format(a) && is_current_format(b) && a.0[12..] != b.0[12..]
-}
-
-/// Whether two ids are known to have the same fingerprint.
-pub(super) fn agree(a: HookId, b: HookId) -> bool {
-    is_current_format(a) && is_current_format(b) && !differ(a, b)
 }
 
 #[cfg(test)]

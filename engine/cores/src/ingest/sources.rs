@@ -8,9 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_config::resolved::{self, Sources};
-use ankusa_config::{
-    Config, OnFleetDown, OnVerifyFailure, PreviousKey, Routing, VerifyConfig, is_name,
-};
+use ankusa_config::{Config, OnFleetDown, OnVerifyFailure, Routing, VerifyConfig, is_name};
 use ankusa_routing::Filters;
 use ankusa_routing::dedupe::KeyPlan;
 use ankusa_runtime::gaps::UNNAMED;
@@ -40,7 +38,6 @@ pub struct Source {
     pub dedupe: Option<(KeyPlan, u32)>,
     /// A hash of the tenant and the name, under which the node remembers the URLs of its hooks.
     pub(super) name_hash: u32,
-    pub(super) previous_key: Option<PreviousKey<KeyPlan>>,
     /// What happens to its hooks while fleet dedupe is unavailable.
     pub(crate) on_fleet_down: OnFleetDown,
     /// Its sinks, by their numbers in the core's home shard.
@@ -93,13 +90,6 @@ impl Source {
             (endpoint.config.request_rules()).any(|(_, rules)| rules.forwards_credentials);
         let signature_key =
             (endpoint.config.request_rules()).find_map(|(_, rules)| rules.signature_key.clone());
-        let previous_key = match &endpoint.config.previous_key {
-            Some(previous) => Some(PreviousKey {
-                key: KeyPlan::build(&previous.key).map_err(|e| fault(e.to_string()))?,
-                needs_same_body: previous.needs_same_body,
-            }),
-            None => None,
-        };
         Ok(Source {
             index,
             tenant: tenant.into(),
@@ -117,7 +107,6 @@ impl Source {
             marks: OnceCell::new(),
             traffic: RefCell::new(None),
             endpoint,
-            previous_key,
             answers_challenge: matches!(source.verify, VerifyConfig::Slack { .. }),
             on_verify_failure: source.on_verify_failure,
             dedupe,

@@ -19,8 +19,6 @@ pub(super) struct Tags {
     pub(super) element: Option<Element>,
     /// Set in place of `element` for the invalid lines of a batch.
     pub(super) rest: Option<Box<Element>>,
-    /// The body of a request that is a single object. Release 0.4.0 stored it whole, under its hash.
-    pub(super) single: Option<bytes::Bytes>,
 }
 
 impl Tags {

@@ -166,18 +166,3 @@ fn meta_and_graph_events_arrive_one_by_one_in_their_envelope() {
     }
     assert_eq!(node.metric("ankusa_batches_unsplit_total"), 0.0);
 }
-
-#[test]
-fn a_single_object_matches_the_key_that_it_had_as_a_whole_request() {
-    let sink = Sink::start(200);
-    let node = start_presets(&sink, &["azure_event_grid"]);
-    for (from, to) in [
-        ("split: true", "split: false"),
-        ("split: false", "split: true"),
-    ] {
-        edit(&node, from, to);
-        node.reload();
-        send(&node, "azure_event_grid", "{\"id\":\"a\"}\n");
-    }
-    assert_eq!(requests(&sink, "azure_event_grid").len(), 1);
-}

@@ -119,12 +119,6 @@ impl NewHook {
         (self.tags.as_ref()).is_some_and(|tags| tags.filter_mark == Some(FilterMark::Unwanted))
     }
 
-    /// For the element of a request that is a single object: the body of that request. An earlier release may have
-    /// stored the event under a key of this body, so `previous_key` looks up those keys too.
-    pub(super) fn single(&self) -> Option<&bytes::Bytes> {
-        self.tags.as_ref()?.single.as_ref()
-    }
-
     /// The names of the hook's tenant and source, and its claim on `dedupe`.
     pub(super) fn wanted_claim(&self, dedupe: &Dedupe) -> ([&[u8]; 2], Claim) {
         let claim = Claim {
@@ -221,7 +215,6 @@ impl<D: Disk> Ingest<D> {
             kept,
             decision,
             mut dedupe,
-            may_have_legacy_key,
         } = prepared;
         let mut claim = None;
         if let Some(dedupe) = &mut dedupe {
@@ -250,12 +243,6 @@ impl<D: Disk> Ingest<D> {
                 claim = Some(Box::pin(claimed).await?);
             }
             self.remember_url(hook, dedupe);
-        }
-        if may_have_legacy_key && !hook.is_mismatch() {
-            let guard = claim.map(|claim| FreeOnDrop(&*self.claims, claim));
-            // Boxed, so that its state does not enlarge the future of every other request.
-            Box::pin(self.check_legacy_keys(hook, claim.map(|claim| claim.key))).await?;
-            std::mem::forget(guard);
         }
         let has_room = self.check_room_if_unwanted(hook);
         let item = self.build_item(hook, kept, decision.as_ref(), dedupe, claim);

@@ -22,7 +22,6 @@ pub(crate) mod counts;
 mod handler;
 mod mismatch;
 mod prepare;
-mod previous_key;
 mod refusal;
 mod reply;
 mod screening;

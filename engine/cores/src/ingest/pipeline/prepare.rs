@@ -28,8 +28,6 @@ pub(super) struct Prepared {
     pub(super) decision: Option<Decision>,
     /// The key to claim. `None` if the hook is stored without one.
     pub(super) dedupe: Option<Dedupe>,
-    /// Whether an earlier release may have stored the event under another key.
-    pub(super) may_have_legacy_key: bool,
 }
 
 impl<D: Disk> Ingest<D> {
@@ -48,7 +46,6 @@ impl<D: Disk> Ingest<D> {
             kept,
             decision,
             dedupe,
-            may_have_legacy_key: hook.may_have_legacy_key(),
         }
     }
 

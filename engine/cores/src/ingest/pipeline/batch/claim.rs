@@ -88,8 +88,6 @@ enum State<'a> {
     OnNode(NodeClaim<'a>),
     Granted(FreeOnDrop<'a>),
     Refused(NotStored),
-    /// An earlier release has stored the event as this hook, under another key.
-    Legacy(HookId),
     /// This hook has the event, with another query.
     OtherQuery(HookId),
 }
@@ -288,7 +286,7 @@ impl<D: Disk> Ingest<D> {
         })
     }
 
-    /// Completes the claims that this node has granted: makes them in Redis, and looks for keys of earlier releases.
+    /// Completes the claims that this node has granted, by making them in Redis.
     async fn confirm<'a>(&'a self, entries: &mut [Entry<'a>]) {
         let mut in_fleet = Vec::new();
         for Entry { candidate, state } in entries.iter_mut() {
@@ -311,23 +309,6 @@ impl<D: Disk> Ingest<D> {
             }
         }
         join_all(in_fleet).await;
-        for chunk in entries.chunks_mut(MESSAGES_MAX) {
-            let lookups = chunk.iter_mut().filter(|Entry { candidate, state }| {
-                (candidate.prepared.dedupe.is_none() || matches!(state, State::Granted(_)))
-                    && candidate.mismatch.is_none()
-                    && candidate.prepared.may_have_legacy_key
-            });
-            join_all(lookups.map(|entry| self.look_for_legacy_key(entry))).await;
-        }
-    }
-
-    async fn look_for_legacy_key(&self, Entry { candidate, state }: &mut Entry<'_>) {
-        let key = candidate.prepared.dedupe.as_ref().map(|dedupe| dedupe.hash);
-        match self.check_legacy_keys(&candidate.hook, key).await {
-            Ok(()) => {}
-            Err(NotStored::Duplicate(original)) => *state = State::Legacy(original),
-            Err(why) => *state = State::Refused(why),
-        }
     }
 
     /// Decides from the result of the candidate's claim, or from that of an earlier element with its key.
@@ -340,7 +321,6 @@ impl<D: Disk> Ingest<D> {
         let hook = &mut candidate.hook;
         let Some(dedupe) = &candidate.prepared.dedupe else {
             return match state {
-                State::Legacy(original) => Fate::Answer(NotStored::Duplicate(original)),
                 State::Refused(why) => Fate::Answer(why),
                 _ => Fate::Store(None),
             };
@@ -363,10 +343,6 @@ impl<D: Disk> Ingest<D> {
                 let id = hook.id;
                 (holders.0).insert(dedupe.hash, Ok(Holder { id, fingerprint }));
                 return Fate::Store(Some(claim));
-            }
-            State::Legacy(id) => {
-                (holders.0).insert(dedupe.hash, Ok(Holder { id, fingerprint }));
-                return Fate::Answer(NotStored::Duplicate(id));
             }
             // Later elements with this key are mismatches too.
             State::OtherQuery(id) => Ok(Holder {

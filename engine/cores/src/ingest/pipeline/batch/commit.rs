@@ -32,32 +32,24 @@ pub(super) struct Template<'a> {
     head: Request,
     /// If some lines of the body are invalid, they are stored together as one last hook. These are its headers.
     head_of_rest: Option<Request>,
-    /// The body of the request, if that is a single object. Release 0.4.0 stored such a request whole, with the hash
-    /// of this body as its dedupe key. `previous_key` looks up that key too, so that a provider's retry after an upgrade
-    /// is still a duplicate.
-    single: Option<Bytes>,
 }
 
 impl<'a> Template<'a> {
-    /// `has_whole_key` is true if the request holds the key of its whole body, for which a lookup would then wait.
     pub(super) fn new(
         request: &'a NewHook,
         rule: &'a Split,
         head: Request,
         pieces: &[Piece],
-        has_whole_key: bool,
     ) -> Template<'a> {
         let head_of_rest = pieces
             .last()
             .filter(|last| last.flaw.is_some())
             .and_then(|_| element_head(&request.request, &request.source, content_type(request)));
-        let is_single = pieces.first().is_some_and(|first| first.is_single);
         Template {
             request,
             rule,
             head,
             head_of_rest,
-            single: (is_single && !has_whole_key).then(|| request.request.body.clone()),
         }
     }
 
@@ -79,10 +71,7 @@ impl<'a> Template<'a> {
             },
             // Each element has its own deadline, or every retry of a slow batch would end at the same element.
             started_us: host.mono_us(),
-            tags: Some(Box::new(Tags {
-                single: self.single.clone(),
-                ..Tags::of(element)
-            })),
+            tags: Some(Box::new(Tags::of(element))),
             ..*request
         }
     }

@@ -94,7 +94,7 @@ impl<D: Disk> Ingest<D> {
                 return self.accept_whole(hook, &error).await;
             }
         };
-        let template = Template::new(hook, rule, head, &pieces, whole_key.is_some());
+        let template = Template::new(hook, rule, head, &pieces);
         let mut next_window = self.windows(&hold, size, origin);
         let tally = self
             .commit_batch(template, pieces, size, is_wanted, &mut next_window)

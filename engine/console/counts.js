@@ -66,7 +66,7 @@ async function read({ now }, names, period) {
   const { barMs, range } = PERIODS[period];
   /** @type {Api["Report"]} */
   const report = await get("report", { ...names, ...range(now), hourly: true, limit: PAGE_MAX });
-  /** @type {PeriodCounts["timeline"]} A node of an older release has none. */
+  /** @type {PeriodCounts["timeline"]} */
   const timeline = ["hour", "day"].includes(period) ? await get("timeline", { ...names }).catch(() => null) : null;
   return { report, timeline, bars: timeline && period === "hour" ? null : toBars(report, barMs) };
 }

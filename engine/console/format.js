@@ -27,7 +27,7 @@ export function plural(count, noun) {
 export const deliveries = (count) => `${number(count)} ${count === 1 ? "delivery" : "deliveries"}`;
 
 /**
- * Adds up a member. A node of an older release may lack it.
+ * Adds up a member. An item may lack it.
  * @template {string} K
  * @param {Partial<Record<K, number>>[]} items
  * @param {K} key

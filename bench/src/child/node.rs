@@ -287,8 +287,7 @@ impl Node {
             .map_or(0, |kb| kb * 1024)
     }
 
-    /// Undelivered hooks in the store, according to `/v1/wal`. Waits until every core has responded,
-    /// because releases 0.1.0 and 0.2.0 return partial totals with status 200.
+    /// Undelivered hooks in the store, according to `/v1/wal`. Waits until every core has responded.
     pub fn live_hooks(&self) -> Option<u64> {
         let read = || -> Option<serde_json::Value> {
             serde_json::from_str(&get(self.admin, "/v1/wal").ok()?.1).ok()

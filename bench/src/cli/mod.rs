@@ -11,9 +11,6 @@ use clap::{Parser, Subcommand};
 
 pub use load::LoadArgs;
 
-// The paths of release 0.1.0.
-pub use crate::args::{BenchArgs, NodeArgs, fresh_dir, parse_duration, parse_size};
-
 const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 64;
 

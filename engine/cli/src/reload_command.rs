@@ -34,10 +34,7 @@ pub(super) struct ReloadArgs {
 /// The node cannot be asked.
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
-    #[error(
-        "cannot reload process {0}: {1}. Check that it is a running node; one of release 0.2.0 or \
-         earlier reloads only on SIGHUP"
-    )]
+    #[error("cannot reload process {0}: {1}. Check that it is a running node")]
     Socket(u32, io::Error),
     #[error(
         "{0}. If admin.ip, admin.port or admin.token was changed in the file, use `systemctl reload \

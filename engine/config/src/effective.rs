@@ -256,7 +256,7 @@ fn show(key: &Key, data: &Data) -> Value {
             }
         }
         (Data::Text(text), _) => json!(text),
-        // Release 0.4.0 shows a string.
+        // One path is shown as it is usually written.
         (Data::Texts(paths), _) if key.path == "sources.*.split.json" && paths.len() == 1 => {
             json!(paths[0])
         }

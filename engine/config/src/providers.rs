@@ -367,7 +367,7 @@ fn apply_overrides(key: &str, preset: &mut Node, source: &mut Entries) -> bool {
 }
 
 /// Lowers the preset's tolerance to half of the source's `dedupe.ttl_seconds`, but not below the
-/// default. Otherwise a TTL that was valid in release 0.2.0 would now be an error.
+/// default. Otherwise a short TTL would be an error, although the file sets no tolerance.
 fn fit_tolerance(verify: &mut Node, source: &mut Entries, env: &Env) -> Option<()> {
     let seconds = |node: &Node, key| match &node.data {
         NodeData::Scalar(text) => match row(key)?.read(&expand(text, env).ok()?) {

@@ -18,9 +18,9 @@ const INTERVAL_MIN_MS = 1000;
 
 /**
  * A failing consumer or provider does not make a node unhealthy.
- * @param {Pick<Status, "node_healthy" | "healthy">} status
+ * @param {Pick<Status, "node_healthy">} status
  */
-const healthOf = ({ node_healthy, healthy }) => ((node_healthy ?? healthy) ? "healthy" : "unhealthy");
+const healthOf = ({ node_healthy }) => (node_healthy ? "healthy" : "unhealthy");
 
 /**
  * The worst open problem, whoever has it.

@@ -136,7 +136,7 @@ impl Admin {
         let now_ms = self.core.host.steady_ms();
         let token = self.tickets.borrow_mut().issue(kind, request, now_ms)?;
         Ok(reply::ok(&api::SignIn {
-            token: Some(token),
+            token,
             valid_ms: kind.lifetime_ms(),
             domain: config.acme_domain().cloned(),
         }))

@@ -256,15 +256,11 @@ impl Asker<'_> {
             .get("purpose")
             .is_some_and(|word| word == "erase");
         let mut departed = (route.action == Action::Events).then(|| self.departed(&question));
-        // A cursor of release 0.3.0 is not a hook id.
-        let is_by_id = route.action == Action::Events
-            && (question.query.get("cursor"))
-                .is_none_or(|text| ankusa_wal::HookId::parse(text).is_some());
         let (status, mut merged) = match rule {
             _ if route.action == Action::Report => {
                 self.report(route, rule, nodes, &question).await?
             }
-            _ if is_by_id => {
+            _ if route.action == Action::Events => {
                 let limit = pages::limit(&question);
                 let questions = nodes.into_iter().map(|id| (id, question.clone()));
                 super::events::merge(self.settle(self.ask(questions).await), limit)

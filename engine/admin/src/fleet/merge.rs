@@ -15,9 +15,6 @@ use crate::routes::Action;
 use crate::status::PROBLEMS_MAX;
 use crate::traffic;
 
-/// The most silent sources that a node of release 0.4.0 or earlier lists.
-const RELEASED_SILENT_MAX: usize = 10;
-
 /// A node's status code and JSON object, or why there is none.
 pub(super) type Answer = Result<(StatusCode, Value), String>;
 
@@ -348,9 +345,7 @@ fn lower_silence(bodies: &mut [(String, Value)]) {
         let sources = rows(body, "problems").iter().filter_map(silent_source);
         let sources: BTreeSet<_> = sources.map(String::from).collect();
         // A list that was cut may lack any source.
-        let is_cut = omitted(body) > 0
-            || body["problems_total"].is_null() && sources.len() >= RELEASED_SILENT_MAX;
-        (!is_cut).then_some(sources)
+        (omitted(body) == 0).then_some(sources)
     };
     let silent: Vec<_> = bodies.iter().filter_map(of_node).collect();
     for (_, body) in bodies {
@@ -389,7 +384,6 @@ fn status(mut bodies: Vec<(String, Value)>, scope: &Scope) -> Value {
         nodes.push(NodeStatus {
             node: node.clone(),
             healthy: part.healthy || !rows(body, "problems").iter().any(is_own_error),
-            node_healthy: body["node_healthy"].as_bool(),
             ..part
         });
         sinks.extend(take_rows(body, "sinks", node));

@@ -55,7 +55,7 @@ pub(super) fn encode(principal: &Principal) -> String {
     BASE64_STANDARD.encode(reply::encode(principal))
 }
 
-/// The caller on whose behalf a peer asks. A peer's own requests, and those of release 0.3.0, name none.
+/// The caller on whose behalf a peer asks. A peer's own requests name none.
 fn decode(claim: &Claim, has_token: bool) -> Option<Principal> {
     let Some(text) = &claim.principal else {
         let role = if claim.is_admin {

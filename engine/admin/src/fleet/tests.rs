@@ -140,7 +140,9 @@ fn a_source_fails_the_status_only_if_it_is_silent_on_every_node() {
             let message = format!("Source {source} has received no hook on this node for 2h.");
             json!({ "severity": "error", "code": "source_silent", "message": message, "id": format!("source_silent:{source}"), "subject": { "name": source } })
         });
-        json!({ "healthy": sources.is_empty(), "problems": problems.collect::<Vec<_>>() })
+        // A list of ten was cut, and may lack any source.
+        let total = sources.len() + sources.len() / 10;
+        json!({ "healthy": sources.is_empty(), "problems": problems.collect::<Vec<_>>(), "problems_total": total })
     };
     let many = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
     for (other, is_healthy) in [

@@ -105,7 +105,7 @@ totals! {
         first: instance version tenants mode io_backend build_notice now started_at ready promise at_risk refusals ack_latency store
             intake backup history has_archive tenants_at_quota archive_error restart_needed
             replacement_unsafe sinks problems problems_total,
-        nested: counters queue, extend: blocked_replays restored_replays, sum: sinks_total, all: healthy, known_all: node_healthy,
+        nested: counters queue, extend: blocked_replays restored_replays, sum: sinks_total, all: healthy node_healthy,
     }
     Counters { sum: accepted duplicate quarantined rejected unavailable delivered failed_attempts dead_lettered }
     Queue { sum: waiting in_flight dead quarantined quarantined_not_backed_up, max: oldest_age_ms }
@@ -159,10 +159,6 @@ fn known_max(own: &mut Option<u64>, other: Option<u64>) {
 
 fn all(own: &mut bool, other: bool) {
     *own &= other;
-}
-
-fn known_all(own: &mut Option<bool>, other: Option<bool>) {
-    *own = own.zip(other).map(|(a, b)| a && b);
 }
 
 fn any(own: &mut bool, other: bool) {

@@ -14,8 +14,7 @@ use serde_json::json;
 use super::Port;
 use super::peers::Peer;
 
-/// The member of a forwarded `GetQueueAttributes` response. A node of release 0.4.0 does not send it, so
-/// nothing is discarded while the fleet has one.
+/// The member of a forwarded `GetQueueAttributes` response.
 pub(super) const MEMBER: &str = "Activity";
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The queues that are checked at the same time.

@@ -1,7 +1,7 @@
 //! Receipt handles and message IDs. Pure.
 //!
-//! A handle is 32 hexadecimal digits and the ID of its node, the form that release 0.4.0 can pass on in a
-//! fleet. The digits are a [`Receipt`] and a tag. The tag tells a late handle from an invalid one. It can be
+//! A handle is 32 hexadecimal digits and the ID of its node, so that any node of a fleet can pass it on.
+//! The digits are a [`Receipt`] and a tag. The tag tells a late handle from an invalid one. It can be
 //! short, because the signature of the request authorizes a delete, and only within its own queue.
 
 use ankusa_config::Secret;

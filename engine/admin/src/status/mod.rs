@@ -92,7 +92,7 @@ pub(super) async fn show(admin: &Admin, who: &Principal) -> Reply {
     let (mut view, problems, _) = gather(admin, who).await;
     let failures = || problems.iter().filter(|listed| listed.is_failure());
     view.healthy = failures().next().is_none();
-    view.node_healthy = Some(failures().all(|listed| listed.problem.code.scope() != Scope::Node));
+    view.node_healthy = failures().all(|listed| listed.problem.code.scope() != Scope::Node);
     view.problems_total = problems.len();
     view.problems = problems
         .into_iter()
@@ -202,7 +202,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         version: env!("CARGO_PKG_VERSION").into(),
         tenants: who.tenants.clone(),
         mode: mode.into(),
-        io_backend: Some(core.node.backend.name().into()),
+        io_backend: core.node.backend.name().into(),
         build_notice: ankusa_runtime::build::notice().map(Into::into),
         now: now_ms,
         started_at: admin.started_at_ms,

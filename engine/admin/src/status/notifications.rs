@@ -60,7 +60,7 @@ pub(super) fn of_peers(core: Rc<Core>, sink: String) -> LocalFuture<OfPeers> {
             let answer = peer
                 .call(core, fleet, (false, None), message, PEER_TIMEOUT)
                 .await;
-            // The 404 of an earlier release is read as an empty list.
+            // An error response is read as an empty list.
             let problems = answer.ok().map(|(_, body)| {
                 let sinks = serde_json::from_slice::<Notifications>(&body)
                     .unwrap_or_default()

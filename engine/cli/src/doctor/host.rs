@@ -232,7 +232,7 @@ fn health(config: &Config, status: &Status) -> Check {
         "running; errors: {errors}, warnings: {}. Run `ankusa status` for details",
         problems.len() - errors
     ));
-    if !status.node_healthy.unwrap_or(status.healthy) {
+    if !status.node_healthy {
         let first = text(problems.first().map(|problem| &problem.message));
         Check::failed("node", format!("{counts}. First error: {first}"))
     } else if problems.is_empty() {

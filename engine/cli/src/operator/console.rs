@@ -25,14 +25,9 @@ pub(crate) fn run(context: &mut Context<'_>) -> Result<(), Failure> {
         (None, Some(_)) => format!("https://{address}"),
         (None, None) => format!("http://{address}"),
     };
-    if let Some(token) = &link.token {
-        writeln!(context.out, "{base}/console/#link={}", escape(token))?;
-        let minutes = link.valid_ms / 60_000;
-        eprintln!("\nThe link works once, within {minutes} minutes.");
-    } else {
-        writeln!(context.out, "{base}/console/")?;
-        eprintln!("\nThis node runs an older release without admin.token, and needs no sign-in.");
-    }
+    writeln!(context.out, "{base}/console/#link={}", escape(&link.token))?;
+    let minutes = link.valid_ms / 60_000;
+    eprintln!("\nThe link works once, within {minutes} minutes.");
     if config.client().url.is_none() {
         let command = escape(&ssh_command(address, link.domain));
         eprintln!("To open it on another computer, first run this there:\n  {command}");

@@ -126,11 +126,7 @@ fn to_erase(context: &Context<'_>, filter: Filter, args: &EraseArgs) -> Result<E
         purpose: Some("erase"),
         ..filter.clone().into()
     };
-    let mut found = collect(context, query, ERASE_MAX + 1, None)?.body;
-    // A node before release 0.6 leaves out the archived hooks of other nodes without reporting a gap.
-    if scope::is_fleet() && !scope::is_partial() && filter.state.is_none() {
-        found.complete &= found.other_writers.is_empty();
-    }
+    let found = collect(context, query, ERASE_MAX + 1, None)?.body;
     note_unsearched(&found);
     warn_of_gaps(&found);
     if found.items.len() > ERASE_MAX {

@@ -233,7 +233,7 @@ fn search(
     );
     for (archived, limit) in [(false, FOUND_MAX + 1), (true, enough)] {
         let mut more = match collect(context, query(filter.clone(), Some(archived)), limit, None) {
-            // The node is of an older release, or does not have this place.
+            // The node does not have this place.
             Err(CallError::Refused {
                 status: 400 | 409, ..
             }) => continue,

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use ankusa_operations::api::{
     DownPeriod, Finding, InexactPeriod, MissedEvents, Report, Verdict, to_value,
 };
-use ankusa_operations::verdict::Coverage;
 use ankusa_operations::verdict::advice::{self, explain_all};
 use ankusa_operations::verdict::missed::SOURCES_MAX;
 use ankusa_records::counts::Cause as Inexact;
@@ -105,20 +104,6 @@ pub(crate) fn run(context: &mut Context<'_>, args: ReportArgs) -> Result<(), Fai
             .ok_or(Failure::Failed("the report has no strict verdict"))?,
         false => report.verdict,
     };
-    if report.summary.is_empty() {
-        if args.check {
-            return Err(Failure::Failed(
-                "--check needs a node of release 0.6.0 or later",
-            ));
-        }
-        report
-            .body
-            .judge(match (scope::is_partial(), scope::is_fleet()) {
-                (true, _) => Coverage::Partial,
-                (false, true) => Coverage::Whole,
-                (false, false) => Coverage::OneNode,
-            });
-    }
     if report.items.iter().all(|item| item.sinks.is_empty()) {
         context.warn_if_unknown(&filter.names);
     }

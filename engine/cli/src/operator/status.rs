@@ -171,10 +171,9 @@ pub(crate) fn run(context: &mut Context<'_>, args: &StatusArgs) -> Result<(), Fa
 
     let printed = context.print(format, &status.json, screen);
     // A closed pipe must not hide the exit code.
-    let is_node_healthy = status.node_healthy.unwrap_or(status.healthy);
-    if status.healthy || is_node_healthy && args.only.is_some() {
+    if status.healthy || status.node_healthy && args.only.is_some() {
         printed
-    } else if is_node_healthy {
+    } else if status.node_healthy {
         Err(Failure::Failed(
             "a source, a sink or another node has an error",
         ))
@@ -260,7 +259,7 @@ fn summary(status: &Status, nodes: &[NodeStatus]) -> String {
         ),
         ("Guarantee", text(&status.promise)),
         ("At risk", text(&status.at_risk)),
-        ("I/O", text(status.io_backend.as_ref())),
+        ("I/O", text(&status.io_backend)),
         ("Build", text(status.build_notice.as_ref())),
         ("Store", text(status.store.as_ref().map(store))),
         ("Intake log", text(status.intake.as_ref().map(intake))),
@@ -278,10 +277,10 @@ fn summary(status: &Status, nodes: &[NodeStatus]) -> String {
 }
 
 /// The arguments are `healthy` and `node_healthy`.
-fn health(health: (bool, Option<bool>)) -> &'static str {
+fn health(health: (bool, bool)) -> &'static str {
     match health {
         (true, _) => "healthy",
-        (false, Some(true)) => "running",
+        (false, true) => "running",
         (false, _) => "UNHEALTHY",
     }
 }

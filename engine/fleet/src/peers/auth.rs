@@ -31,7 +31,7 @@ pub struct Message<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub is_admin: bool,
-    /// The caller as the admin API encodes it, without commas. Release 0.3.0 refuses a header that has one.
+    /// The caller as the admin API encodes it, without commas.
     pub principal: Option<String>,
     pub(super) clock: Clock,
     pub(super) nonce: String,

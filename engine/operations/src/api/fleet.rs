@@ -119,8 +119,8 @@ responses! {
         pub ready: bool,
         /// Ignores the problems that describe other nodes.
         pub healthy: bool,
-        /// Also ignores the problems of sources and sinks. Null in release 0.3.0.
-        pub node_healthy: Option<bool>,
+        /// Also ignores the problems of sources and sinks.
+        pub node_healthy: bool,
         pub at_risk: String,
         pub queue: super::Queue,
     }

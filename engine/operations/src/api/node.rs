@@ -51,8 +51,8 @@ responses! {
     }
 
     pub struct SignIn {
-        /// A bearer token for this node. Null only from release 0.12.0 and earlier, if the node requires none.
-        pub token: Option<String>,
+        /// A bearer token for this node.
+        pub token: String,
         pub valid_ms: u64,
         /// The first of `http.acme.domains`.
         pub domain: Option<String>,

@@ -19,8 +19,8 @@ responses! {
         pub tenants: Option<BTreeSet<String>>,
         #[schemars(extend("enum" = ["disk", "dual", "none"]))]
         pub mode: Reported<Mode>,
-        /// `io_uring` or `epoll`. Null if the node runs release 0.5.0 or older.
-        pub io_backend: Option<String>,
+        /// `io_uring` or `epoll`.
+        pub io_backend: String,
         /// Set if the node does not run the production build.
         pub build_notice: Option<String>,
         pub now: u64,
@@ -55,8 +55,8 @@ responses! {
         pub restored_replays: BTreeSet<String>,
         /// True if no problem is an error, except acknowledged ones.
         pub healthy: bool,
-        /// The same, for the problems whose `scope` is `node`. Null if a node runs release 0.3.0.
-        pub node_healthy: Option<bool>,
+        /// The same, for the problems whose `scope` is `node`.
+        pub node_healthy: bool,
         /// Up to 200: errors first, and acknowledged problems last.
         pub problems: Vec<Problem>,
         /// Includes the problems that are left out of `problems`. They count for `healthy`.

@@ -66,7 +66,7 @@ pub(super) fn run(
     );
     let failure = continuing.first().map(|own| match own.continues {
         true => "a gap cannot be settled while its cause continues; see `ankusa status`",
-        false => "a node has not applied the settlement; each needs a release after 0.8.0",
+        false => "a node has not applied the settlement",
     });
     context.print(
         options.format,

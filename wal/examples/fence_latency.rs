@@ -53,7 +53,7 @@ async fn commit(
     let (block, mut samples) = (zeros(1), Vec::new());
     while let this @ ..ROUNDS = round() {
         let waits = this % 2 == 1;
-        mutations::set((!waits).then_some("ack_before_other_syncs"));
+        mutations::set((!waits).then_some(mutations::Mutation::AckBeforeOtherSyncs));
         let (began, pos) = (Instant::now(), samples.len() % FILE_BLOCKS * BLOCK_BYTES);
         disk.write_at(&file, Rc::clone(&block), pos as u64).await?;
         disk.sync_data(&file).await?;

@@ -4,48 +4,47 @@
 //! enable. Otherwise, every check is `false` at compile time. One mutation is active at a time. It is selected
 //! by `ANKUSA_MUTATION` or, in the simulation, set per thread.
 
-/// The names of the mutations in this crate.
-pub const NAMES: [&str; 17] = [
-    "ack_before_sync",
-    "ack_before_write",
-    "undo_at_mark",
-    "skip_sync",
-    "skip_sync_of_two",
-    "retry_failed_sync",
-    "skip_frame_crc",
-    "trust_above_mark",
-    "recycle_early",
-    "checkpoint_rename_without_sync",
-    "checkpoint_name_without_sync",
-    "checkpoint_named_early",
-    "move_before_durable",
-    "refuse_torn_tail",
-    "cut_damage",
-    "ack_before_other_syncs",
-    "failure_ends_delivery",
-];
+mod list;
+
+pub use list::Mutation;
+
+/// Whether the [`Mutation`](crate::mutations::Mutation) with this variant's name is switched on. In a release build it
+/// is always false, so a reader can skip the code that it guards.
+#[macro_export]
+macro_rules! planted {
+    ($variant:ident) => {
+        $crate::mutations::is($crate::mutations::Mutation::$variant)
+    };
+}
 
 #[cfg(any(test, feature = "mutations"))]
 mod on {
-    use std::cell::RefCell;
-    use std::sync::OnceLock;
+    use std::cell::Cell;
+    use std::sync::LazyLock;
+
+    use super::Mutation;
 
     thread_local! {
-        static HERE: RefCell<Option<String>> = const { RefCell::new(None) };
+        static HERE: Cell<Option<Mutation>> = const { Cell::new(None) };
     }
 
     /// True when this mutation is switched on.
-    pub fn is(name: &str) -> bool {
-        static ENV: OnceLock<String> = OnceLock::new();
-        if HERE.with_borrow(|here| here.as_deref() == Some(name)) {
-            return true;
-        }
-        ENV.get_or_init(|| std::env::var("ANKUSA_MUTATION").unwrap_or_default()) == name
+    pub fn is(mutation: Mutation) -> bool {
+        static ENV: LazyLock<Option<Mutation>> = LazyLock::new(|| {
+            let name = std::env::var("ANKUSA_MUTATION").unwrap_or_default();
+            let named = Mutation::named(&name);
+            assert!(
+                named.is_some() || name.is_empty(),
+                "ANKUSA_MUTATION: there is no mutation {name}"
+            );
+            named
+        });
+        [HERE.get(), *ENV].contains(&Some(mutation))
     }
 
     /// Switches a mutation on (or, with `None`, off) for this thread.
-    pub fn set(name: Option<&str>) {
-        HERE.with_borrow_mut(|here| *here = name.map(str::to_owned));
+    pub fn set(mutation: Option<Mutation>) {
+        HERE.set(mutation);
     }
 }
 
@@ -55,7 +54,7 @@ pub use on::{is, set};
 /// Whether this mutation is enabled. Always false without the `mutations` feature.
 #[cfg(not(any(test, feature = "mutations")))]
 #[inline(always)]
-pub const fn is(_name: &str) -> bool {
+pub const fn is(_mutation: Mutation) -> bool {
     false
 }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use ankusa_drills::dual::kill::{self, Control, DualPlan};
+use ankusa_wal::mutations::Mutation;
 use anyhow::Result;
 
 /// Runs `kill --dual` and returns whether it passed.
@@ -39,7 +40,7 @@ pub fn controls(plan: &DualPlan, dir: &Path) -> Result<bool> {
     let mut holds = true;
     for (name, which) in [
         ("the promise kept", Control::Kept),
-        ("ack_before_confirm", Control::AckBeforeConfirm),
+        (Mutation::AckBeforeConfirm.name(), Control::AckBeforeConfirm),
         ("wal.type: disk", Control::Disk),
     ] {
         let control = DualPlan {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use ankusa_drills::dual::kill::DualPlan;
 use ankusa_drills::kill::{self, KillPlan};
+use ankusa_wal::mutations::Mutation;
 use anyhow::Result;
 use clap::Args;
 
@@ -124,7 +125,7 @@ fn control(plan: &KillPlan, dir: PathBuf) -> Result<bool> {
     let control = KillPlan {
         dir,
         kills: 5,
-        mutation: Some("ack_before_write".into()),
+        mutation: Some(Mutation::AckBeforeWrite.name().into()),
         ..plan.clone()
     };
     let report = kill::run(&control, control.cores)?;

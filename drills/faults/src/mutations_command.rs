@@ -79,7 +79,7 @@ pub(crate) fn run(args: &MutationsArgs, drill: fn(&[&str]) -> Result<bool>) -> R
 #[cfg(feature = "mutations")]
 fn in_process(args: &MutationsArgs) -> Result<bool> {
     use ankusa_drills::mutations::trial::{Noticed, try_out};
-    use ankusa_drills::mutations::{self, NoticedBy};
+    use ankusa_drills::mutations::{Mutation, NoticedBy, noticed_by};
     use ankusa_drills::sim::enumerate::every_flush;
 
     std::panic::set_hook(Box::new(|_| {}));
@@ -97,31 +97,39 @@ fn in_process(args: &MutationsArgs) -> Result<bool> {
         all_caught &= noticed.is_caught;
     };
     let mut tried = 0;
-    for mutation in mutations::all() {
-        let is_test = matches!(mutation.noticed_by, NoticedBy::Test(_));
-        let is_other = args.only.as_ref().is_some_and(|only| only != mutation.name);
+    for &mutation in Mutation::ALL {
+        let is_test = matches!(noticed_by(mutation), NoticedBy::Test(_));
+        let is_other = args
+            .only
+            .as_ref()
+            .is_some_and(|only| only != mutation.name());
         if is_other || is_test && args.without_tests {
             continue;
         }
         tried += 1;
         let noticed = try_out(mutation, args.from, args.seeds)?;
         tell(
-            mutation.name,
-            mutation.breaks,
-            mutation.noticed_by.name(),
+            mutation.name(),
+            mutation.breaks(),
+            noticed_by(mutation).name(),
             &noticed,
         );
     }
     anyhow::ensure!(tried > 0, "there is no such mutation");
     if args.only.is_none() {
-        ankusa_wal::mutations::set(Some("ack_before_sync"));
+        ankusa_wal::mutations::set(Some(Mutation::AckBeforeSync));
         let broken = every_flush(args.from, 0).broken.len();
         ankusa_wal::mutations::set(None);
         let noticed = Noticed {
             is_caught: broken > 0,
             how: format!("{broken} cases"),
         };
-        tell("ack_before_sync", "", "a cut at every flush", &noticed);
+        tell(
+            Mutation::AckBeforeSync.name(),
+            "",
+            "a cut at every flush",
+            &noticed,
+        );
     }
     Ok(all_caught)
 }

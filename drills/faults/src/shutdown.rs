@@ -11,6 +11,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ankusa_wal::mutations::Mutation;
 use anyhow::{Context, Result, bail};
 
 use crate::again::ask_again;
@@ -115,8 +116,8 @@ pub fn run(plan: &ShutdownPlan) -> Result<bool> {
             let comes_again: Control =
                 |verdict| verdict.extra_deliveries > verdict.extra_deliveries_max;
             for (mutation, is_caught) in [
-                ("ack_before_write", is_lost),
-                ("forget_delivered", comes_again),
+                (Mutation::AckBeforeWrite.name(), is_lost),
+                (Mutation::ForgetDelivered.name(), comes_again),
             ] {
                 holds &= control(plan, *fs, mutation, bench(Some(mutation))?, is_caught)?;
             }

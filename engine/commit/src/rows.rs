@@ -212,7 +212,7 @@ impl Batch {
                         archive,
                         ..extra(&sinks)
                     };
-                    match ankusa_wal::mutations::is("count_copy_as_accepted") {
+                    match ankusa_wal::planted!(CountCopyAsAccepted) {
                         true => group.hook_again(seq, &bytes, &extra),
                         false => group.add_copy(seq, &bytes, &extra, CopyKind::TakenOver),
                     }

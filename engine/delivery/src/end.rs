@@ -3,7 +3,7 @@
 //! The node drops an event by itself only on a complete input and a definite answer. A missing part, a
 //! body of another shape or a peer that did not answer must lead to a delivery or a dead letter.
 
-use ankusa_wal::{Delivery, DeliveryState, HookId, Seq, SinkNo, mutations};
+use ankusa_wal::{Delivery, DeliveryState, HookId, Seq, SinkNo, planted};
 
 /// The numbers are stored and must never be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl End {
                 End::Delivered => DeliveryState::Delivered,
                 _ => DeliveryState::Discarded,
             },
-            reason: if mutations::is("end_without_cause") {
+            reason: if planted!(EndWithoutCause) {
                 0
             } else {
                 self as u8

@@ -124,7 +124,7 @@ impl Decider {
             let listed = hook.headers().find(|(header, _)| *header == EVENT_SINKS);
             listed
                 .is_some_and(|(_, names)| names.split(|byte| *byte == b',').any(|sink| sink == own))
-                && !ankusa_wal::mutations::is("role_follows_settings")
+                && !ankusa_wal::planted!(RoleFollowsSettings)
         };
         let may_be_renamed =
             |others: &Vec<String>| others.iter().all(|other| other.as_bytes() != name);

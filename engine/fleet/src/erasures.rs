@@ -141,7 +141,7 @@ impl Service {
         let hash = digest(&SHA256, object.ids.concat().as_bytes());
         let name = format!("{}-{}", hex::encode(&hash.as_ref()[..16]), place.keys.id());
         let path = format!("{DIR}/{name}");
-        if !ankusa_wal::mutations::is("erasure_not_recorded") {
+        if !ankusa_wal::planted!(ErasureNotRecorded) {
             (place.objects(prefix)).create(&path, &place.keys.sign(&path, &object))?;
         }
         self.add(&name, ids);

@@ -27,7 +27,7 @@ pub fn was_quarantining(newest_ms: Option<u64>, seen_ms: u64) -> bool {
 
 /// Whether the restore of this store has probably lost hooks. Runs on any core.
 pub(crate) fn was_restore_lossy(core: &Core) -> bool {
-    ankusa_wal::mutations::is("every_restore_is_lossy")
+    ankusa_wal::planted!(EveryRestoreIsLossy)
         || core
             .observer
             .metrics

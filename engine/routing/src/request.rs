@@ -125,7 +125,7 @@ impl<'a> Request<'a> {
 
     /// Like [`Request::of_source`], for filters. For them, a member of an array is an error and not missing.
     pub(super) fn for_filters(self, config: &RoutingConfig) -> Request<'a> {
-        match ankusa_wal::mutations::is("filter_reads_whole_batch") {
+        match ankusa_wal::planted!(FilterReadsWholeBatch) {
             true => self,
             false => Request {
                 is_filtered: true,

@@ -22,7 +22,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use ankusa_wal::{HookId, mutations};
+use ankusa_wal::{HookId, planted};
 
 /// Set in the id of every request since release 0.3.0.
 const REQUEST_BIT: u128 = 1 << 75;
@@ -110,7 +110,7 @@ fn has_request<'a, I: Iterator<Item = &'a HookId>>(
     let [first, last] = [last & !LOWER_HALF, last].map(|bits| HookId(bits.to_be_bytes()));
     is_derived(id)
         && ids_in(first..=last).any(|request| tag(*request) == bits(id) & TAG)
-        && !mutations::is("erasure_ignores_elements")
+        && !planted!(ErasureIgnoresElements)
 }
 
 /// Whether the sorted list `erased` has the hook `id`, or the request of which it is an element.

@@ -9,7 +9,7 @@ use ankusa_intake::Replayed;
 use ankusa_intake::record::SEQ_END;
 use ankusa_wal::format::envelope::{ENVELOPE_VERSION, writer_of};
 use ankusa_wal::state::SeqSet;
-use ankusa_wal::{Envelope, HookId, Resequenced, Seq, State, WriterId, mutations};
+use ankusa_wal::{Envelope, HookId, Resequenced, Seq, State, WriterId, planted};
 
 use super::{Applied, Batch, CurrentSources, Place, Readable, Row, decide};
 use crate::quarantine::is_sealed;
@@ -108,7 +108,7 @@ pub fn is_present(state: &State, record: &Replayed, damaged: &[Seq]) -> bool {
 /// What the shard has at the record's seq.
 pub(super) fn place(state: &State, read: &Read<'_>, is_damaged: bool) -> Place {
     let (seq, id) = (read.seq, read.id);
-    if mutations::is("replay_trusts_order") && seq < state.next_seq() {
+    if planted!(ReplayTrustsOrder) && seq < state.next_seq() {
         return Place::SameHook;
     }
     // The quarantine has one hook for each ID. A repair can have copied it from a backup to another seq.
@@ -125,8 +125,8 @@ pub(super) fn place(state: &State, read: &Read<'_>, is_damaged: bool) -> Place {
     if !state.finished().contains(seq) {
         return Place::Nothing;
     }
-    let is_proved = read.is_proved(state) || mutations::is("replay_ignores_writer");
-    if is_proved && !mutations::is("replay_finished_as_new") {
+    let is_proved = read.is_proved(state) || planted!(ReplayIgnoresWriter);
+    if is_proved && !planted!(ReplayFinishedAsNew) {
         Place::FinishedHere
     } else {
         Place::FinishedElsewhere

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ankusa_wal::data_dir::StoreFacts;
-use ankusa_wal::{BackupSource, ShardId, mutations};
+use ankusa_wal::{BackupSource, ShardId, mutations, planted};
 
 use super::folder::Condition;
 use super::layout::{self, MANIFESTS};
@@ -214,7 +214,7 @@ impl Run<'_> {
         self.sent.bytes_whole = manifest.bytes();
         self.prefix.is_clean = true;
         if self.prefix.is_pruning_deferred() {
-            self.prefix.is_pruned = mutations::is("deferred_pruning_counts_as_done");
+            self.prefix.is_pruned = planted!(DeferredPruningCountsAsDone);
             return Ok(self.sent);
         }
         // The backup is complete. If the cleanup fails, the next backup repeats it.

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use ankusa_intake::{AskError, Expected, Finding, Skip};
 use ankusa_wal::data_dir::StoreOrigin;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 use thiserror::Error;
 
 use crate::apply::Applied;
@@ -387,9 +387,7 @@ pub enum Truncation {
 
 /// Whether the log reaches back far enough.
 pub fn truncation(check_gap: &Reach) -> Truncation {
-    if check_gap.earliest <= check_gap.wanted.unwrap_or(0)
-        || mutations::is("replay_ignores_truncation")
-    {
+    if check_gap.earliest <= check_gap.wanted.unwrap_or(0) || planted!(ReplayIgnoresTruncation) {
         return Truncation::Whole;
     }
     let is_lost = match check_gap.origin {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use ankusa_intake::{AskError, Asked, Bounds, From, IntakeLog, ReplayRequest, Replayed, Verified};
 use ankusa_wal::data_dir::StoreOrigin;
-use ankusa_wal::{ShardId, mutations};
+use ankusa_wal::{ShardId, mutations, planted};
 
 use super::{
     Gap, History, Identity, LogIdentity, Options, Reach, Refusal, Start, Summary, Truncation,
@@ -506,7 +506,7 @@ impl<'a> Run<'a> {
     /// would pass them.
     async fn bounds(&self, partition: u32) -> Result<Bounds, Refusal> {
         let held = self.held(partition).await?;
-        if self.options.dry_run || mutations::is("replay_trusts_reported_end") {
+        if self.options.dry_run || planted!(ReplayTrustsReportedEnd) {
             return Ok(held);
         }
         let head = self.ask(|log, _| log.confirmed_head(partition)).await?;

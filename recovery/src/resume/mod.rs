@@ -12,7 +12,7 @@ use ankusa_intake::ProgressRecord;
 pub use ankusa_intake::record::progress::{DELIVERED, SinkNames};
 use ankusa_intake::record::progress::{ERASED, Progress};
 use ankusa_wal::state::SeqSet;
-use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, WriterId, mutations};
+use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, WriterId, planted};
 
 use self::ranges::Ranges;
 
@@ -105,7 +105,7 @@ pub struct Ended {
 }
 
 fn writer_key(shard: u16, writer: u32) -> (u16, u32) {
-    match mutations::is("progress_ignores_writer") {
+    match planted!(ProgressIgnoresWriter) {
         true => (shard, 0),
         false => (shard, writer),
     }
@@ -161,7 +161,7 @@ impl Ended {
             self.clear();
         }
         self.incarnation = self.incarnation.max(progress.incarnation);
-        let incarnation = match mutations::is("progress_joins_hosts") {
+        let incarnation = match planted!(ProgressJoinsHosts) {
             true => 0,
             false => progress.incarnation,
         };

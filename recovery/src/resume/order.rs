@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ankusa_wal::state::RowState;
-use ankusa_wal::{HookId, mutations};
+use ankusa_wal::{HookId, planted};
 
 use super::{DELIVERED, End, HookKey};
 
@@ -126,7 +126,7 @@ fn first_repeated(group: &mut [Member]) -> usize {
 
 /// The delivered hooks that must be repeated. If the group of a member is not known, all count as one group.
 pub fn repeated(members: &[Member]) -> Vec<HookKey> {
-    if mutations::is("progress_ignores_order") {
+    if planted!(ProgressIgnoresOrder) {
         return Vec::new();
     }
     let are_known = members.iter().all(|member| member.group.is_some());

@@ -14,9 +14,9 @@ use crate::error::CheckpointError;
 use crate::format::FormatError;
 use crate::host::Host;
 use crate::ids::{Lsn, ShardId};
-use crate::mutations;
 use crate::open::reader::SlotReader;
 use crate::state::State;
+use crate::{mutations, planted};
 
 use super::block;
 use super::build::{Builder, Filled, SegmentUse};
@@ -143,7 +143,7 @@ pub async fn write<D: Disk>(
     let _watched = Watched(state);
     let written = write_blocks(disk, host, state, &file, &mut builder, rest).await;
     let synced = match written {
-        Ok(bytes) if mutations::is("checkpoint_rename_without_sync") => Ok(bytes),
+        Ok(bytes) if planted!(CheckpointRenameWithoutSync) => Ok(bytes),
         Ok(bytes) => {
             mutations::point("checkpoint.written");
             let sync = disk.sync_in_background(&file).await;
@@ -260,7 +260,7 @@ pub async fn name<D: Disk>(
         return Err(CheckpointError::Fenced);
     }
     assert!(
-        durable >= unnamed.end_lsn() || mutations::is("checkpoint_named_early"),
+        durable >= unnamed.end_lsn() || planted!(CheckpointNamedEarly),
         "a checkpoint is named only once everything it saw is durable"
     );
     // IMPORTANT: sync the content (done by `write`), rename, then sync the directory, so that the final name
@@ -273,7 +273,7 @@ pub async fn name<D: Disk>(
         return Err(io_error("renaming the checkpoint")(error));
     }
     mutations::point("checkpoint.renamed");
-    let synced = match mutations::is("checkpoint_name_without_sync") {
+    let synced = match planted!(CheckpointNameWithoutSync) {
         true => Ok(()),
         false => disk.sync_dir().await,
     };

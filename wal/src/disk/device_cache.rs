@@ -95,7 +95,7 @@ impl DeviceCache {
 
     /// Steps 3 and 4, after a successful flush. `covered` is [`Unsynced::covered`] at its start.
     pub(super) async fn confirm(&self, file: &Unsynced, covered: Option<u64>) -> io::Result<()> {
-        if self.is_volatile() && !crate::mutations::is("ack_before_other_syncs") {
+        if self.is_volatile() && !crate::planted!(AckBeforeOtherSyncs) {
             self.running.ended().await;
         }
         file.synced(self, covered)
@@ -140,7 +140,7 @@ impl Unsynced {
     /// flush has failed since the first unsynced write began.
     fn synced(&self, cache: &DeviceCache, covered: Option<u64>) -> io::Result<()> {
         let is_doubtful = self.is_any.get() && cache.failed() != self.failed_before.get();
-        if is_doubtful && !crate::mutations::is("retry_failed_sync") {
+        if is_doubtful && !crate::planted!(RetryFailedSync) {
             return Err(io::Error::other(
                 "a concurrent sync failed and may have lost this write",
             ));

@@ -438,7 +438,7 @@ pub fn read_record(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, u32), 
     let extra_bytes = take.u32()? as usize;
     let body = take.bytes(body_bytes)?;
     let end = offset + RECORD_HEADER_BYTES + body_bytes;
-    if crc32fast::hash(&bytes[offset + 4..end]) != crc && !crate::mutations::is("skip_frame_crc") {
+    if crc32fast::hash(&bytes[offset + 4..end]) != crc && !crate::planted!(SkipFrameCrc) {
         return Err(bad("record checksum mismatch"));
     }
     let (extra, body) = body
@@ -472,7 +472,7 @@ pub fn check_payload(header: &FrameHeader, payload: &[u8]) -> Result<(), FormatE
     if at != payload.len() {
         return Err(bad("invalid payload length"));
     }
-    if sum.finish() != header.payload_sum && !crate::mutations::is("skip_frame_crc") {
+    if sum.finish() != header.payload_sum && !crate::planted!(SkipFrameCrc) {
         return Err(bad("payload checksum mismatch"));
     }
     Ok(())

@@ -27,7 +27,7 @@ use crate::open::survey::{FoundSlot, io_error};
 use crate::slots::{SLOT_OVERWRITTEN, SlotNo};
 use crate::state::State;
 use crate::store::inner::LogEnd;
-use crate::{DamageKind, mutations};
+use crate::{DamageKind, planted};
 
 /// An intact frame of the last segment that nothing scanned so far records as durable.
 #[derive(Clone, Copy, Debug)]
@@ -291,8 +291,8 @@ impl<D: Disk> Scan<'_, D> {
         };
         let (decision, _) = decide(broken.piece, place, Before::Whole);
         let mut refuses = decision == Decision::RefuseDamaged;
-        refuses |= mutations::is("refuse_torn_tail") && self.after_bad > 0;
-        if !refuses || mutations::is("cut_damage") {
+        refuses |= planted!(RefuseTornTail) && self.after_bad > 0;
+        if !refuses || planted!(CutDamage) {
             return None;
         }
         let headless = self.strays.iter().find(|(_, newest)| *newest >= broken.lsn);
@@ -331,7 +331,7 @@ impl<D: Disk> Scan<'_, D> {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
         }
-        if let Some(slot) = self.overwritten.filter(|_| !mutations::is("cut_damage")) {
+        if let Some(slot) = self.overwritten.filter(|_| !planted!(CutDamage)) {
             return Err(OpenError::Damaged(Damage {
                 kind: DamageKind::SlotOverwritten,
                 what: SLOT_OVERWRITTEN,

@@ -14,7 +14,6 @@ use crate::format::segment::{Cut, Moved, SEGMENT_DATA_OFFSET, SegmentHeader};
 use crate::generation::{GenerationConfig, Generations};
 use crate::host::Host;
 use crate::ids::{Lsn, SegmentId, Seq};
-use crate::mutations;
 use crate::open::fold::apply_frame;
 use crate::open::load::FromCheckpoint;
 use crate::open::moving;
@@ -29,6 +28,7 @@ use crate::store::fill::unpaced;
 use crate::store::housekeeping::{create_slot, open_slot};
 use crate::store::inner::{Current, LogEnd, Writer};
 use crate::writer::io::{piece, sync, write_all};
+use crate::{mutations, planted};
 
 /// Copied frames are buffered until they reach this size, and then written.
 pub(super) const GATHER_BYTES: usize = IO_BYTES_MAX;
@@ -43,7 +43,7 @@ pub(crate) async fn start<D: Disk>(
     loaded: FromCheckpoint,
     listed: Vec<ListedSlot>,
 ) -> Result<OpenStore<D>, OpenError> {
-    if mutations::is("trust_above_mark") {
+    if planted!(TrustAboveMark) {
         trust_tail(&mut scanned);
     }
     let next_segment = next_segment(&found);

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use crate::checkpoint::{End, SegmentUse};
 use crate::ids::{Lsn, SegmentId};
-use crate::mutations;
+use crate::planted;
 use crate::state::{HookSlot, State};
 
 /// The approximate limit on hook slots that one call of [`Stragglers::next`] examines.
@@ -162,7 +162,7 @@ impl Needs {
 /// # Panics
 /// If a segment that is not needed contains a live hook, which means that a checkpoint is wrong.
 pub fn may_recycle(segment: &SegmentUse, kept: &[Needs], state: &State) -> bool {
-    if mutations::is("recycle_early") {
+    if planted!(RecycleEarly) {
         return state.live_in(segment.segment).hooks == 0 && segment.last_lsn.is_some();
     }
     if kept.is_empty() || kept.iter().any(|needs| needs.has(segment)) {

@@ -190,9 +190,7 @@ impl State {
         }
         self.count_end(old.slot, delivery, lsn);
         let state = match delivery.state {
-            DeliveryState::Due
-                if delivery.attempts > 0 && crate::mutations::is("failure_ends_delivery") =>
-            {
+            DeliveryState::Due if delivery.attempts > 0 && crate::planted!(FailureEndsDelivery) => {
                 RowState::Finished
             }
             DeliveryState::Due => RowState::Due {

@@ -24,10 +24,10 @@ use crate::format::segment::SEGMENT_DATA_OFFSET;
 use crate::generation::{Generations, Rows};
 use crate::host::TaskClass;
 use crate::ids::{Lsn, SegmentId};
-use crate::mutations;
 use crate::record::DedupeRow;
 use crate::relocate::{Needs, may_recycle};
 use crate::slots::SlotUse;
+use crate::{mutations, planted};
 
 /// When this many dedupe rows are in memory, they are written to a generation.
 const DEDUPE_ROWS_MAX: usize = 1 << 16;
@@ -371,10 +371,10 @@ impl<D: Disk> OpenStore<D> {
                 let writer = self.writer.borrow();
                 let durable = writer.pipeline.durable();
                 let is_over = durable >= end_lsn || writer.stats.fences != fences;
-                (is_over || mutations::is("checkpoint_named_early")).then_some(durable)
+                (is_over || planted!(CheckpointNamedEarly)).then_some(durable)
             })
             .await;
-        if durable < end_lsn && !mutations::is("checkpoint_named_early") {
+        if durable < end_lsn && !planted!(CheckpointNamedEarly) {
             checkpoint::discard(&self.disk, unnamed).await;
             return Err(CheckpointError::Fenced);
         }
@@ -457,7 +457,7 @@ impl<D: Disk> OpenStore<D> {
         let state = self.state.borrow();
         let maintenance = self.maintenance.borrow();
         let mut needs = maintenance.kept.clone();
-        if needs.len() < CHECKPOINTS_KEPT && !mutations::is("recycle_early") {
+        if needs.len() < CHECKPOINTS_KEPT && !planted!(RecycleEarly) {
             return 0;
         }
         if !needs.is_empty() {

@@ -10,7 +10,7 @@
 //! 2. The write of 44 ends. Its task sees the fence, and does not sync.
 //! 3. Now no I/O is in flight, so `fence` starts a new segment.
 //!
-//! The store's *queue* has the records that wait for a group, such as delivery results. `mutations::is` switches
+//! The store's *queue* has the records that wait for a group, such as delivery results. `planted!` switches
 //! on a planted bug, and is false in a release build.
 //!
 //! Runs on the shard's core.
@@ -23,11 +23,11 @@ use super::inner::{Applied, OpenStore};
 use crate::disk::{Disk, IO_BYTES_MAX};
 use crate::host::TaskClass;
 use crate::ids::Lsn;
-use crate::mutations;
 use crate::record::Record;
 use crate::writer::cache::GroupBytes;
 use crate::writer::io::{piece, sync, write_all};
 use crate::writer::pipeline::{Pipeline, Step};
+use crate::{mutations, planted};
 
 /// The data and file position for writing one group.
 pub(crate) struct GroupIo<D: Disk> {
@@ -42,7 +42,7 @@ pub(crate) struct GroupIo<D: Disk> {
 /// Writes and syncs a group, then processes the result. This task is never cancelled, because its write would
 /// continue, and the group would never get an outcome.
 pub(crate) async fn run_group<D: Disk>(inner: Rc<OpenStore<D>>, io: GroupIo<D>) {
-    if mutations::is("ack_before_write") {
+    if planted!(AckBeforeWrite) {
         // With this planted bug, the engine has already acknowledged the hooks. Without a pause, the responses and
         // the write reach the kernel together, and a test's kill rarely falls between them.
         inner.host.sleep(std::time::Duration::from_millis(50)).await;
@@ -50,7 +50,7 @@ pub(crate) async fn run_group<D: Disk>(inner: Rc<OpenStore<D>>, io: GroupIo<D>) 
         let _ = write_and_sync(&inner, &io).await;
         return;
     }
-    if mutations::is("ack_before_sync") {
+    if planted!(AckBeforeSync) {
         let written = write(&inner, &io).await;
         let is_written = written.is_ok();
         inner.finish_group(io.lsn, written, io.started_us);
@@ -66,7 +66,7 @@ pub(crate) async fn run_group<D: Disk>(inner: Rc<OpenStore<D>>, io: GroupIo<D>) 
 async fn write_and_sync<D: Disk>(inner: &OpenStore<D>, io: &GroupIo<D>) -> io::Result<()> {
     write(inner, io).await?;
     inner.check_not_frozen()?;
-    if mutations::is("skip_sync_of_two") && inner.is_behind_another(io.lsn) {
+    if planted!(SkipSyncOfTwo) && inner.is_behind_another(io.lsn) {
         return Ok(());
     }
     sync(&inner.disk, &io.file, inner.config.sync).await
@@ -105,7 +105,7 @@ async fn write_large<D: Disk>(
 impl<D: Disk> OpenStore<D> {
     /// Fails if the shard is fenced. No write or sync may be issued on a segment after one has failed.
     fn check_not_frozen(&self) -> io::Result<()> {
-        if self.writer.borrow().pipeline.is_frozen() && !mutations::is("retry_failed_sync") {
+        if self.writer.borrow().pipeline.is_frozen() && !planted!(RetryFailedSync) {
             return Err(io::Error::other(
                 "the shard was fenced during the operation",
             ));

@@ -28,12 +28,12 @@ use crate::format::segment::{Cut, Moved, SEGMENT_DATA_OFFSET, SegmentHeader};
 use crate::format::{padded, record as codec};
 use crate::host::TaskClass;
 use crate::ids::{Lsn, SegmentId, SinkNo};
-use crate::mutations;
 use crate::record::{Location, Record};
 use crate::slots::SlotUse;
 use crate::writer::GroupBuilder;
 use crate::writer::cache::GroupBytes;
 use crate::writer::group::{Body, DEFERRED};
+use crate::{mutations, planted};
 
 /// Whether the WAL has space for a group of hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -480,7 +480,7 @@ impl<D: Disk> OpenStore<D> {
             };
             let flags = frame[entry.offset as usize + codec::RECORD_FLAGS_OFFSET];
             state.apply_hook_record(envelope, flags, &facts, &extra, at);
-            if mutations::is("undo_at_mark") {
+            if planted!(UndoAtMark) {
                 applied.hooks.push(facts.seq);
             }
         }

@@ -4,14 +4,14 @@
 //! because the kernel reports a failure only once. Runs on the shard's core.
 //!
 //! The WAL uses direct I/O, so every write must start and end at a boundary of a 4 KiB block.
-//! `mutations::is` switches on a planted bug, and is false in a release build.
+//! `planted!` switches on a planted bug, and is false in a release build.
 
 use std::io;
 use std::rc::Rc;
 
 use crate::config::SyncMode;
 use crate::disk::{BLOCK_BYTES, Disk, DiskBuf};
-use crate::mutations;
+use crate::planted;
 
 /// Limit on the attempts to complete one buffer after short writes.
 const COMPLETIONS_MAX: usize = 64;
@@ -53,11 +53,11 @@ pub(crate) async fn write_all<D: Disk>(
 
 /// Makes the completed writes of `file` durable. With `O_DSYNC` they already are.
 pub(crate) async fn sync<D: Disk>(disk: &D, file: &D::File, mode: SyncMode) -> io::Result<()> {
-    if mode == SyncMode::Dsync || mutations::is("skip_sync") {
+    if mode == SyncMode::Dsync || planted!(SkipSync) {
         return Ok(());
     }
     let first = disk.sync_data(file).await;
-    if first.is_err() && mutations::is("retry_failed_sync") {
+    if first.is_err() && planted!(RetryFailedSync) {
         return disk.sync_data(file).await;
     }
     first

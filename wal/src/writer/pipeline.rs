@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 
 use crate::ids::Lsn;
-use crate::mutations;
+use crate::planted;
 use crate::store::{Outcome, Settled};
 
 /// A group in flight.
@@ -199,7 +199,7 @@ impl Pipeline {
     /// The LSN above which a fence rolls back groups. It is `durable`, unless the planted bug `undo_at_mark` is
     /// active.
     pub(crate) fn undo_above(durable: Lsn) -> Lsn {
-        if mutations::is("undo_at_mark") {
+        if planted!(UndoAtMark) {
             durable.prev()
         } else {
             durable

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use super::counts::{controls, deeds, sums};
 use super::environment::host_facts;
 use super::{AllPlan, End, Outcome, Part};
-use crate::mutations;
+use crate::mutations::Mutation;
 
 /// Renders the report as Markdown.
 pub fn page(plan: &AllPlan, outcomes: &[Outcome], to_come: &VecDeque<Part>) -> String {
@@ -136,8 +136,8 @@ pub(super) fn table_of_controls<'a>(out: &mut String, outcomes: impl Iterator<It
                 (1, _) => "yes".to_owned(),
                 (caught, _) => format!("yes, {caught} times"),
             };
-            let known = mutations::all().find(|mutation| mutation.name == control.mutation);
-            let breaks = known.map_or("keeps no replicated log", |mutation| mutation.breaks);
+            let known = Mutation::named(control.mutation);
+            let breaks = known.map_or("keeps no replicated log", Mutation::breaks);
             let missing = control
                 .missing
                 .map_or("–".to_owned(), |count| count.to_string());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::AllPlan;
-use crate::mutations::{self, NoticedBy};
+use crate::mutations::{Mutation, NoticedBy, noticed_by};
 
 /// The fleet simulation is a test of the engine.
 const FLEET_SIMULATION: [&str; 11] = [
@@ -283,8 +283,10 @@ pub fn parts(plan: &AllPlan) -> Result<Vec<Part>> {
 
 /// The mutations that `--without-tests` leaves out.
 fn noticed_by_tests() -> String {
-    let tests = mutations::all().filter(|m| matches!(m.noticed_by, NoticedBy::Test(_)));
-    let breaks: Vec<&str> = tests.map(|mutation| mutation.breaks).collect();
+    let tests = Mutation::ALL
+        .iter()
+        .filter(|m| matches!(noticed_by(**m), NoticedBy::Test(_)));
+    let breaks: Vec<&str> = tests.map(|mutation| mutation.breaks()).collect();
     format!(
         "{} that only a test detects, which needs cargo and the sources: the program {}",
         breaks.len(),

@@ -10,6 +10,7 @@ mod cases;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ankusa_wal::mutations::Mutation;
 use anyhow::Result;
 
 use crate::power::check::Checker;
@@ -204,7 +205,7 @@ fn print(fs: FsKind, report: &CaseReport) {
 
 /// The negative control: the node retries a failed sync and trusts the result.
 fn control(plan: &DiskPlan, rig_plan: &RigPlan) -> Result<bool> {
-    let mutation = "retry_failed_sync";
+    let mutation = Mutation::RetryFailedSync.name();
     let rig_plan = RigPlan {
         dir: rig_plan.dir.join("control"),
         mutation: Some(mutation),

@@ -21,6 +21,7 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ankusa_wal::mutations::Mutation;
 use anyhow::{Context, Result, bail};
 
 use crate::power::history::{HistoryCheck, Progress};
@@ -401,7 +402,7 @@ impl Drill<'_> {
     /// flushes may have made every hook durable.
     fn control(&self, fs: FsKind) -> Result<bool> {
         for _ in 0..CONTROL_ATTEMPTS {
-            if self.logged(fs, Some("skip_sync"))? {
+            if self.logged(fs, Some(Mutation::SkipSync.name()))? {
                 return Ok(true);
             }
             // The next attempt needs a fresh node and intake log.

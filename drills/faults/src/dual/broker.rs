@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ankusa_wal::mutations::Mutation;
 use anyhow::{Result, bail};
 use clap::Args;
 use serde_json::Value;
@@ -204,7 +205,12 @@ pub fn run(plan: &BrokerPlan) -> Result<bool> {
 pub fn control(plan: &BrokerPlan) -> Result<bool> {
     let dir = tempfile::Builder::new().prefix("drill-broker-").tempdir()?;
     let sink = Sink::start()?;
-    let mut drill = Drill::start(plan, dir.path().into(), &sink, "ack_before_confirm")?;
+    let mut drill = Drill::start(
+        plan,
+        dir.path().into(),
+        &sink,
+        Mutation::AckBeforeConfirm.name(),
+    )?;
     let down = drill.two_away()?;
     std::thread::sleep(OPENS_WITHIN);
     let acked = drill

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ankusa_wal::mutations::Mutation;
 use anyhow::{Context, Result, bail};
 
 use super::{DUAL, IN_FILES, acked_ids, command, records, remove, send_again};
@@ -344,7 +345,7 @@ pub fn control(plan: &DualPlan, control: Control) -> Result<Verdict> {
         Control::AckBeforeConfirm | Control::Kept => DUAL,
     };
     let mutation = match control {
-        Control::AckBeforeConfirm => ("ANKUSA_MUTATION", "ack_before_confirm"),
+        Control::AckBeforeConfirm => ("ANKUSA_MUTATION", Mutation::AckBeforeConfirm.name()),
         Control::Disk | Control::Kept => ("ANKUSA_MUTATION", ""),
     };
     let run = Run::new(plan, &sink);

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use super::{FLEET_SIM, Mutation, NoticedBy};
+use super::{FLEET_SIM, Mutation, NoticedBy, noticed_by};
 use crate::sim::run::{Plan, run_seed};
 
 /// The result of trying a mutation.
@@ -18,17 +18,17 @@ pub struct Noticed {
 
 /// Runs the check that must detect `mutation`. A simulation starts at seed `from`, and `seeds` overrides its
 /// maximum number of seeds.
-pub fn try_out(mutation: &Mutation, from: u64, seeds: Option<u64>) -> Result<Noticed> {
-    match mutation.noticed_by {
-        NoticedBy::Sim(most) => simulate(mutation.name, from, seeds.unwrap_or(most), false),
-        NoticedBy::DualSim(most) => simulate(mutation.name, from, seeds.unwrap_or(most), true),
-        NoticedBy::Test(test) => test_notices(mutation.name, test),
+pub fn try_out(mutation: Mutation, from: u64, seeds: Option<u64>) -> Result<Noticed> {
+    match noticed_by(mutation) {
+        NoticedBy::Sim(most) => simulate(mutation, from, seeds.unwrap_or(most), false),
+        NoticedBy::DualSim(most) => simulate(mutation, from, seeds.unwrap_or(most), true),
+        NoticedBy::Test(test) => test_notices(mutation.name(), test),
     }
 }
 
 /// Runs seeds until one detects the mutation. Disk probes are off, to show that the client's and the sinks'
 /// records are enough to detect it after crashes and recoveries.
-fn simulate(name: &str, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
+fn simulate(mutation: Mutation, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
     let run = |seed, mutation| {
         ankusa_wal::mutations::set(mutation);
         let report = run_seed(&Plan {
@@ -40,7 +40,7 @@ fn simulate(name: &str, from: u64, seeds: u64, dual: bool) -> Result<Noticed> {
         report.violations.first().map(ToString::to_string)
     };
     for seed in from..from + seeds {
-        let Some(violation) = run(seed, Some(name)) else {
+        let Some(violation) = run(seed, Some(mutation)) else {
             continue;
         };
         if let Some(violation) = run(seed, None) {

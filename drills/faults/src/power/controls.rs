@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use ankusa_wal::mutations::Mutation;
 use anyhow::Result;
 
 use super::check::Checker;
@@ -36,13 +37,19 @@ pub fn log_lost(drill: &str, rig_plan: &RigPlan, seed: u64) -> Result<bool> {
 /// The control of the cuts after single hooks. The hook that had no flush must be missing.
 pub(super) fn skip_sync(rig_plan: &RigPlan) -> Result<bool> {
     let rig_plan = RigPlan {
-        dir: rig_plan.dir.join("skip_sync"),
-        mutation: Some("skip_sync"),
+        dir: rig_plan.dir.join(Mutation::SkipSync.name()),
+        mutation: Some(Mutation::SkipSync.name()),
         ..rig_plan.clone()
     };
     let (_, verdict) = single::run(&rig_plan)?;
     let caught = verdict.missing > 0;
-    print_result("power-fuse", &rig_plan, "skip_sync", caught, &verdict);
+    print_result(
+        "power-fuse",
+        &rig_plan,
+        Mutation::SkipSync.name(),
+        caught,
+        &verdict,
+    );
     Ok(caught)
 }
 
@@ -83,10 +90,12 @@ const DELIVERED_MIN: usize = 450;
 pub type Forgets = (&'static str, fn(&Verdict) -> bool);
 
 /// The node loses the dedupe keys of acked hooks.
-pub const KEYS: Forgets = ("forget_keys", |verdict| verdict.keys_forgotten > 0);
+pub const KEYS: Forgets = (Mutation::ForgetKeys.name(), |verdict| {
+    verdict.keys_forgotten > 0
+});
 
 /// The node loses its delivery results.
-pub const DELIVERED: Forgets = ("forget_delivered", |verdict| {
+pub const DELIVERED: Forgets = (Mutation::ForgetDelivered.name(), |verdict| {
     verdict.extra_deliveries > verdict.extra_deliveries_max
 });
 

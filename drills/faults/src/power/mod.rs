@@ -34,6 +34,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use ankusa_wal::mutations::Mutation;
 use anyhow::{Result, bail};
 
 use check::Checker;
@@ -141,7 +142,10 @@ pub fn run(plan: &PowerPlan) -> Result<bool> {
             if plan.without_faults && plan.history == 0 && !plan.only_controls {
                 continue;
             }
-            for mutation in ["skip_sync_of_two", "ack_before_sync"] {
+            for mutation in [
+                Mutation::SkipSyncOfTwo.name(),
+                Mutation::AckBeforeSync.name(),
+            ] {
                 let rig_plan = RigPlan {
                     dir: dir.path().join(format!("{}-{mutation}", fs.name())),
                     mutation: Some(mutation),

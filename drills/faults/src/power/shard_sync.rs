@@ -15,6 +15,7 @@ use ankusa_harness::stopped_thread::StoppedThread;
 use ankusa_wal::ShardId;
 use ankusa_wal::data_dir::Home;
 use ankusa_wal::format::segment::store_tag;
+use ankusa_wal::mutations::Mutation;
 use anyhow::{Result, ensure};
 use memchr::memmem;
 
@@ -62,7 +63,7 @@ pub(super) fn check(plan: &RigPlan, after_flush: AfterFailedFlush) -> Result<boo
 
 /// The negative control. A node that does not wait for the other shard must ack a discarded hook.
 pub(super) fn control(plan: &RigPlan) -> Result<bool> {
-    let mutation = "ack_before_other_syncs";
+    let mutation = Mutation::AckBeforeOtherSyncs.name();
     let (_, statuses) = run(&RigPlan {
         dir: plan.dir.join(mutation),
         mutation: Some(mutation),

@@ -200,7 +200,7 @@ impl Asker<'_> {
                 answers.retain(|(id, answer)| *id != peer.id || answer.is_ok());
             }
         }
-        if !self.knows_peers && !ankusa_wal::mutations::is("unlisted_peers_ignored") {
+        if !self.knows_peers && !ankusa_wal::planted!(UnlistedPeersIgnored) {
             let reason = "the node that answers has not listed the others since it started; check backup.store";
             answers.push((UNKNOWN_NODES.into(), Err(reason.into())));
         }

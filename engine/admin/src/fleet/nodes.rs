@@ -153,7 +153,7 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     let seen_ms = heartbeat.map(|h| h.at_ms).max(backup_at).unwrap_or(0);
     // A node that has retired itself does not start without the store.
     let record = node.current_rescue().cloned().map(|record| {
-        match node.has_left() || ankusa_wal::mutations::is("rescue_trusts_old_stop") {
+        match node.has_left() || ankusa_wal::planted!(RescueTrustsOldStop) {
             true => record,
             false => record.with_stop_warning(id),
         }

@@ -50,7 +50,7 @@ async fn check(port: &Port, peers: &[Peer], queue: &Queue) {
     if lock(&queue.usage).needs_check(idle_time(sink.discard_after), now) {
         let peers = peers
             .iter()
-            .filter(|_| !ankusa_wal::mutations::is("poll_counts_on_one_node"));
+            .filter(|_| !ankusa_wal::planted!(PollCountsOnOneNode));
         let answers = join_all(peers.map(|peer| ask(port, peer, queue, &sink.secrets))).await;
         lock(&queue.usage).checked(now, answers);
     }

@@ -8,7 +8,7 @@
 //! This file has no state. The shard's core calls it, and stores the marks in the WAL.
 
 use ankusa_wal::record::WATERMARK_EXCEPTIONS_MAX;
-use ankusa_wal::{IntakeOffset, LogOffset, Seq, Watermark, mutations};
+use ankusa_wal::{IntakeOffset, LogOffset, Seq, Watermark, planted};
 
 /// How many of the lowest stuck seqs can affect the watermark: the exceptions that fit, plus one.
 pub(crate) const NAMED_MAX: usize = WATERMARK_EXCEPTIONS_MAX + 1;
@@ -25,7 +25,7 @@ pub(crate) fn watermark(
     next_seq: Seq,
 ) -> Watermark {
     let mut end = lowest_unconfirmed.map_or(next_seq, |seq| seq.min(next_seq));
-    if mutations::is("watermark_from_unconfirmed") {
+    if planted!(WatermarkFromUnconfirmed) {
         end = next_seq;
     }
     let mut exceptions = Vec::new();
@@ -67,7 +67,7 @@ pub(crate) fn offset(
     hold: Option<LogOffset>,
 ) -> Option<LogOffset> {
     let floors = floors.into_iter().flatten();
-    let floors = floors.filter(|_| !mutations::is("offset_from_unconfirmed"));
+    let floors = floors.filter(|_| !planted!(OffsetFromUnconfirmed));
     let end = floors.chain(hold).fold(head, LogOffset::min);
     end.0.checked_sub(1).map(LogOffset)
 }

@@ -37,7 +37,7 @@ pub(crate) use entry::{Done, Entry, Kept};
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use ankusa_wal::{HookId, LogOffset, Seq, mutations};
+use ankusa_wal::{HookId, LogOffset, Seq, planted};
 
 use self::entry::{Evidence, RetryMode};
 use crate::claims::{Attached, CarriedClaim};
@@ -284,7 +284,7 @@ impl PendingSet {
                 Refused::No
             }
         };
-        if mutations::is("drop_permanent") && matches!(refused, Refused::Stuck(_)) {
+        if planted!(DropPermanent) && matches!(refused, Refused::Stuck(_)) {
             self.unconfirmed_stuck.remove(&seq);
             self.remove(seq);
         }

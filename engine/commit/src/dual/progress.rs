@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use ankusa_intake::record::progress::{Ends, Progress, SinkNames};
 use ankusa_intake::{Class, Failure, PermanentAbout};
 use ankusa_wal::state::SeqSet;
-use ankusa_wal::{Seq, SinkNo, State, mutations};
+use ankusa_wal::{Seq, SinkNo, State, planted};
 use bytes::Bytes;
 
 /// How long ends are collected for one record.
@@ -113,9 +113,7 @@ impl ShardProgress {
                 let seqs = self.named.entry(key).or_default();
                 for (first, last) in ends.seqs.ranges() {
                     let first = match seqs.ranges().next() {
-                        Some((lowest, _)) if mutations::is("progress_fills_gaps") => {
-                            lowest.min(first)
-                        }
+                        Some((lowest, _)) if planted!(ProgressFillsGaps) => lowest.min(first),
                         _ => first,
                     };
                     seqs.insert_range(first, last);

@@ -30,7 +30,7 @@ use ankusa_intake::{Answering, Kind, Outgoing, SinksOf};
 use ankusa_runtime::metrics::Half;
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::RowState;
-use ankusa_wal::{HookId, LogOffset, Seq, ShardId, State, WriterId, mutations};
+use ankusa_wal::{HookId, LogOffset, Seq, ShardId, State, WriterId, mutations, planted};
 use bytes::Bytes;
 
 use self::parked::Parked;
@@ -554,7 +554,7 @@ impl ShardLog {
 /// Attaches an incomplete hook's claim to its carried record. `half` is true if one half has succeeded. Only a
 /// deliberate bug of the mutation tests looks at that argument.
 pub fn settle_carried(log: &dyn LogHalf, id: HookId, held: CarriedClaim, half: bool) -> Attached {
-    if half && mutations::is("promote_on_one_half") {
+    if half && planted!(PromoteOnOneHalf) {
         return Attached::Completed;
     }
     log.hold(id, held)

@@ -9,7 +9,7 @@
 use std::rc::Rc;
 
 use ankusa_runtime::budget::Amount;
-use ankusa_wal::{LogOffset, Lsn, Seq, mutations};
+use ankusa_wal::{LogOffset, Lsn, Seq, planted};
 
 use super::{Carried, Carry, Item, QueueLimits, StoredState, Verdict};
 
@@ -102,7 +102,7 @@ pub(super) fn join(
     freed: &mut Amount,
     carry: Carry<'_>,
 ) -> Option<Rc<dyn Item>> {
-    if mutations::is("ack_before_confirm") && local == Half::Done && entry.log == Half::Open {
+    if planted!(AckBeforeConfirm) && local == Half::Done && entry.log == Half::Open {
         entry.log = Half::Done;
     }
     if local == Half::Open || entry.log == Half::Open {
@@ -138,9 +138,7 @@ pub(super) fn decide(local: Half, log: Half) -> (Verdict, StoredState) {
         (Half::Done, _) => (Verdict::IntakeUnavailable, carried(true, false)),
         (_, Half::Absent) => (Verdict::StoreUnavailable, StoredState::Undone),
         (_, Half::Done) => (Verdict::StoreUnavailable, carried(false, true)),
-        (_, _) if mutations::is("assume_failed_absent") => {
-            (Verdict::StoreUnavailable, StoredState::Nothing)
-        }
+        (_, _) if planted!(AssumeFailedAbsent) => (Verdict::StoreUnavailable, StoredState::Nothing),
         (_, _) => (Verdict::StoreUnavailable, carried(false, false)),
     }
 }

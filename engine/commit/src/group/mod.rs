@@ -40,7 +40,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use ankusa_runtime::budget::{Amount, Lease};
-use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, mutations};
+use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, planted};
 pub use driver::{Commit, GroupLimits, Listener, LogAnswer, LogHalf, NotTaken};
 pub(crate) use item::{Carried, Carry, InFlight, LogOutcome, Open};
 pub use item::{Item, StoredState, Verdict};
@@ -337,7 +337,7 @@ impl Committer {
         (group.lsn, group.local) = (lsn, Half::Failed);
         for (index, entry) in group.entries.iter_mut().enumerate() {
             let is_issued = index < group.published && entry.log != Half::Absent;
-            let is_issued = is_issued && !mutations::is("forget_published_early");
+            let is_issued = is_issued && !planted!(ForgetPublishedEarly);
             if is_issued {
                 let joined = join(entry, Half::Failed, group.floor, &mut self.freed, carry);
                 group.unsettled -= usize::from(joined.is_some());

@@ -24,7 +24,9 @@ use std::time::Duration;
 
 use ankusa_runtime::executor::next_tick;
 use ankusa_wal::host::LocalFuture;
-use ankusa_wal::{Disk, HookRoom, Host, Record, Refusal, Seq, Store, TaskClass, mutations};
+use ankusa_wal::{
+    Disk, HookRoom, Host, Record, Refusal, Seq, Store, TaskClass, mutations, planted,
+};
 
 use super::build::{Build, Marks};
 use super::driver::{GroupLimits, Listener};
@@ -676,7 +678,7 @@ impl<D: Disk> CommitTask<D> {
 
     #[cfg(feature = "mutations")]
     fn mutate(&self) {
-        if mutations::is("ack_before_write") {
+        if planted!(AckBeforeWrite) {
             self.committer.borrow_mut().lie();
         }
     }

@@ -15,7 +15,7 @@ use ankusa_syntax::{CREDENTIAL, DECISION_MARK, EVENT_SINKS, TEST_MARK, same_name
 use ankusa_wal::format::filter_mark::FilterMark;
 use ankusa_wal::format::mismatch;
 use ankusa_wal::hook::{Headers, HookDraft, HookExtra, Verification};
-use ankusa_wal::{HookId, Host, Seq, SinkNo, mutations};
+use ankusa_wal::{HookId, Host, Seq, SinkNo, planted};
 use smallvec::SmallVec;
 
 use super::element::Element;
@@ -124,7 +124,7 @@ impl IngestItem {
             // Records are carried only if there is an intake log.
             None => Attached::Held,
         };
-        if mutations::is("release_on_half_failure") {
+        if planted!(ReleaseOnHalfFailure) {
             self.claims.release(claim);
         } else if hold == Attached::Completed {
             self.promote(claim);
@@ -204,7 +204,7 @@ impl Headers for Kept<'_> {
             if let Some(name) = self.deciding_sink {
                 each(DECISION_MARK, name.as_bytes());
             } else if let Some(original) = tags.mismatch_of
-                && !mutations::is("mismatch_is_delivered")
+                && !planted!(MismatchIsDelivered)
             {
                 let mut text = [0; 36];
                 original.write_text(&mut text);

@@ -33,7 +33,7 @@ use ankusa_wal::generation::{GenerationDamage, GenerationFault, is_gone};
 use ankusa_wal::state::{HOOKS_ADMITTED_MAX, HookSlot, NamesFull};
 use ankusa_wal::{
     DedupeRow, Disk, Host, OpenError, OpenReport, Outcome, Seq, ShardId, SinkNo, Store,
-    StoreConfig, mutations,
+    StoreConfig, planted,
 };
 pub use archived::{ArchivedSeqs, Run};
 pub use dedupe_window::window_s;
@@ -371,7 +371,7 @@ impl<D: Disk> Shard<D> {
 }
 
 fn restore_rows<'a>(router: &ClaimRouter, rows: impl Iterator<Item = &'a DedupeRow>, now_s: u64) {
-    if mutations::is("forget_keys") {
+    if planted!(ForgetKeys) {
         return;
     }
     let keys = rows.map(|row| {

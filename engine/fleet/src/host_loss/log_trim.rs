@@ -12,7 +12,7 @@ use ankusa_records::health::problems::{Code, Problem, Subject};
 use ankusa_recovery::backup::{Manifest, catalog};
 use ankusa_ring::lock;
 use ankusa_runtime::system::System;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 
 use super::backup::stores::Stores;
 
@@ -110,7 +110,7 @@ impl Trimmer {
                     Err(error) => return Err(error.into()),
                 }
             }
-            if mutations::is("bucket_trims_to_newest_backup") {
+            if planted!(BucketTrimsToNewestBackup) {
                 needed.truncate(1);
             }
             floor = floor.min(needed.into_iter().min().unwrap_or(0));
@@ -125,7 +125,7 @@ impl Trimmer {
         // retention of a topic must be.
         let timeout = Duration::from_millis(config.backup.max_age_ms.unwrap_or_default()) * 2;
         for pin in prefix.pins()?.into_iter().rev() {
-            if pin > incarnation && !mutations::is("bucket_trim_ignores_pin") {
+            if pin > incarnation && !planted!(BucketTrimIgnoresPin) {
                 self.pin.take_if(|(seen, _)| *seen != pin);
                 if system.now() < self.pin.get_or_insert((pin, system.now())).1 + timeout {
                     return Err(

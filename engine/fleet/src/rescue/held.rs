@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::{Holds, RowState};
-use ankusa_wal::{HookId, State, mutations};
+use ankusa_wal::{HookId, State, planted};
 
 use super::store::Copy;
 use crate::{Fleet, Timeout};
@@ -111,7 +111,7 @@ impl Held {
 
     /// Removes from `copy` what this node has, and records the rest.
     pub(super) fn subtract_from(&mut self, copy: &mut Copy) {
-        if mutations::is("rescue_copies_held") {
+        if planted!(RescueCopiesHeld) {
             return;
         }
         let (id, ..) = envelope::peek(&copy.envelope);

@@ -9,7 +9,7 @@ use ankusa_recovery::CurrentSources;
 use ankusa_recovery::resume::SinkNames;
 use ankusa_wal::format::mismatch;
 use ankusa_wal::state::RowState;
-use ankusa_wal::{Envelope, mutations};
+use ankusa_wal::{Envelope, planted};
 
 use super::scratch;
 use super::store::Copy;
@@ -41,7 +41,7 @@ impl Router {
             return Vec::new();
         }
         let source = self.sources.source(hook.tenant, hook.source);
-        let is_known = source.is_some() && !mutations::is("rescue_ignores_wanted_sinks");
+        let is_known = source.is_some() && !planted!(RescueIgnoresWantedSinks);
         let mut sinks = source.map_or_else(|| vec![NO_SOURCE.into()], |source| source.sinks);
         if let Some(filter) = self.sources.sink_filter(hook.tenant, hook.source) {
             let skipped = filter(hook);

@@ -62,7 +62,7 @@ pub(super) struct Sorter {
 }
 
 fn place_of(step: Step, envelope: &[u8]) -> Place {
-    let is_merged = !ankusa_wal::mutations::is("rescue_shard_by_shard");
+    let is_merged = !ankusa_wal::planted!(RescueShardByShard);
     let id = if is_merged {
         envelope::peek(envelope).0.0
     } else {

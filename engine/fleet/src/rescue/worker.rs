@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_ring::lock;
 use ankusa_runtime::states::PeerState;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 
 use super::record::{OwnBackup, Record, Stage};
 use super::signs::{Mark, Sign};
@@ -76,7 +76,7 @@ fn duty(own: Own<'_>, node: &Node) -> Option<Duty> {
     match record.map(|record| (record.stage, record)) {
         Some((Stage::Running, record)) if record.holder == own.id => return Some(Duty::Rescue),
         _ if node.has_left() => return None,
-        _ if state == PeerState::Retired && mutations::is("retired_node_not_watched") => {
+        _ if state == PeerState::Retired && planted!(RetiredNodeNotWatched) => {
             return None;
         }
         Some((Stage::Requested, _)) => return own.is_shared.then_some(Duty::Rescue),

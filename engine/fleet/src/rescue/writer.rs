@@ -200,7 +200,7 @@ impl<'a, 'f> Writer<'a, 'f> {
 
     /// `None` if any core may store the copy.
     fn core_of(&self, copy: &Copy) -> Option<usize> {
-        let group = (copy.group).filter(|_| !ankusa_wal::mutations::is("rescue_spreads_groups"))?;
+        let group = (copy.group).filter(|_| !ankusa_wal::planted!(RescueSpreadsGroups))?;
         Some((group % self.lease.fleet.node.cores as u64) as usize)
     }
 

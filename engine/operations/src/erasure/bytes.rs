@@ -26,7 +26,7 @@ use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::text::time;
 use ankusa_runtime::{Backoff, element_id};
 use ankusa_wal::store::{Scrub, ScrubError, ScrubSpace};
-use ankusa_wal::{HookId, Host, TaskClass, mutations};
+use ankusa_wal::{HookId, Host, TaskClass, planted};
 
 /// The part of the deadline that is for the WAL.
 const WAL_MS: u64 = 600_000;
@@ -90,7 +90,7 @@ impl ScrubSpace for Loan<'_> {
         self.shard.commit.report_space();
         let lent = self.headroom.lend(self.shard.id, held, more);
         lent.map_err(|shortage| self.shortage.set(shortage)).is_ok()
-            || mutations::is("erasure_ignores_reserve")
+            || planted!(ErasureIgnoresReserve)
     }
 }
 

@@ -212,7 +212,7 @@ impl Report {
 
     /// The hooks that the counts may lack.
     fn uncounted(&self, coverage: Coverage) -> Option<Reason> {
-        if ankusa_wal::mutations::is("verdict_trusts_counts") {
+        if ankusa_wal::planted!(VerdictTrustsCounts) {
             return None;
         }
         let inexact = self

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use ankusa_runtime::system::Deadline;
-use ankusa_wal::{HookId, mutations};
+use ankusa_wal::{HookId, planted};
 
 use super::content::{ContentFilter, Undecided, Verdict};
 use super::reader::Reader;
@@ -90,7 +90,7 @@ impl Round {
             times: times.within(since..=s.until.unwrap_or(u64::MAX)).collect(),
             before: self.before,
             with_requests: (self.filter.is_set() || !needs_history)
-                && !mutations::is("search_trusts_history"),
+                && !planted!(SearchTrustsHistory),
             needle,
             needle_ends_ms: oldest_unnamed.map(|(id, _)| time(*id)),
             in_any_line: self.filter.key_text(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ankusa_ring::lock;
 use ankusa_runtime::names::SourceId;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 
 use super::Index;
 use super::query::{Clause, FILTER_TERMS_MAX, Query};
@@ -237,7 +237,7 @@ impl<'a> Lookup<'a> {
         if !is_covered && lock(&view.index.state).uncovered.insert(day) {
             view.index.wake.set();
         }
-        is_covered || mutations::is("unindexed_objects_skipped")
+        is_covered || planted!(UnindexedObjectsSkipped)
     }
 
     /// The periods of the frames of an object of requests, if a table has them.

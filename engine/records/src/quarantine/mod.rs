@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_wal::state::tally;
-use ankusa_wal::{Disk, HookId, Host, State, TaskClass, mutations};
+use ankusa_wal::{Disk, HookId, Host, State, TaskClass, planted};
 
 pub use release::{Release, pending_release};
 
@@ -100,7 +100,7 @@ impl Expiry {
         };
         let others_ms = until_ms(QUARANTINE_RETENTION, config.retention_days);
         let acknowledged_ms = match config.keeps_acknowledged {
-            _ if mutations::is("acknowledged_quarantine_expires") => others_ms,
+            _ if planted!(AcknowledgedQuarantineExpires) => others_ms,
             true => 0,
             false => until_ms(ACKNOWLEDGED_RETENTION, config.retention_days).min(others_ms),
         };

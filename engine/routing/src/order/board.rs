@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use ankusa_ring::lock;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 use smallvec::SmallVec;
 
 use super::{Grouping, NOT_STARTED};
@@ -73,7 +73,7 @@ impl State {
         let mut groupings = self.seats.values().map(|own| &own.grouping);
         let first = groupings.next();
         self.is_mixed =
-            groupings.any(|other| Some(other) != first) && !mutations::is("order_ignores_reloads");
+            groupings.any(|other| Some(other) != first) && !planted!(OrderIgnoresReloads);
     }
 }
 
@@ -218,7 +218,7 @@ impl Seat {
         let mut others = Others::default();
         for (no, head) in heads.iter().filter(|(no, _)| *no != self.no) {
             let is_earlier = (head.rank, *no) < (rank, self.no);
-            others.has_earlier |= is_earlier && !mutations::is("order_within_shards");
+            others.has_earlier |= is_earlier && !planted!(OrderWithinShards);
             others.has_earlier_dead_letter |= is_earlier && head.is_dead_letter;
             others.has_later |= !is_earlier;
             others.newest = others.newest.max(match head.rank.original {

@@ -142,7 +142,7 @@ impl NodeOrder {
 
     /// Makes later stamps exceed this one.
     pub fn observe(&self, stamp: u64) {
-        if stamp > self.counter() && !ankusa_wal::mutations::is("order_follows_clock") {
+        if stamp > self.counter() && !ankusa_wal::planted!(OrderFollowsClock) {
             self.counter.0.fetch_max(stamp, SeqCst);
         }
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use ankusa_ring::lock;
-use ankusa_wal::{HookId, ShardId, mutations};
+use ankusa_wal::{HookId, ShardId, planted};
 
 /// A part that has not reported for this long holds no hook. It is paused, or has never started.
 const LEASE_MS: u64 = 30_000;
@@ -140,7 +140,7 @@ impl Replays {
         let Some(replay) = all.get_mut(&id) else {
             return Grant::NotYet(Round::default());
         };
-        if mutations::is("replay_ignores_shards") {
+        if planted!(ReplayIgnoresShards) {
             return Grant::Until(upcoming[upcoming.len() - 1]);
         }
         if replay.parts[own].grant.is_none() {

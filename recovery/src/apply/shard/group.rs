@@ -10,8 +10,7 @@ use ankusa_intake::Replayed;
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::{hook_len, record_len};
 use ankusa_wal::{
-    DedupeRow, Disk, GroupBuilder, HookExtra, KeyedRow, Record, Resequenced, Seq, TableId,
-    mutations,
+    DedupeRow, Disk, GroupBuilder, HookExtra, KeyedRow, Record, Resequenced, Seq, TableId, planted,
 };
 
 use super::extra_records::ends_at_s;
@@ -240,7 +239,7 @@ impl<D: Disk> Inner<D> {
             true => route.sinks_of(&read.envelope, &*self.sources, &mut part.filter_ms),
             false => Cow::Borrowed(&[][..]),
         };
-        if route.is_known && has_work && !mutations::is("replay_ignores_wanted_sinks") {
+        if route.is_known && has_work && !planted!(ReplayIgnoresWantedSinks) {
             for name in wanted {
                 let mut state = self.groups.store().state_mut();
                 let sink = cells.routes.number(&mut state, route, name);

@@ -139,7 +139,9 @@ fn named_checkpoint_is_whole_and_stays_after_a_cut_at_any_flush() {
 
 #[test]
 fn cuts_notice_a_checkpoint_that_is_named_without_a_sync() {
-    crate::mutations::set(Some("checkpoint_rename_without_sync"));
+    crate::mutations::set(Some(
+        crate::mutations::Mutation::CheckpointRenameWithoutSync,
+    ));
     let faults = cut_everywhere();
     crate::mutations::set(None);
     assert!(!faults.is_empty());

@@ -121,7 +121,7 @@ impl<D: Disk> Scan<'_, D> {
 
     /// Reads the live hooks in the skipped ranges, and fails if any of them is unreadable.
     pub(super) async fn check_doubtful(&mut self) -> Result<(), OpenError> {
-        if mutations::is("cut_damage") {
+        if planted!(CutDamage) {
             return Ok(());
         }
         for doubtful in std::mem::take(&mut self.doubtful) {

@@ -7,47 +7,57 @@ use std::time::Duration;
 
 use super::*;
 use crate::disk::sim::{CrashMode, Fate, Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig};
+use crate::mutations::Mutation;
 use crate::sim::SimWorld;
 use crate::{Delivery, DeliveryState, HookExtra, Outcome, Record, SinkNo, Store, mutations};
 
 /// The scenario that detects each mutation.
-const NOTICED_BY: &[(&str, fn())] = &[
+const NOTICED_BY: &[(Mutation, fn())] = &[
     (
-        "ack_before_other_syncs",
+        Mutation::AckBeforeOtherSyncs,
         super::shared_cache::a_failed_flush_fences_every_shard_whose_write_it_lost,
     ),
-    ("failure_ends_delivery", a_hook_outlives_failed_attempts),
-    ("ack_before_sync", an_ack_outlives_a_power_cut),
-    ("ack_before_write", an_ack_outlives_a_power_cut),
-    ("undo_at_mark", a_fence_leaves_the_group_acked_last),
-    ("skip_sync", an_ack_outlives_a_power_cut),
-    ("skip_sync_of_two", two_groups_in_flight_have_a_flush_each),
-    ("retry_failed_sync", a_failed_sync_is_final),
-    ("skip_frame_crc", a_flip_in_a_hook_never_passes),
-    ("trust_above_mark", what_an_open_found_outlives_a_power_cut),
-    ("recycle_early", the_older_checkpoint_can_be_opened),
     (
-        "checkpoint_rename_without_sync",
+        Mutation::FailureEndsDelivery,
+        a_hook_outlives_failed_attempts,
+    ),
+    (Mutation::AckBeforeSync, an_ack_outlives_a_power_cut),
+    (Mutation::AckBeforeWrite, an_ack_outlives_a_power_cut),
+    (Mutation::UndoAtMark, a_fence_leaves_the_group_acked_last),
+    (Mutation::SkipSync, an_ack_outlives_a_power_cut),
+    (
+        Mutation::SkipSyncOfTwo,
+        two_groups_in_flight_have_a_flush_each,
+    ),
+    (Mutation::RetryFailedSync, a_failed_sync_is_final),
+    (Mutation::SkipFrameCrc, a_flip_in_a_hook_never_passes),
+    (
+        Mutation::TrustAboveMark,
+        what_an_open_found_outlives_a_power_cut,
+    ),
+    (Mutation::RecycleEarly, the_older_checkpoint_can_be_opened),
+    (
+        Mutation::CheckpointRenameWithoutSync,
         a_named_checkpoint_is_whole,
     ),
     (
-        "checkpoint_name_without_sync",
+        Mutation::CheckpointNameWithoutSync,
         the_name_of_a_checkpoint_outlives_a_power_cut,
     ),
     (
-        "checkpoint_named_early",
+        Mutation::CheckpointNamedEarly,
         a_named_checkpoint_saw_only_what_is_durable,
     ),
     (
-        "move_before_durable",
+        Mutation::MoveBeforeDurable,
         a_copy_that_was_fenced_is_not_where_its_hook_is_read,
     ),
     (
-        "refuse_torn_tail",
+        Mutation::RefuseTornTail,
         super::damage::a_torn_group_followed_by_a_whole_one_is_an_ordinary_power_cut,
     ),
     (
-        "cut_damage",
+        Mutation::CutDamage,
         super::damage::a_zeroed_swapped_or_repeated_block_at_or_below_the_claim_refuses,
     ),
 ];
@@ -63,17 +73,13 @@ impl Drop for Mutated {
 
 #[test]
 fn every_mutation_is_noticed() {
-    for name in crate::mutations::NAMES {
-        let (_, history) = NOTICED_BY
-            .iter()
-            .find(|(noticed, _)| *noticed == name)
-            .unwrap_or_else(|| panic!("nothing notices {name}"));
+    for &(mutation, history) in NOTICED_BY {
         history();
         let mutated = Mutated;
-        mutations::set(Some(name));
+        mutations::set(Some(mutation));
         let broken = catch_unwind(AssertUnwindSafe(history));
         drop(mutated);
-        assert!(broken.is_err(), "{name} was not noticed");
+        assert!(broken.is_err(), "{mutation:?} was not noticed");
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
-use ankusa_wal::{HookId, mutations};
+use ankusa_wal::{HookId, planted};
 
 use super::{ClaimMessage, ClaimRouter};
 use crate::claims::{KeyHash, StoredKey};
@@ -84,7 +84,7 @@ impl ClaimRouter {
         for (owner, keys) in by_owner.into_iter().enumerate() {
             if owner == usize::from(self.core) {
                 self.receive_keys(&keys, now_s);
-            } else if !keys.is_empty() && !mutations::is("start_drops_keys_of_other_cores") {
+            } else if !keys.is_empty() && !planted!(StartDropsKeysOfOtherCores) {
                 send_keys(owner, KeyBlock::new(keys, &self.keys_in_transit));
             }
         }

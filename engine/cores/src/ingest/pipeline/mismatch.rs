@@ -15,7 +15,7 @@ use ankusa_routing::{Decision, yield_if_due};
 use ankusa_runtime::element_id;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_syntax::{Lookup, TEST_AGENT, TEST_FIELD};
-use ankusa_wal::{Disk, HookId, mutations};
+use ankusa_wal::{Disk, HookId, planted};
 
 use super::Ingest;
 use super::accept::{NewHook, NotStored};
@@ -50,7 +50,7 @@ impl NewHook {
     pub(super) fn compares_bodies(&self) -> bool {
         !self.source.endpoint.config.ignores_mismatch
             && !self.is_generated_test()
-            && !mutations::is("mismatch_is_discarded")
+            && !planted!(MismatchIsDiscarded)
     }
 }
 
@@ -101,7 +101,7 @@ impl<D: Disk> Ingest<D> {
         matches!(dedupe.url, UrlCheck::Checksum(own) if first().is_some_and(|first| first != own))
             // The query of such a request is compared as its body.
             && hook.source.endpoint.query_as_body(&hook.request).is_none()
-            && !mutations::is("copy_for_other_url_is_discarded")
+            && !planted!(CopyForOtherUrlIsDiscarded)
     }
 
     /// Replaces `dedupe` with the mismatch's own key, claims that, and marks the hook.

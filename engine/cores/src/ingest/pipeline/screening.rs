@@ -245,9 +245,7 @@ impl<D: Disk> Ingest<D> {
         random: u64,
     ) -> (HookId, Option<impl Sized + use<'_, D>>) {
         match &self.services.order {
-            Some(order)
-                if source.keeps_order && !ankusa_wal::mutations::is("order_by_core_ids") =>
-            {
+            Some(order) if source.keeps_order && !ankusa_wal::planted!(OrderByCoreIds) => {
                 let (stamp, token) = order.mint(received_at_ms, (random >> 56) as u8);
                 (self.minter.with_stamp(stamp, random), Some(token))
             }

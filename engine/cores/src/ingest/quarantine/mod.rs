@@ -19,7 +19,7 @@ use ankusa_net::server::Request;
 use ankusa_recovery::quarantine::QuarantineKeys;
 use ankusa_wal::format::envelope;
 use ankusa_wal::format::record::hook_len;
-use ankusa_wal::{Disk, HookExtra, HookId, Host, Seq, State, Store, TaskClass, mutations};
+use ankusa_wal::{Disk, HookExtra, HookId, Host, Seq, State, Store, TaskClass, planted};
 use futures_lite::FutureExt;
 
 pub use entry::Entry;
@@ -289,7 +289,7 @@ impl<D: Disk> Quarantine<D> {
         mut envelope: Vec<u8>,
         entry: &[u8],
     ) -> Outcome {
-        if mutations::is("quarantine_acks_one_copy") {
+        if planted!(QuarantineAcksOneCopy) {
             return Outcome::Quarantined;
         }
         let store = self.commit.store();

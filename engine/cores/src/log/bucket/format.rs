@@ -13,7 +13,7 @@
 //! A record is its number of fields in one byte, and the fields: the value, and then the values of its
 //! headers. Each field follows its length in 4 bytes. Numbers are little-endian.
 
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 use aws_lc_rs::{constant_time, digest, hmac};
 
 const MAGIC: &[u8; 8] = b"ankusaL1";
@@ -88,7 +88,7 @@ pub(super) fn take_record<'a>(body: &mut &'a [u8], fields: &mut Vec<&'a [u8]>) -
 
 fn tag(key: &hmac::Key, node: &str, position: u64, bytes: &[u8]) -> hmac::Tag {
     let mut context = hmac::Context::with_key(key);
-    if !mutations::is("bucket_name_not_signed") {
+    if !planted!(BucketNameNotSigned) {
         context.update(format!("{node}/{position}\n").as_bytes());
     }
     context.update(bytes);
@@ -155,7 +155,7 @@ impl Keys {
         let (signed, found) = bytes.split_at(bytes.len() - TAG_BYTES);
         let own = tag(key, node, position, signed);
         let is_valid = constant_time::verify_slices_are_equal(own.as_ref(), found).is_ok()
-            || mutations::is("bucket_signature_not_checked");
+            || planted!(BucketSignatureNotChecked);
         signed
             .get(HEADER_BYTES..)
             .filter(|_| is_valid)

@@ -28,7 +28,7 @@ use ankusa_intake::{
 use ankusa_recovery::objects::{BackupStore, Traffic};
 use ankusa_ring::lock;
 use ankusa_runtime::system::System;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 
 use self::format::Keys;
 use self::signers::Signers;
@@ -123,7 +123,7 @@ impl State {
             if let Some(log) = self
                 .node_log
                 .as_ref()
-                .filter(|_| !mutations::is("bucket_other_writer_ignored"))
+                .filter(|_| !planted!(BucketOtherWriterIgnored))
             {
                 log.overlap.note_unread(known);
             }

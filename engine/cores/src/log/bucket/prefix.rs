@@ -15,7 +15,7 @@ use ankusa_intake::{AskError, Bounds};
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::objects::{Objects, StoreError};
 use ankusa_runtime::system::System;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 use bytes::Bytes;
 
 use super::format::{HEADER_BYTES, Invalid, Keys, MARKER_BYTES, RECORDS_MAX};
@@ -125,7 +125,7 @@ impl Prefix {
     /// Fails if the store lets a writer replace an object.
     pub fn check_conditional_writes(&self) -> Result<(), AskError> {
         let create = || self.create("state/write-check", &self.random());
-        if create()? && create()? && !mutations::is("bucket_writes_not_checked") {
+        if create()? && create()? && !planted!(BucketWritesNotChecked) {
             return Err(AskError::Denied(format!(
                 "{} does not support conditional writes: it ignores If-None-Match, so one node could overwrite the hooks of another. Upgrade the store, or use another one",
                 self.store.describe()
@@ -325,7 +325,7 @@ impl Prefix {
             .filter(|position| *position <= floor)
             .max()
             .unwrap_or(0);
-        if floor > bounds.earliest && !mutations::is("bucket_trim_without_floor") {
+        if floor > bounds.earliest && !planted!(BucketTrimWithoutFloor) {
             if bounds.earliest == 0 && !is_full {
                 self.create(&format!("state/floor-{:020}", 0), ALIGNED)?;
             }
@@ -342,7 +342,7 @@ impl Prefix {
         let old = listed.iter().zip(ends).filter(|((position, size), end)| {
             *position < floor
                 && *end <= floor
-                && (*size != MARKER_BYTES || mutations::is("bucket_trims_markers"))
+                && (*size != MARKER_BYTES || planted!(BucketTrimsMarkers))
         });
         let mut paths = Vec::from_iter(old.map(|((position, _), _)| path(*position)));
         if !self.objects().is_bucket() {

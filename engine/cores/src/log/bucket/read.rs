@@ -2,7 +2,7 @@
 
 use ankusa_intake::queue::header_names;
 use ankusa_intake::{AskError, Chunk, Chunker, Feed, From, ReplayRequest, gap_chunk};
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 use bytes::Bytes;
 
 use super::format::{Invalid, take_record};
@@ -99,7 +99,7 @@ impl Reader<'_> {
             .map_err(no_thread)?
             .into_iter();
         for position in positions {
-            let loaded = match mutations::is("bucket_reads_ahead_out_of_order") {
+            let loaded = match planted!(BucketReadsAheadOutOfOrder) {
                 true => ahead.next_back(),
                 false => ahead.next(),
             };
@@ -149,7 +149,7 @@ impl Reader<'_> {
             .iter()
             .flat_map(|(_, body)| body)
             .any(Bytes::is_empty);
-        if has_marker && !mutations::is("bucket_reader_ignores_floor") {
+        if has_marker && !planted!(BucketReaderIgnoresFloor) {
             self.check_floor()?;
         }
         for (position, body) in loaded {
@@ -185,7 +185,7 @@ impl Reader<'_> {
 
     /// Reports the unread positions below `next` as a gap.
     fn skip_to(&mut self, next: u64) -> Result<(), AskError> {
-        if self.at < next && !mutations::is("bucket_gap_not_reported") {
+        if self.at < next && !planted!(BucketGapNotReported) {
             self.check_floor()?;
             let why = match std::mem::replace(&mut self.cause, Invalid::Missing) {
                 Invalid::Missing => "its object was deleted, for example by a lifecycle rule",

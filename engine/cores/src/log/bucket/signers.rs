@@ -12,7 +12,7 @@ use ankusa_intake::{AskError, Asked, question};
 use ankusa_runtime::objects::Staged;
 use ankusa_runtime::spawn_workers;
 use ankusa_runtime::system::System;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 
 use super::Job;
 use super::format::Body;
@@ -52,7 +52,7 @@ impl Draft {
     }
 
     fn sign(&mut self, prefix: &Prefix, position: u64) {
-        let random = match mutations::is("bucket_objects_not_unique") {
+        let random = match planted!(BucketObjectsNotUnique) {
             true => [0; 16],
             false => prefix.random(),
         };

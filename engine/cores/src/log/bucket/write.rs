@@ -11,7 +11,7 @@ use ankusa_intake::queue::{Appender, Queued};
 use ankusa_intake::record::probe_headers;
 use ankusa_intake::{Answering, AskError, Asked, Class, Failure, Kind};
 use ankusa_runtime::system::Size;
-use ankusa_wal::mutations;
+use ankusa_wal::planted;
 
 use super::format::{Body, RECORDS_MAX};
 use super::prefix::Prefix;
@@ -289,20 +289,20 @@ impl BucketLog {
         let listed = self.state().bounds.filter(|_| is_head_listed);
         let found = listed.map_or_else(|| prefix.bounds(), Ok)?;
         let head = self.state().learn(found).head;
-        if mutations::is("bucket_writes_no_marker") {
+        if planted!(BucketWritesNoMarker) {
             return Ok(Some(head));
         }
         // IMPORTANT: the name may be free only because a trim has deleted it since the listing.
         let is_joined = self.put(prefix, head, &mut Draft::unsigned(Body::with_capacity(0)))?
-            && (prefix.floor()? <= head || mutations::is("bucket_writer_ignores_floor"));
+            && (prefix.floor()? <= head || planted!(BucketWriterIgnoresFloor));
         Ok(is_joined.then_some(head + 1))
     }
 
     /// Creates one object. The client of a bucket resends a request that makes no progress.
     fn put(&self, prefix: &Prefix, position: u64, draft: &mut Draft) -> Result<bool, AskError> {
         let is_created = match draft.create(prefix, position) {
-            Err(_) if mutations::is("bucket_timeout_confirms") => true,
-            created => created? || mutations::is("bucket_collision_confirms"),
+            Err(_) if planted!(BucketTimeoutConfirms) => true,
+            created => created? || planted!(BucketCollisionConfirms),
         };
         if is_created {
             let mut state = self.state();

@@ -100,7 +100,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             _ => {}
         }
 
-        if ankusa_wal::mutations::is("progress_before_confirmation") {
+        if ankusa_wal::planted!(ProgressBeforeConfirmation) {
             self.report_end(seq, start.sink, crate::End::Delivered);
         }
         let sent = self

@@ -22,7 +22,7 @@
 //! Runs on the shard's core.
 
 use ankusa_wal::state::RowId;
-use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, mutations};
+use ankusa_wal::{Delivery, DeliveryState, Seq, SinkNo, planted};
 
 use super::{Clocks, Dispatcher};
 use crate::dispatch::LONG_PAUSE_MS;
@@ -165,7 +165,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             row, sink, attempt, ..
         } = *finished;
         match verdict {
-            Verdict::Delivered if mutations::is("forget_delivered") => {}
+            Verdict::Delivered if planted!(ForgetDelivered) => {}
             Verdict::Delivered => {
                 // Continuing would delete a hook that no consumer has.
                 assert!(
@@ -243,7 +243,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         let Some(seq) = self.backlog.seq_of(row) else {
             return;
         };
-        if mutations::is("progress_covers_dead_letters") {
+        if planted!(ProgressCoversDeadLetters) {
             self.report_end(seq, sink, End::Purged);
         }
         let reason = match self.take_cancellation(seq, sink) {

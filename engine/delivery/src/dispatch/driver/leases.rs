@@ -28,7 +28,7 @@ use std::time::Duration;
 use ankusa_config::sink_types::{LEASE_MAX, LEASES_MAX};
 use ankusa_runtime::Backoff;
 use ankusa_wal::state::{RowId, RowState};
-use ankusa_wal::{Envelope, Seq, ShardId, SinkNo, mutations};
+use ankusa_wal::{Envelope, Seq, ShardId, SinkNo, planted};
 
 use super::plan::Report;
 use super::record::{MadeAttempt, Subject};
@@ -214,7 +214,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
                 row,
                 seq: lease.seq,
             };
-            if self.is_due(message) && !mutations::is("expired_lease_forgotten") {
+            if self.is_due(message) && !planted!(ExpiredLeaseForgotten) {
                 self.fail_lease(message, lease, &without_response(EXPIRED));
             }
         }

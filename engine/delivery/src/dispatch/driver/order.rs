@@ -363,7 +363,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
         while self.sequence(sequenced.sink).is_none()
             && self.now_ms() < until_ms
             && !self.is_stopping()
-            && !ankusa_wal::mutations::is("order_ignores_removals")
+            && !ankusa_wal::planted!(OrderIgnoresRemovals)
         {
             shared.borrow().seat().abandon();
             self.host.sleep(Duration::from_millis(LOOK_MS_MAX)).await;

@@ -4,7 +4,7 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
-use ankusa_wal::{HookId, Seq, SinkNo, mutations};
+use ankusa_wal::{HookId, Seq, SinkNo, planted};
 
 use super::{Dispatch, Dispatcher};
 use crate::dispatch::store::backlog::Backlog;
@@ -70,7 +70,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
             End::Purged | End::PurgedCancelled | End::Erased => true,
             // The hook that continues the delivery may exist only on this host.
             End::Moved | End::HandedOver | End::Superseded => {
-                mutations::is("progress_covers_successors")
+                planted!(ProgressCoversSuccessors)
             }
             // The node's own settings have decided these, and a replacement decides again.
             End::Filtered | End::Discarded | End::Expired | End::Tested => false,

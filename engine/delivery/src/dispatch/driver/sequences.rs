@@ -23,7 +23,7 @@ use std::task::Waker;
 use ankusa_routing::order::Grouping;
 use ankusa_routing::yield_if_due;
 use ankusa_wal::state::{RowId, RowState};
-use ankusa_wal::{HookId, Seq, SinkName, SinkNo, TaskClass, mutations};
+use ankusa_wal::{HookId, Seq, SinkName, SinkNo, TaskClass, planted};
 
 use super::{Dispatch, Dispatcher};
 use crate::dispatch::queue::sequence::Sequence;
@@ -282,7 +282,7 @@ impl<B: Backlog + 'static> Dispatcher<B> {
     /// Lets the dead letters of a hook block their groups, if their sinks have `on_dead_letter: block`. A
     /// rescue can store a hook that has some already.
     pub(super) fn add_dead_letters(&self, seq: Seq) {
-        if mutations::is("copied_dead_letter_does_not_block") {
+        if planted!(CopiedDeadLetterDoesNotBlock) {
             return;
         }
         self.backlog.with_state(|state| {

@@ -226,7 +226,7 @@ impl Controller {
         quiet_ms: u64,
         now_ms: u64,
     ) {
-        if !is_outage(took_ms, quiet_ms) || ankusa_wal::mutations::is("window_keeps_early_steps") {
+        if !is_outage(took_ms, quiet_ms) || ankusa_wal::planted!(WindowKeepsEarlySteps) {
             return;
         }
         let earlier = self

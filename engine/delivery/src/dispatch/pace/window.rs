@@ -83,9 +83,8 @@ impl Window {
             .accepted_above
             .saturating_add(u32::from(level > self.tested));
         // The first size may come from an outage, so only a failed trial shows that the consumer has a limit.
-        let has_failed = hangs_under_load
-            || self.price > PRICE_MIN
-            || ankusa_wal::mutations::is("window_always_waits");
+        let has_failed =
+            hangs_under_load || self.price > PRICE_MIN || ankusa_wal::planted!(WindowAlwaysWaits);
         let is_early = now_ms < self.next_trial_ms;
         if self.credit <= self.price || (has_failed && is_early) {
             return false;

@@ -56,7 +56,7 @@ impl Receipt {
     }
 
     pub(crate) fn is_of_hook(&self, id: HookId) -> bool {
-        self.hook == Self::hash(id) || ankusa_wal::mutations::is("receipt_ignores_hook_id")
+        self.hook == Self::hash(id) || ankusa_wal::planted!(ReceiptIgnoresHookId)
     }
 
     pub(crate) fn is_of_attempt(&self, attempt: u32) -> bool {

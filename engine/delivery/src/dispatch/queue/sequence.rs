@@ -26,7 +26,7 @@ use std::rc::Rc;
 
 use ankusa_config::grouping::SequenceRules;
 use ankusa_routing::{GroupKey, HashedGroup};
-use ankusa_wal::{HookId, Seq, mutations};
+use ankusa_wal::{HookId, Seq, planted};
 
 /// The limit on the bursts of a sink on one shard, and on its chains, which bounds their memory. At the
 /// limit of bursts, a new one makes the burst with the earliest end finish at once. At the limit of
@@ -279,7 +279,7 @@ impl Sequence {
 
     /// Moves a row past the stage of the burst: into its chain, or to the scheduler.
     fn pass(&mut self, seq: Seq, key: Key) {
-        if (self.rules.is_ordered || !key.is_empty()) && !mutations::is("order_ignored") {
+        if (self.rules.is_ordered || !key.is_empty()) && !planted!(OrderIgnored) {
             self.members.insert(seq, Rc::clone(&key));
             if let Some(chain) = self.chains.get_mut(&key) {
                 chain.waiting.insert(seq);
@@ -309,7 +309,7 @@ impl Sequence {
             // The newest hook has the highest ID, but not always the highest seq: a hook from
             // quarantine is stored late, and keeps the ID of its arrival.
             hooks.sort_unstable();
-            if mutations::is("debounce_keeps_oldest") {
+            if planted!(DebounceKeepsOldest) {
                 hooks.reverse();
             }
             if let Some((newest, seq)) = hooks.pop() {

@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ankusa_routing::order::{CAUGHT_UP, GroupHead, NodeOrder, Rank, Seat, Token, Turn};
-use ankusa_wal::{Seq, ShardId, mutations};
+use ankusa_wal::{Seq, ShardId, planted};
 
 use super::sequence::{Change, Key, Sequence};
 
@@ -290,7 +290,7 @@ impl SharedOrder {
         };
         group.active.take_if(|active| *active == seq);
         let sync = self.syncs_begun + 1;
-        if let Some(head) = group.head.filter(|_| !mutations::is("order_before_sync")) {
+        if let Some(head) = group.head.filter(|_| !planted!(OrderBeforeSync)) {
             let before = group.ended.replace(Ended {
                 rank: head.rank,
                 sync,
@@ -346,7 +346,7 @@ impl SharedOrder {
         self.refresh(key, local);
         self.offered.insert(seq);
         let replay = self.late.get(&seq).map_or(replay, |late| late.replay);
-        match replay.filter(|_| !mutations::is("order_ignores_replays")) {
+        match replay.filter(|_| !planted!(OrderIgnoresReplays)) {
             Some(replay) => {
                 let stamp = (local.stamp_of)(seq).unwrap_or(0);
                 self.before_replay
@@ -435,7 +435,7 @@ impl SharedOrder {
         // Below this stamp, every other shard has passed all its hooks to the sequences of their
         // sinks.
         let progress = self.node.progress_beside(self.shard);
-        let read = match mutations::is("order_ignores_unread") {
+        let read = match planted!(OrderIgnoresUnread) {
             true => CAUGHT_UP,
             false => progress.min(self.seat.unread_of_others()),
         };

@@ -487,7 +487,7 @@ impl Scheduler {
     pub(crate) fn set_grouped(&mut self, sink: SinkNo, is_grouped: bool, is_ordered: bool) {
         self.lanes.get_mut(sink).is_ordered = is_ordered;
         self.lanes.get_mut(sink).is_grouped =
-            is_grouped && !ankusa_wal::mutations::is("groups_share_a_queue");
+            is_grouped && !ankusa_wal::planted!(GroupsShareAQueue);
     }
 
     fn bucket(&mut self, row: RowId, sink: SinkNo, rows: &impl Rows) -> u16 {

@@ -19,7 +19,7 @@ use ankusa_routing::order::Token;
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::system::{Size, System};
 use ankusa_wal::data_dir::shard_dir;
-use ankusa_wal::{BackupSource, Lsn, Seq, ShardId, mutations};
+use ankusa_wal::{BackupSource, Lsn, Seq, ShardId, mutations, planted};
 
 use super::pins::{self, Answer};
 use super::throttle::Throttle;
@@ -154,7 +154,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
 
     /// IMPORTANT: no copy may outlast its run, even a failed one. The next run deletes leftovers.
     fn finish(mut self, started: Result<(), RunError>) -> Result<(), RunError> {
-        let ended = self.wait_until_running(usize::from(mutations::is("backup_outruns_a_copy")));
+        let ended = self.wait_until_running(usize::from(planted!(BackupOutrunsACopy)));
         started.and(ended)
     }
 
@@ -333,10 +333,7 @@ fn receive<T>(parts: &Parts, shard: ShardId, answer: &Receiver<T>) -> Result<T, 
 fn pause_order(parts: &Parts) -> Result<Option<Token>, RunError> {
     let (reply, answer) = sync_channel(1);
     call(&parts.system, &parts.mesh, ShardId(0), move |core| {
-        let order = core
-            .node
-            .order()
-            .filter(|_| !mutations::is("order_ignores_backups"));
+        let order = core.node.order().filter(|_| !planted!(OrderIgnoresBackups));
         let _ = reply.try_send(order.filter(|own| own.is_in_use()).map(|own| own.pause()));
     });
     receive(parts, ShardId(0), &answer)

@@ -18,7 +18,7 @@ use ankusa_ring::lock;
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::metrics::{BackupResult, Metric, Registry};
 use ankusa_runtime::system::System;
-use ankusa_wal::{Seq, mutations};
+use ankusa_wal::{Seq, planted};
 
 use super::copy::{Copies, ShardEnd};
 use super::early::EarlyBackups;
@@ -225,7 +225,7 @@ impl Worker {
                     let _ = done.try_send(());
                 }
                 Ok(BackupRequest::Last(_))
-                    if mutations::is("stop_only_copies_ahead")
+                    if planted!(StopOnlyCopiesAhead)
                         && self.parts.shared.expects_restart.load(Ordering::SeqCst) =>
                 {
                     return;

@@ -448,7 +448,7 @@ impl Selection {
         self.ids.contains(&id)
             || self.status == Some(StatusFilter::Mismatch)
             || self.reason.as_deref() == reason_word(MISMATCH)
-            || ankusa_wal::mutations::is("replay_sends_mismatches")
+            || ankusa_wal::planted!(ReplaySendsMismatches)
     }
 
     /// Whether a dead letter with this stored reason code matches.

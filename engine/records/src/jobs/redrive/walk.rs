@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use ankusa_runtime::merge::{Merge, Next};
 use ankusa_wal::state::{DeadCursor, DeadLetter, HookSlot, Row};
-use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo, State, Store, mutations};
+use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo, State, Store, planted};
 
 use super::job::Page;
 use crate::jobs::scan::dead_letters::{died_ms, received_ms};
@@ -116,7 +116,7 @@ impl Walk {
         for row in rows.into_iter().map(|row| state.row(row)) {
             match selected(state, page, row) {
                 // A count needs no order.
-                Some(letter) if page.dry_run || mutations::is("replay_newest_first") => {
+                Some(letter) if page.dry_run || planted!(ReplayNewestFirst) => {
                     self.make_ready(state, letter, page, judge);
                 }
                 Some(letter) => self.merge.add_run(row.slot.0 / BLOCK_SLOTS, letter),

@@ -9,7 +9,7 @@ use ankusa_net::server::{Request, Response};
 use ankusa_routing::Piece;
 use ankusa_runtime::budget::Amount;
 use ankusa_runtime::metrics::{IngestOutcome as Outcome, Metric};
-use ankusa_wal::{Disk, HookId, Host, mutations};
+use ankusa_wal::{Disk, HookId, Host, planted};
 use bytes::Bytes;
 
 use super::claim::{Candidate, Holders, Window};
@@ -62,7 +62,7 @@ impl<'a> Template<'a> {
         NewHook {
             request: head.with_body(element.body().clone()),
             source: Rc::clone(&request.source),
-            id: match request.is_from_quarantine && mutations::is("release_mints_element_ids") {
+            id: match request.is_from_quarantine && planted!(ReleaseMintsElementIds) {
                 true => {
                     let random = fingerprint::random_bits(host, element.body()).await;
                     Minter::new(0).mint(request.received_at_ms, random)
@@ -214,7 +214,7 @@ impl<D: Disk> Ingest<D> {
                     tally.duplicates += 1;
                     original
                 }
-                Err(_) if mutations::is("batch_ignores_failure") => continue,
+                Err(_) if planted!(BatchIgnoresFailure) => continue,
                 Err(failure) => {
                     tally.has_failed_commit |= is_queued;
                     tally.fail(failure);

@@ -21,7 +21,7 @@ use ankusa_routing::dedupe::is_gzip;
 use ankusa_routing::{Piece, Shortage, SplitError, SplitLimits};
 use ankusa_runtime::budget::{Amount, Lease};
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
-use ankusa_wal::{Disk, Verification, mutations};
+use ankusa_wal::{Disk, Verification, planted};
 use bytes::Bytes;
 use futures_lite::FutureExt as _;
 
@@ -209,7 +209,7 @@ impl<D: Disk> Ingest<D> {
                 .then_some(())
                 .ok_or(Shortage::Store);
         }
-        if mutations::is("large_batch_ignores_room") {
+        if planted!(LargeBatchIgnoresRoom) {
             return Ok(());
         }
         if !room.has_reserve_beside(size) {

@@ -65,3 +65,11 @@ pub trait Host {
     /// 64 random bits; not for secrets.
     fn random(&self) -> u64;
 }
+
+/// Completes at the next multiple of `interval`, so that periodic tasks share one wake-up.
+pub fn next_tick(host: &dyn Host, interval: Duration) -> LocalFuture<()> {
+    let interval_us = interval.as_micros() as u64;
+    host.sleep(Duration::from_micros(
+        interval_us - host.mono_us() % interval_us,
+    ))
+}

@@ -105,7 +105,7 @@ impl Dual {
             publisher: self.log.publisher() as Rc<dyn Publisher>,
             host: Rc::clone(host) as Rc<dyn Host>,
             claims,
-            metrics: Rc::clone(metrics),
+            observer: Rc::new(LogMetrics(Rc::clone(metrics))),
         });
         way.start();
         way

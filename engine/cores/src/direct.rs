@@ -14,10 +14,10 @@ use ankusa_config::Config;
 use ankusa_delivery::dispatch::{
     AttemptCause, AttemptOutcome, LastFailure, Limits, Parsed, Plan, Report, SinkTable,
 };
+use ankusa_limits::budget::{Amount, Budgets, Lease, Resource};
+use ankusa_limits::log_limited;
 use ankusa_routing::{Decision, Filters, Request};
-use ankusa_runtime::budget::{Amount, Budgets, Lease, Resource};
 use ankusa_runtime::hasher::Hasher;
-use ankusa_runtime::log_limited;
 use ankusa_runtime::metrics::{CoreMetrics, Metric, SourceSinkLabel};
 use ankusa_runtime::names::SinkId;
 use ankusa_wal::format::envelope;

@@ -4,11 +4,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use ankusa_config::Config;
+use ankusa_limits::budget::Headroom;
 use ankusa_net::client::CallError;
 use ankusa_ring::lock;
 use ankusa_routing::order::NodeOrder;
 use ankusa_runtime::RecentHooks;
-use ankusa_runtime::budget::Headroom;
 use ankusa_runtime::executor::Backend;
 use ankusa_runtime::gaps::Gaps;
 use ankusa_runtime::names::SourceId;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use ankusa_config::Config;
 use ankusa_delivery::dispatch::{self, Limits, SinkTable};
 use ankusa_delivery::sinks::CoreSinks;
+use ankusa_limits::budget::Budgets;
 use ankusa_routing::order::NodeOrder;
-use ankusa_runtime::budget::Budgets;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::{Host, TaskClass};
 

@@ -80,7 +80,7 @@ pub struct NodeParts {
     pub keeper: HomeKeeper,
     pub mesh: Mesh<Message>,
     pub cores: usize,
-    pub headroom: Arc<ankusa_runtime::budget::Headroom>,
+    pub headroom: Arc<ankusa_limits::budget::Headroom>,
     pub backups: Backups,
     pub intake: Option<Arc<Intake>>,
 }

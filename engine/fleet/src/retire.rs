@@ -143,7 +143,7 @@ pub fn finish(fleet: &Fleet, mut wait: impl FnMut(Duration) -> bool) -> Result<(
             Ok(true) => break Ok(()),
             Ok(false) => {}
             Err(error @ (RetireError::Store(_) | RetireError::Io(_))) => {
-                ankusa_runtime::log_limited!(warn, Duration::from_secs(30), "retiring: {error}");
+                ankusa_limits::log_limited!(warn, Duration::from_secs(30), "retiring: {error}");
             }
             Err(error) => break Err(error),
         }

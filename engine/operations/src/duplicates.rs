@@ -54,7 +54,7 @@ pub fn listener(core: &Rc<Core>) -> Box<dyn Fn(HookId)> {
 }
 
 fn log_failure(error: impl std::fmt::Display) {
-    ankusa_runtime::log_limited!(warn, LOG_INTERVAL, %error, "the dead letters of a resent hook may not be retried");
+    ankusa_limits::log_limited!(warn, LOG_INTERVAL, %error, "the dead letters of a resent hook may not be retried");
 }
 
 async fn drain(core: Rc<Core>, queue: Rc<Queue>) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ankusa_config::resolved::Source;
 use ankusa_config::routing::RoutingConfig;
-use ankusa_runtime::logging::Site;
+use ankusa_limits::Site;
 use ankusa_runtime::metrics::{CoreMetrics, FilterResult, SourceSinkLabel};
 use ankusa_runtime::names::SinkId;
 use ankusa_wal::hook::Verification;

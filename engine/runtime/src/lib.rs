@@ -1,5 +1,5 @@
 //! What every crate of a node runs on: the [`executor`] and [`disk`] of a core, the [`mesh`] between cores, the
-//! [`system`] of a thread that blocks, node-wide [`budget`]s, [`metrics`] and [`logging`].
+//! [`system`] of a thread that blocks, [`metrics`] and [`logging`].
 //!
 //! It knows no setting and no hook's path. Each module says on which threads it runs. The fleet simulation replaces the
 //! operating system here, through [`system::Simulator`].
@@ -8,8 +8,6 @@
 #![allow(missing_docs)]
 
 pub mod advice;
-mod backoff;
-pub mod budget;
 pub mod build;
 pub mod directory_store;
 pub mod disk;
@@ -44,7 +42,6 @@ pub mod tls_errors;
 mod token_bucket;
 mod trusted_time;
 
-pub use backoff::Backoff;
 pub use flag_file::FlagFile;
 pub use io_task::{IoTask, tokio_runtime};
 pub use pool::{Pool, PoolError, spawn_workers, with_polling};

@@ -11,15 +11,16 @@ use std::time::{Duration, Instant};
 
 use ankusa_config::{CertificateError, Config};
 use ankusa_cores::ingest::{StartupIngest, StartupRefusals};
+use ankusa_limits::log_limited;
 use ankusa_net::server::{
     Handler, Head, HeadDecision, Limits, LimitsError, Refusal, Request, Response, Server,
     ServerGroup, Transport, TransportError,
 };
 use ankusa_net::{ListenError, ReservedPort, ensure_unclaimed, listen, reserve};
+use ankusa_runtime::executor;
 use ankusa_runtime::executor::{Backend, SpawnError};
 use ankusa_runtime::gaps::Gaps;
 use ankusa_runtime::system::System;
-use ankusa_runtime::{executor, log_limited};
 use ankusa_wal::data_dir::{Home, HomeError};
 
 use super::certificate::Certificate;

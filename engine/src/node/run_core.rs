@@ -15,6 +15,7 @@ use ankusa_config::Config;
 use ankusa_config::descriptors::Shares;
 use ankusa_cores::ask::Asks;
 use ankusa_cores::ingest::{Acceptor, DirectDelivery, Ingest, IngestParts};
+use ankusa_cores::log::LogMetrics;
 use ankusa_cores::log::{Intake, LazyPublisher};
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::shard::{CoreObserver, SWEEP};
@@ -29,11 +30,12 @@ use ankusa_net::server::{Limits, Server};
 use ankusa_operations::reload;
 use ankusa_records::health::{lifecycle, readiness};
 use ankusa_recovery::boot::may_deliver;
-use ankusa_runtime::executor::{CoreHost, next_tick};
+use ankusa_runtime::executor::CoreHost;
 use ankusa_runtime::hasher::Hasher;
 use ankusa_runtime::mesh::{Mesh, Port};
 use ankusa_runtime::metrics::Registry;
 use ankusa_wal::data_dir::StoreFacts;
+use ankusa_wal::host::next_tick;
 use ankusa_wal::{Host, TaskClass, mutations};
 use futures_lite::FutureExt;
 
@@ -290,7 +292,7 @@ fn create_publisher(core: &Rc<Core>, intake: &Arc<Intake>) {
         publisher: Rc::clone(&publisher) as Rc<dyn ankusa_intake::Publisher>,
         host: Rc::clone(&core.host) as Rc<dyn Host>,
         claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
-        metrics: Rc::clone(&core.observer.metrics),
+        observer: Rc::new(LogMetrics(Rc::clone(&core.observer.metrics))),
     });
     log.start();
     *core.way.borrow_mut() = Some(publisher);

@@ -6,8 +6,8 @@
 
 use std::rc::Rc;
 
+use ankusa_limits::budget::Amount;
 use ankusa_routing::ORDINARY_ELEMENTS_MAX;
-use ankusa_runtime::budget::Amount;
 use serde_json::Value;
 
 use super::World;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ankusa_cores::shard::Shard;
-use ankusa_runtime::budget::Amount;
+use ankusa_limits::budget::Amount;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{Envelope, HookId, Seq, SinkNo};

@@ -65,12 +65,12 @@ async fn accept(port: Arc<Port>, listener: TcpListener, connections_max: usize) 
                 });
             }
             Err(error) => {
-                ankusa_runtime::log_limited!(warn, minute, %error, "cannot accept a pull connection");
+                ankusa_limits::log_limited!(warn, minute, %error, "cannot accept a pull connection");
                 sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
         if room.available_permits() == 0 {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 minute,
                 connections_max,

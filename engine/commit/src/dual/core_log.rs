@@ -18,8 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_intake::{Answer, Class, Failure, PermanentAbout, Publisher};
-use ankusa_runtime::executor::next_tick;
-use ankusa_runtime::metrics::{CoreMetrics, IntakeRefusal};
+use ankusa_wal::host::next_tick;
 use ankusa_wal::{Host, TaskClass};
 
 use super::breaker::{BreakerState, Event};
@@ -27,6 +26,8 @@ use super::node_log::{NodeLog, PendingSums};
 use super::quota::Lease;
 use super::shard_log::ShardLog;
 use crate::claims::ClaimStore;
+use crate::dual::LogObserver;
+use crate::group::IntakeRefusal;
 use crate::group::driver::{Admitted, LogAnswer};
 
 /// The interval between timer checks.
@@ -58,8 +59,8 @@ pub struct CoreLogParts {
     pub host: Rc<dyn Host>,
     /// Promotes and frees the claims of carried hooks.
     pub claims: Rc<dyn ClaimStore>,
-    /// The core's metrics.
-    pub metrics: Rc<CoreMetrics>,
+    /// Receives the results of publishes and retries.
+    pub observer: Rc<dyn LogObserver>,
 }
 
 /// One core's publisher, and its share of the pending limits.
@@ -129,8 +130,8 @@ impl CoreLog {
         &self.parts.claims
     }
 
-    pub(super) fn metrics(&self) -> &CoreMetrics {
-        &self.parts.metrics
+    pub(super) fn observer(&self) -> &dyn LogObserver {
+        &*self.parts.observer
     }
 
     /// The epoch with which this core tags its publish attempts.
@@ -178,7 +179,7 @@ impl CoreLog {
             return Err(IntakeRefusal::Breaker);
         }
         if !self.lease.take_within_half(&node.limits, bytes) {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 Duration::from_secs(60),
                 "a hook with `on_intake_down: keep` is not stored: half of an intake.pending limit is in use"

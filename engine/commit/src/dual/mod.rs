@@ -27,6 +27,7 @@ pub(crate) mod core_log;
 pub(crate) mod feeder;
 pub(crate) mod marks;
 pub(crate) mod node_log;
+mod observer;
 
 mod overlap;
 pub(crate) mod pending;
@@ -40,6 +41,7 @@ pub use breaker::{BreakerState, Event};
 pub use core_log::{CoreLog, CoreLogParts};
 pub use feeder::{RepublishRequest, Republished, feed};
 pub use node_log::{DualSettings, HeadAsked, NodeLog};
+pub use observer::{Half, LogObserver};
 pub use quota::Lease;
 pub use shard_log::{Halves, ShardLog, settle_carried};
 pub use work::Work;

@@ -6,7 +6,7 @@
 
 use std::cell::{Cell, OnceCell};
 
-use ankusa_runtime::budget::{Amount, Budget};
+use ankusa_limits::budget::{Amount, Budget};
 
 /// The limits on pending records and their bytes.
 #[derive(Debug)]

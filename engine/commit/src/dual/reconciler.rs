@@ -44,7 +44,7 @@ struct Pause {
 
 impl Pause {
     fn fail(&mut self, now_us: u64, most_us: u64) {
-        let backoff = ankusa_runtime::Backoff {
+        let backoff = ankusa_limits::Backoff {
             first_ms: BACKOFF_MIN_US / 1000,
             max_ms: most_us.max(BACKOFF_MIN_US) / 1000,
         };

@@ -27,7 +27,6 @@ use std::task::{Context, Poll, Waker};
 
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
 use ankusa_intake::{Answering, Kind, Outgoing, SinksOf};
-use ankusa_runtime::metrics::Half;
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{HookId, LogOffset, Seq, ShardId, State, WriterId, mutations, planted};
@@ -40,6 +39,7 @@ use super::pending::{Entry, Kept, PendingSet, Progress};
 use super::progress::ShardProgress;
 use super::reconciler::{Actions, Reconciler, Stuck};
 use crate::claims::{Attached, CarriedClaim};
+use crate::dual::Half;
 use crate::group::driver::{LogAnswer, LogHalf};
 use crate::group::log_half::name_sinks;
 
@@ -428,7 +428,7 @@ impl ShardLog {
             }
             let progress = self.pending.borrow_mut().landed(*seq);
             if !matches!(progress, Progress::Unknown) {
-                self.core.metrics().reconciled(Half::Local);
+                self.core.observer().reconciled(Half::Local);
             }
             self.progressed(progress);
         }

@@ -13,8 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_runtime::budget::{Budgets, Lease};
-use ankusa_runtime::metrics::IntakeRefusal;
+use ankusa_limits::budget::{Budgets, Lease};
 use ankusa_wal::format::record::record_len;
 use ankusa_wal::{Disk, GroupBuilder, Host, Outcome, Record, Refusal, Seq, Store, TaskClass};
 use futures_lite::FutureExt;
@@ -27,7 +26,7 @@ use crate::rows::Upgrade;
 
 pub(crate) use super::internal::Written;
 pub(crate) use super::log_half::Admitted;
-pub use super::log_half::{LogAnswer, LogHalf, NotTaken};
+pub use super::log_half::{IntakeRefusal, LogAnswer, LogHalf, NotTaken};
 
 /// Receives the events of a shard's commit.
 pub trait Listener {

@@ -2,11 +2,11 @@
 //! copies that a replay makes. They must stop at a *reserve* of disk space and memory, so that they do not cause
 //! new hooks to be refused.
 //!
-//! Runs on the shard's core. All cores share the measurements, in `ankusa_runtime::budget`.
+//! Runs on the shard's core. All cores share the measurements, in `ankusa_limits::budget`.
 
 use std::sync::Arc;
 
-use ankusa_runtime::budget::{Amount, Budgets, Resource, Shortage};
+use ankusa_limits::budget::{Amount, Budgets, Resource, Shortage};
 use ankusa_wal::Disk;
 use ankusa_wal::store::ShardSpace;
 

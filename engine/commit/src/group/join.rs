@@ -8,7 +8,7 @@
 
 use std::rc::Rc;
 
-use ankusa_runtime::budget::Amount;
+use ankusa_limits::budget::Amount;
 use ankusa_wal::{LogOffset, Lsn, Seq, planted};
 
 use super::{Carried, Carry, Item, QueueLimits, StoredState, Verdict};

@@ -7,7 +7,6 @@
 use std::task::{Context, Poll};
 
 use ankusa_intake::{Class, Failure, PermanentAbout, SinksOf, write_sinks};
-use ankusa_runtime::metrics::IntakeRefusal;
 use ankusa_wal::{HookId, LogOffset, Record, Seq, SinkNo, State};
 
 use super::{Carried, InFlight, LogOutcome, Open};
@@ -107,4 +106,26 @@ pub enum NotTaken {
     Queue,
     /// Admission to the intake log failed. Nothing was written.
     Intake(IntakeRefusal),
+}
+
+/// Why a hook is not admitted to the intake log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IntakeRefusal {
+    /// The log is failing, its settings are unsafe, or another process has taken over the node ID.
+    Breaker,
+    /// Too many hooks lack one of their copies.
+    Backlog,
+    /// The hook exceeds the size limit of a record.
+    RecordTooLarge,
+}
+
+impl IntakeRefusal {
+    /// The reason's name in metrics.
+    pub fn word(self) -> &'static str {
+        match self {
+            IntakeRefusal::Breaker => "breaker",
+            IntakeRefusal::Backlog => "backlog",
+            IntakeRefusal::RecordTooLarge => "record_too_large",
+        }
+    }
 }

@@ -39,9 +39,9 @@ mod usage;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use ankusa_runtime::budget::{Amount, Lease};
+use ankusa_limits::budget::{Amount, Lease};
 use ankusa_wal::{LogOffset, Lsn, Outcome, Seq, planted};
-pub use driver::{Commit, GroupLimits, Listener, LogAnswer, LogHalf, NotTaken};
+pub use driver::{Commit, GroupLimits, IntakeRefusal, Listener, LogAnswer, LogHalf, NotTaken};
 pub(crate) use item::{Carried, Carry, InFlight, LogOutcome, Open};
 pub use item::{Item, StoredState, Verdict};
 use join::{BUILDING, Entry, Group, Half, abandon_if_late, free, join};

@@ -22,8 +22,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ankusa_runtime::executor::next_tick;
 use ankusa_wal::host::LocalFuture;
+use ankusa_wal::host::next_tick;
 use ankusa_wal::{
     Disk, HookRoom, Host, Record, Refusal, Seq, Store, TaskClass, mutations, planted,
 };

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ankusa_runtime::budget::{Amount, Budgets, Lease, Resource};
+use ankusa_limits::budget::{Amount, Budgets, Lease, Resource};
 use ankusa_wal::{SinkNo, State};
 
 use super::{Committer, Item};

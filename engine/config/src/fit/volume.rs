@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use ankusa_runtime::budget::RESERVE_SEGMENTS;
+use ankusa_limits::budget::RESERVE_SEGMENTS;
 use ankusa_wal::data_dir::shard_dir;
 use ankusa_wal::disk::WriteCache;
 use ankusa_wal::{ShardId, SyncMode};

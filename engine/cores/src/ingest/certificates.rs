@@ -77,7 +77,7 @@ impl Certificates {
             .ok_or(Rejection::Unavailable)?;
         let certificate = download.await.ok_or(Rejection::Unavailable)?;
         if !certificate.validity.contains(&now_s) {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 LOG_INTERVAL,
                 url,
@@ -93,7 +93,7 @@ impl Certificates {
         let url = check_url(url, allowed, |_| true)?;
         let fetch = self.fetch.get().ok_or(Rejection::Unavailable)?;
         fetch(url).await.map(drop).map_err(|error| {
-            ankusa_runtime::log_limited!(warn, LOG_INTERVAL, %error, "cannot confirm the subscription with the provider; responding with 503");
+            ankusa_limits::log_limited!(warn, LOG_INTERVAL, %error, "cannot confirm the subscription with the provider; responding with 503");
             Rejection::Unavailable
         })
     }
@@ -119,7 +119,7 @@ impl Certificates {
             false => FIRST_DOWNLOADS_MAX,
         };
         if entries.len() - cached >= running_max {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 LOG_INTERVAL,
                 url,
@@ -137,7 +137,7 @@ impl Certificates {
                 .await
                 .and_then(|pem| Ok(parse(&pem).ok_or("not an RSA certificate in PEM format")?));
             if let Err(error) = &parsed {
-                ankusa_runtime::log_limited!(warn, LOG_INTERVAL, url = name, %error, "cannot download the provider's certificate; responding with 503");
+                ankusa_limits::log_limited!(warn, LOG_INTERVAL, url = name, %error, "cannot download the provider's certificate; responding with 503");
             }
             parsed.ok().map(Rc::new)
         };
@@ -183,7 +183,7 @@ fn check_url<'a>(
         return Ok(url);
     }
     let url = url.split('?').next().unwrap_or_default();
-    ankusa_runtime::log_limited!(
+    ankusa_limits::log_limited!(
         warn,
         LOG_INTERVAL,
         ?url,

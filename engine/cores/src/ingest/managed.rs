@@ -101,7 +101,7 @@ impl ManagedTable {
         let built = Source::build(&self.config, &settings, index, certificates, sink_no);
         let built = built.inspect_err(|error| {
             let interval = std::time::Duration::from_secs(10);
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 error,
                 interval,
                 tenant,

@@ -23,9 +23,9 @@ pub(super) fn not_found(head: &Head<'_>, is_hook: bool) {
     let path = head.path();
     let path = path[..path.len().min(PATH_BYTES_MAX)].escape_ascii();
     if is_hook || head.method() == b"POST" {
-        ankusa_runtime::log_limited!(warn, LOG_INTERVAL, %path, "hook refused: no source has this path; check the URL at the provider");
+        ankusa_limits::log_limited!(warn, LOG_INTERVAL, %path, "hook refused: no source has this path; check the URL at the provider");
     } else {
-        ankusa_runtime::log_limited!(info, LOG_INTERVAL, %path, "request refused: no source has this path");
+        ankusa_limits::log_limited!(info, LOG_INTERVAL, %path, "request refused: no source has this path");
     }
 }
 
@@ -33,7 +33,7 @@ pub(super) fn not_found(head: &Head<'_>, is_hook: bool) {
 pub(super) fn unread_source(head: &Head<'_>) {
     let path = head.path();
     let path = path[..path.len().min(PATH_BYTES_MAX)].escape_ascii();
-    ankusa_runtime::log_limited!(warn, LOG_INTERVAL, %path, "request refused with 503: the node has not yet read the shared settings, which may have a source with this path, or cannot decrypt that source");
+    ankusa_limits::log_limited!(warn, LOG_INTERVAL, %path, "request refused with 503: the node has not yet read the shared settings, which may have a source with this path, or cannot decrypt that source");
 }
 
 /// Logs a 413. `bytes` is the announced length, if there is one. `node_limit` is `http.max_body_bytes`.
@@ -74,13 +74,13 @@ pub(super) fn too_many_values(source: &Source) {
 pub(super) fn invalid(source: &Source, reason: &'static str) {
     let tenant = source.tenant.escape_ascii();
     let source = source.name.escape_ascii();
-    ankusa_runtime::log_limited!(warn, LOG_INTERVAL, %tenant, %source, reason, "hook refused: the request has a wrong method, or is invalid or incomplete");
+    ankusa_limits::log_limited!(warn, LOG_INTERVAL, %tenant, %source, reason, "hook refused: the request has a wrong method, or is invalid or incomplete");
 }
 
 /// Logs a 431.
 pub(super) fn head_too_large(limit: HeadLimit) {
     let (setting, limit) = answers::head_setting(limit);
-    ankusa_runtime::log_limited!(
+    ankusa_limits::log_limited!(
         warn,
         LOG_INTERVAL,
         limit,
@@ -90,7 +90,7 @@ pub(super) fn head_too_large(limit: HeadLimit) {
 
 /// Logs a 408.
 pub(super) fn timeout() {
-    ankusa_runtime::log_limited!(
+    ankusa_limits::log_limited!(
         info,
         LOG_INTERVAL,
         "request refused with 408: it exceeded http.limits.head_timeout_ms or http.limits.body_timeout_ms"
@@ -114,6 +114,6 @@ pub(super) fn unserved(cause: Unserved, client: IpAddr) -> UnservedReason {
         Unserved::TlsInvalid => return UnservedReason::TlsInvalid,
         Unserved::ProxyHeader => return UnservedReason::ProxyHeader,
     };
-    ankusa_runtime::log_limited!(warn, LOG_INTERVAL, %client, "dropped an unverified request at the limit of {limit}");
+    ankusa_limits::log_limited!(warn, LOG_INTERVAL, %client, "dropped an unverified request at the limit of {limit}");
     reason
 }

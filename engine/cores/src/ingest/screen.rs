@@ -201,7 +201,7 @@ impl Source {
             Ok(response) => {
                 let (tenant, source) = (self.tenant.escape_ascii(), self.name.escape_ascii());
                 let status = response.status();
-                ankusa_runtime::log_limited!(info, super::refusals::LOG_INTERVAL, %tenant, %source, status, "answered a handshake");
+                ankusa_limits::log_limited!(info, super::refusals::LOG_INTERVAL, %tenant, %source, status, "answered a handshake");
                 Screening::Respond(Box::new(response))
             }
             // Also under `accept_flag`: a handshake is not a hook.

@@ -11,12 +11,14 @@ mod adapter;
 pub(crate) mod bucket;
 mod lazy_publisher;
 mod memory;
+mod metrics;
 pub(crate) mod status;
 mod topic;
 
 pub use adapter::{Adapter, SimulatedLog};
 pub use bucket::{BucketLog, Pass, ROOT, VERSIONING_ADVICE};
 pub use lazy_publisher::LazyPublisher;
+pub use metrics::LogMetrics;
 pub(crate) use status::Status;
 pub use status::{Obstacle, Phase};
 pub use topic::{Topic, with_command_config};

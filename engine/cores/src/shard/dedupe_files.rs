@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ankusa_runtime::budget::{Amount, Budget, Budgets, Lease, Resource};
+use ankusa_limits::budget::{Amount, Budget, Budgets, Lease, Resource};
 use ankusa_wal::{Disk, Host, Store};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -35,7 +35,7 @@ impl WindowMonitor {
             oldest.map_or(0, |id| age_s(id, now_ms)),
         );
         if self.last_evicted.replace(evicted) != evicted {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 WARN_INTERVAL,
                 window_seconds,

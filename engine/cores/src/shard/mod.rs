@@ -26,7 +26,7 @@ use ankusa_commit::dual::{RepublishRequest, feed};
 use ankusa_commit::group::{Commit, GroupLimits, Listener, LogHalf, QueueLimits};
 use ankusa_config::Config;
 use ankusa_delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
-use ankusa_runtime::budget::Budgets;
+use ankusa_limits::budget::Budgets;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::generation::{GenerationDamage, GenerationFault, is_gone};

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ankusa_config::Config;
+use ankusa_limits::Site;
 use ankusa_net::server::MalformedPart;
 use ankusa_routing::dedupe::MissingKey;
-use ankusa_runtime::logging::Site;
 use ankusa_runtime::metrics::recent::RecentLatency;
 use ankusa_runtime::metrics::{
     CoreMetrics, IngestOutcome, IntakeRefusal, Metric, RefusedReason, Registry, SourceLabel,
@@ -178,7 +178,7 @@ impl Observer for CoreObserver {
     fn malformed(&self, doubt: MalformedPart) {
         self.metrics.malformed(doubt);
         let reason = doubt.word();
-        ankusa_runtime::log_limited!(
+        ankusa_limits::log_limited!(
             info,
             MALFORMED_EVERY,
             reason,

@@ -142,7 +142,7 @@ impl NamedSink {
             && let Err(error) = self.check_filter(&delivery.hook).await
         {
             let hook = delivery.hook.id;
-            ankusa_runtime::log_limited!(warn, REJECTION_LOG_INTERVAL, tenant, source, sink, %hook, %error, "a filter holds a hook back");
+            ankusa_limits::log_limited!(warn, REJECTION_LOG_INTERVAL, tenant, source, sink, %hook, %error, "a filter holds a hook back");
             report.error = Some(error.to_string());
             return AttemptOutcome::Permanent {
                 cause: AttemptCause::Filter,
@@ -167,7 +167,7 @@ impl NamedSink {
             }
             let hook = delivery.hook.id;
             if let Some(Err(error)) = &shaped.key {
-                ankusa_runtime::log_limited!(
+                ankusa_limits::log_limited!(
                     warn, KEY_LOG_INTERVAL, tenant, source, sink, %hook, %error,
                     "key_from failed; the message gets the default key"
                 );
@@ -221,7 +221,7 @@ impl NamedSink {
         match outcome.cause() {
             None => tracing::debug!(tenant, source, sink, %hook, "hook delivered"),
             Some(cause) if matches!(outcome, AttemptOutcome::Permanent { .. }) => {
-                ankusa_runtime::log_limited!(warn, REJECTION_LOG_INTERVAL, tenant, source, sink, %hook, %cause, error, "sink rejected the hook");
+                ankusa_limits::log_limited!(warn, REJECTION_LOG_INTERVAL, tenant, source, sink, %hook, %cause, error, "sink rejected the hook");
             }
             Some(cause) if outcome.is_made() => {
                 tracing::debug!(tenant, source, sink, %hook, %cause, error, "hook not delivered");

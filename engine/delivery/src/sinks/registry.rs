@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, Weak};
 use ankusa_config::resolved::Sink;
 use ankusa_config::sink_types::Transport;
 use ankusa_config::{Config, Secret, SinkKind};
+use ankusa_limits::budget;
 use ankusa_ring::lock;
-use ankusa_runtime::budget;
 
 use super::auth::TokenCache;
 use super::broker_clients::Clients;

@@ -10,6 +10,7 @@ use ankusa_commit::claims::{ClaimRouter, ClaimStore};
 use ankusa_commit::dual::{CoreLog, CoreLogParts, DualSettings, NodeLog, ShardLog};
 use ankusa_config::{Config, Env, load};
 use ankusa_cores::ingest::{Ingest, IngestLimits, IngestParts, Observer, Readiness, SourceTable};
+use ankusa_cores::log::LogMetrics;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::shard::fixture::{self, Given};
 use ankusa_intake::Class;
@@ -225,7 +226,7 @@ impl Rig {
             publisher: Rc::new(ScriptPublisher(Rc::clone(&script))),
             host: Rc::clone(&host_dyn),
             claims: Rc::clone(&claims),
-            metrics: Rc::clone(&observer.metrics),
+            observer: Rc::new(LogMetrics(Rc::clone(&observer.metrics))),
         });
         core.start();
         parts.store.hash_key = HASH_KEY;

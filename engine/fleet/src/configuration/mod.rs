@@ -14,14 +14,15 @@ use std::time::Duration;
 use ankusa_config::Config;
 use ankusa_config::snapshot::Snapshot;
 use ankusa_cores::{Hold, RetentionHold};
+use ankusa_limits::Backoff;
 use ankusa_records::health::problems::{Code, Problem, Subject};
 use ankusa_recovery::backup::owner;
 use ankusa_ring::lock;
+use ankusa_runtime::FlagFile;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::gaps::Missing;
 use ankusa_runtime::objects::StoreError;
 use ankusa_runtime::system::Signal;
-use ankusa_runtime::{Backoff, FlagFile};
 
 use self::record::{OBJECT, RELEASE, Record, is_shared};
 use super::Fleet;

@@ -125,7 +125,7 @@ impl<'a> Supervisor<'a> {
     fn report_down(&self, error: &FleetError) {
         self.publish.send_replace(None);
         self.registry.node_set(Metric::DedupeFleetDown, 1);
-        ankusa_runtime::log_limited!(error, LOG_INTERVAL, "fleet dedupe is unavailable: {error}");
+        ankusa_limits::log_limited!(error, LOG_INTERVAL, "fleet dedupe is unavailable: {error}");
     }
 
     async fn check_until_failure(&self, connection: &Connection) -> FleetError {
@@ -135,7 +135,7 @@ impl<'a> Supervisor<'a> {
             .iter()
             .any(ServerInfo::evicts)
         {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 LOG_INTERVAL,
                 "Redis evicts dedupe keys when it is full; set maxmemory-policy noeviction"
@@ -231,7 +231,7 @@ impl<'a> Supervisor<'a> {
             0,
             self.protocol.system.wall_ms() / 1000,
         );
-        ankusa_runtime::log_limited!(
+        ankusa_limits::log_limited!(
             error,
             LOG_INTERVAL,
             "Redis may have lost dedupe keys, so a retry that reaches another node may be accepted \
@@ -256,7 +256,7 @@ impl<'a> Supervisor<'a> {
         info.await.unwrap_or_else(|error| {
             if error.is_misconfiguration() {
                 self.is_info_denied.set(true);
-                ankusa_runtime::log_limited!(
+                ankusa_limits::log_limited!(
                     warn,
                     LOG_INTERVAL,
                     "Redis refuses INFO, so evictions are not detected; allow +info for its user"

@@ -173,7 +173,7 @@ impl<'a> Worker<'a> {
         if dropped > 0 {
             self.registry
                 .node_add(Metric::DedupeFleetDropped, 0, dropped as u64);
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 LOG_INTERVAL,
                 "more than {BACKLOG_MAX} dedupe keys are waiting for Redis; the oldest will be \
@@ -231,7 +231,7 @@ impl<'a> Worker<'a> {
             let answer = match replies.get(index).map(|reply| parse_reply(reply)) {
                 Some(Ok(answer)) => answer,
                 Some(Err(error)) => {
-                    ankusa_runtime::log_limited!(error, LOG_INTERVAL, "{error}");
+                    ankusa_limits::log_limited!(error, LOG_INTERVAL, "{error}");
                     FleetAnswer::Unavailable
                 }
                 None => FleetAnswer::Unavailable,

@@ -18,9 +18,9 @@ use ankusa_cores::{Core, ask};
 use ankusa_intake::verify::{is_known_identity, is_other_log};
 use ankusa_intake::{AskError, Bounds, Readiness, Verified};
 use ankusa_recovery::Stamp;
-use ankusa_runtime::executor::next_tick;
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::states::LogState;
+use ankusa_wal::host::next_tick;
 use ankusa_wal::{Host, IntakeIdentity, TaskClass};
 use futures_lite::FutureExt;
 

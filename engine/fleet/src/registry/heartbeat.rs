@@ -38,7 +38,7 @@ pub(crate) fn run(fleet: &Fleet) {
             absence::note_serving(&fleet.config().node.data_dir, fleet.system.wall_ms())
         {
             let wait = Duration::from_secs(3600);
-            ankusa_runtime::log_limited!(warn, wait, %error, "cannot write served-at in the data directory");
+            ankusa_limits::log_limited!(warn, wait, %error, "cannot write served-at in the data directory");
         }
         let result = round(fleet, is_due, is_new);
         if result.is_ok() && std::mem::take(&mut is_new) {

@@ -58,7 +58,7 @@ pub enum RescueError {
     #[error("the rescuer is at half of {0}")]
     Limit(store::Limit),
     #[error("on the rescuer, {0}")]
-    Shortage(#[from] ankusa_runtime::budget::Shortage),
+    Shortage(#[from] ankusa_limits::budget::Shortage),
     #[error("cannot store a hook: {0}")]
     Wal(#[from] RowError),
     #[error("the store has reached its limit of sink names")]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ankusa_commit::rows::{Batch, RowError, table};
 use ankusa_cores::Core;
 use ankusa_cores::ingest::Entry;
-use ankusa_runtime::budget::Amount;
+use ankusa_limits::budget::Amount;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::{DeadLetter, RowState};

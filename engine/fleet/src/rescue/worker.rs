@@ -305,7 +305,7 @@ fn probe(
     })?;
     if answers || mark.advance(fleet, &id)?.is_some() {
         let wait = Duration::from_secs(60);
-        ankusa_runtime::log_limited!(
+        ankusa_limits::log_limited!(
             info,
             wait,
             node = id,

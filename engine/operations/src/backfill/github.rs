@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ankusa_config::backfill::{BackfillConfig, Credential, private_key};
 use ankusa_cores::{FetchError, Outbound};
+use ankusa_limits::Backoff;
 use ankusa_net::client::Answer;
-use ankusa_runtime::Backoff;
 use ankusa_wal::Host;
 use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use base64::Engine as _;

@@ -18,12 +18,12 @@ use ankusa_commit::rows::Batch;
 use ankusa_commit::rows::table::ERASURES;
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
+use ankusa_limits::Backoff;
 use ankusa_records::archive::erase::{self, Rewrite};
 use ankusa_records::archive::{ALWAYS, Archive, ArchiveError, HOUR_MS, Listing, Period, readers};
 use ankusa_records::jobs::scan::dead_letters::received_ms;
-use ankusa_runtime::Backoff;
 use ankusa_runtime::disk::NodeDisk;
-use ankusa_runtime::executor::next_tick;
+use ankusa_wal::host::next_tick;
 use ankusa_wal::{HookId, Host};
 
 use super::bytes::{NO_TIMEOUT, waits_for_command};
@@ -160,7 +160,7 @@ pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
             let has_changed = match clear(&core, hour, &rows).await {
                 Ok(has_changed) => has_changed,
                 Err(error) => {
-                    ankusa_runtime::log_limited!(warn, Duration::from_secs(60), %error, "cannot remove erased hooks from the archive; this is retried");
+                    ankusa_limits::log_limited!(warn, Duration::from_secs(60), %error, "cannot remove erased hooks from the archive; this is retried");
                     set_error(&core, Some(error.to_string()));
                     failed.insert(
                         hour,

@@ -16,15 +16,16 @@ use ankusa_config::Config;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
 use ankusa_fleet::rescue;
+use ankusa_limits::Backoff;
+use ankusa_limits::budget::{Headroom, Shortage};
 use ankusa_records::erase;
 use ankusa_records::health::problems::{Code, Problem, Subject};
 use ankusa_ring::lock;
-use ankusa_runtime::budget::{Headroom, Shortage};
 use ankusa_runtime::disk::NodeDisk;
-use ankusa_runtime::executor::next_tick;
+use ankusa_runtime::element_id;
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::text::time;
-use ankusa_runtime::{Backoff, element_id};
+use ankusa_wal::host::next_tick;
 use ankusa_wal::store::{Scrub, ScrubError, ScrubSpace};
 use ankusa_wal::{HookId, Host, TaskClass, planted};
 
@@ -258,7 +259,7 @@ async fn overwrite_shards(core: Rc<Core>, ids: Arc<[HookId]>, is_resumed: bool) 
         while let Err(error) = scrub.run(&is_erased, &loan).await {
             if let ScrubError::Paused = error {
                 let shortage = loan.shortage.get();
-                ankusa_runtime::log_limited!(
+                ankusa_limits::log_limited!(
                     warn,
                     Duration::from_secs(60),
                     "an erasure is paused: {shortage}"

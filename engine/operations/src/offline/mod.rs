@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use ankusa_commit::claims::ClaimRouter;
 use ankusa_commit::dual::{CoreLog, CoreLogParts, NodeLog};
 use ankusa_config::{Config, IntakeConfig};
+use ankusa_cores::log::LogMetrics;
 use ankusa_cores::log::{Adapter, Topic, dual_settings};
 use ankusa_cores::shard::home::{HomeKeeper, node_state};
 use ankusa_cores::shard::{self, CoreObserver, Shard, ShardParts};
@@ -638,7 +639,7 @@ impl OfflineCore {
             publisher: publisher.map_err(why)?,
             host: Rc::clone(host) as Rc<dyn Host>,
             claims: Rc::new(router),
-            metrics: Rc::clone(&observer.metrics),
+            observer: Rc::new(LogMetrics(Rc::clone(&observer.metrics))),
         });
         core_log.start();
         Ok(OfflineCore {

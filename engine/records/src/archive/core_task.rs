@@ -6,8 +6,8 @@ use std::time::Duration;
 use ankusa_cores::Core;
 use ankusa_cores::shard::SWEEP;
 use ankusa_recovery::boot::may_deliver;
-use ankusa_runtime::executor::next_tick;
 use ankusa_runtime::metrics::Metric;
+use ankusa_wal::host::next_tick;
 use ankusa_wal::{Host, Record, TaskClass};
 
 use super::feeder::{Feeder, each_held};

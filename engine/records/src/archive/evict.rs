@@ -97,7 +97,7 @@ impl Evictor {
             log_failure(&error.into());
         }
         if evicted.hooks > 0 {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 Duration::from_secs(600),
                 "disk space is low: deleting the oldest delivered hooks from the archive"
@@ -276,5 +276,5 @@ pub(super) fn remove_hooks(
 }
 
 fn log_failure(error: &ArchiveError) {
-    ankusa_runtime::log_limited!(warn, Duration::from_secs(60), %error, "cannot evict hooks from the archive; this is retried");
+    ankusa_limits::log_limited!(warn, Duration::from_secs(60), %error, "cannot evict hooks from the archive; this is retried");
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
+use ankusa_limits::budget::{Amount, PAUSE_PERCENT};
 use ankusa_recovery::objects::BackupStore;
-use ankusa_runtime::budget::{Amount, PAUSE_PERCENT};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_syntax::BATCH_ID;
 use ankusa_wal::format::{envelope, mismatch};

@@ -7,9 +7,10 @@ use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
 use ankusa_cores::{ErasedIds, LastUploadError, NodeState, SharedStore};
+use ankusa_limits::Backoff;
 use ankusa_runtime::metrics::{Metric, Registry};
+use ankusa_runtime::spawn_workers;
 use ankusa_runtime::system::{Signal, System};
-use ankusa_runtime::{Backoff, spawn_workers};
 
 use super::encoder::Object;
 use super::feeder::Receipt;

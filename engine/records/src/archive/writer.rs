@@ -10,7 +10,7 @@ mod tests;
 use std::sync::Arc;
 
 use ankusa_cores::LastUploadError;
-use ankusa_runtime::budget::Headroom;
+use ankusa_limits::budget::Headroom;
 
 use super::encoder::Queue;
 use super::feeder::{Batch, Outlet};

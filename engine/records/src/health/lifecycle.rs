@@ -16,10 +16,10 @@ use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::{AttemptCause, AttemptOutcome, Parsed, Plan, Report, SinkTable};
 use ankusa_runtime::disk::NodeDisk;
-use ankusa_runtime::executor::next_tick;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::format::envelope;
 use ankusa_wal::hook::{HookDraft, HookExtra, Verification};
+use ankusa_wal::host::next_tick;
 use ankusa_wal::state::TRAIL_ROWS_MAX;
 use ankusa_wal::{
     Envelope, HookId, Host, Record, Seq, SinkName, SinkNo, State, TaskClass, TrailRow,
@@ -246,7 +246,7 @@ pub(super) async fn attempt(
     let retry_after_ms = outcome.requested_delay_ms().unwrap_or(0);
     let response = report.excerpt();
     let error = report.error;
-    ankusa_runtime::log_limited!(warn, LOG_INTERVAL, sink, %cause, error, "cannot deliver a lifecycle event; retrying");
+    ankusa_limits::log_limited!(warn, LOG_INTERVAL, sink, %cause, error, "cannot deliver a lifecycle event; retrying");
     Err(FailedAttempt {
         text: error.unwrap_or_else(|| cause.to_string()),
         response,

@@ -11,9 +11,9 @@ use ankusa_config::Config;
 use ankusa_config::fit::{HOOK_BYTES, SINK_BYTES};
 use ankusa_config::memory::{self, MemoryLimit};
 use ankusa_cores::{Core, NodeState};
+use ankusa_limits::budget::{Amount, HOOKS_MIN, PAUSE_PERCENT, Resource};
 use ankusa_ring::lock;
 use ankusa_runtime::advice::Advice;
-use ankusa_runtime::budget::{Amount, HOOKS_MIN, PAUSE_PERCENT, Resource};
 use ankusa_runtime::metrics::{Metric, Registry};
 
 use super::problems::{Code, Problem, Subject};
@@ -138,7 +138,7 @@ pub fn start(state: &mut NodeState, config: &Config, registry: &Arc<Registry>) -
             ));
             drop(current);
             if let Some(problem) = limits.problem(usage) {
-                ankusa_runtime::log_limited!(warn, Duration::from_secs(60), "{}", problem.message);
+                ankusa_limits::log_limited!(warn, Duration::from_secs(60), "{}", problem.message);
             }
             system.sleep(INTERVAL);
         }

@@ -83,7 +83,7 @@ impl Copies {
                 INTERVAL
             };
             if let Some(error) = &error {
-                ankusa_runtime::log_limited!(warn, Duration::from_secs(600), %error, "cannot copy the history to or from the archive; this is retried");
+                ankusa_limits::log_limited!(warn, Duration::from_secs(600), %error, "cannot copy the history to or from the archive; this is retried");
             }
             lock(&self.shared.status).upload_error = error.map(|error| error.to_string());
             if let Ok(done) = request {

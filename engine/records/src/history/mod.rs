@@ -45,9 +45,9 @@ use ankusa_config::Config;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{ArchiveReaders, Core, NodeState, SharedStore, ask};
 use ankusa_delivery::history::{Feed, Spares};
+use ankusa_limits::budget::Headroom;
 use ankusa_recovery::objects::LocalStore;
 use ankusa_ring::lock;
-use ankusa_runtime::budget::Headroom;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_runtime::system::System;
@@ -467,7 +467,7 @@ impl History {
         }
         if dropped > 0 {
             registry.node_add_series(Metric::HistoryDropped, 0, dropped);
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 Duration::from_secs(60),
                 dropped,

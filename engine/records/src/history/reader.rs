@@ -358,7 +358,7 @@ impl<'a> Reader<'a> {
             Err(ArchiveError::Store(error)) if error.kind() == ErrorKind::NotFound => {
                 if self.replacements() != self.replacements_before {
                     // Some of its hooks may now be in an object that was not listed.
-                    ankusa_runtime::log_limited!(
+                    ankusa_limits::log_limited!(
                         warn,
                         Duration::from_secs(60),
                         "an eviction replaced an archive object during a search; repeat the search"
@@ -372,7 +372,7 @@ impl<'a> Reader<'a> {
             }
             Err(error) => {
                 let store = store.describe();
-                ankusa_runtime::log_limited!(warn, Duration::from_secs(60), store, %error, "a search skipped damaged data or cold storage");
+                ankusa_limits::log_limited!(warn, Duration::from_secs(60), store, %error, "a search skipped damaged data or cold storage");
                 self.damaged += 1;
                 Ok(T::default())
             }

@@ -163,7 +163,7 @@ impl Writer {
     fn attempt(&mut self, step: impl FnOnce(&mut Writer) -> io::Result<()>) -> bool {
         let Err(error) = step(self) else { return true };
         let dir = self.store.describe();
-        ankusa_runtime::log_limited!(warn, Duration::from_secs(60), dir, %error, "cannot write the history; hooks are not affected");
+        ankusa_limits::log_limited!(warn, Duration::from_secs(60), dir, %error, "cannot write the history; hooks are not affected");
         // The blocks are still in memory, and the next seal writes all of them to new files.
         (self.error, self.file) = (Some(format!("{dir}: {error}")), None);
         false

@@ -8,9 +8,9 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ankusa_limits::budget::Shortage;
 use ankusa_recovery::objects::is_in_cold_storage;
 use ankusa_ring::lock;
-use ankusa_runtime::budget::Shortage;
 use ankusa_wal::Envelope;
 
 use super::table::{self, Contents, Header, TableFile};
@@ -96,7 +96,7 @@ impl Index {
                 failures = if result.is_err() { failures + 1 } else { 0 };
                 let error = result.as_ref().err().filter(|_| failures > 1).map(io::Error::to_string);
                 if let Some(error) = &error {
-                    ankusa_runtime::log_limited!(warn, Duration::from_secs(600), %error, "cannot maintain the search index; this is retried");
+                    ankusa_limits::log_limited!(warn, Duration::from_secs(600), %error, "cannot maintain the search index; this is retried");
                 }
                 lock(&index.state).error = error;
                 match result {

@@ -26,8 +26,8 @@ pub(crate) use self::query::Query;
 pub(crate) use self::table::Contents;
 use ankusa_config::Config;
 use ankusa_cores::SharedStore;
+use ankusa_limits::budget::{Headroom, Shortage};
 use ankusa_ring::lock;
-use ankusa_runtime::budget::{Headroom, Shortage};
 use ankusa_runtime::system::{Signal, System};
 
 use self::table::{Table, TableFile};

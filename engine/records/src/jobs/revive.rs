@@ -115,7 +115,7 @@ impl Reviver {
                     continue;
                 }
                 while let Err(shortage) = commit.room_for_moves().await {
-                    ankusa_runtime::log_limited!(
+                    ankusa_limits::log_limited!(
                         warn,
                         Duration::from_secs(60),
                         "a replay is paused: {shortage}"

@@ -21,10 +21,10 @@ use ankusa_cores::ingest::{EXPIRED_STRAY, Entry, Quarantine, QuarantineLimits, U
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::{End, Ending};
 use ankusa_runtime::disk::NodeDisk;
-use ankusa_runtime::executor::next_tick;
 use ankusa_runtime::gaps::{self, Gap};
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::names::SourceId;
+use ankusa_wal::host::next_tick;
 
 use crate::health::problems::drops::{self, Cause, Dropped, Drops};
 use crate::jobs::redrive::job::Selection;
@@ -130,7 +130,7 @@ async fn expire(core: Rc<Core>) {
                 hooks: hooks @ 1.., ..
             }) = delete(&core, &shard, &ids, End::Expired).await
             {
-                ankusa_runtime::log_limited!(
+                ankusa_limits::log_limited!(
                     warn,
                     Duration::from_secs(60),
                     hooks,

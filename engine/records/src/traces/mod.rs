@@ -14,8 +14,8 @@ use ankusa_config::traces::TracesConfig;
 use ankusa_cores::{Core, FetchError, Outbound};
 use ankusa_delivery::history::{Batch, Event};
 use ankusa_delivery::sinks::parse_retry_after;
+use ankusa_limits::Backoff;
 use ankusa_ring::lock;
-use ankusa_runtime::Backoff;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_wal::{Host, SinkName, TaskClass};
 use bytes::Bytes;
@@ -157,7 +157,7 @@ impl Exporter {
                 }
                 Err(error) => error,
             };
-            ankusa_runtime::log_limited!(warn, Duration::from_secs(60), %error, "cannot export traces; hooks are not affected");
+            ankusa_limits::log_limited!(warn, Duration::from_secs(60), %error, "cannot export traces; hooks are not affected");
             let hint = match &error {
                 FetchError::Status(status) if matches!(status.as_u16(), 400 | 415) => JSON_ONLY,
                 _ => "",

@@ -4,12 +4,11 @@
 //! a line and queues it. If the queue is full, the line is dropped and counted, so a blocked standard error
 //! never stalls a shard. The number of dropped lines is a metric, and is logged when the queue has drained.
 //!
-//! Messages that traffic or faults can trigger repeatedly must use [`log_limited!`](crate::log_limited),
+//! Messages that traffic or faults can trigger repeatedly must use `ankusa_limits::log_limited!`,
 //! which logs at most once per interval.
 //!
 //! Logging is set up once at startup and used from every thread.
 
-mod limited;
 mod writer;
 
 #[cfg(test)]
@@ -27,7 +26,6 @@ use tracing_subscriber::{Registry, fmt, reload};
 
 use super::escape;
 
-pub use limited::Site;
 pub(crate) use writer::{LineWriter, WriterThread};
 
 /// Why logging could not be set up.

@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use super::limited::Site;
 use super::writer::{self, QUEUE_LINES_MAX};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -118,17 +117,4 @@ fn broken_output_is_counted() {
     lines.put(b"x\n");
     thread.close(WAIT_TIMEOUT);
     assert_eq!(lines.dropped_count(), 1);
-}
-
-#[test]
-fn place_speaks_once_per_interval_and_says_how_often_it_was_silent() {
-    let (site, interval) = (Site::new(), Duration::from_secs(10));
-    assert_eq!(site.admit_at(0, interval), Some(None));
-    for now_ms in [0, 1, 5_000, 9_999] {
-        assert_eq!(site.admit_at(now_ms, interval), None);
-    }
-    assert_eq!(site.admit_at(10_000, interval), Some(Some(4)));
-    assert_eq!(site.admit_at(10_001, interval), None);
-    assert_eq!(site.admit_at(30_000, interval), Some(Some(1)));
-    assert_eq!(site.admit_at(60_000, interval), Some(None));
 }

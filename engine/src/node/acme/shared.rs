@@ -64,7 +64,7 @@ impl Shared {
             Ok(stored) => Ok(stored),
             Err(SealedError::Store(error)) => Err(error),
             Err(error) => {
-                ankusa_runtime::log_limited!(warn, Duration::from_secs(3600), "http.acme: {error}");
+                ankusa_limits::log_limited!(warn, Duration::from_secs(3600), "http.acme: {error}");
                 Ok(None)
             }
         }

@@ -7,31 +7,20 @@
 //! Runs in the commit task, on the shard's core. All cores share the breaker.
 
 use ankusa_intake::{Class, PermanentAbout};
-use ankusa_runtime::metrics::{Half, IntakeClass, PublishOutcome};
 
 use super::super::UNCOUNTED_FAILURE;
 use super::super::breaker::Event;
 use super::super::pending::{Progress, Refused};
 use super::super::reconciler::Stuck;
 use super::ShardLog;
+use crate::dual::Half;
 use crate::group::driver::LogAnswer;
 
 impl ShardLog {
     pub(super) fn count(&self, answer: &LogAnswer, started_us: u64) {
-        let metrics = self.core.metrics();
         let us = self.now_us().saturating_sub(started_us);
-        let Err(failure) = answer.result else {
-            metrics.publish(PublishOutcome::Ok, us);
-            return;
-        };
-        let (outcome, class) = match failure.class {
-            Class::NotFound => (PublishOutcome::NotFound, IntakeClass::NotFound),
-            Class::Unavailable => (PublishOutcome::Unavailable, IntakeClass::Unavailable),
-            Class::Throttled { .. } => (PublishOutcome::Throttled, IntakeClass::Throttled),
-            Class::Permanent(_) => (PublishOutcome::Permanent, IntakeClass::Permanent),
-        };
-        metrics.publish(outcome, us);
-        metrics.intake_failure(class);
+        let result = answer.result.map_err(|failure| failure.class);
+        self.core.observer().published(result, us);
     }
 
     /// Reports the outcome of a publish to the breaker. Denied access always opens it. Another failure counts only
@@ -63,7 +52,7 @@ impl ShardLog {
                 let progress = self.pending.borrow_mut().confirmed(answer.seq);
                 let was_parked = self.confirm_parked(answer.seq);
                 if !matches!(progress, Progress::Unknown) || was_parked {
-                    self.core.metrics().reconciled(Half::Log);
+                    self.core.observer().reconciled(Half::Log);
                 }
                 self.progressed(progress);
                 if is_batch {

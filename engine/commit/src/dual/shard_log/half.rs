@@ -13,7 +13,6 @@ use std::task::{Context, Poll};
 
 use ankusa_intake::SinksOf;
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
-use ankusa_runtime::metrics::IntakeRefusal;
 use ankusa_wal::format::envelope;
 use ankusa_wal::{HookId, IntakeOffset, LogOffset, Record, Seq, State, Watermark, mutations};
 use bytes::Bytes;
@@ -22,6 +21,7 @@ use super::super::marks;
 use super::super::pending::Kept;
 use super::{ENTRY_BYTES, ShardLog, Span};
 use crate::claims::{Attached, CarriedClaim};
+use crate::group::IntakeRefusal;
 use crate::group::driver::{Admitted, LogAnswer, LogHalf};
 use crate::group::{Carried, InFlight, Open};
 

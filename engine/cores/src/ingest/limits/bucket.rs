@@ -2,7 +2,7 @@
 //! nanoseconds.
 
 use ankusa_config::rate_limits::RateLimit;
-use ankusa_runtime::budget::Amount;
+use ankusa_limits::budget::Amount;
 use ankusa_runtime::{Rate, TokenBucket};
 
 /// A rate of hooks and a rate of bytes. At least one is set.

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ankusa_commit::group::Item;
-use ankusa_runtime::budget::{Amount, Lease};
+use ankusa_limits::budget::{Amount, Lease};
 use ankusa_runtime::metrics::{CoreMetrics, LimitScope as Scope, Metric};
 use ankusa_wal::Host;
 
@@ -117,7 +117,7 @@ impl Limiter {
     fn reject(&self, source: &Source, client: IpAddr, scope: Scope, retry_after_s: u64) -> Limited {
         self.metrics.rate_limited(scope);
         let (tenant, source) = (source.tenant.escape_ascii(), source.name.escape_ascii());
-        ankusa_runtime::log_limited!(
+        ankusa_limits::log_limited!(
             warn, LOG_INTERVAL, %tenant, %source, %client, scope = scope.word(),
             "a request exceeded a limit in rate_limits and got 429"
         );

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ankusa_config::rate_limits::{RateLimit, RateLimitsConfig};
-use ankusa_runtime::budget::{Amount, Budget, Budgets, Resource, prune};
+use ankusa_limits::budget::{Amount, Budget, Budgets, Resource, prune};
 use ankusa_runtime::metrics::LimitScope as Scope;
 use ankusa_wal::Host;
 

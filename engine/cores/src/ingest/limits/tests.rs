@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_config::testing::for_test;
-use ankusa_runtime::budget::Budgets;
+use ankusa_limits::budget::Budgets;
 use ankusa_runtime::metrics::{MetricsConfig, Registry};
 use ankusa_wal::SinkNo;
 use ankusa_wal::sim::SimWorld;

@@ -16,12 +16,12 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use ankusa_commit::claims::{Claim, Claimed, FleetAnswer, FleetKey, FreeOnDrop};
+use ankusa_commit::claims::{Claim, Claimed, FleetAnswer, FleetKey};
 use ankusa_commit::group::Verdict;
 use ankusa_config::OnFleetDown;
+use ankusa_limits::budget::Lease;
 use ankusa_net::server::{Request, Response};
 use ankusa_routing::Decision;
-use ankusa_runtime::budget::Lease;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_wal::format::filter_mark::FilterMark;
 use ankusa_wal::hook::Verification;
@@ -106,12 +106,6 @@ impl NewHook {
     /// Whether the sender acts on the consumer's answer, as for a card authorization.
     pub(super) fn is_decision(&self) -> bool {
         self.tags.as_ref().is_some_and(|tags| tags.is_decision)
-    }
-
-    pub(super) fn is_mismatch(&self) -> bool {
-        self.tags
-            .as_ref()
-            .is_some_and(|tags| tags.mismatch_of.is_some())
     }
 
     /// Whether no sink wants the hook, and it is kept as a dead letter because there is no archive.

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_commit::group::{Item, NotTaken};
-use ankusa_runtime::budget::{Amount, Lease};
+use ankusa_limits::budget::{Amount, Lease};
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_wal::Disk;
 
@@ -131,7 +131,7 @@ impl<D: Disk> Ingest<D> {
         if !hook.is_unwanted() || self.has_room_for_dead_letter(hook, Limiter::backlog) {
             return Ok(());
         }
-        ankusa_runtime::log_limited!(
+        ankusa_limits::log_limited!(
             warn,
             LOG_INTERVAL,
             tenant = %hook.source.tenant.escape_ascii(),

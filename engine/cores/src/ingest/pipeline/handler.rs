@@ -11,10 +11,10 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use ankusa_limits::budget::Amount;
 use ankusa_net::server::{
     ConnectFailure, Handler, Head, HeadDecision, Refusal as HttpError, Request, Response, Unserved,
 };
-use ankusa_runtime::budget::Amount;
 use ankusa_wal::Disk;
 
 use super::refusal::{Kind, Refusal, Unrouted};

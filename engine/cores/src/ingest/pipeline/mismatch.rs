@@ -205,7 +205,7 @@ fn log(hook: &NewHook, key: &DedupeKey, mismatch: Mismatch, is_kept: bool) {
         true => "is kept as a dead letter",
         false => "gets 503, because the node has no room to keep it as a dead letter",
     };
-    ankusa_runtime::log_limited!(
+    ankusa_limits::log_limited!(
         warn,
         LOG_INTERVAL,
         tenant = %hook.source.tenant.escape_ascii(),

@@ -13,8 +13,8 @@
 
 use std::rc::Rc;
 
+use ankusa_limits::budget::Amount;
 use ankusa_net::server::{Request, Response};
-use ankusa_runtime::budget::Amount;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_syntax::{TEST_AGENT, hops};
 use ankusa_wal::hook::Verification;

@@ -187,7 +187,7 @@ impl<D: Disk> Quarantine<D> {
         let has_room = total.hooks < config.wal.max_live_hooks / 2
             && self.commit.admits_unverified(total.bytes + bytes);
         if !has_room {
-            ankusa_runtime::log_limited!(
+            ankusa_limits::log_limited!(
                 warn,
                 super::refusals::LOG_INTERVAL,
                 "the quarantine refuses requests, because the remaining disk space or wal.max_live_hooks is reserved for verified hooks"
@@ -329,7 +329,7 @@ impl<D: Disk> Quarantine<D> {
     async fn write_queue(self: Rc<Self>) {
         while let Some((batch, replies)) = self.next_group() {
             let written = self.commit.write_rows(batch).await.map_err(|error| {
-                ankusa_runtime::log_limited!(warn, super::refusals::LOG_INTERVAL, %error, "cannot quarantine a hook");
+                ankusa_limits::log_limited!(warn, super::refusals::LOG_INTERVAL, %error, "cannot quarantine a hook");
                 match error {
                     RowError::TooLarge | RowError::TableFull => Outcome::QuarantineFull,
                     RowError::Unavailable | RowError::Upgrade(_) => Outcome::StoreUnavailable,

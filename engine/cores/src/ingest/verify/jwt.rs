@@ -196,7 +196,7 @@ pub fn has_value(claim: &Value, wanted: &[u8]) -> bool {
 }
 
 fn wrong_claim(claim: &str) -> Reason {
-    ankusa_runtime::log_limited!(
+    ankusa_limits::log_limited!(
         warn,
         LOG_INTERVAL,
         claim,

@@ -84,7 +84,7 @@ async fn read(response: LocalFuture<Result<Bytes, Box<dyn Error>>>) -> Option<Ke
     let invalid = "not a JSON Web Key Set with 1 to 1,024 public signing keys";
     let keys = (response.await).and_then(|json| Ok(jwks::parse(&json).ok_or(invalid)?));
     if let Err(error) = &keys {
-        ankusa_runtime::log_limited!(warn, LOG_INTERVAL, %error, "cannot download the keys at verify.jwks_url or admin.oidc.jwks_url; a token without a cached key gets 503");
+        ankusa_limits::log_limited!(warn, LOG_INTERVAL, %error, "cannot download the keys at verify.jwks_url or admin.oidc.jwks_url; a token without a cached key gets 503");
     }
     keys.ok().map(Keys::from)
 }

@@ -1,7 +1,7 @@
 //! Eight shards on simulated disks that share the node's limits.
 
-use ankusa_runtime::budget::{Amount, Lease, Resource};
-use ankusa_wal::{Record, Refusal, TaskClass};
+use ankusa_limits::budget::{Amount, Lease, Resource};
+use ankusa_wal::{DedupeRow, Record, Refusal, Store, TaskClass};
 
 use super::*;
 use crate::shard::dedupe_files::DedupeFiles;

@@ -22,8 +22,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use ankusa_limits::log_limited;
 use ankusa_ring::lock;
-use ankusa_runtime::log_limited;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::{Envelope, ReadError, Seq};
 

@@ -26,7 +26,7 @@
 use std::time::Duration;
 
 use ankusa_config::sink_types::{LEASE_MAX, LEASES_MAX};
-use ankusa_runtime::Backoff;
+use ankusa_limits::Backoff;
 use ankusa_wal::state::{RowId, RowState};
 use ankusa_wal::{Envelope, Seq, ShardId, SinkNo, planted};
 

@@ -39,8 +39,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_limits::budget::Budgets;
 use ankusa_routing::dedupe::HashedKeys;
-use ankusa_runtime::budget::Budgets;
 use ankusa_runtime::hasher::Hasher;
 use ankusa_runtime::metrics::{CoreMetrics, Metric};
 use ankusa_wal::state::RowId;

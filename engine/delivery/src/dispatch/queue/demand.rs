@@ -15,8 +15,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use ankusa_limits::budget::Signal;
 use ankusa_ring::lock;
-use ankusa_runtime::budget::Signal;
 
 #[derive(Debug, Default)]
 pub struct Demand {

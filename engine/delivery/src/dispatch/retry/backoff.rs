@@ -5,7 +5,7 @@
 //! functions are pure, so any thread may call them.
 
 pub(crate) use crate::dispatch::outcome::RETRY_AFTER_MS_MAX;
-use ankusa_runtime::Backoff;
+use ankusa_limits::Backoff;
 
 /// Retry settings of one sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

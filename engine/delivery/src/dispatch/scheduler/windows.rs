@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 
-use ankusa_runtime::budget::{Amount, Budgets, FairLease, Resource, Signal};
+use ankusa_limits::budget::{Amount, Budgets, FairLease, Resource, Signal};
 use ankusa_wal::{SinkName, SinkNo};
 
 use super::lanes::TenantNo;

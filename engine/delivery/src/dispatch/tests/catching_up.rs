@@ -3,7 +3,7 @@
 //! Hooks arrive steadily, at half of the consumer's capacity. The backlog must begin to fall within
 //! [`Case::allowed_ms`] of the fault's end, and then fall at two thirds of the rate that the consumer allows.
 
-use ankusa_runtime::budget::Budgets;
+use ankusa_limits::budget::Budgets;
 use ankusa_wal::SinkName;
 use ankusa_wal::sim::SimRng;
 

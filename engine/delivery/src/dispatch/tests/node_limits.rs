@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ankusa_runtime::budget::Budgets;
+use ankusa_limits::budget::Budgets;
 use ankusa_wal::SinkName;
 
 use super::*;

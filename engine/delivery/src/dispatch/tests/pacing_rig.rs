@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_runtime::budget::Budgets;
+use ankusa_limits::budget::Budgets;
 use ankusa_runtime::metrics::{MetricsConfig, Registry};
 use ankusa_wal::sim::{SimRng, SimWorld};
 use ankusa_wal::state::RowId;

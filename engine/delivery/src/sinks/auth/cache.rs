@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ankusa_config::Secret;
-use ankusa_runtime::Backoff;
+use ankusa_limits::Backoff;
 use ankusa_wal::HookId;
 
 /// The delay after a failed fetch. It doubles with each further failure.

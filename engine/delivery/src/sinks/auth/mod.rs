@@ -22,7 +22,7 @@ pub(super) use self::cache::TokenCache;
 use ankusa_config::delivery::ExchangeRules;
 use ankusa_config::sink_auth::{AwsConfig, ServiceAccount, SinkAuth};
 use ankusa_config::{Config, Secret};
-use ankusa_runtime::logging::Site;
+use ankusa_limits::Site;
 
 use self::cache::{Fetched, Lookup, Token};
 use self::fetch::{TokenEndpoint, TokenError};

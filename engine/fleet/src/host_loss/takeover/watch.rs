@@ -13,10 +13,10 @@ use ankusa_cores::log::Intake;
 use ankusa_cores::shard::SWEEP;
 use ankusa_intake::{AskError, From, ReplayRequest};
 use ankusa_ring::lock;
-use ankusa_runtime::executor::next_tick;
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::with_polling;
 use ankusa_wal::Host;
+use ankusa_wal::host::next_tick;
 
 use super::adopt::{self, AdoptError};
 use super::{OVERLAP_US, TICK};

@@ -12,8 +12,8 @@ use std::time::Duration;
 use ankusa_commit::rows::{Batch, table};
 use ankusa_cores::{Core, Trigger};
 use ankusa_delivery::ReplayId;
+use ankusa_limits::budget::Shortage;
 use ankusa_routing::order::{ENDED, Grant, Replays, stamp_of};
-use ankusa_runtime::budget::Shortage;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo};
 

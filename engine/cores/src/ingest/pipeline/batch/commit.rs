@@ -5,12 +5,11 @@
 use std::rc::Rc;
 
 use ankusa_config::split::Split;
+use ankusa_limits::budget::Amount;
 use ankusa_net::server::{Request, Response};
 use ankusa_routing::Piece;
-use ankusa_runtime::budget::Amount;
 use ankusa_runtime::metrics::{IngestOutcome as Outcome, Metric};
 use ankusa_wal::{Disk, HookId, Host, planted};
-use bytes::Bytes;
 
 use super::claim::{Candidate, Holders, Window};
 use super::{content_type, element_head};

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_config::split::Split;
+use ankusa_limits::budget::{Amount, Lease};
 use ankusa_ring::lock;
 use ankusa_routing::dedupe::is_gzip;
 use ankusa_routing::{Piece, Shortage, SplitError, SplitLimits};
-use ankusa_runtime::budget::{Amount, Lease};
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
 use ankusa_wal::{Disk, Verification, planted};
 use bytes::Bytes;

@@ -23,9 +23,9 @@ use bytes::Bytes;
 use self::commit::{Template, WINDOW};
 pub(in crate::ingest) use self::divide::{Divided, Hold, NotDivided, Origin, Whole};
 use ankusa_config::split::Split;
+use ankusa_limits::budget::Amount;
 use ankusa_ring::lock;
 use ankusa_routing::SplitError;
-use ankusa_runtime::budget::Amount;
 use ankusa_runtime::metrics::{IngestOutcome as Outcome, Metric};
 use ankusa_syntax::{CREDENTIAL, describes_body};
 

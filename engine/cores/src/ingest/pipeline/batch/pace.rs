@@ -10,7 +10,7 @@
 use std::ops::Range;
 
 use ankusa_config::{Config, DedupeScope};
-use ankusa_runtime::budget::Amount;
+use ankusa_limits::budget::Amount;
 
 use super::commit::WINDOW;
 

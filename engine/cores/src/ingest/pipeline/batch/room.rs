@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use ankusa_commit::dual::{BreakerState, NodeLog};
 use ankusa_config::Config;
+use ankusa_limits::budget::{Amount, Budget, Budgets, Headroom, PAUSE_PERCENT, Resource};
 use ankusa_routing::{Piece, SplitError};
-use ankusa_runtime::budget::{Amount, Budget, Budgets, Headroom, PAUSE_PERCENT, Resource};
 
 use super::pace::{Estimate, WindowLimits};
 

@@ -31,7 +31,7 @@ impl Site {
         self.admit_at(START.elapsed().as_millis() as u64, interval)
     }
 
-    pub(super) fn admit_at(&self, now_ms: u64, interval: Duration) -> Option<Option<u64>> {
+    fn admit_at(&self, now_ms: u64, interval: Duration) -> Option<Option<u64>> {
         let next_ms = self.next_ms.load(Ordering::Relaxed);
         let after_ms = now_ms + 1 + interval.as_millis() as u64;
         let is_due = now_ms + 1 >= next_ms;
@@ -54,9 +54,27 @@ impl Site {
 #[macro_export]
 macro_rules! log_limited {
     ($level:ident, $interval:expr, $($arg:tt)+) => {{
-        static SITE: $crate::logging::Site = $crate::logging::Site::new();
+        static SITE: $crate::Site = $crate::Site::new();
         if let Some(left_out) = SITE.admit($interval) {
             ::tracing::$level!(left_out, $($arg)+);
         }
     }};
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn place_speaks_once_per_interval_and_says_how_often_it_was_silent() {
+        let (site, interval) = (Site::new(), Duration::from_secs(10));
+        assert_eq!(site.admit_at(0, interval), Some(None));
+        for now_ms in [0, 1, 5_000, 9_999] {
+            assert_eq!(site.admit_at(now_ms, interval), None);
+        }
+        assert_eq!(site.admit_at(10_000, interval), Some(Some(4)));
+        assert_eq!(site.admit_at(10_001, interval), None);
+        assert_eq!(site.admit_at(30_000, interval), Some(Some(1)));
+        assert_eq!(site.admit_at(60_000, interval), Some(None));
+    }
 }

@@ -1,0 +1,30 @@
+//! Counts the events of the dual commit in a core's metrics.
+
+use std::rc::Rc;
+
+use ankusa_commit::dual::{Half, LogObserver};
+use ankusa_intake::Class;
+use ankusa_runtime::metrics::{self, CoreMetrics, IntakeClass, PublishOutcome};
+
+pub struct LogMetrics(pub Rc<CoreMetrics>);
+
+impl LogObserver for LogMetrics {
+    fn published(&self, result: Result<(), Class>, micros: u64) {
+        let (outcome, class) = match result {
+            Ok(()) => return self.0.publish(PublishOutcome::Ok, micros),
+            Err(Class::NotFound) => (PublishOutcome::NotFound, IntakeClass::NotFound),
+            Err(Class::Unavailable) => (PublishOutcome::Unavailable, IntakeClass::Unavailable),
+            Err(Class::Throttled { .. }) => (PublishOutcome::Throttled, IntakeClass::Throttled),
+            Err(Class::Permanent(_)) => (PublishOutcome::Permanent, IntakeClass::Permanent),
+        };
+        self.0.publish(outcome, micros);
+        self.0.intake_failure(class);
+    }
+
+    fn reconciled(&self, half: Half) {
+        self.0.reconciled(match half {
+            Half::Local => metrics::Half::Local,
+            Half::Log => metrics::Half::Log,
+        });
+    }
+}

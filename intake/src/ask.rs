@@ -13,7 +13,7 @@ use futures_channel::{mpsc, oneshot};
 use futures_util::{FutureExt, StreamExt};
 
 use crate::log::{AskError, Chunk, Replay};
-pub(crate) use ankusa_net::lock;
+pub(crate) use ankusa_ring::lock;
 
 /// A future that resolves to the result of a request to the log.
 ///
@@ -103,12 +103,12 @@ impl Feed {
     }
 
     /// The blocking form of [`Feed::push`].
-    pub(crate) fn send(&mut self, chunk: Result<Chunk, AskError>) -> bool {
+    pub fn send(&mut self, chunk: Result<Chunk, AskError>) -> bool {
         wait_for(self.push(chunk))
     }
 
     /// Whether the reader still exists.
-    pub(crate) fn is_read(&self) -> bool {
+    pub fn is_read(&self) -> bool {
         !self.0.is_closed()
     }
 }

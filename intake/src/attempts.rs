@@ -16,14 +16,14 @@ use bytes::Bytes;
 use crate::log::{Answer, Class, Confirm, Failure};
 
 /// The failure of an attempt whose deadline has passed.
-pub(crate) const DEADLINE: Failure = Failure {
+pub const DEADLINE: Failure = Failure {
     class: Class::Unavailable,
     reason: "a timeout (intake.publish_timeout_ms)",
 };
 
 /// Identifies an attempt: the slot in the low 32 bits and the generation in the high 32. Never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Key(pub(crate) u64);
+pub struct Key(pub u64);
 
 impl Key {
     fn slot(self) -> usize {
@@ -47,8 +47,9 @@ struct Attempt {
     value: Bytes,
 }
 
+/// The outstanding attempts of one publisher.
 #[derive(Default)]
-pub(crate) struct Attempts {
+pub struct Attempts {
     slots: Vec<Attempt>,
     free: Vec<u32>,
     /// Sorted by deadline. Settled attempts are removed when they reach the front.
@@ -60,7 +61,7 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     /// Records an attempt; its bytes are kept until [`Attempts::settle`].
-    pub(crate) fn add(
+    pub fn add(
         &mut self,
         token: u64,
         floor: u64,
@@ -115,11 +116,7 @@ impl Attempts {
 
     /// The payload of an attempt, for a client that does not copy it. `None` if it is freed, or was lent
     /// before: the report on the first use would free it during the second.
-    #[cfg_attr(
-        not(feature = "kafka"),
-        expect(dead_code, reason = "Kafka does not copy payloads")
-    )]
-    pub(crate) fn lend(&mut self, key: Key) -> Option<&[u8]> {
+    pub fn lend(&mut self, key: Key) -> Option<&[u8]> {
         let attempt = self.get(key).filter(|attempt| !attempt.is_lent)?;
         attempt.is_lent = true;
         Some(&attempt.value)
@@ -127,11 +124,7 @@ impl Attempts {
 
     /// Records that the client is done with an attempt, and frees its payload. Returns the result
     /// to report, or `None` for an unknown key or a failure after the timeout.
-    pub(crate) fn settle(
-        &mut self,
-        key: Key,
-        outcome: Result<Option<u64>, Failure>,
-    ) -> Option<Answer> {
+    pub fn settle(&mut self, key: Key, outcome: Result<Option<u64>, Failure>) -> Option<Answer> {
         let attempt = self.get(key)?;
         attempt.live = false;
         let (token, floor, expired) = (attempt.token, attempt.floor, attempt.expired);
@@ -158,7 +151,7 @@ impl Attempts {
 
     /// Reports a timeout for every attempt whose deadline has passed. Their payloads are kept,
     /// because the client may still read them.
-    pub(crate) fn expire(&mut self, now_us: u64, out: &mut Vec<Answer>) {
+    pub fn expire(&mut self, now_us: u64, out: &mut Vec<Answer>) {
         while let Some((deadline, key)) = self.deadlines.front().copied() {
             if deadline > now_us {
                 break;
@@ -179,11 +172,7 @@ impl Attempts {
 
     /// Fails every attempt that has no result yet, because its client is being closed. The payloads
     /// are kept.
-    #[cfg_attr(
-        not(feature = "kafka"),
-        expect(dead_code, reason = "Kafka gives clients up")
-    )]
-    pub(crate) fn give_up(&mut self, failure: Failure, out: &mut Vec<Answer>) {
+    pub fn give_up(&mut self, failure: Failure, out: &mut Vec<Answer>) {
         for attempt in self.slots.iter_mut().filter(|a| a.live && !a.expired) {
             attempt.expired = true;
             out.push(Answer::Failed {
@@ -196,11 +185,7 @@ impl Attempts {
     }
 
     /// When the oldest attempt without a result was started.
-    #[cfg_attr(
-        not(feature = "kafka"),
-        expect(dead_code, reason = "Kafka asks for metadata")
-    )]
-    pub(crate) fn oldest_open_us(&self) -> Option<u64> {
+    pub fn oldest_open_us(&self) -> Option<u64> {
         // Deadline order equals start order if all attempts have the same timeout, which is close
         // enough.
         self.deadlines.iter().find_map(|(_, key)| {
@@ -210,7 +195,7 @@ impl Attempts {
     }
 
     /// The number and total size of the attempts that the client still holds.
-    pub(crate) fn held(&self) -> (usize, usize) {
+    pub fn held(&self) -> (usize, usize) {
         (self.live, self.bytes)
     }
 }

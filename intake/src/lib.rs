@@ -1,38 +1,27 @@
 //! The intake log: a partition of a replicated topic that holds the second durable copy of each
 //! hook.
 //!
-//! This crate has the record format ([`record`]), the interface of every adapter ([`log`]), the
-//! adapters ([`memory`], [`jetstream`], and Kafka behind the `kafka` feature) and the rules for a
-//! topic's settings ([`verify`]). Every adapter passes the tests in `tests/conformance`. The crate
-//! builds on `ankusa_wal` and `ankusa_net`, and does not depend on the engine.
+//! This crate has the record format ([`record`]), the interface of every adapter ([`log`]), a log in files
+//! ([`memory`]) and the rules for a topic's settings ([`verify`]). It needs no client library. The adapters for Kafka
+//! and JetStream are in `intake/brokers`.
 //!
-//! [`producer`] publishes for the broker sinks, with the same client libraries.
-//!
-//! An adapter makes one attempt per publish, although JetStream may resend the message within that
-//! attempt after a reconnect. Retries and the breaker belong to the caller. An adapter never
+//! An adapter makes one attempt per publish. Retries and the breaker belong to the caller. An adapter never
 //! interprets a record's value, and never creates, changes or deletes a topic.
 //!
 //! A [`log::Publisher`] runs on a reactor core and never blocks it. All other requests run on
 //! background threads.
 
-pub mod jetstream;
-#[cfg(feature = "kafka")]
-pub mod kafka;
+pub mod attempts;
 pub mod log;
 pub mod memory;
-pub mod producer;
 pub mod queue;
 pub mod record;
 pub mod verify;
 
 mod ask;
-mod attempts;
-mod certificate;
-mod compression;
 mod replay;
 
 pub use ask::{Answering, FedReplay, Feed, question, stream, wait_for};
-pub use compression::Compression;
 pub use log::{
     Answer, AskError, Asked, Bounds, Chunk, Class, Confirm, Failure, From, IntakeLog, Outgoing,
     PermanentAbout, ProgressRecord, Publisher, Readiness, Replay, ReplayRequest, Replayed,

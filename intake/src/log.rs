@@ -393,7 +393,8 @@ impl fmt::Display for Readiness {
 }
 
 impl Readiness {
-    pub(crate) fn from_u8(value: u8) -> Readiness {
+    /// The inverse of `as u8`, for a readiness that is kept in an atomic.
+    pub fn from_u8(value: u8) -> Readiness {
         match value {
             0 => Readiness::Up,
             2 => Readiness::Unreachable,

@@ -103,7 +103,7 @@ impl Chunker {
     }
 
     /// Returns the current chunk and starts the next.
-    pub(crate) fn take(&mut self) -> Chunk {
+    pub fn take(&mut self) -> Chunk {
         self.bytes = 0;
         self.skipped = 0;
         let read_below = self.chunk.read_below;

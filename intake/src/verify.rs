@@ -105,7 +105,7 @@ pub fn is_other_log(stored: &str, found: &str) -> bool {
 
 /// The requirement on a size limit of the log. Managed services cap such limits, so the text also
 /// names the keys to lower.
-pub(crate) fn size_requirement(wanted: u64, limit: Option<u64>) -> String {
+pub fn size_requirement(wanted: u64, limit: Option<u64>) -> String {
     match limit.filter(|limit| *limit > ENVELOPE_BYTES) {
         Some(limit) => format!(
             "at least {wanted} (or lower intake.max_record_bytes to {limit}, with \

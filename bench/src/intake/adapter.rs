@@ -8,7 +8,7 @@ use std::task::{Context, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
+use ankusa_brokers::kafka::{KafkaLog, KafkaSettings};
 use ankusa_intake::record::{HeaderRoom, NAMES, RecordHead};
 use ankusa_intake::{Answer, Outgoing, Publisher, wait_for};
 use anyhow::bail;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ankusa_intake::jetstream::{self, Auth, JetstreamSettings};
+use ankusa_brokers::jetstream::{self, Auth, JetstreamSettings};
 #[cfg(feature = "kafka")]
-use ankusa_intake::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
+use ankusa_brokers::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
 
 #[cfg(feature = "kafka")]
 use crate::KafkaConfig;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
+use ankusa_brokers::kafka::{KafkaLog, KafkaSettings};
 use ankusa_intake::{AskError, wait_for};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use rdkafka::ClientConfig;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use ankusa_intake::Compression;
-use ankusa_intake::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
+use ankusa_brokers::Compression;
+use ankusa_brokers::kafka::{KafkaSettings, Sasl, SaslMechanism, Tls};
 use anyhow::{Context as _, Result};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum};

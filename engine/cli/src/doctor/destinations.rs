@@ -4,9 +4,9 @@ use std::error::Error;
 use std::rc::Rc;
 use std::sync::mpsc;
 
+use ankusa_brokers::producer::{COMPACTED, Destination};
 use ankusa_config::{Config, resolved};
 use ankusa_delivery::sinks::{FileWriters, SinkContext, check_destination};
-use ankusa_intake::producer::{COMPACTED, Destination};
 use ankusa_net::client::{Client, ClientConfig, TlsClient};
 use ankusa_net::dns::{Resolver, ResolverThreads};
 use ankusa_runtime::executor::{CoreHost, spawn_small};

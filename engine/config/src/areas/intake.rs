@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ankusa_intake::Compression;
+use ankusa_brokers::Compression;
 
 use crate::key::{Key, Unit};
 use crate::problem::Fault;
@@ -136,7 +136,7 @@ pub struct IntakeConfig {
     /// The operator states that the node ID has no past.
     pub is_new_node: bool,
     /// The codec of the Kafka producers.
-    pub kafka_compression: ankusa_intake::Compression,
+    pub kafka_compression: ankusa_brokers::Compression,
 }
 
 /// An object store.
@@ -367,7 +367,7 @@ impl IntakeConfig {
             recover_on_boot: r.boolean("recover_on_boot"),
             verify_topic: r.boolean("verify_topic"),
             is_new_node: r.boolean("new_node"),
-            kafka_compression: ankusa_intake::Compression::parse(&r.text("kafka.compression"))
+            kafka_compression: ankusa_brokers::Compression::parse(&r.text("kafka.compression"))
                 .unwrap_or_default(),
         }
     }

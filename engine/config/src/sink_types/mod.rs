@@ -17,7 +17,7 @@ mod sqs;
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
-use ankusa_intake::producer::{Destination, Message, SendError};
+use ankusa_brokers::producer::{Destination, Message, SendError};
 use ankusa_wal::Envelope;
 use aws_lc_rs::digest::{SHA256, digest};
 

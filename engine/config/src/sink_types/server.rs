@@ -1,6 +1,6 @@
 //! The URL and TLS settings of a database or broker.
 
-use ankusa_intake::producer::SendError;
+use ankusa_brokers::producer::SendError;
 use ankusa_net::client::{Checks, PemError, TlsClient};
 
 use super::excerpt;

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ankusa_brokers::jetstream::{JetstreamLog, JetstreamSettings};
 use ankusa_config::{Config, IntakeConfig, IntakeType, connection};
-use ankusa_intake::jetstream::{JetstreamLog, JetstreamSettings};
 use ankusa_intake::memory::{MemoryLog, MemoryOptions};
 use ankusa_intake::queue::QueuePublisher;
 use ankusa_intake::{AskError, IntakeLog, Publisher};
@@ -19,7 +19,7 @@ use ankusa_runtime::system::System;
 use super::bucket::BucketLog;
 
 #[cfg(feature = "kafka")]
-use ankusa_intake::kafka::{KafkaLog, KafkaSettings};
+use ankusa_brokers::kafka::{KafkaLog, KafkaSettings};
 
 /// The number of partitions of a new memory log.
 const MEMORY_PARTITIONS: u32 = 8;
@@ -134,7 +134,7 @@ impl Adapter {
     pub fn unknown_codes(&self) -> u64 {
         match self {
             #[cfg(feature = "kafka")]
-            Adapter::Kafka(_) => ankusa_intake::kafka::codes::unknown_codes(),
+            Adapter::Kafka(_) => ankusa_brokers::kafka::codes::unknown_codes(),
             Adapter::Memory(_)
             | Adapter::Bucket(_)
             | Adapter::Jetstream(_)
@@ -244,7 +244,7 @@ fn kafka_settings(intake: &IntakeConfig) -> KafkaSettings {
 #[cfg(all(test, feature = "kafka"))]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use ankusa_intake::kafka::SaslMechanism;
+    use ankusa_brokers::kafka::SaslMechanism;
 
     use super::*;
 

@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_brokers::producer::{Destination, Header, Message, SendError};
 use ankusa_config::broker_sinks::BrokerSinkConfig;
 use ankusa_config::sink_types::{HttpApi, Outgoing, Transport};
 use ankusa_config::{Config, SinkUrl, SourceConfig, resolved};
-use ankusa_intake::producer::{Destination, Header, Message, SendError};
 use ankusa_net::client::Response;
 use ankusa_routing::dedupe::idempotency_key;
 use ankusa_runtime::names::SinkId;

@@ -7,10 +7,10 @@ use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use ankusa_brokers::producer::SendError;
 use ankusa_config::broker_sinks::{BrokerSinkConfig, ClientKey};
 use ankusa_config::cpus;
 use ankusa_config::sink_types::Broker;
-use ankusa_intake::producer::SendError;
 use ankusa_ring::lock;
 use ankusa_wal::Host;
 use futures_lite::FutureExt;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ankusa_brokers::producer::Header;
 use ankusa_config::broker_sinks::BrokerSinkConfig;
-use ankusa_intake::producer::Header;
 use ankusa_wal::format::Envelope;
 
 use super::ForwardRule;

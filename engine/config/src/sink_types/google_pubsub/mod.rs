@@ -1,6 +1,6 @@
 //! `type: google_pubsub`: one REST `publish` per hook.
 
-use ankusa_intake::producer::{Destination, Message, SendError};
+use ankusa_brokers::producer::{Destination, Message, SendError};
 use base64::prelude::*;
 use serde_json::{Map, Value};
 

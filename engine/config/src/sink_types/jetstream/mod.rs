@@ -1,6 +1,6 @@
 //! `type: jetstream`: one message per hook. The client is in the `intake` crate.
 
-use ankusa_intake::producer::Message;
+use ankusa_brokers::producer::Message;
 
 use super::{Broker, Outgoing, Registration, SinkType, Transport, has_sibling};
 use crate::areas::broker_sinks::{BrokerSinkConfig, require_address};

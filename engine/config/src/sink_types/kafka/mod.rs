@@ -1,7 +1,7 @@
 //! `type: kafka`: one record per hook. The client is in the `intake` crate.
 
-use ankusa_intake::Compression;
-use ankusa_intake::producer::Message;
+use ankusa_brokers::Compression;
+use ankusa_brokers::producer::Message;
 
 use super::{Broker, Outgoing, Registration, SinkType, Transport};
 use crate::areas::broker_sinks::{BrokerSinkConfig, require_address};

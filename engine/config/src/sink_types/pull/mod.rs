@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ankusa_intake::producer::Message;
+use ankusa_brokers::producer::Message;
 use ankusa_runtime::names::SinkId;
 
 use super::{Outgoing, Registration, SinkType, Transport};

@@ -1,6 +1,6 @@
 //! `type: rabbitmq`: persistent, mandatory messages with publisher confirms.
 
-use ankusa_intake::producer::Message;
+use ankusa_brokers::producer::Message;
 
 use super::server::{Server, no_query};
 use super::{Broker, Outgoing, Registration, SinkType, Transport};

@@ -1,6 +1,6 @@
 //! `type: sqs`: one `SendMessage` per hook, to a standard or FIFO queue.
 
-use ankusa_intake::producer::{Destination, Message, SendError};
+use ankusa_brokers::producer::{Destination, Message, SendError};
 use serde_json::{Map, Value, json};
 
 use super::{

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use ankusa_intake::producer::{Destination, Driver, Message, SendError};
+use ankusa_brokers::producer::{Destination, Driver, Message, SendError};
 use ankusa_ring::lock;
 use ankusa_wal::host::LocalFuture;
 use futures_lite::FutureExt;

@@ -10,9 +10,9 @@ mod stream;
 use std::io;
 use std::time::Duration;
 
+use ankusa_brokers::producer::{Destination, Driver, Message, Producer, SendError};
 use ankusa_config::connection;
 use ankusa_config::sink_types::Broker;
-use ankusa_intake::producer::{Destination, Driver, Message, Producer, SendError};
 use ankusa_wal::host::LocalFuture;
 use futures_util::future::LocalBoxFuture;
 
@@ -68,7 +68,7 @@ pub(super) fn create(
     let (producer, driver) = match broker {
         #[cfg(feature = "kafka")]
         Broker::Kafka(sink) => {
-            let settings = ankusa_intake::kafka::KafkaSettings {
+            let settings = ankusa_brokers::kafka::KafkaSettings {
                 compression: sink.compression,
                 ..connection::kafka(&sink.connection, "sink", timeout_ms)
             };

@@ -9,8 +9,8 @@ use std::os::fd::AsFd;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use ankusa_brokers::producer::SendError;
 use ankusa_config::sink_types::Server;
-use ankusa_intake::producer::SendError;
 use ankusa_ring::lock;
 use futures_lite::FutureExt;
 use socket2::{SockRef, TcpKeepalive};

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use ankusa_brokers::producer::SendError;
 use ankusa_config::sink_types::Server;
-use ankusa_intake::producer::SendError;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

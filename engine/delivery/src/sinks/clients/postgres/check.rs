@@ -1,7 +1,7 @@
 //! The `doctor` checks of a table that an insert of no rows does not cover.
 
+use ankusa_brokers::producer::{Destination, SendError};
 use ankusa_config::sink_types::found_with_risks;
-use ankusa_intake::producer::{Destination, SendError};
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 

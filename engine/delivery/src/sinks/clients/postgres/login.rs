@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
+use ankusa_brokers::producer::SendError;
 use ankusa_config::sink_types::{Postgres, Server};
-use ankusa_intake::producer::SendError;
 use aws_lc_rs::digest::{SHA256, SHA384, SHA512, digest};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

@@ -17,8 +17,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use ankusa_brokers::producer::{Destination, Message, SendError};
 use ankusa_config::sink_types::{Postgres, Server, excerpt, header};
-use ankusa_intake::producer::{Destination, Message, SendError};
 use ankusa_runtime::IoTask;
 use futures_util::future::join3;
 use tokio_postgres::types::{ToSql, Type};

@@ -10,10 +10,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_brokers::producer::{Destination, Message, SendError};
 use ankusa_config::Secret;
 use ankusa_config::sink_types::header;
 use ankusa_config::sink_types::rabbitmq::RabbitMq;
-use ankusa_intake::producer::{Destination, Message, SendError};
 use bytes::{Buf, Bytes};
 use futures_util::future::try_join;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};

@@ -1,7 +1,7 @@
 //! The `doctor` check of a stream. An ACL or a hosted service may forbid any command but `XADD`.
 
+use ankusa_brokers::producer::{Destination, SendError};
 use ankusa_config::sink_types::{Redis, found_with_risks};
-use ankusa_intake::producer::{Destination, SendError};
 use redis::aio::MultiplexedConnection;
 use redis::{FromRedisValue, RedisResult};
 

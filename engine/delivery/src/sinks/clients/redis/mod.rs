@@ -5,8 +5,8 @@ mod check;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_brokers::producer::{Destination, Message, SendError};
 use ankusa_config::sink_types::{Redis, excerpt};
-use ankusa_intake::producer::{Destination, Message, SendError};
 use ankusa_runtime::IoTask;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, RedisConnectionInfo, RedisError, Value};

@@ -15,8 +15,8 @@
 //! [`backup`] and [`restore`] rebuild a store on an empty host. Their calls block, so they run on a
 //! background thread or offline.
 //!
-//! Only the S3 client in [`objects`] uses sockets and threads. Everything else gets the time
-//! through the port. The dual commit of a running node is not in this crate.
+//! The crate uses no socket, and gets the time through the port. The client for buckets is in `recovery/bucket`.
+//! The dual commit of a running node is not in this crate.
 
 pub mod apply;
 

@@ -2,18 +2,16 @@
 //!
 //! Every call blocks. Runs on a background thread or offline.
 
-pub(crate) mod bucket;
 mod local;
 
 use std::io;
 
-pub use bucket::{S3Settings, S3Store, S3WriteOptions, Traffic, Variables, is_in_cold_storage};
 pub use local::LocalStore;
 
 use crate::backup::Folder;
 
 /// The directory that receives prefixes that were set aside. `=` is not valid in a node name.
-fn set_aside_dir(label: &str) -> String {
+pub fn set_aside_dir(label: &str) -> String {
     format!("set-aside={label}")
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use ankusa_net::lock;
+use ankusa_ring::lock;
 use ankusa_wal::ShardId;
 use ankusa_wal::data_dir::Restoring;
 

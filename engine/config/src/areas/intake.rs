@@ -165,7 +165,7 @@ pub enum ObjectStoreConfig {
         /// The beginning of all keys, without slashes at its ends.
         prefix: String,
         /// How objects are uploaded.
-        writes: ankusa_recovery::objects::S3WriteOptions,
+        writes: ankusa_bucket::S3WriteOptions,
     },
     /// Google Cloud Storage.
     Gcs {
@@ -445,7 +445,7 @@ impl ObjectStoreConfig {
                 access_key_id: s3.secret("access_key_id"),
                 secret_access_key: s3.secret("secret_access_key"),
                 prefix: s3.text("prefix").trim_matches('/').into(),
-                writes: ankusa_recovery::objects::S3WriteOptions {
+                writes: ankusa_bucket::S3WriteOptions {
                     checksum: s3.has("checksum").then(|| s3.boolean("checksum")),
                     kms_key_id: s3.text_opt("kms_key_id"),
                 },

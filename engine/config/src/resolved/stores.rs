@@ -2,7 +2,8 @@
 
 use std::io;
 
-use ankusa_recovery::objects::{BackupStore, S3Settings, S3Store, S3WriteOptions, Traffic};
+use ankusa_bucket::{S3Settings, S3Store, S3WriteOptions, Traffic};
+use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::directory_store::{DirectoryStore, Identity};
 
 use crate::{Config, IntakeType, ObjectStoreConfig};

@@ -8,11 +8,11 @@ use std::io;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
+use ankusa_bucket::Traffic;
 use ankusa_config::Config;
 use ankusa_config::resolved::{Credentials, STORE_KEYS};
 use ankusa_cores::log::ROOT;
 use ankusa_recovery::backup::folder::read_small;
-use ankusa_recovery::objects::Traffic;
 use ankusa_runtime::system::System;
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);

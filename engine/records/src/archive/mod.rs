@@ -33,9 +33,9 @@ mod writer;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use ankusa_bucket::Traffic;
 use ankusa_config::Config;
 use ankusa_cores::{ArchiveReaders, LastUploadError, NodeState, SharedStore};
-use ankusa_recovery::objects::Traffic;
 use ankusa_runtime::metrics::Registry;
 
 use self::encoder::Queue;
@@ -70,7 +70,7 @@ pub enum ArchiveError {
 impl ArchiveError {
     /// Whether the object must be restored before it can be read. A search skips and reports it.
     pub(crate) fn is_cold(&self) -> bool {
-        matches!(self, ArchiveError::Store(error) if ankusa_recovery::objects::is_in_cold_storage(error))
+        matches!(self, ArchiveError::Store(error) if ankusa_bucket::is_in_cold_storage(error))
     }
 }
 

@@ -8,8 +8,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ankusa_bucket::is_in_cold_storage;
 use ankusa_limits::budget::Shortage;
-use ankusa_recovery::objects::is_in_cold_storage;
 use ankusa_ring::lock;
 use ankusa_wal::Envelope;
 

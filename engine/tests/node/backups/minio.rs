@@ -6,8 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use ankusa_bucket::{S3Settings, S3Store};
 use ankusa_recovery::backup::Folder;
-use ankusa_recovery::objects::{BackupStore, S3Settings, S3Store};
+use ankusa_recovery::objects::BackupStore;
 
 use super::free_port;
 
@@ -123,7 +124,7 @@ impl Minio {
             },
             &Default::default(),
             &|_| None,
-            ankusa_recovery::objects::Traffic::Background,
+            ankusa_bucket::Traffic::Background,
         );
         store.unwrap()
     }

@@ -18,6 +18,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use ankusa_bucket::Traffic;
 use ankusa_commit::dual::NodeLog;
 use ankusa_config::{Config, IntakeConfig, Secret};
 use ankusa_intake::queue::Queued;
@@ -25,7 +26,7 @@ use ankusa_intake::{
     Answering, AskError, Asked, Bounds, Expected, IntakeLog, Readiness, Replay, ReplayRequest,
     Verified, question, stream,
 };
-use ankusa_recovery::objects::{BackupStore, Traffic};
+use ankusa_recovery::objects::BackupStore;
 use ankusa_ring::lock;
 use ankusa_runtime::system::System;
 use ankusa_wal::planted;

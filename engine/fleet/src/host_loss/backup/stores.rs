@@ -5,9 +5,10 @@
 use std::io;
 use std::sync::Arc;
 
+use ankusa_bucket::Traffic;
 use ankusa_config::{Config, Secret};
 use ankusa_recovery::backup::SigningKey;
-use ankusa_recovery::objects::{BackupStore, Traffic};
+use ankusa_recovery::objects::BackupStore;
 use ankusa_recovery::restore::search::{self, Found, NodeNames};
 use ankusa_runtime::system::System;
 

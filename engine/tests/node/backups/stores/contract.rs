@@ -3,9 +3,10 @@
 use std::io::ErrorKind;
 use std::sync::Barrier;
 
+use ankusa_bucket::{S3Store, Traffic};
 use ankusa_recovery::backup::Folder;
 use ankusa_recovery::backup::folder::{Condition, read_small};
-use ankusa_recovery::objects::{BackupStore, LocalStore, S3Store, Traffic};
+use ankusa_recovery::objects::{BackupStore, LocalStore};
 
 use super::*;
 use crate::backups::minio::Minio;

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::empty_dirs::EmptyDirs;
 use super::error::Service;
 use super::transport::{Connector, Shared};
-use crate::objects::Traffic;
+use crate::Traffic;
 
 /// The timeout of a request without a large body.
 pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);

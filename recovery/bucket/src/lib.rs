@@ -21,6 +21,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
+use ankusa_recovery::backup::folder::{Bucket, Condition, Folder, ReadFile, WriteFile};
+use ankusa_recovery::backup::layout::{MANIFESTS, OWNER, OWNER_BYTES_MAX};
+use ankusa_recovery::objects::{BackupStore, ListedRange, NameRange, Replaced, set_aside_dir};
 use object_store::list::{PaginatedListOptions, PaginatedListResult};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode, UpdateVersion};
@@ -31,10 +34,6 @@ pub use s3::S3Settings;
 use self::client::Client;
 use self::error::{Cause, Service};
 use self::transfer::{CHUNK_BYTES, Download, Upload};
-use super::{BackupStore, set_aside_dir};
-use crate::backup::folder::{Bucket, Condition, Folder, ReadFile, WriteFile};
-use crate::backup::layout::{MANIFESTS, OWNER, OWNER_BYTES_MAX};
-use crate::objects::{ListedRange, NameRange, Replaced};
 
 /// The object used to test conditional writes.
 const WRITE_CHECK: &str = "write-check";

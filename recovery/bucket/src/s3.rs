@@ -7,7 +7,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use super::client::{Client, options_for};
 use super::credentials::renewing;
 use super::error::{Cause, Service};
-use crate::objects::{S3WriteOptions, Traffic, Variables};
+use crate::{S3WriteOptions, Traffic, Variables};
 
 /// The location of a bucket and the credentials for it.
 pub struct S3Settings<'a> {

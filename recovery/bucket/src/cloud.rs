@@ -11,7 +11,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use super::client::{Client, options_for};
 use super::credentials::renewing;
 use super::error::Service;
-use crate::objects::{Traffic, Variables};
+use crate::{Traffic, Variables};
 
 const GOOGLE_VARIABLES: [(&str, GoogleConfigKey); 3] = [
     (

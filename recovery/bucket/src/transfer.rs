@@ -11,7 +11,7 @@ use object_store::{GetOptions, MultipartUpload, ObjectMeta, ObjectStoreExt};
 use tokio::task::JoinHandle;
 
 use super::client::{CONTROL_TIMEOUT, Client};
-use crate::backup::folder::{ReadFile, WriteFile};
+use ankusa_recovery::backup::folder::{ReadFile, WriteFile};
 
 /// The size of an upload part and of a read-ahead request. S3 requires parts of at least 5 MiB, and
 /// some stores require all parts except the last to have the same size.

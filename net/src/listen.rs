@@ -8,16 +8,16 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{FromRawFd, IntoRawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use ankusa_ring::accept::{Acceptor, Connection, until_readable};
 use ankusa_ring::{Ring, TcpStream};
 use atomic_waker::AtomicWaker;
-use futures_lite::{AsyncReadExt, FutureExt};
+use futures_lite::FutureExt;
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Limit on established connections that wait to be accepted.
@@ -149,21 +149,9 @@ async fn accept_when_ready(
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
             Err(_) => match ring {
                 Some(ring) => ring.readable(Rc::clone(listening)).await?,
-                None => readable_on_glommio(listening).await?,
+                None => until_readable(listening).await?,
             },
         }
-    }
-}
-
-/// Waits for a connection without accepting it.
-///
-/// glommio has no call for this, but a new stream waits until its socket is readable before its first
-/// read. On a listening socket, that read fails and consumes nothing.
-async fn readable_on_glommio(listening: &Socket) -> io::Result<()> {
-    let mut stream = ankusa_ring::glommio_stream(listening.try_clone()?);
-    match stream.read(&mut [0]).await {
-        Err(error) if error.kind() != io::ErrorKind::NotConnected => Err(error),
-        _ => Ok(()),
     }
 }
 
@@ -175,7 +163,7 @@ pub struct Listener {
 
 enum Source {
     Owned {
-        accepting: glommio::net::TcpListener,
+        accepting: Acceptor,
         /// A second descriptor of the same socket. Shutting it down ends a pending accept without cancelling
         /// it, so no accepted descriptor is leaked.
         socket: Socket,
@@ -188,7 +176,7 @@ enum Source {
 
 /// A new connection that can still move to another core.
 pub(crate) enum Accepted {
-    Glommio(glommio::net::AcceptedTcpStream),
+    Glommio(Connection),
     Socket(Socket),
 }
 
@@ -196,7 +184,7 @@ impl Accepted {
     /// Gives the connection to the current core.
     pub(crate) fn bind(self) -> TcpStream {
         match self {
-            Accepted::Glommio(stream) => stream.bind_to_executor().into(),
+            Accepted::Glommio(stream) => stream.bind(),
             Accepted::Socket(socket) => socket.into(),
         }
     }
@@ -217,17 +205,7 @@ impl Listener {
             let source = Source::OnRing(ring, Rc::new(socket));
             return Ok(Listener { source, address });
         }
-        let accepting = socket
-            .try_clone()
-            .map_err(failed(address, "dup"))?
-            .into_raw_fd();
-        #[expect(
-            unsafe_code,
-            reason = "glommio takes a configured listener only as a descriptor"
-        )]
-        // SAFETY: the descriptor was just taken out of a socket, so it is open, listening and has no other
-        // owner.
-        let accepting = unsafe { glommio::net::TcpListener::from_raw_fd(accepting) };
+        let accepting = Acceptor::new(socket.try_clone().map_err(failed(address, "dup"))?);
         Ok(Listener {
             source: Source::Owned { accepting, socket },
             address,
@@ -256,9 +234,7 @@ impl Listener {
     ) -> io::Result<TcpStream> {
         loop {
             let accepted = match &self.source {
-                Source::Owned { accepting, .. } => {
-                    Accepted::Glommio(accepting.shared_accept().await.map_err(io_error)?)
-                }
+                Source::Owned { accepting, .. } => Accepted::Glommio(accepting.accept().await?),
                 Source::OnRing(ring, listening) => accept_when_ready(Some(ring), listening).await?,
                 Source::Shared(shared) => shared.accept().await?,
                 Source::Borrowed(port) => return port.accept().await,
@@ -347,10 +323,6 @@ pub fn ensure_unclaimed(address: SocketAddr, patience: Duration) -> Result<(), L
             }
         }
     }
-}
-
-pub(crate) fn io_error(error: glommio::GlommioError<()>) -> io::Error {
-    error.into()
 }
 
 #[cfg(test)]

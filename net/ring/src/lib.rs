@@ -13,9 +13,11 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod accept;
 mod disk_threads;
 mod driver;
 mod epoll;
+pub mod executor;
 mod idle;
 mod kernel;
 mod requests;
@@ -28,7 +30,7 @@ mod uring;
 
 pub use driver::{EpollCore, Ring, install, is_epoll, probe_ring, reactor_turn, with_glommio};
 pub use kernel::{ClockId, Unavailable, clock_us};
-pub use stream::{TcpStream, glommio_stream};
+pub use stream::TcpStream;
 pub use tasks::{Class, lock, must_yield, run_detached, spawn, yield_if_needed};
 pub use timers::{Timer, sleep};
 pub use uring::probe_io_uring;

@@ -48,7 +48,7 @@ impl TcpStream {
 
 /// Hands a socket to glommio, which uses an older `socket2` and therefore takes it only as a descriptor.
 #[expect(unsafe_code, reason = "glommio has no safe conversion for this type")]
-pub fn glommio_stream(socket: Socket) -> glommio::net::TcpStream {
+pub(crate) fn glommio_stream(socket: Socket) -> glommio::net::TcpStream {
     // SAFETY: the descriptor was just taken out of a socket, so it is open and has no other owner.
     unsafe { glommio::net::TcpStream::from_raw_fd(socket.into_raw_fd()) }
 }

@@ -209,7 +209,7 @@ async fn accept<H: Handler>(core: Rc<ServerState>, listener: Rc<Listener>, handl
             run = 0;
             match ankusa_ring::Ring::current() {
                 Some(ring) => ring.next_turn().await,
-                None => glommio::executor().yield_task_queue_now().await,
+                None => ankusa_ring::executor::yield_queue().await,
             }
         }
     }

@@ -38,7 +38,7 @@ use super::{BLOCK_BYTES, DirEntry, Disk, DiskBuf, IO_BYTES_MAX, Space};
 /// The size covers the writes in flight, plus twice the store's cache of recent groups
 /// ([`crate::StoreConfig::cache_bytes_max`]) because allocations are rounded up to powers of two. With less,
 /// every buffer would come from the heap once that cache is full.
-pub const REGISTERED_BYTES: usize = 48 << 20;
+pub const BUFFER_POOL_BYTES: usize = 48 << 20;
 
 /// A directory, used from one glommio core. Clones refer to the same directory.
 #[derive(Clone)]

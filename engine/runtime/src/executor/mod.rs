@@ -24,10 +24,10 @@ use std::sync::LazyLock;
 use std::task::Waker;
 use std::time::Duration;
 
+use ankusa_ring::executor::Queue;
 use ankusa_ring::{Class, ClockId, Ring, clock_us};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, TaskClass};
-use glommio::{Latency, Shares, TaskQueueHandle};
 
 use super::hasher::Turn;
 use super::system::System;
@@ -58,7 +58,7 @@ macro_rules! if_simulated {
 pub struct CoreHost {
     start_us: u64,
     trusted: TrustedClock,
-    queues: [TaskQueueHandle; 4],
+    queues: [Queue; 4],
     random: Cell<u64>,
     busy: Cell<Duration>,
     /// When [`CoreHost::poll_completions`] last made a system call.
@@ -74,23 +74,16 @@ impl CoreHost {
     }
 
     fn with_clock(trusted: TrustedClock) -> Rc<CoreHost> {
-        let executor = glommio::executor();
-        let queue = |shares, slice, name| match ankusa_ring::is_epoll() {
-            true => TaskQueueHandle::default(),
-            false => {
-                executor.create_task_queue(Shares::Static(shares), Latency::Matters(slice), name)
-            }
-        };
         let seed = seed_from_os();
         Rc::new(CoreHost {
             // One origin for all cores: they share the deadlines of sink breakers.
             start_us: BEGAN.0,
             trusted,
             queues: [
-                queue(1000, HOOK_SLICE, "ingest"),
-                queue(1000, HOOK_SLICE, "commit"),
-                queue(1000, HOOK_SLICE, "dispatch"),
-                queue(100, SLICE, "maintenance"),
+                Queue::new(1000, HOOK_SLICE, "ingest"),
+                Queue::new(1000, HOOK_SLICE, "commit"),
+                Queue::new(1000, HOOK_SLICE, "dispatch"),
+                Queue::new(100, SLICE, "maintenance"),
             ],
             random: Cell::new(seed | 1),
             busy: Cell::default(),
@@ -123,7 +116,7 @@ impl CoreHost {
         // Both restart at zero when they are read.
         let added = match Ring::installed() {
             Some(ring) => ring.take_busy(),
-            None => glommio::executor().executor_stats().executor_runtime(),
+            None => ankusa_ring::executor::take_busy(),
         };
         self.busy.update(|total| total + added);
         self.busy.get()
@@ -143,7 +136,7 @@ impl CoreHost {
         }
     }
 
-    fn queue(&self, class: TaskClass) -> TaskQueueHandle {
+    fn queue(&self, class: TaskClass) -> Queue {
         self.queues[match class {
             TaskClass::Ingest => 0,
             TaskClass::Commit => 1,
@@ -163,10 +156,7 @@ impl CoreHost {
         if let Some(ring) = Ring::installed() {
             return Some(ring.spawn(ring_class(class), task).await);
         }
-        match glommio::spawn_local_into(task, self.queue(class)) {
-            Ok(task) => Some(task.await),
-            Err(_) => None,
-        }
+        self.queue(class).run(task).await
     }
 
     /// Like [`Host::spawn`], for any type of future.
@@ -223,8 +213,8 @@ impl Host for CoreHost {
         if_simulated!(self, |host| host.spawn(class, task));
         if let Some(ring) = Ring::installed() {
             ring.spawn(ring_class(class), task).detach();
-        } else if let Ok(task) = glommio::spawn_local_into(task, self.queue(class)) {
-            task.detach();
+        } else {
+            self.queue(class).spawn(task);
         }
     }
 

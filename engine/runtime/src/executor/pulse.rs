@@ -96,7 +96,7 @@ pub(crate) fn follow() -> Subscription {
         listener.ran(cx.waker());
         Poll::<()>::Pending
     });
-    glommio::spawn_local(listening).detach();
+    ankusa_ring::executor::spawn_here(listening);
     subscription
 }
 

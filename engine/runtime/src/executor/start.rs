@@ -3,25 +3,20 @@
 use std::io;
 use std::sync::{RwLock, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
+use ankusa_ring::executor::{Executor, Queue, Thread};
 use ankusa_ring::{Class, EpollCore, Ring};
 use ankusa_wal::TaskClass;
-use ankusa_wal::disk::glommio::REGISTERED_BYTES;
-use glommio::{Latency, LocalExecutorBuilder, Shares};
+use ankusa_wal::disk::glommio::BUFFER_POOL_BYTES;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::{Backend, SLICE, pulse};
 use crate::system::System;
 
-/// The entries of each ring. glommio also preempts a task after this many completions.
+/// The entries of each ring.
 const RING_DEPTH: usize = 128;
 /// The same if locked memory is unlimited. Such rings lock about 300 KiB per core.
 const LARGE_RING_DEPTH: usize = 1024;
-
-/// The preemption timer of an executor's default queue, which holds only the tasks that [`spawn_core`]
-/// starts.
-const BOOTSTRAP: Duration = Duration::from_secs(10);
 
 /// With the value `off`, this environment variable makes every core use glommio for its I/O.
 pub const RING_VARIABLE: &str = "ANKUSA_IO_RING";
@@ -38,7 +33,7 @@ pub(crate) fn spawn_core<F, T>(
     name: &str,
     cpu: Option<usize>,
     main: impl FnOnce() -> F + Send + 'static,
-) -> Result<glommio::ExecutorJoinHandle<T>, String>
+) -> Result<Thread<T>, String>
 where
     F: Future<Output = T> + 'static,
     T: Send + 'static,
@@ -48,10 +43,11 @@ where
         true => LARGE_RING_DEPTH,
         false => RING_DEPTH,
     };
-    let builder = LocalExecutorBuilder::default()
-        .io_memory(REGISTERED_BYTES)
-        .ring_depth(ring_depth);
-    pinned_to(cpu, || spawn(builder, name, main))
+    let executor = Executor {
+        buffer_bytes: BUFFER_POOL_BYTES,
+        ring_depth,
+    };
+    pinned_to(cpu, || spawn(executor, name, main))
         .map_err(|error| format!("cannot pin {name} to its CPU: {error}"))?
         .map_err(|error| error.to_string())
 }
@@ -158,7 +154,7 @@ pub fn check_memory(name: &str) -> Result<(), String> {
 /// Like [`check_memory`], for a core that starts after `other_bytes` have been allocated.
 pub fn check_memory_beside(name: &str, other_bytes: usize) -> Result<(), String> {
     let mut memory = Vec::<u8>::new();
-    let reserved = memory.try_reserve_exact(REGISTERED_BYTES + THREAD_BYTES + other_bytes);
+    let reserved = memory.try_reserve_exact(BUFFER_POOL_BYTES + THREAD_BYTES + other_bytes);
     // An unused allocation could be optimized away.
     std::hint::black_box(&memory);
     reserved.map_err(|_| {
@@ -166,7 +162,7 @@ pub fn check_memory_beside(name: &str, other_bytes: usize) -> Result<(), String>
             "cannot allocate memory for {name}: it needs {} MiB for I/O buffers and {} MiB for its \
              thread. Raise the limit on address space (ulimit -v, LimitAS) or on data (ulimit -d), \
              or lower node.cores",
-            REGISTERED_BYTES >> 20,
+            BUFFER_POOL_BYTES >> 20,
             THREAD_BYTES >> 20
         )
     })
@@ -179,9 +175,15 @@ pub fn spawn_small<F: Future<Output = ()> + 'static>(
     main: impl FnOnce() -> F + Send + 'static,
 ) -> Result<(), SpawnError> {
     match backend {
-        Backend::IoUring => {
-            spawn(LocalExecutorBuilder::default().io_memory(0), name, main).map(drop)
-        }
+        Backend::IoUring => spawn(
+            Executor {
+                buffer_bytes: 0,
+                ring_depth: RING_DEPTH,
+            },
+            name,
+            main,
+        )
+        .map(drop),
         Backend::Epoll => spawn_on_epoll(name, None, main).map(drop),
     }
 }
@@ -202,10 +204,10 @@ pub enum SpawnError {
 }
 
 fn spawn<F, T>(
-    builder: LocalExecutorBuilder,
+    executor: Executor,
     name: &str,
     main: impl FnOnce() -> F + Send + 'static,
-) -> Result<glommio::ExecutorJoinHandle<T>, SpawnError>
+) -> Result<Thread<T>, SpawnError>
 where
     F: Future<Output = T> + 'static,
     T: Send + 'static,
@@ -217,36 +219,19 @@ where
     ankusa_ring::probe_io_uring()
         .map_err(|error| failed(format!("cannot use io_uring: {error}")))?;
     check_threads().map_err(|error| failed(format!("cannot start a thread: {error}")))?;
-    let (started, has_started) = mpsc::channel();
-    let handle = builder
-        .name(name)
-        // IMPORTANT: this timer must be long. A thread that is descheduled for longer before its first task
-        // has run sleeps forever; see [`pulse`]. The queues that do the real work have their own time slice.
-        .preempt_timer(BOOTSTRAP)
-        .spawn(move || {
-            let _ = started.send(());
-            let main = main();
-            async move {
-                let _pulse = pulse::follow();
-                // NOTE: the first timer of an executor can be tens of milliseconds late.
-                glommio::spawn_local(glommio::timer::sleep(Duration::from_micros(10))).detach();
-                let urgent = Latency::Matters(SLICE);
-                let queue =
-                    glommio::executor().create_task_queue(Shares::Static(1000), urgent, "main");
-                match glommio::spawn_local_into(main, queue) {
-                    Ok(main) => main.await,
-                    Err(gone) => unreachable!("the queue was made just now: {gone}"),
-                }
+    let main = move || {
+        let main = main();
+        async move {
+            let _pulse = pulse::follow();
+            match Queue::new(1000, SLICE, "main").run(main).await {
+                Some(result) => result,
+                None => unreachable!("the queue was made just now"),
             }
-        })
-        .map_err(|error| failed(error.to_string()))?;
-    // NOTE: glommio creates the executor on the new thread. On failure it drops the closure, and
-    // only the join handle has the error.
-    if has_started.recv().is_err() {
-        let cause = handle.join().err().map(|error| error.to_string());
-        return Err(failed(cause.unwrap_or_default()));
-    }
-    Ok(handle)
+        }
+    };
+    executor
+        .spawn(name, main)
+        .map_err(|error| failed(error.to_string()))
 }
 
 /// Starts the threads that an executor needs and ends them, because glommio panics if it cannot start one.
@@ -353,8 +338,11 @@ mod tests {
     #[test]
     fn an_executor_that_cannot_be_created_is_an_error() {
         // The kernel refuses a ring of this size.
-        let builder = LocalExecutorBuilder::default().ring_depth(1 << 20);
-        let error = spawn(builder, "core-7", || async {}).err();
+        let executor = Executor {
+            buffer_bytes: 0,
+            ring_depth: 1 << 20,
+        };
+        let error = spawn(executor, "core-7", || async {}).err();
         let text = error.map(|error| error.to_string()).unwrap_or_default();
         assert!(
             text.contains("core-7") && text.contains("os error"),

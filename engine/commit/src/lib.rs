@@ -1,6 +1,7 @@
 //! The storage engine above the WAL: it makes accepted hooks durable, and recognizes a retry.
 //!
-//! It has no code for the configuration file, HTTP or Redis. `ankusa-cores` connects it to the sockets.
+//! It has no code for the configuration file, HTTP or Redis. [`Engine::open`] opens a shard. `ankusa-cores` connects it to
+//! the sockets, and `ankusa-storage` offers it to other programs.
 //!
 //! # The life of a hook
 //!
@@ -33,5 +34,8 @@
 
 pub mod claims;
 pub mod dual;
+mod engine;
 pub mod group;
 pub mod rows;
+
+pub use engine::{Engine, EngineParts};

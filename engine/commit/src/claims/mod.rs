@@ -14,6 +14,7 @@ mod fleet;
 pub(crate) mod hash;
 mod loader;
 mod router;
+mod settle;
 pub(crate) mod store;
 mod table;
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub use fleet::{FleetAnswer, FleetAsked, FleetClaims, FleetKey};
 pub use hash::dedupe_hash;
 pub(crate) use loader::StoredKey;
 pub use router::{Claim, ClaimMessage, ClaimRouter, Claimed};
+pub use settle::Committing;
 pub use store::{Asked, ClaimStore, FreeOnDrop};
 pub(crate) use table::KeyTable;
 

@@ -75,7 +75,7 @@ impl<D: Disk> Clone for Commit<D> {
 
 impl<D: Disk> Commit<D> {
     /// Creates the commit for `store`. Call [`Commit::start`] to run it.
-    pub fn new(
+    pub(crate) fn new(
         store: Store<D>,
         host: Rc<dyn Host>,
         queue: QueueLimits,
@@ -91,7 +91,7 @@ impl<D: Disk> Commit<D> {
     }
 
     /// Starts the commit task, and the task that enforces the deadlines of requests.
-    pub fn start(&self) {
+    pub(crate) fn start(&self) {
         let host = &self.task.host;
         host.spawn(TaskClass::Commit, Box::pin(run(Rc::clone(&self.task))));
         host.spawn(TaskClass::Commit, Box::pin(sweep(Rc::clone(&self.task))));

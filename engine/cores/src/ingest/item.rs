@@ -5,8 +5,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use ankusa_commit::claims::{Attached, CarriedClaim, Claim, ClaimStore, KeyHash};
-use ankusa_commit::dual::settle_carried;
+use ankusa_commit::claims::{Claim, ClaimStore, Committing, KeyHash};
 use ankusa_commit::group::{Item, LogHalf, StoredState, Verdict};
 use ankusa_net::server::{Head, Request};
 use ankusa_routing::Skipped;
@@ -102,33 +101,6 @@ impl IngestItem {
 
     fn now_s(&self) -> u32 {
         (self.host.steady_ms() / 1000) as u32
-    }
-
-    fn expiry_s(&self, now_s: u32) -> u32 {
-        now_s.saturating_add(self.dedupe.as_ref().map_or(0, |d| d.ttl_s))
-    }
-
-    fn promote(&self, claim: Claim) {
-        let now_s = self.now_s();
-        self.claims.promote(claim, self.expiry_s(now_s), now_s);
-    }
-
-    /// Attaches the claim to its carried record, or promotes it if the record has been completed meanwhile.
-    fn hold(&self, claim: Claim, has_half: bool) {
-        let expiry_s = self.expiry_s(self.now_s());
-        let hold = match &self.log {
-            Some(log) => {
-                let held = CarriedClaim { claim, expiry_s };
-                settle_carried(log.as_ref(), self.id, held, has_half)
-            }
-            // Records are carried only if there is an intake log.
-            None => Attached::Held,
-        };
-        if planted!(ReleaseOnHalfFailure) {
-            self.claims.release(claim);
-        } else if hold == Attached::Completed {
-            self.promote(claim);
-        }
     }
 
     fn respond(&self, verdict: Verdict) {
@@ -329,16 +301,18 @@ impl Item for IngestItem {
         self.is_carried_in_log
             .set(matches!(stored, StoredState::Carried { log: true, .. }));
         if let Some(claim) = self.claim {
-            match stored {
-                StoredState::Complete => {
-                    self.promote(claim);
-                    if let Some(bare) = self.tags.as_ref().and_then(|tags| tags.bare_key.as_ref()) {
-                        bare.keep(seq, self.now_s());
-                    }
-                }
-                StoredState::Nothing => self.claims.release(claim),
-                StoredState::Undone => {}
-                StoredState::Carried { local, log } => self.hold(claim, local || log),
+            let now_s = self.now_s();
+            let committing = Committing {
+                claims: &*self.claims,
+                log: self.log.as_deref(),
+                claim,
+                ttl_s: self.dedupe.as_ref().map_or(0, |dedupe| dedupe.ttl_s),
+            };
+            committing.settle(stored, now_s);
+            if stored == StoredState::Complete
+                && let Some(bare) = self.tags.as_ref().and_then(|tags| tags.bare_key.as_ref())
+            {
+                bare.keep(seq, now_s);
             }
         }
         self.respond(verdict);

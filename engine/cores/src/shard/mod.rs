@@ -1,4 +1,4 @@
-//! Assembles one shard from its store, committer and dispatcher, on the core that owns it. Also owns
+//! Assembles one shard from its storage engine and its dispatcher, on the core that owns it. Also owns
 //! the metrics observer of a core and the writer of the store's node-wide metadata.
 
 pub(crate) mod archived;
@@ -14,57 +14,46 @@ mod sink_names;
 mod tests;
 
 use std::cell::RefCell;
-use std::io::ErrorKind;
+use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use crate::shard::observe::CoreObserver;
-use ankusa_commit::claims::{Claim, ClaimRouter, KeyHash};
-use ankusa_commit::dual::{CoreLog, Republished, ShardLog, Work};
-use ankusa_commit::dual::{RepublishRequest, feed};
-use ankusa_commit::group::{Commit, GroupLimits, Listener, LogHalf, QueueLimits};
+use ankusa_commit::dual::CoreLog;
+use ankusa_commit::group::{GroupLimits, Listener, QueueLimits};
+use ankusa_commit::{Engine, EngineParts};
 use ankusa_config::Config;
 use ankusa_delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
 use ankusa_limits::budget::Budgets;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::data_dir::StoreFacts;
-use ankusa_wal::generation::{GenerationDamage, GenerationFault, is_gone};
-use ankusa_wal::state::{HOOKS_ADMITTED_MAX, HookSlot, NamesFull};
-use ankusa_wal::{
-    DedupeRow, Disk, Host, OpenError, OpenReport, Outcome, Seq, ShardId, SinkNo, Store,
-    StoreConfig, planted,
-};
+use ankusa_wal::state::{HOOKS_ADMITTED_MAX, NamesFull};
+use ankusa_wal::{Disk, Host, OpenError, Outcome, Seq, ShardId, SinkNo, StoreConfig};
 pub use archived::{ArchivedSeqs, Run};
 pub use dedupe_window::window_s;
 pub use observe::SWEEP;
 
-/// Dedupe rows restored between two chances to yield.
-const ROWS_SLICE: usize = 1024;
-
-/// An open shard.
+/// An open shard: its [`Engine`], to which it dereferences, and the deliveries of its hooks.
 pub struct Shard<D: Disk> {
-    /// The shard's number.
-    pub id: ShardId,
-    /// The shard's store.
-    pub store: Store<D>,
-    /// The committer, which writes hooks in groups.
-    pub commit: Commit<D>,
+    engine: Engine<D>,
     /// The dispatcher, which schedules deliveries.
     pub dispatch: Dispatch<StoreBacklog<D>>,
-    /// What opening the store found.
-    pub report: OpenReport,
     /// The size of one segment.
     pub segment_bytes: u64,
     /// By how much the hourly counts do not add up, by `tenant/source` and sink.
     pub differences: RefCell<Vec<((String, String), u64)>>,
     pub archived: RefCell<archived::ArchivedSeqs>,
     pub body_scans: Rc<ankusa_routing::BodyScans>,
-    work: Option<Rc<Work<D>>>,
-    /// Dedupe rows of hooks that are not confirmed in the intake log.
-    deferred: RefCell<Vec<DedupeRow>>,
     listener: Rc<ShardListener<D>>,
     sink_users: sink_names::SinkUsers,
+}
+
+impl<D: Disk> Deref for Shard<D> {
+    type Target = Engine<D>;
+
+    fn deref(&self) -> &Engine<D> {
+        &self.engine
+    }
 }
 
 impl<D: Disk> Drop for Shard<D> {
@@ -72,9 +61,6 @@ impl<D: Disk> Drop for Shard<D> {
     /// committer. Otherwise the store would outlive its shard.
     fn drop(&mut self) {
         self.listener.dispatch.borrow_mut().take();
-        if let Some(work) = &self.work {
-            work.log.close();
-        }
     }
 }
 
@@ -153,27 +139,28 @@ pub struct ShardParts<D: Disk> {
 impl<D: Disk> Shard<D> {
     /// Opens the store and starts the commit. Deliveries start with [`Dispatch::start`].
     pub async fn open(parts: ShardParts<D>) -> Result<Shard<D>, OpenError> {
-        let (id, segment_bytes) = (parts.store.shard, parts.store.segment_bytes);
-        let (hash_key, queued_max) = (parts.store.hash_key, parts.store.queued_records_max);
-        let shards = parts.store.shards_on_disk;
-        let (store, report) = Store::open(parts.disk, Rc::clone(&parts.host), parts.store).await?;
+        let StoreConfig {
+            segment_bytes,
+            queued_records_max: queued_max,
+            shards_on_disk: shards,
+            ..
+        } = parts.store;
         let listener = Rc::new(ShardListener {
             host: Rc::clone(&parts.host),
             observer: Rc::clone(&parts.observer),
             dispatch: RefCell::new(None),
         });
-        let log = parts
-            .log
-            .map(|core| ShardLog::new(id, store.writer_id(), core));
-        let commit = Commit::new(
-            store.clone(),
-            Rc::clone(&parts.host),
-            parts.queue,
-            parts.group,
-            log.clone().map(|log| log as Rc<dyn LogHalf>),
-            Rc::clone(&listener) as Rc<dyn Listener>,
-        );
-        let work = log.map(|log| Work::new(log, commit.clone(), Rc::clone(&parts.host), hash_key));
+        let engine = Engine::open(EngineParts {
+            disk: parts.disk,
+            host: Rc::clone(&parts.host),
+            store: parts.store,
+            queue: parts.queue,
+            group: parts.group,
+            log: parts.log,
+            listener: Rc::clone(&listener) as Rc<dyn Listener>,
+        })
+        .await?;
+        let (store, commit) = (&engine.store, &engine.commit);
         let (queued, delivered) = (commit.clone(), commit.clone());
         let synced = commit.clone();
         let dispatch = Dispatch::new(
@@ -188,27 +175,18 @@ impl<D: Disk> Shard<D> {
             parts.deliveries,
             Rc::clone(&parts.observer.metrics),
         );
-        dispatch.set_shard(id);
-        if let Some(work) = &work {
-            let (log, store) = (Rc::clone(&work.log), store.clone());
+        dispatch.set_shard(engine.id);
+        if let Some(log) = engine.log() {
+            let (log, store) = (Rc::clone(log), store.clone());
             dispatch.report_ends(move |seq, sink, end| {
                 log.note_end(&store.state(), seq, sink, end as u8);
             });
         }
         *listener.dispatch.borrow_mut() = Some(dispatch.clone());
-        commit.start();
-        if let Some(work) = &work {
-            work.start();
-        }
         Ok(Shard {
-            id,
-            store,
-            commit,
+            engine,
             dispatch,
-            report,
             segment_bytes,
-            work,
-            deferred: RefCell::default(),
             sink_users: Default::default(),
             differences: RefCell::default(),
             archived: RefCell::default(),
@@ -230,155 +208,12 @@ impl<D: Disk> Shard<D> {
         u64::from(stats.slots) * self.segment_bytes + stats.dedupe_bytes
     }
 
-    /// The shard's state for the intake log, in `dual` mode.
-    pub fn log(&self) -> Option<&Rc<ShardLog>> {
-        self.work.as_ref().map(|work| &work.log)
-    }
-
-    /// Publishes to the intake log every live hook that is above the watermark or one of its exceptions,
-    /// within the limit on pending records. Skips hooks for which `seen` reports that they were just found in
-    /// the log. Completes when each hook is confirmed or permanently rejected, which makes it stuck. After
-    /// that the watermark can advance. Call it once at every startup, before the shard accepts hooks. With
-    /// `timeout`, it also ends if the log answers for no hook for that long.
-    pub async fn republish_local(
-        &self,
-        timeout: Option<Duration>,
-        seen: impl Fn(Seq) -> bool,
-    ) -> Republished {
-        let Some(work) = &self.work else {
-            return Republished::default();
-        };
-        let order = RepublishRequest {
-            limit: self.store.next_seq(),
-            read_in: work.log.opened_in(),
-            seen: &seen,
-            timeout,
-        };
-        feed(work, order).await
-    }
-
-    /// Passes the stored dedupe rows to the cores that own their keys, oldest first, and awaits `rest` after
-    /// each slice. Call it once after opening, before [`ClaimRouter::rows_done`].
-    ///
-    /// Damaged or missing rows can cause a duplicate but never lose a hook, so they are logged and startup
-    /// continues. Any other I/O error fails the startup, as it does for a segment: the next attempt may read
-    /// the rows, and without them a provider's retry would be stored twice.
-    pub async fn restore_claims<F: Future<Output = ()>>(
-        &self,
-        router: &ClaimRouter,
-        now_s: u64,
-        rest: impl Fn() -> F,
-    ) -> Result<(), OpenError> {
-        let Some((mut rows, newest)) = self.store.take_boot_dedupe() else {
-            return Ok(());
-        };
-        // Keys are spread evenly over the cores, so this shard's count estimates this core's.
-        router.begin_restore(rows.rows_max(now_s) + newest.len());
-        let mut last = None;
-        let mut restore = |rows: &[DedupeRow]| {
-            let usable = rows.iter().filter(|row| {
-                if self.is_given_up(row, &mut last) {
-                    return false;
-                }
-                let is_unconfirmed = self.is_unconfirmed(row.seq);
-                if is_unconfirmed {
-                    self.deferred.borrow_mut().push(**row);
-                }
-                !is_unconfirmed
-            });
-            restore_rows(router, usable, now_s);
-        };
-        while let Some(block) = rows.next_block(now_s).await {
-            match block {
-                Ok(block) => restore(&block),
-                Err(GenerationDamage {
-                    what: GenerationFault::Io(source),
-                    ..
-                }) if source.kind() != ErrorKind::NotFound => {
-                    return Err(OpenError::Io {
-                        doing: "reading dedupe rows (if the error persists, `ankusa wal verify` \
-                             names the file and `ankusa wal repair` discards its rows)",
-                        source,
-                    });
-                }
-                Err(damage) => {
-                    tracing::error!(shard = %self.id, %damage, "dedupe rows are lost; provider retries of those events will be stored \
-                         again");
-                }
-            }
-            rest().await;
-        }
-        for slice in newest.chunks(ROWS_SLICE) {
-            restore(slice);
-            rest().await;
-        }
-        router.end_restore();
-        Ok(())
-    }
-
-    /// Whether a repair discarded the hook of a row: it is neither live nor finished. Its key must stay
-    /// free for the provider's retry or a replay of the intake log. `last` is the slot of the previous
-    /// live hook, which usually saves an index lookup.
-    fn is_given_up(&self, row: &DedupeRow, last: &mut Option<HookSlot>) -> bool {
-        let state = self.store.state();
-        if is_gone(row) || state.finished().contains(row.seq) {
-            return false;
-        }
-        *last = match *last {
-            Some(last) => state.slot_behind(last, row.seq),
-            None => state.slot_of_seq(row.seq),
-        };
-        last.is_none()
-    }
-
-    /// Whether the hook is live in this shard but not confirmed in the intake log.
-    fn is_unconfirmed(&self, seq: Seq) -> bool {
-        let state = self.store.state();
-        self.work.is_some() && !state.meta().is_confirmed(seq) && state.slot_of_seq(seq).is_some()
-    }
-
-    /// Restores the dedupe rows that [`Shard::restore_claims`] held back, after the boot has
-    /// republished the local hooks. The key of a stuck hook becomes pending, unless a later hook has
-    /// it. The key of an unreadable hook stays free.
-    pub fn restore_deferred(&self, router: &ClaimRouter, now_s: u64) {
-        let Some(log) = self.log() else { return };
-        let mut stuck = Vec::new();
-        for row in self.deferred.take() {
-            if log.halves(row.id).is_some() || log.parked(row.seq).is_some() {
-                stuck.push(row);
-            } else if !log.lacks(row.seq) {
-                restore_rows(router, std::iter::once(&row), now_s);
-            }
-        }
-        for row in stuck {
-            restore_rows(router, std::iter::once(&row), now_s);
-            let (key, id) = (KeyHash(row.hash), row.id);
-            router.carry(Claim { key, id });
-        }
-    }
-
-    /// Returns the number of a sink in this shard. A new number is queued for the next group, and must be
-    /// durable before any hook that refers to it.
+    /// Like [`Engine::sink_no`], and notes that the number is in use.
     pub fn sink_no(&self, tenant: &[u8], source: &[u8], name: &[u8]) -> Result<SinkNo, NamesFull> {
-        let (sink, new) = self.store.state_mut().sink_no(tenant, source, name)?;
+        let sink = self.engine.sink_no(tenant, source, name)?;
         self.sink_users.requested(sink);
-        if let Some(new) = new {
-            self.store.enqueue(new);
-            self.commit.nudge();
-        }
         Ok(sink)
     }
-}
-
-fn restore_rows<'a>(router: &ClaimRouter, rows: impl Iterator<Item = &'a DedupeRow>, now_s: u64) {
-    if planted!(ForgetKeys) {
-        return;
-    }
-    let keys = rows.map(|row| {
-        let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
-        (KeyHash(row.hash), row.id, expiry_s)
-    });
-    router.restore_all(keys, now_s as u32);
 }
 
 /// Forwards the committer's events to the dispatcher and the core's metrics.

@@ -6,16 +6,14 @@
 
 use std::error::Error;
 use std::future::poll_fn;
-use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime};
 
 use ankusa_wal::disk::glommio::GlommioDisk;
-use ankusa_wal::host::LocalFuture;
+use ankusa_wal::simple_host::SimpleHost;
 use ankusa_wal::{
     Delivery, DeliveryState, Envelope, GroupBuilder, HookDraft, HookExtra, HookId, Host, Outcome,
-    Record, SinkNo, Store, StoreConfig, TaskClass, Verification,
+    Record, SinkNo, Store, StoreConfig, Verification,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -63,7 +61,7 @@ async fn open(dir: &Path) -> Result<Store<GlommioDisk>> {
         min_free_bytes: 0,
         ..StoreConfig::default()
     };
-    let host = Rc::new(GlommioHost(Instant::now()));
+    let host = Rc::new(SimpleHost::default());
     let (store, report) = Store::open(GlommioDisk::open(dir)?, host, config).await?;
     println!("opened the store, live hooks: {}", report.live_hooks);
     Ok(store)
@@ -91,7 +89,7 @@ async fn write<T>(
 fn draft() -> HookDraft<'static> {
     HookDraft {
         id: HookId([1; 16]),
-        received_at_ms: unix_ms(),
+        received_at_ms: SimpleHost::default().wall_ms(),
         tenant: b"default",
         source: b"billing",
         method: b"POST",
@@ -109,46 +107,6 @@ fn draft() -> HookDraft<'static> {
             archive: false,
             log: false,
         },
-    }
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .unwrap_or_default()
-        .as_millis() as u64
-}
-
-/// The clocks and the scheduler of a core with a single task queue.
-struct GlommioHost(Instant);
-
-impl Host for GlommioHost {
-    fn wall_ms(&self) -> u64 {
-        unix_ms()
-    }
-
-    fn mono_us(&self) -> u64 {
-        self.0.elapsed().as_micros() as u64
-    }
-
-    fn sleep(&self, duration: Duration) -> LocalFuture<()> {
-        Box::pin(ankusa_ring::sleep(duration))
-    }
-
-    fn spawn(&self, _class: TaskClass, task: LocalFuture<()>) {
-        ankusa_ring::spawn(task);
-    }
-
-    fn must_yield(&self) -> bool {
-        ankusa_ring::must_yield()
-    }
-
-    fn yield_now(&self) -> LocalFuture<()> {
-        Box::pin(futures_lite::future::yield_now())
-    }
-
-    fn random(&self) -> u64 {
-        RandomState::new().hash_one(0)
     }
 }
 

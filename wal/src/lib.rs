@@ -50,6 +50,7 @@ pub mod offline;
 
 pub mod replay_mark;
 pub mod sim;
+pub mod simple_host;
 
 pub mod mutations;
 

@@ -11,14 +11,14 @@ use std::time::Duration;
 use ankusa_commit::claims::{Asked, Claim, ClaimRouter, ClaimStore, Claimed};
 use ankusa_commit::dual::{CoreLog, CoreLogParts, DualSettings, NodeLog};
 use ankusa_config::Config;
-use ankusa_fleet::host_loss::recovery::{
-    Facts, Part, RecoveryPort, RecoveryTarget, ShardRecovery, serving_sources,
-};
+use ankusa_cores::log::LogMetrics;
+use ankusa_fleet::host_loss::recovery::serving_sources;
 use ankusa_intake::{Expected, IntakeLog, Publisher, question};
 use ankusa_recovery::boot::may_deliver;
 use ankusa_recovery::port::{NodeState, PortError, PortFuture, Progress, Stamp};
 use ankusa_recovery::{Options, Refusal, Start, Summary};
 use ankusa_runtime::metrics::CoreMetrics;
+use ankusa_storage::recover::{Facts, Part, RecoveryPort, RecoveryTarget, ShardRecovery};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::sim::SimHost;

@@ -11,6 +11,7 @@ pub mod frame;
 pub mod filter_mark;
 
 pub mod mismatch;
+pub mod no_source;
 pub mod record;
 
 pub mod row;

@@ -12,7 +12,9 @@ use ankusa_recovery::Stamp;
 use ankusa_recovery::port::{NodeState, PortError};
 use ankusa_ring::lock;
 use ankusa_runtime::system::System;
+use ankusa_storage::recover::{Facts, apply_stamp, failed, node_state};
 use ankusa_wal::data_dir::{GaveUp, Home, HomeError, STORE_FORMAT, StoreFacts};
+use ankusa_wal::host::LocalFuture;
 
 /// A shared handle to the data directory and its metadata. The directory stays locked until the last clone is
 /// dropped.
@@ -88,11 +90,11 @@ impl HomeKeeper {
     /// Dropping the future stops the wait, but not the write.
     pub async fn stamp(&self, stamp: Stamp) -> Result<(), PortError> {
         let mut after = self.facts();
-        put(&mut after, &stamp);
+        apply_stamp(&mut after, &stamp);
         if after == self.facts() {
             return Ok(());
         }
-        self.work(move |home| home.change(|facts| put(facts, &stamp)))
+        self.work(move |home| home.change(|facts| apply_stamp(facts, &stamp)))
             .await
     }
 
@@ -142,38 +144,18 @@ impl HomeKeeper {
     }
 }
 
-/// Converts the metadata to the form that the recovery driver uses.
-pub fn node_state(facts: &StoreFacts) -> NodeState {
-    NodeState {
-        node: facts.intake_node.clone(),
-        partition: facts.intake_partition,
-        log: facts.intake_log.clone(),
-        origin: facts.origin,
-        incarnation: facts.incarnation,
-        gave_up: !facts.gave_up.is_empty(),
+impl Facts for HomeKeeper {
+    fn state(&self) -> NodeState {
+        self.node_state()
     }
-}
 
-fn put(facts: &mut StoreFacts, stamp: &Stamp) {
-    let Stamp {
-        node,
-        partition,
-        log,
-        incarnation,
-        origin,
-        healed,
-    } = stamp.clone();
-    facts.intake_node = node.or(facts.intake_node.take());
-    facts.intake_partition = partition.or(facts.intake_partition);
-    facts.intake_log = log.or(facts.intake_log.take());
-    facts.incarnation = incarnation.unwrap_or(facts.incarnation);
-    facts.origin = origin.unwrap_or(facts.origin);
-    if healed {
-        facts.gave_up.clear();
+    fn stamp(&self, stamp: Stamp) -> LocalFuture<Result<(), PortError>> {
+        let keeper = self.clone();
+        Box::pin(async move { HomeKeeper::stamp(&keeper, stamp).await })
     }
-}
 
-/// Wraps an error message in a [`PortError`].
-pub fn failed(why: impl std::fmt::Display) -> PortError {
-    PortError::Failed(why.to_string())
+    fn grow(&self, shards: u16) -> LocalFuture<Result<(), PortError>> {
+        let keeper = self.clone();
+        Box::pin(async move { HomeKeeper::grow(&keeper, shards).await })
+    }
 }

@@ -23,9 +23,11 @@ use ankusa_commit::dual::CoreLog;
 use ankusa_commit::group::{GroupLimits, Listener, QueueLimits};
 use ankusa_commit::{Engine, EngineParts};
 use ankusa_config::Config;
-use ankusa_delivery::dispatch::{Dispatch, Limits, SinkTable, StoreBacklog};
+use ankusa_delivery::dispatch::{Dispatch, EarlierEnd, Limits, SinkTable, StoreBacklog};
 use ankusa_limits::budget::Budgets;
+use ankusa_recovery::apply::Resumed;
 use ankusa_runtime::metrics::Metric;
+use ankusa_storage::recover::RecoveredShard;
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::state::{HOOKS_ADMITTED_MAX, NamesFull};
 use ankusa_wal::{Disk, Host, OpenError, Outcome, Seq, ShardId, SinkNo, StoreConfig};
@@ -53,6 +55,22 @@ impl<D: Disk> Deref for Shard<D> {
 
     fn deref(&self) -> &Engine<D> {
         &self.engine
+    }
+}
+
+impl<D: Disk> RecoveredShard<D> for Shard<D> {
+    fn resumed(&self, deliveries: &[Resumed]) {
+        for resumed in deliveries {
+            self.dispatch.record_earlier_end(&EarlierEnd {
+                id: resumed.id,
+                sink: resumed.delivery.sink,
+                sinks: resumed.sinks,
+                end: resumed.delivery.reason,
+                period_ms: resumed.since_ms..=resumed.delivery.due_ms,
+                dedupe_key: &resumed.subject.dedupe_key,
+                body_bytes: resumed.subject.body_bytes,
+            });
+        }
     }
 }
 

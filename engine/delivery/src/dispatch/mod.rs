@@ -61,4 +61,4 @@ pub const LONG_PAUSE_MS: u64 = 30_000;
 pub const FAILED_ATTEMPTS: u8 = ankusa_wal::state::tally::CALLER + 1;
 
 /// The placeholder sink for hooks whose source is not configured. It is not a valid sink name.
-pub const NO_SOURCE: &[u8] = b"(no source)";
+pub const NO_SOURCE: &[u8] = ankusa_wal::format::no_source::SINK;

@@ -5,9 +5,9 @@
 //! therefore reads the backup again.
 
 use ankusa_commit::rows;
-use ankusa_fleet::host_loss::recovery::ShardRecovery;
 use ankusa_fleet::rescue::BackupHooks;
 use ankusa_recovery::apply::{Batch, is_present};
+use ankusa_storage::recover::ShardRecovery;
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Disk, Seq, TableId};
 

@@ -25,15 +25,12 @@ use ankusa_commit::dual::{CoreLog, CoreLogParts, NodeLog};
 use ankusa_config::{Config, IntakeConfig};
 use ankusa_cores::log::LogMetrics;
 use ankusa_cores::log::{Adapter, Topic, dual_settings};
-use ankusa_cores::shard::home::{HomeKeeper, node_state};
+use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::shard::{self, CoreObserver, Shard, ShardParts};
 use ankusa_delivery::dispatch::{self, Plan, SinkTable};
 use ankusa_fleet::host_loss::lost_periods;
 use ankusa_fleet::host_loss::recovery::heal::{self, Healing};
-use ankusa_fleet::host_loss::recovery::{
-    ConfiguredSources, DryPort, LocalParts, LocalPort, OpenShard, Part, ShardRecovery, options,
-    subject_bytes_max,
-};
+use ankusa_fleet::host_loss::recovery::{ConfiguredSources, DryPort, options, subject_bytes_max};
 use ankusa_fleet::host_loss::takeover::{PrefixClient, Survey};
 use ankusa_fleet::rescue::BackupHooks;
 use ankusa_fleet::{managed, settings, startup};
@@ -48,6 +45,8 @@ use ankusa_runtime::logging::{LineFormat, Log};
 use ankusa_runtime::metrics::{MetricsConfig, Registry};
 use ankusa_runtime::system::System;
 use ankusa_runtime::{FlagFile, eprintln, random, with_polling};
+use ankusa_storage::recover::node_state;
+use ankusa_storage::recover::{LocalParts, LocalPort, OpenShard, Part, ShardRecovery};
 use ankusa_wal::data_dir::{Home, Restoring, StoreFacts, StoreOrigin, shard_dir};
 use ankusa_wal::disk::blocking::BlockingDisk;
 use ankusa_wal::disk::glommio::GlommioDisk;
@@ -408,7 +407,7 @@ async fn recover_store(
     let part_of = part_of(config, intake, request, &facts, healing.clone());
     let target = |shard: &Rc<Shard<GlommioDisk>>| {
         ShardRecovery::new(
-            Rc::clone(shard),
+            shard.clone(),
             Rc::clone(&dyn_host),
             Rc::clone(&sources),
             part_of(shard.id),
@@ -466,7 +465,7 @@ async fn recover_store(
             open: core.opener(&keeper),
             told: progress_printer(topic.clone()),
         },
-        shards,
+        Vec::from_iter(shards.into_iter().map(|shard| shard as _)),
     );
     let done = run_with(adapter.log(), &port, &options, &history).await;
     let parts = port.shards();
@@ -718,7 +717,7 @@ impl OfflineCore {
             Box::pin(async move {
                 let dir = shard_dir(&core.config.node.data_dir, id);
                 let opened = core.open(&keeper, id, &dir).await;
-                opened.map_err(|e| RecoverError::of_shard(id, &dir, e).to_string())
+                Ok(opened.map_err(|e| RecoverError::of_shard(id, &dir, e).to_string())? as _)
             })
         })
     }

@@ -3,12 +3,12 @@
 use ankusa_config::Config;
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_fleet::host_loss::log_trim::first_needed;
-use ankusa_fleet::host_loss::recovery::ShardRecovery;
 use ankusa_fleet::host_loss::takeover::Survey;
 use ankusa_fleet::rescue::BackupHooks;
 use ankusa_recovery::Stamp;
 use ankusa_recovery::boot::History;
 use ankusa_runtime::eprintln;
+use ankusa_storage::recover::ShardRecovery;
 use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::{Disk, ShardId};
 

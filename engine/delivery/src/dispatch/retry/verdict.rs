@@ -120,7 +120,7 @@ impl DeadReason {
             DeadReason::Permanent => 1,
             DeadReason::AttemptsExhausted => 2,
             DeadReason::SinkGone => 3,
-            DeadReason::SourceUnknown => 4,
+            DeadReason::SourceUnknown => ankusa_wal::format::no_source::DEAD_REASON,
             DeadReason::TooLarge => 5,
             DeadReason::Cancelled => 6,
             DeadReason::Mismatch => super::dead_code::MISMATCH,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_cores::log::{Intake, Obstacle};
-use ankusa_cores::shard::home::{HomeKeeper, failed};
+use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Core, Message};
 use ankusa_intake::question;
 use ankusa_recovery::boot::{History, run_with};
@@ -18,14 +18,13 @@ use ankusa_recovery::{Applied, Refusal, Summary};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::metrics::{Metric, ReplayResult};
 use ankusa_runtime::with_polling;
+use ankusa_storage::recover::{Facts, Part, RecoveryPort, RecoveryTarget, ShardRecovery, failed};
 use ankusa_wal::data_dir::{StoreFacts, StoreOrigin};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, ShardId, TaskClass};
 
-use super::adapter::{Facts, RecoveryPort, RecoveryTarget};
 use super::current_sources::serving_sources;
 use super::heal::{self, Healing};
-use super::shard::{Part, ShardRecovery};
 use super::{options, subject_bytes_max};
 
 /// The interval between progress log lines.
@@ -141,7 +140,7 @@ pub(crate) fn new_part(
         patience: None,
     };
     Ok(ShardRecovery::new(
-        Rc::clone(open),
+        open.clone(),
         host,
         Rc::new(sources),
         settings,

@@ -1,50 +1,38 @@
 //! The engine's side of recovery: the node operations that [`ankusa_recovery::run`] needs.
 //!
-//! [`ConfiguredSources`] supplies the current sinks of each source, `shard` recovers one shard, and `HomeKeeper` holds
-//! the node-wide facts. Recovery runs either at startup across the cores (`mesh`), or on a stopped store as
+//! [`ConfiguredSources`] supplies the current sinks of each source, `ankusa_storage::recover` recovers the shards, and
+//! `HomeKeeper` holds the node-wide facts. Recovery runs either at startup across the cores (`mesh`), or on a stopped store as
 //! `ankusa recover` , which first repairs damaged acknowledged frames (`heal`). Both use the
 //! same driver, adapter and per-shard code, and so does the simulation.
 //!
 //! The recovery crate defines the steps and their decision table, and `ankusa_commit::dual` does the
 //! publishing.
 
-pub(crate) mod adapter;
 pub(crate) mod current_sources;
 pub(crate) mod dry;
 pub mod heal;
-pub(crate) mod local;
 pub mod log_reset;
 pub(crate) mod mesh;
-pub(crate) mod shard;
 
 #[cfg(test)]
 mod tests;
 
-pub use adapter::{RecoveryPort, RecoveryTarget};
 pub use current_sources::{ConfiguredSources, serving_sources};
 pub use dry::DryPort;
-pub use local::{Facts, LocalParts, LocalPort, OpenShard};
 pub use mesh::at_boot;
-pub use shard::{Part, ShardRecovery};
 
 use std::time::Duration;
 
 use ankusa_config::{Config, IntakeConfig};
 use ankusa_cores::ingest::quarantine_keys;
 use ankusa_cores::log::Topic;
-use ankusa_recovery::boot::Gap;
 use ankusa_recovery::{Options, Start};
-use ankusa_wal::{State, TrailRow};
-use serde_json::json;
 
 /// Records in a batch.
 const CHUNK_RECORDS: usize = 500;
 
 /// Limit per shard on batches that are submitted but not yet durable.
 const BATCHES_PER_SHARD: usize = 4;
-
-/// The audit action recorded when the operator accepts a gap in the log.
-pub(crate) const ALLOW_GAP: &str = "intake.recover.allow_gap";
 
 /// Builds the recovery options from the configuration.
 pub fn options(config: &Config, intake: &IntakeConfig, shards: usize) -> Options {
@@ -75,28 +63,4 @@ pub(crate) fn ended_bytes_max(config: &Config) -> usize {
 /// The memory in which one of `shards` remembers the dedupe keys of the hooks that it recovers, for the history.
 pub fn subject_bytes_max(config: &Config, shards: u16) -> usize {
     config.recovery_bytes() / 4 / usize::from(shards.max(1))
-}
-
-/// The audit row for a gap that the operator accepted.
-pub(crate) fn gap_row(state: &State, gap: &Gap, now_ms: u64) -> TrailRow {
-    let body = json!({
-        "actor": "ankusa recover",
-        "remote_ip": null,
-        "action": ALLOW_GAP,
-        "tenant": null,
-        "resource": gap.node,
-        "result": "ok",
-        "detail": {
-            "node": gap.node,
-            "wanted": gap.wanted,
-            "earliest": gap.earliest,
-            "lost": gap.lost,
-            "why": gap.why,
-        },
-    });
-    TrailRow {
-        no: state.meta().audit_last() + 1,
-        at_ms: now_ms,
-        body: body.to_string().into_bytes().into(),
-    }
 }

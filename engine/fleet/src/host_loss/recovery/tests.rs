@@ -13,14 +13,13 @@ use ankusa_intake::Replayed;
 use ankusa_records::jobs::revive::Reviver;
 use ankusa_recovery::{Batch, CurrentSource, CurrentSources};
 use ankusa_runtime::testing::{draft, one_core};
+use ankusa_storage::recover::{Part, ShardRecovery};
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::disk::sim::{Fault, FaultPlan, OpKind, SimDisk, SimDiskConfig};
 use ankusa_wal::format::envelope;
 use ankusa_wal::sim::SimWorld;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{DedupeRow, HookDraft, HookId, Host, Seq, SinkNo};
-
-use crate::host_loss::recovery::{Part, ShardRecovery};
 
 const ID: HookId = HookId([9; 16]);
 
@@ -95,8 +94,7 @@ impl Rig {
             patience: None,
         };
         let host = host as Rc<dyn Host>;
-        let recovery =
-            ShardRecovery::new(Rc::clone(&shard), Rc::clone(&host), Rc::new(Nothing), part);
+        let recovery = ShardRecovery::new(shard.clone(), Rc::clone(&host), Rc::new(Nothing), part);
         let batch = Batch {
             records: vec![record(5, body)],
             below: Some(1),

@@ -1,4 +1,4 @@
-//! The recovery target of `ankusa recover`, whose shards all run on the current core.
+//! A recovery target whose shards all run on the current core.
 //!
 //! It is generic over the disk. The caller supplies the storage for node-wide facts and a way to open shards.
 
@@ -10,15 +10,13 @@ use ankusa_recovery::port::{PortFuture, Progress};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Disk, Host, ShardId};
 
-pub use super::adapter::Facts;
-use ankusa_cores::shard::Shard;
-use ankusa_cores::shard::home::failed;
-
 use super::adapter::{RecoveryPort, RecoveryTarget};
-use super::shard::{Part, ShardRecovery};
+use super::shard::{Part, RecoveredShard, ShardRecovery};
+use super::{Facts, failed};
 
 /// Opens a shard that was added.
-pub type OpenShard<D> = Box<dyn Fn(ShardId) -> LocalFuture<Result<Rc<Shard<D>>, String>>>;
+pub type OpenShard<D> =
+    Box<dyn Fn(ShardId) -> LocalFuture<Result<Rc<dyn RecoveredShard<D>>, String>>>;
 
 /// The dependencies of a [`LocalPort`].
 pub struct LocalParts<D: Disk> {
@@ -47,7 +45,7 @@ pub struct LocalTarget<D: Disk> {
 
 impl<D: Disk> LocalPort<D> {
     /// Creates a port over `shards`, which must be ordered by shard number.
-    pub fn new(parts: LocalParts<D>, shards: Vec<Rc<Shard<D>>>) -> LocalPort<D> {
+    pub fn new(parts: LocalParts<D>, shards: Vec<Rc<dyn RecoveredShard<D>>>) -> LocalPort<D> {
         let target = LocalTarget {
             parts,
             shards: RefCell::default(),
@@ -63,7 +61,7 @@ impl<D: Disk> LocalPort<D> {
 }
 
 impl<D: Disk> LocalTarget<D> {
-    fn add(&self, shard: Rc<Shard<D>>) {
+    fn add(&self, shard: Rc<dyn RecoveredShard<D>>) {
         let (host, sources) = (Rc::clone(&self.parts.host), Rc::clone(&self.parts.today));
         let part = (self.parts.part_of)(shard.id);
         let recovery = ShardRecovery::new(shard, host, sources, part);

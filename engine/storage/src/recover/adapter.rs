@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_recovery::boot::Gap;
 use ankusa_recovery::port::{
     NodePort, NodeState, PortError, PortFuture, Progress, Republished, ShardEnd, ShardMark, Stamp,
@@ -16,39 +15,14 @@ use ankusa_recovery::resume::order::Member;
 use ankusa_recovery::resume::{Ended, SinkNames};
 use ankusa_recovery::{Applied, Batch};
 use ankusa_wal::data_dir::StoreOrigin;
-use ankusa_wal::host::LocalFuture;
-use ankusa_wal::{Disk, Host, Record, ShardId};
+use ankusa_wal::{Disk, Host, Record, ShardId, State, TrailRow};
+use serde_json::json;
 
-use super::gap_row;
+use super::Facts;
 use super::shard::ShardRecovery;
 
-/// Storage for the node-wide facts of a store. A change is durable when its future completes.
-pub trait Facts {
-    /// The current facts.
-    fn state(&self) -> NodeState;
-
-    /// Persists the fields that are set in `stamp`.
-    fn stamp(&self, stamp: Stamp) -> LocalFuture<Result<(), PortError>>;
-
-    /// Adds empty shards until there are `shards`.
-    fn grow(&self, shards: u16) -> LocalFuture<Result<(), PortError>>;
-}
-
-impl Facts for HomeKeeper {
-    fn state(&self) -> NodeState {
-        self.node_state()
-    }
-
-    fn stamp(&self, stamp: Stamp) -> LocalFuture<Result<(), PortError>> {
-        let keeper = self.clone();
-        Box::pin(async move { HomeKeeper::stamp(&keeper, stamp).await })
-    }
-
-    fn grow(&self, shards: u16) -> LocalFuture<Result<(), PortError>> {
-        let keeper = self.clone();
-        Box::pin(async move { HomeKeeper::grow(&keeper, shards).await })
-    }
-}
+/// The audit action recorded when the operator accepts a gap in the log.
+const ALLOW_GAP: &str = "intake.recover.allow_gap";
 
 /// A node under recovery: where its shards run and where its metadata is stored.
 pub trait RecoveryTarget {
@@ -79,7 +53,7 @@ pub trait RecoveryTarget {
 }
 
 /// Implements [`NodePort`] for a [`RecoveryTarget`].
-pub struct RecoveryPort<N>(pub(super) N);
+pub struct RecoveryPort<N>(pub N);
 
 impl<N: RecoveryTarget> From<N> for RecoveryPort<N> {
     fn from(target: N) -> Self {
@@ -204,5 +178,29 @@ impl<N: RecoveryTarget> NodePort for RecoveryPort<N> {
 
     fn progress(&self, progress: Progress) {
         self.0.progress(progress);
+    }
+}
+
+/// The audit row for a gap that the operator accepted.
+fn gap_row(state: &State, gap: &Gap, now_ms: u64) -> TrailRow {
+    let body = json!({
+        "actor": "ankusa recover",
+        "remote_ip": null,
+        "action": ALLOW_GAP,
+        "tenant": null,
+        "resource": gap.node,
+        "result": "ok",
+        "detail": {
+            "node": gap.node,
+            "wanted": gap.wanted,
+            "earliest": gap.earliest,
+            "lost": gap.lost,
+            "why": gap.why,
+        },
+    });
+    TrailRow {
+        no: state.meta().audit_last() + 1,
+        at_ms: now_ms,
+        body: body.to_string().into_bytes().into(),
     }
 }

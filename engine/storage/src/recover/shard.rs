@@ -4,26 +4,35 @@
 //! It is generic over the disk, so the node, `ankusa recover` and the simulation run the same code. Runs on
 //! the shard's core.
 
+use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ankusa_commit::group::Commit;
-use ankusa_cores::shard::Shard;
-use ankusa_cores::shard::home::failed;
-use ankusa_delivery::dispatch::{DeadReason, Dispatch, EarlierEnd, NO_SOURCE, StoreBacklog};
+use ankusa_commit::Engine;
 use ankusa_recovery::apply::{Encode, Resumed, Room, Settings};
 use ankusa_recovery::port::{PortError, Republished};
 use ankusa_recovery::{CurrentSources, Groups, ShardApply};
 use ankusa_wal::data_dir::StoreOrigin;
+use ankusa_wal::format::no_source;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::SeqSet;
 use ankusa_wal::{Disk, Host, Outcome, Refusal, Seq, Store};
+
+use super::failed;
 
 /// The polling interval while the store is fenced.
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long to wait for the log offset and watermark to be written. After a timeout, they are still written.
 const MARKS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The owner of an [`Engine`] that is being recovered.
+pub trait RecoveredShard<D: Disk>: Deref<Target = Engine<D>> {
+    /// A lost host has already made these deliveries, so they have ended without an attempt here.
+    fn resumed(&self, _deliveries: &[Resumed]) {}
+}
+
+impl<D: Disk> RecoveredShard<D> for Rc<Engine<D>> {}
 
 /// The recovery settings of one shard.
 #[derive(Clone, Debug)]
@@ -40,7 +49,7 @@ pub struct Part {
     pub lost: Vec<(Seq, Seq)>,
     /// The size limit of a group.
     pub group_bytes: usize,
-    /// See [`subject_bytes_max`](super::subject_bytes_max).
+    /// The memory in which the shard remembers the dedupe keys of its hooks, for [`RecoveredShard::resumed`].
     pub subject_bytes_max: usize,
     /// How long republishing waits while the log confirms no hook. `None` waits forever.
     pub patience: Option<Duration>,
@@ -49,7 +58,7 @@ pub struct Part {
 /// The recovery state of one shard.
 pub struct ShardRecovery<D: Disk> {
     /// The shard being recovered.
-    pub shard: Rc<Shard<D>>,
+    pub shard: Rc<dyn RecoveredShard<D>>,
     /// Applies log records to the shard.
     pub apply: ShardApply<D>,
     replays: bool,
@@ -59,14 +68,13 @@ pub struct ShardRecovery<D: Disk> {
 impl<D: Disk> ShardRecovery<D> {
     /// Prepares the recovery of a shard that is open but does not accept hooks yet.
     pub fn new(
-        shard: Rc<Shard<D>>,
+        shard: Rc<dyn RecoveredShard<D>>,
         host: Rc<dyn Host>,
         sources: Rc<dyn CurrentSources>,
         part: Part,
     ) -> ShardRecovery<D> {
         let groups = Rc::new(CommitGroups {
-            commit: shard.commit.clone(),
-            dispatch: shard.dispatch.clone(),
+            shard: Rc::clone(&shard),
             host,
         });
         // A shard that lost everything adopts the seqs of earlier incarnations, as a fresh store does.
@@ -78,8 +86,8 @@ impl<D: Disk> ShardRecovery<D> {
         };
         let settings = Settings {
             shard: shard.id,
-            unroutable_sink: NO_SOURCE,
-            unroutable_reason: DeadReason::SourceUnknown.code(),
+            unroutable_sink: no_source::SINK,
+            unroutable_reason: no_source::DEAD_REASON,
             origin,
             damaged: part.damaged,
             lost: part.lost,
@@ -100,7 +108,7 @@ impl<D: Disk> ShardRecovery<D> {
     ///
     /// # Errors
     /// The log confirmed no hook within the timeout.
-    pub(crate) async fn republish(&self) -> Result<Republished, PortError> {
+    pub async fn republish(&self) -> Result<Republished, PortError> {
         let offset = self.apply.mark().offset.offset;
         if let (Some(log), Some(offset)) = (self.shard.log(), offset) {
             log.has_read_below(offset.0 + 1);
@@ -131,42 +139,35 @@ impl<D: Disk> ShardRecovery<D> {
 
 /// Writes recovery's groups through the shard's group commit.
 struct CommitGroups<D: Disk> {
-    commit: Commit<D>,
-    dispatch: Dispatch<StoreBacklog<D>>,
+    shard: Rc<dyn RecoveredShard<D>>,
     host: Rc<dyn Host>,
 }
 
 impl<D: Disk> Groups<D> for CommitGroups<D> {
     fn store(&self) -> &Store<D> {
-        self.commit.store()
+        self.shard.commit.store()
     }
 
     fn allow_rows(&self) -> LocalFuture<Result<(), PortError>> {
-        let commit = self.commit.clone();
+        let commit = self.shard.commit.clone();
         Box::pin(async move { commit.allow_rows().await.map_err(failed) })
     }
 
     fn pause(&self) -> LocalFuture<()> {
         let host = Rc::clone(&self.host);
-        Box::pin(async move { ankusa_routing::yield_if_due(&*host).await })
+        Box::pin(async move {
+            if host.must_yield() {
+                host.yield_now().await;
+            }
+        })
     }
 
     fn resumed(&self, deliveries: &[Resumed]) {
-        for resumed in deliveries {
-            self.dispatch.record_earlier_end(&EarlierEnd {
-                id: resumed.id,
-                sink: resumed.delivery.sink,
-                sinks: resumed.sinks,
-                end: resumed.delivery.reason,
-                period_ms: resumed.since_ms..=resumed.delivery.due_ms,
-                dedupe_key: &resumed.subject.dedupe_key,
-                body_bytes: resumed.subject.body_bytes,
-            });
-        }
+        self.shard.resumed(deliveries);
     }
 
     fn write(&self, room: Room, encode: Encode<D>) -> LocalFuture<Result<Outcome, PortError>> {
-        let (commit, host) = (self.commit.clone(), Rc::clone(&self.host));
+        let (commit, host) = (self.shard.commit.clone(), Rc::clone(&self.host));
         Box::pin(async move {
             while commit.store().is_fenced() {
                 host.sleep(FENCE_POLL_INTERVAL).await;

@@ -371,7 +371,7 @@ impl IntakeLog for MemoryLog {
 
 impl Bounds {
     /// The position at which a replay starts. Fails if `from` is outside the bounds.
-    pub(crate) fn start(self, from: From) -> Result<u64, AskError> {
+    pub fn start(self, from: From) -> Result<u64, AskError> {
         match from {
             From::Earliest => Ok(self.earliest),
             From::Position(wanted) if wanted < self.earliest => Err(AskError::Truncated {

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use crate::log::Outgoing;
 
-pub(crate) const NAME: &str = "ankusa_intake_sinks";
+/// The header's name.
+pub const NAME: &str = "ankusa_intake_sinks";
 /// The limits of the configuration.
 const SINKS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 64;

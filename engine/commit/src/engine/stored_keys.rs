@@ -114,6 +114,16 @@ impl<D: Disk> Engine<D> {
     }
 }
 
+impl ClaimRouter {
+    /// Restores the keys of hooks that were recovered from the intake log.
+    pub fn restore_rows(&self, rows: &[DedupeRow], now_s: u32) {
+        for row in rows {
+            let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
+            self.restore(KeyHash(row.hash), row.id, expiry_s, now_s);
+        }
+    }
+}
+
 fn restore_rows<'a>(router: &ClaimRouter, rows: impl Iterator<Item = &'a DedupeRow>, now_s: u64) {
     if planted!(ForgetKeys) {
         return;

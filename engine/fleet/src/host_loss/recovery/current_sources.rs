@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ankusa_commit::claims::{ClaimRouter, KeyHash, dedupe_hash};
+use ankusa_commit::claims::{ClaimRouter, dedupe_hash};
 use ankusa_config::Config;
 use ankusa_config::resolved::Sources;
 use ankusa_cores::ErasedIds;
@@ -56,13 +56,8 @@ pub fn serving_sources(
     router: Rc<ClaimRouter>,
 ) -> ConfiguredSources {
     let clock = Rc::clone(&host);
-    let remember = move |rows: &[DedupeRow]| {
-        let now_s = (clock.steady_ms() / 1000) as u32;
-        for row in rows {
-            let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
-            router.restore(KeyHash(row.hash), row.id, expiry_s, now_s);
-        }
-    };
+    let remember =
+        move |rows: &[DedupeRow]| router.restore_rows(rows, (clock.steady_ms() / 1000) as u32);
     ConfiguredSources::new(config, hash_key, host, Box::new(remember))
 }
 

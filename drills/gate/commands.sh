@@ -176,7 +176,7 @@ build_programs() { drills/cargo build --bins --test node --message-format json-r
 # Its other targets would replace target/debug/ankusa.
 compile_tests() {
   drills/cargo --readme test --lib --no-run "$@" &&
-    drills/cargo build --lib --bins --tests --exclude=ankusa-{wal,engine,runtime,syntax,commit,config,routing,delivery,cores,records,fleet,operations,admin,cli} "$@" &&
+    drills/cargo build --lib --bins --tests --exclude=ankusa-{wal,engine,bucket,limits,runtime,syntax,commit,config,routing,delivery,cores,records,fleet,operations,admin,cli} "$@" &&
     drills/cargo build --test '*' "$@"
 }
 

@@ -12,7 +12,7 @@ LONG = Tier.LONG
 EVERY_PART = r"Cargo\.(toml|lock)|drills/(check|gate/|servers/tools|harness/)"
 # For parts that are in the second tier only because the default gate must end within 30 minutes.
 PRODUCT = "(engine|wal|net|intake|recovery)/|drills/(faults|sim)/"
-STORE = "wal/|recovery/|engine/(commit/|cores/src/(log|shard)/|src/node/|fleet/src/host_loss/|operations/)"
+STORE = "wal/|recovery/|engine/(commit/|storage/|cores/src/(log|shard)/|src/node/|fleet/src/host_loss/|operations/)"
 INTAKE = "intake/|engine/config/src/(connection|areas/(broker_sinks|intake)|sink_types/(mod|kafka|jetstream))|engine/(commit/src/dual|cores/src/log)/|engine/delivery/src/sinks/(broker|clients/mod)|engine/tests/node/(broker_sinks|dual)/"
 SINKS = "net/|engine/config/src/areas/(sink_auth|sinks|delivery)|engine/delivery/src/|engine/tests/node/(consumers|sink_auth)/"
 QUEUES = "engine/config/src/(connection|areas/(broker_sinks|sink_auth|sinks))|engine/(config/src/sink_types|delivery/src/sinks)/|engine/tests/node/broker_sinks/|drills/servers/queues/"

@@ -234,7 +234,8 @@ fn run_with_fault(resolver: &ResolverThreads, configs: &[Config], fault: Fault, 
     }
     // A process continues a group without a gap. The next one may go back first.
     let seen = consumers.of("ordered");
-    for group in 0..2 {
+    // The provider's requests to a rescuer do not wait for its copies. `sending_again` checks the order of the copies.
+    for group in (0..2).filter(|_| fault != Fault::Rescue) {
         let (mut last_process, mut next) = (0, group);
         for &(process, number) in seen.iter().filter(|(_, number)| number % 2 == group) {
             assert!(

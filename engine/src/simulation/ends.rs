@@ -210,13 +210,21 @@ impl World {
         sink: &Sink,
         stored: &[(usize, Rc<Stored>)],
     ) -> Option<End> {
-        let mut others = self
-            .successors(event, sink)?
-            .into_iter()
-            .filter(|other| *other != event);
-        others
-            .find_map(|other| self.own_end(other, sink, stored))
-            .map(|_| End::Superseded)
+        // A successor can be superseded in its turn.
+        let (mut found, mut open) = (vec![event], vec![event]);
+        while let Some(earlier) = open.pop() {
+            for other in self.successors(earlier, sink)? {
+                if found.contains(&other) {
+                    continue;
+                }
+                if self.own_end(other, sink, stored).is_some() {
+                    return Some(End::Superseded);
+                }
+                found.push(other);
+                open.push(other);
+            }
+        }
+        None
     }
 
     /// Only the first line of a request can be invalid. The others become hooks of their own even then.
@@ -246,6 +254,8 @@ impl World {
         let may_quarantine = self.source_of(event).on_verify_failure == Some("quarantine");
         let may_move =
             |send: &Attempt| may_quarantine && send.ack.is_none_or(|ack| ack.is_quarantined);
+        // A burst ends with its process, but a hook that waits for a retry is superseded by a later one of any process.
+        let has_failed = ledger.events[event].count(sink, Answer::Failed) > 0;
         let follows = |other: usize, own: &Attempt, later: &Attempt| {
             let is_later = later
                 .wall_ms
@@ -256,6 +266,7 @@ impl World {
                 false => {
                     is_later
                         && (Rc::ptr_eq(&own.process, &later.process)
+                            || has_failed
                             || may_move(own)
                             || may_move(later))
                 }

@@ -157,7 +157,7 @@ fn a_node_that_leaves_with_only_a_mismatch_keeps_all_keys_valid() {
     let ids = share(&a, &b, 0..10);
     let token = "authorization: Bearer the-genuine-secret\r\n";
     post_to(a.ingest, "/webhooks/keyed", token, br#"{"id":9,"state":2}"#);
-    a.until_is("/v1/dlq?status=mismatch", "/total", 1);
+    a.until_is("/v1/status", "/queue/dead", 1);
     a.until("delivery", || sink.ids().count() == 10);
     a.stop();
     b.until("the end of the lease", || {

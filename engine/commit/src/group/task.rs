@@ -24,9 +24,7 @@ use std::time::Duration;
 
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::host::next_tick;
-use ankusa_wal::{
-    Disk, HookRoom, Host, Record, Refusal, Seq, Store, TaskClass, mutations, planted,
-};
+use ankusa_wal::{Disk, HookRoom, Host, Record, Refusal, Seq, Store, TaskClass, mutations};
 
 use super::build::{Build, Marks};
 use super::driver::{GroupLimits, Listener};
@@ -678,7 +676,7 @@ impl<D: Disk> CommitTask<D> {
 
     #[cfg(feature = "mutations")]
     fn mutate(&self) {
-        if planted!(AckBeforeWrite) {
+        if ankusa_wal::planted!(AckBeforeWrite) {
             self.committer.borrow_mut().lie();
         }
     }

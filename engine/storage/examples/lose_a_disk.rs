@@ -77,7 +77,7 @@ async fn first_host(disk: &Path, log: FileLog) -> Result<BTreeMap<HookId, Hook>>
     assert!(three.is_retry && three.id == carried);
     println!("completed {carried}; its sender's retry is now acknowledged");
 
-    // This host ends as in a crash, without a call of `close`.
+    // This host ends without waiting for `close`. The acknowledged hooks do not depend on it.
     Ok(BTreeMap::from([
         (one.id, payment(1)),
         (two.id, payment(2)),

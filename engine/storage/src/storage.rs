@@ -144,6 +144,8 @@ impl Storage {
     }
 
     /// Records durably that the hook is no longer needed, so that the store can reuse its space. Its key stays known.
+    ///
+    /// It has no timeout. While writes to the disk fail, it keeps waiting, and the hook stays in the store.
     pub async fn finish(&self, id: HookId) -> Result<(), Error> {
         let delivered = Record::Delivery(Delivery {
             seq: self.seq_of(id)?,

@@ -254,19 +254,23 @@ impl World {
         let may_quarantine = self.source_of(event).on_verify_failure == Some("quarantine");
         let may_move =
             |send: &Attempt| may_quarantine && send.ack.is_none_or(|ack| ack.is_quarantined);
-        // A burst ends with its process, but a hook that waits for a retry is superseded by a later one of any process.
+        // A burst ends with its process, but a hook that waits for a retry is superseded by any later one in its store.
+        // Hooks change stores only when a host has lost its disk.
         let has_failed = ledger.events[event].count(sink, Answer::Failed) > 0;
         let follows = |other: usize, own: &Attempt, later: &Attempt| {
             let is_later = later
                 .wall_ms
                 .saturating_add(later.ended_ms - later.began_ms)
                 >= own.wall_ms;
+            let may_share_store = own.process.host == later.process.host
+                || own.process.has_lost_disk()
+                || later.process.has_lost_disk();
             match std::ptr::eq(own, later) {
                 true => other > event,
                 false => {
                     is_later
                         && (Rc::ptr_eq(&own.process, &later.process)
-                            || has_failed
+                            || (has_failed && may_share_store)
                             || may_move(own)
                             || may_move(later))
                 }

@@ -328,7 +328,7 @@ impl Resend {
         retry(&self.core, Arc::clone(&dead), &page, &mut step).await?;
         drop(pause);
         if step.moved > 0 && !page.dry_run && self.shard.dispatch.replays().is_some() {
-            until_started(&self.core, dead).await?;
+            until_started(&self.core, dead).await;
         }
         self.target.add(copies, &page, &mut step).await?;
         stream.end_step(&step.cursor);

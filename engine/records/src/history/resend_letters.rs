@@ -90,8 +90,10 @@ pub(super) async fn retry(
 
 /// Waits until the retries of `ids` have started in every shard. Otherwise a shard with a short queue would overtake one
 /// with a long queue. An `ordered` sink keeps the order by itself.
-pub(super) async fn until_started(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<(), HistoryError> {
-    let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
+///
+/// A core that does not answer only ends the wait. The retries are scheduled, so repeating the step would send them twice.
+pub(super) async fn until_started(core: &Rc<Core>, ids: Arc<[HookId]>) {
+    ask::every_core(core, CORE_TIMEOUT, move |core| {
         let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
         Box::pin(async move {
             let deadline = core.node.system.deadline(START_TIMEOUT);
@@ -103,11 +105,8 @@ pub(super) async fn until_started(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result
                 }
             }
         })
-    });
-    for answer in answers.await {
-        answer?;
-    }
-    Ok(())
+    })
+    .await;
 }
 
 fn has_unstarted(shard: &Shard<NodeDisk>, ids: &[HookId]) -> bool {

@@ -3,10 +3,9 @@
 //! Reads go through a thread-local buffer, so the stream never sees uninitialized memory. A short vectored
 //! write is copied into that buffer and takes one system call. A long one is not copied.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
@@ -24,20 +23,11 @@ thread_local! {
 /// Adapts a stream to hyper's I/O traits.
 pub(crate) struct HyperIo<S> {
     stream: S,
-    /// Bytes read so far. The client uses this to detect whether a response has started.
-    received: Rc<Cell<u64>>,
 }
 
 impl<S> HyperIo<S> {
     pub(crate) fn new(stream: S) -> Self {
-        HyperIo {
-            stream,
-            received: Rc::default(),
-        }
-    }
-
-    pub(crate) fn received(&self) -> Rc<Cell<u64>> {
-        Rc::clone(&self.received)
+        HyperIo { stream }
     }
 }
 
@@ -53,7 +43,6 @@ impl<S: AsyncRead + Unpin> HyperIo<S> {
             let want = room.min(BUFFER_BYTES);
             let n = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer[..want]))?;
             put(&buffer[..n]);
-            self.received.set(self.received.get() + n as u64);
             Poll::Ready(Ok(()))
         })
     }

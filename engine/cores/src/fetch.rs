@@ -10,7 +10,7 @@ use ankusa_config::delivery::ProxyConfig;
 use ankusa_config::egress::{RouteError, Router};
 use ankusa_config::{Config, EgressConfig, SinkUrl, UrlHost, parse_url};
 use ankusa_net::client::{
-    Answer, Call, CallError, Chunks, Client, ClientConfig, Destination, Route, Scheme,
+    Answer, Call, CallError, Client, ClientConfig, Destination, Route, Scheme,
 };
 use bytes::Bytes;
 
@@ -101,7 +101,7 @@ impl Outbound {
         headers: http::HeaderMap,
         response_bytes_max: usize,
     ) -> Result<Answer, FetchError> {
-        self.send(method, url, headers, Vec::new(), response_bytes_max)
+        self.send(method, url, headers, Bytes::new(), response_bytes_max)
             .await
     }
 
@@ -110,7 +110,7 @@ impl Outbound {
         method: http::Method,
         url: &SinkUrl,
         headers: http::HeaderMap,
-        body: Vec<Bytes>,
+        body: Bytes,
         response_bytes_max: usize,
     ) -> Result<Answer, FetchError> {
         let (client, router) = (&*self.client, &self.router);
@@ -118,7 +118,7 @@ impl Outbound {
             method,
             target: url.path_and_query.parse().map_err(|_| FetchError::Url)?,
             headers,
-            body: Chunks::new(body),
+            body,
             connect_ms: CONNECT_TIMEOUT_MS,
             total_ms: REQUEST_TIMEOUT_MS,
             response_bytes_max,

@@ -5,12 +5,11 @@
 //! Every call has a timeout and a limit on the response size. The client runs on a reactor core, but
 //! [`TlsClient::load`] reads files and must run on a thread that may block.
 //!
-//! [`Client::call`] is a general client built on hyper. Deliveries use [`send`], which shares
-//! its pool, limits, proxy and TLS code.
+//! [`send`] borrows its request and allocates nothing, for deliveries. [`Client::call`] wraps it for other requests.
 
-mod body;
 mod call;
 mod deadlines;
+mod error;
 mod pool;
 mod request;
 mod response;
@@ -20,12 +19,12 @@ mod stream;
 mod tls;
 mod trust;
 
-pub use body::Chunks;
-pub use call::{Answer, Call, CallError};
+pub use call::{Answer, Call};
+pub use error::CallError;
 pub use pool::{Client, ClientConfig, ClientGauges, Destination, Scheme};
 pub use request::{FixedHeaders, Headers, Request, RequestLine};
 pub use response::{Relay, Response, ResponseError, ResponseReader};
 pub use route::{Proxy, Route};
-pub use send::{SendError, send, try_connect};
+pub use send::{send, try_connect};
 pub use tls::{PemError, TlsClient, TlsError, tls_from_files};
 pub use trust::Checks;

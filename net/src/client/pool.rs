@@ -1,8 +1,7 @@
 //! The connection pool of one core, keyed by destination.
 //!
-//! Invariant: a connection is either in a call or idle in the pool, and is counted until its task ends. The
-//! pool limits the connections per destination and in total, the idle connections, the idle time, and the
-//! time that a dropped connection may take to close.
+//! Invariant: a connection is either in a call or idle in the pool, and is counted until it is dropped. The
+//! pool limits the connections per destination and in total, the idle connections, and the idle time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -14,28 +13,20 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use ankusa_ring::TcpStream;
-use ankusa_ring::Timer;
-use atomic_waker::AtomicWaker;
 use futures_lite::FutureExt;
 use futures_rustls::TlsConnector;
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::HeaderValue;
 use rustls::pki_types::ServerName;
 
-use super::body::Chunks;
-use super::call::CallError;
 use super::deadlines::Deadlines;
-use super::response::HEAD_BYTES_MAX;
+use super::error::CallError;
 use super::route::Route;
 use super::stream::Stream;
 use super::tls::TlsClient;
-use crate::hyper_io::HyperIo;
 use crate::paced::Paced;
 
 /// How often idle connections are checked for expiry.
 const SWEEP: Duration = Duration::from_secs(1);
-/// How long a dropped connection may take to send its remaining data and close.
-const GOODBYE: Duration = Duration::from_secs(1);
 
 /// How to reach a destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -137,7 +128,7 @@ fn bump(cell: &Cell<u64>) {
     cell.set(cell.get() + 1);
 }
 
-/// An open connection without a task of its own, as [`super::send`] uses it.
+/// An open connection.
 pub(super) struct Socket {
     pub(super) stream: Stream,
     /// The `Host` header, if the destination's name is a valid header value.
@@ -146,79 +137,14 @@ pub(super) struct Socket {
     place: Place,
 }
 
-/// A connection that hyper drives, as [`Client::call`] uses it.
-pub(super) struct Connection {
-    pub(super) sender: SendRequest<Chunks>,
-    /// The default `Host` header, if the destination's name is a valid header value.
-    pub(super) host: Option<HeaderValue>,
-    /// Bytes received on it so far.
-    pub(super) received: Rc<Cell<u64>>,
-    /// The error that ended the connection while no request was waiting for a response.
-    pub(super) error: Rc<Cell<Option<hyper::Error>>>,
-    route: Route,
-    place: Rc<Place>,
-    _owner: Owner,
-}
-
-/// Wakes the connection's task when the [`Connection`] is dropped.
-struct Owner(Rc<AtomicWaker>);
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        self.0.wake();
-    }
-}
-
-/// Completes when the [`Owner`] that shares `waker` is dropped.
-async fn let_go(waker: Rc<AtomicWaker>) {
-    poll_fn(|cx| {
-        waker.register(cx.waker());
-        match Rc::strong_count(&waker) {
-            1 => Poll::Ready(()),
-            _ => Poll::Pending,
-        }
-    })
-    .await;
-}
-
-/// Counts a connection against the limits until both its handle and its task are gone.
+/// Counts a connection against the limits until it is dropped.
 struct Place {
     inner: Weak<Inner>,
     destination: Rc<Destination>,
 }
 
-/// A connection of either kind in the pool.
-enum Pooled {
-    Hyper(Box<Connection>),
-    Socket(Box<Socket>),
-}
-
-impl Pooled {
-    /// Whether the server has neither closed the connection nor sent unrequested data.
-    fn is_usable(&mut self) -> bool {
-        match self {
-            Pooled::Hyper(connection) => !connection.sender.is_closed(),
-            Pooled::Socket(socket) => socket.stream.is_quiet(),
-        }
-    }
-
-    fn destination(&self) -> &Destination {
-        match self {
-            Pooled::Hyper(connection) => &connection.place.destination,
-            Pooled::Socket(socket) => &socket.place.destination,
-        }
-    }
-
-    /// Borrows [`Inner::hosts`], as dropping it does.
-    fn close(self) {
-        if let Pooled::Socket(mut socket) = self {
-            socket.stream.close_now();
-        }
-    }
-}
-
 struct Idle {
-    connection: Pooled,
+    socket: Box<Socket>,
     since: Instant,
 }
 
@@ -280,39 +206,33 @@ impl Client {
         self.inner.keep_idle(|_| false);
     }
 
-    /// An idle hyper connection to `destination` that was made by this client's route.
-    pub(super) fn take_idle(&self, destination: &Destination) -> Option<Connection> {
-        let fits = |idle: &Pooled| matches!(idle, Pooled::Hyper(c) if c.route == self.route);
-        match self.inner.take_idle(destination, fits)? {
-            Pooled::Hyper(connection) => Some(*connection),
-            Pooled::Socket(_) => None,
-        }
-    }
-
-    /// An idle socket to `destination` that was made by `route`.
-    pub(super) fn take_idle_socket(
+    /// The most recently used idle connection to `destination` that was made by `route`. Closes those that it finds
+    /// first on which the server has hung up or sent unrequested data.
+    pub(super) fn take_idle(
         &self,
         destination: &Destination,
         route: &Route,
     ) -> Option<Box<Socket>> {
-        // IMPORTANT: a connection carries the client certificate that it was made with.
-        let fits = |idle: &Pooled| matches!(idle, Pooled::Socket(s) if s.route == *route);
-        match self.inner.take_idle(destination, fits)? {
-            Pooled::Socket(socket) => Some(socket),
-            Pooled::Hyper(_) => None,
+        let inner = &*self.inner;
+        loop {
+            let mut hosts = inner.hosts.borrow_mut();
+            let idle = &mut hosts.get_mut(destination)?.idle;
+            // IMPORTANT: a connection carries the client certificate that it was made with.
+            let at = idle.iter().rposition(|idle| idle.socket.route == *route)?;
+            let mut socket = idle.remove(at).socket;
+            drop(hosts);
+            let gauge = &inner.gauges.connections_idle;
+            gauge.set(gauge.get() - 1);
+            if socket.stream.is_quiet() {
+                bump(&inner.gauges.reused);
+                return Some(socket);
+            }
         }
     }
 
-    /// Returns a connection to the pool after its response was read completely.
-    pub(super) fn give_back(&self, connection: Connection) {
-        if !connection.sender.is_closed() {
-            self.inner.give_back(Pooled::Hyper(Box::new(connection)));
-        }
-    }
-
-    /// Returns a socket to the pool after its request was sent and its response was read completely.
-    pub(super) fn give_back_socket(&self, socket: Box<Socket>) {
-        self.inner.give_back(Pooled::Socket(socket));
+    /// Returns a connection to the pool after its request was sent and its response was read completely.
+    pub(super) fn give_back(&self, socket: Box<Socket>) {
+        self.inner.give_back(socket);
     }
 
     /// Opens a connection, including the proxy tunnel and TLS. The caller applies the timeout.
@@ -352,54 +272,6 @@ impl Client {
         })
     }
 
-    /// Like [`Client::open`], and starts the task in which hyper drives the connection.
-    pub(super) async fn connect(
-        &self,
-        destination: &Rc<Destination>,
-    ) -> Result<Connection, CallError> {
-        let Socket {
-            stream,
-            host,
-            route,
-            place,
-        } = self.open(destination, &self.route).await?;
-        let io = HyperIo::new(stream);
-        let received = io.received();
-        let (sender, connection) = http1::Builder::new()
-            .max_buf_size(HEAD_BYTES_MAX)
-            .allow_obsolete_multiline_headers_in_responses(true)
-            .handshake::<_, Chunks>(io)
-            .await
-            .map_err(CallError::Http)?;
-        let place = Rc::new(place);
-        let held = Rc::clone(&place);
-        let waker = Rc::new(AtomicWaker::new());
-        let owner = Owner(Rc::clone(&waker));
-        // Without this timeout, a peer that never reads would pin the unsent request and a pool slot forever.
-        let given_up = async {
-            let_go(waker).await;
-            Timer::new(GOODBYE).await;
-            Ok(())
-        };
-        let error = Rc::new(Cell::new(None));
-        let last_error = Rc::clone(&error);
-        ankusa_ring::spawn(async move {
-            if let Err(error) = connection.or(given_up).await {
-                tracing::debug!(%error, host = held.destination.host, "outgoing connection failed");
-                last_error.set(Some(error));
-            }
-        });
-        Ok(Connection {
-            sender,
-            host,
-            received,
-            place,
-            error,
-            route,
-            _owner: owner,
-        })
-    }
-
     /// Opens a TCP connection to the destination, or a tunnel to it through the route's proxy.
     async fn dial(destination: &Destination, route: &Route) -> io::Result<Paced<TcpStream>> {
         let connect = async |address: SocketAddr| -> io::Result<_> {
@@ -420,43 +292,23 @@ impl Client {
 }
 
 impl Inner {
-    /// The most recently used connection that `fits`. Closes unusable ones that it finds first.
-    fn take_idle(
-        &self,
-        destination: &Destination,
-        fits: impl Fn(&Pooled) -> bool,
-    ) -> Option<Pooled> {
-        loop {
-            let mut hosts = self.hosts.borrow_mut();
-            let idle = &mut hosts.get_mut(destination)?.idle;
-            let at = idle.iter().rposition(|idle| fits(&idle.connection))?;
-            let mut connection = idle.remove(at).connection;
-            drop(hosts);
-            let gauge = &self.gauges.connections_idle;
-            gauge.set(gauge.get() - 1);
-            if connection.is_usable() {
-                bump(&self.gauges.reused);
-                return Some(connection);
-            }
-        }
-    }
-
-    fn give_back(&self, connection: Pooled) {
+    fn give_back(&self, socket: Box<Socket>) {
         let mut hosts = self.hosts.borrow_mut();
-        let Some(host) = hosts.get_mut(connection.destination()) else {
+        let Some(host) = hosts.get_mut(&*socket.place.destination) else {
             unreachable!("an open connection is counted in its host");
         };
         let since = self.swept.get();
-        host.idle.push(Idle { connection, since });
+        host.idle.push(Idle { socket, since });
         let gauge = &self.gauges.connections_idle;
         if host.idle.len() <= self.config.idle_per_destination_max
             && gauge.get() < self.config.idle_max as u64
         {
             return bump(gauge);
         }
-        let surplus = host.idle.remove(0);
+        let mut surplus = host.idle.remove(0);
+        // Dropping a socket borrows `hosts`.
         drop(hosts);
-        surplus.connection.close();
+        surplus.socket.stream.close_now();
     }
 
     fn enter(self: &Rc<Self>, destination: &Rc<Destination>) -> Option<Place> {
@@ -485,7 +337,9 @@ impl Inner {
         self.gauges
             .connections_idle
             .set(self.gauges.connections_idle.get() - dropped.len() as u64);
-        dropped.into_iter().for_each(|idle| idle.connection.close());
+        dropped
+            .into_iter()
+            .for_each(|mut idle| idle.socket.stream.close_now());
     }
 }
 
@@ -515,7 +369,7 @@ async fn sweep(weak: Weak<Inner>) {
         if now >= inner.swept.get() + SWEEP {
             inner.swept.set(now);
             let kept = Duration::from_millis(inner.config.idle_ms);
-            inner.keep_idle(|idle| now - idle.since < kept && idle.connection.is_usable());
+            inner.keep_idle(|idle| now - idle.since < kept && idle.socket.stream.is_quiet());
         }
         let next = inner.deadlines.expire(now, inner.swept.get() + SWEEP);
         drop(inner);

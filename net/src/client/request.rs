@@ -36,7 +36,9 @@ impl Request<'_> {
         }
         (self.headers)(&mut headers);
         // Also for an empty body, because some servers otherwise respond with 411.
-        headers.add_number("content-length", self.body.len() as u64);
+        if self.line.has_length {
+            headers.add_number("content-length", self.body.len() as u64);
+        }
         out.extend_from_slice(b"\r\n");
     }
 }
@@ -47,6 +49,7 @@ impl Request<'_> {
 pub struct RequestLine {
     text: Box<[u8]>,
     host: Option<HeaderValue>,
+    has_length: bool,
 }
 
 impl RequestLine {
@@ -57,12 +60,21 @@ impl RequestLine {
                 .into_bytes()
                 .into(),
             host: None,
+            has_length: true,
         }
     }
 
     /// Sends `host` in the `Host` header. TLS still verifies the name of the destination.
     pub fn with_host(self, host: Option<HeaderValue>) -> RequestLine {
         RequestLine { host, ..self }
+    }
+
+    /// Omits `Content-Length`, which some firewalls refuse in a `GET` request. The body must be empty.
+    pub(super) fn without_length(self) -> RequestLine {
+        RequestLine {
+            has_length: false,
+            ..self
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::mem::MaybeUninit;
 use crate::server::chunked::ChunkDecoder;
 
 /// Limits on a response head.
-pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
+const HEAD_BYTES_MAX: usize = 64 * 1024;
 const HEADERS_MAX: usize = 100;
 
 /// The final response to a request. Reusing one value for many calls reuses its buffers.

@@ -1,6 +1,6 @@
 //! Sends one borrowed request and reads its response, in the caller's task.
 //!
-//! This is the client for deliveries. On a pooled connection it allocates nothing itself. The request
+//! On a pooled connection it allocates nothing itself. The request
 //! is encoded into a buffer that the core's connections share, and a small one takes one write. The
 //! response is read into another shared buffer and parsed there. Both hold data only within one poll.
 
@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 use futures_lite::FutureExt;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 
-use super::call::{CallError, REST_MS};
 use super::deadlines::Deadline;
+use super::error::CallError;
 use super::pool::{Client, Destination, Socket};
 use super::request::Request;
-use super::response::{Response, ResponseError, ResponseReader};
+use super::response::{Response, ResponseReader};
 use super::route::Route;
 use super::stream::Stream;
 
@@ -27,29 +27,15 @@ use super::stream::Stream;
 const JOINED_BYTES_MAX: usize = 32 * 1024;
 /// Size limit of one read.
 const READ_BYTES: usize = 16 * 1024;
+/// How long to wait for the response body after the head. After that, closing the connection is cheaper than
+/// waiting to reuse it.
+const REST_MS: u64 = 1_000;
 /// After an early 2xx, how long the server may stop reading before the rest of the request is dropped.
 const STALL_MS: u64 = 5_000;
 
 thread_local! {
     static OUTPUT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
-}
-
-/// Why a request got no response.
-#[derive(Debug, thiserror::Error)]
-pub enum SendError {
-    /// No connection could be made, or the request timed out.
-    #[error(transparent)]
-    Call(#[from] CallError),
-    /// Possibly processed: the connection broke.
-    #[error("HTTP: {0}")]
-    Broken(io::Error),
-    /// Possibly processed: the server closed the connection.
-    #[error("HTTP: connection closed before message completed")]
-    Closed,
-    /// Possibly processed: the response is not valid.
-    #[error("HTTP: {0}")]
-    Response(#[from] ResponseError),
 }
 
 /// Sends `request` to `destination` by `route`, and reads the response into `response`. Once the
@@ -69,10 +55,10 @@ pub async fn send(
     route: &Route,
     request: &Request<'_>,
     response: &mut Response,
-) -> Result<(), SendError> {
+) -> Result<(), CallError> {
     let until = Instant::now() + Duration::from_millis(request.total_ms);
     let mut deadline = Deadline::new(&client.inner.deadlines);
-    let mut idle = client.take_idle_socket(destination, route);
+    let mut idle = client.take_idle(destination, route);
     loop {
         let is_reused = idle.is_some();
         let mut socket = match idle.take() {
@@ -92,14 +78,14 @@ pub async fn send(
         let Exchange { reader, error, .. } = exchange;
         match error {
             None if reader.is_reusable() && matches!(exchange.output, Output::Sent) => {
-                client.give_back_socket(socket);
+                client.give_back(socket);
                 return Ok(());
             }
             None => {
                 socket.stream.close_now();
                 return Ok(());
             }
-            Some(SendError::Broken(_) | SendError::Closed) if is_reused && !reader.has_input() => {
+            Some(CallError::Broken(_) | CallError::Closed) if is_reused && !reader.has_input() => {
                 let resent = &client.gauges().resent;
                 resent.set(resent.get() + 1);
             }
@@ -141,10 +127,10 @@ async fn connect(
 
 /// In TLS 1.3 a server rejects a client certificate after the client's handshake has completed, so
 /// the alert arrives as an error of the first request.
-fn classify(error: SendError) -> SendError {
+fn classify(error: CallError) -> CallError {
     match error {
-        SendError::Broken(io) if io.get_ref().is_some_and(|e| e.is::<rustls::Error>()) => {
-            CallError::Tls(io).into()
+        CallError::Broken(io) if io.get_ref().is_some_and(|e| e.is::<rustls::Error>()) => {
+            CallError::Tls(io)
         }
         other => other,
     }
@@ -170,7 +156,7 @@ struct Exchange<'a> {
     output: Output,
     reader: ResponseReader<'a>,
     /// Why there is no response. Set when the exchange ends.
-    error: Option<SendError>,
+    error: Option<CallError>,
     until: Instant,
     /// The shorter deadline that applies once the response head has arrived.
     grace: Option<Instant>,
@@ -210,7 +196,7 @@ impl Exchange<'_> {
         let at = self.grace.map_or(self.until, |grace| grace.min(self.until));
         ready!(deadline.poll(at, cx));
         if status.is_none() || (must_write && at == self.until) {
-            self.error = Some(CallError::Timeout(self.request.total_ms).into());
+            self.error = Some(CallError::Timeout(self.request.total_ms));
         }
         Poll::Ready(())
     }
@@ -289,18 +275,18 @@ impl Exchange<'_> {
         &mut self,
         stream: &mut Stream,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), SendError>> {
+    ) -> Poll<Result<(), CallError>> {
         INPUT.with_borrow_mut(|input| {
             while !self.reader.is_done() {
                 let error = match ready!(Pin::new(&mut *stream).poll_read(cx, input)) {
-                    Ok(0) => SendError::Closed,
+                    Ok(0) => CallError::Closed,
                     Ok(n) => {
                         self.reader.feed(&input[..n])?;
                         continue;
                     }
-                    Err(error) => SendError::Broken(error),
+                    Err(error) => CallError::Broken(error),
                 };
-                self.reader.close(matches!(error, SendError::Closed));
+                self.reader.close(matches!(error, CallError::Closed));
                 if self.reader.status().is_none() {
                     return Poll::Ready(Err(error));
                 }

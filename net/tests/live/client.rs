@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ankusa_net::client::{
-    Answer, Call, CallError, Chunks, Client, ClientConfig, Destination, Scheme, TlsClient,
+    Answer, Call, CallError, Client, ClientConfig, Destination, Scheme, TlsClient,
 };
 use ankusa_net::types::{HeaderMap, Method, Uri};
 use ankusa_ring::Timer;
@@ -78,7 +78,7 @@ fn post(body: impl IntoIterator<Item = Bytes>) -> Call {
         method: Method::POST,
         target: Uri::from_static("/in?x=1"),
         headers: HeaderMap::new(),
-        body: Chunks::new(body),
+        body: Vec::from_iter(body).concat().into(),
         connect_ms: 10_000,
         total_ms: 20_000,
         response_bytes_max: 1000,
@@ -103,6 +103,29 @@ fn an_empty_body_has_its_length_said() {
     let lengths = head.lines().filter(|l| l.starts_with("content-length:"));
     assert_eq!(lengths.collect::<Vec<_>>(), ["content-length: 0"], "{head}");
     assert!(!head.contains("transfer-encoding"), "{head}");
+}
+
+#[test]
+fn a_get_request_has_no_length() {
+    let (destination, server) = serve(1, |_, stream, received| {
+        assert!(read_request(stream, received));
+        stream.write_all(OK).unwrap();
+    });
+    let expected = format!(
+        "GET /in?x=1 HTTP/1.1\r\nhost: hooks.test:{}\r\n\r\n",
+        destination.port
+    );
+    on_core(async move {
+        let get = Call {
+            method: Method::GET,
+            ..post([])
+        };
+        Client::new(ClientConfig::default())
+            .call(&destination, get)
+            .await
+            .unwrap();
+    });
+    assert_eq!(server.join().unwrap(), [expected.into_bytes()]);
 }
 
 #[test]
@@ -238,7 +261,7 @@ fn a_request_is_not_sent_again_after_a_byte_of_an_answer_or_on_a_new_connection(
         client.call(&destination, post([])).await.unwrap();
         for _ in 0..2 {
             let end = client.call(&destination, post([])).await;
-            assert!(matches!(end, Err(CallError::Http(_))), "{end:?}");
+            assert!(matches!(end, Err(CallError::Closed)), "{end:?}");
         }
         assert_eq!(client.gauges().resent.get(), 0);
     });

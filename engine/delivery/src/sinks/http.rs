@@ -20,7 +20,7 @@ use ankusa_config::egress::{RouteError, Router};
 use ankusa_config::sink_types::ApiRequest;
 use ankusa_config::{HttpSinkConfig, SinkMethod, SinkUrl, UrlHost};
 use ankusa_net::client::{
-    CallError, Destination, Headers, Request, RequestLine, Response, Route, Scheme, SendError, send,
+    CallError, Destination, Headers, Request, RequestLine, Response, Route, Scheme, send,
 };
 use ankusa_syntax::target;
 use hyper::header::HeaderValue;
@@ -47,7 +47,7 @@ pub(super) enum AttemptError {
     #[error(transparent)]
     Route(#[from] RouteError),
     #[error(transparent)]
-    Send(#[from] SendError),
+    Send(#[from] CallError),
     #[error("the method or the URL of the request is invalid or too long")]
     Line,
 }
@@ -239,7 +239,7 @@ impl HttpSink {
             let alone = Digests::of(host, &self.signer, &id, timestamp_s, body, &unaided);
             assert_eq!(digests, alone.await, "a consumer would reject the hook");
             let sent = endpoints.post(&self.url.path_and_query, &delivery.hook, self.timeout_ms);
-            *response = sent.await.map_err(SendError::Call)?;
+            *response = sent.await?;
             return Ok(());
         }
         let head = RequestHead {
@@ -350,7 +350,7 @@ impl HttpSink {
     ) -> Result<(), AttemptError> {
         let allowed = self.router.addresses(&self.url).await?;
         let dial = self.addresses.dial(&allowed, self.timeout_ms);
-        let mut last = CallError::Connect(std::io::ErrorKind::AddrNotAvailable.into()).into();
+        let mut last = CallError::Connect(std::io::ErrorKind::AddrNotAvailable.into());
         for (n, (ip, connect_ms)) in dial.each().enumerate() {
             let proxied = self
                 .router
@@ -378,9 +378,9 @@ impl HttpSink {
             };
             match last {
                 // A local limit says nothing about the address.
-                SendError::Call(CallError::TooManyConnections) => break,
+                CallError::TooManyConnections => break,
                 // Nothing was sent, so trying the next address cannot deliver the hook twice.
-                SendError::Call(CallError::Connect(_) | CallError::ConnectTimeout(_)) => {
+                CallError::Connect(_) | CallError::ConnectTimeout(_) => {
                     self.addresses.not_connected(&dial, n);
                 }
                 _ => {
@@ -432,13 +432,12 @@ fn outcome_of(error: &AttemptError) -> AttemptOutcome {
         AttemptError::Route(RouteError::Refused(_)) => {
             return AttemptOutcome::retry(AttemptCause::Egress);
         }
-        AttemptError::Send(SendError::Call(error)) => error,
+        AttemptError::Send(error) => error,
         AttemptError::Line => {
             return AttemptOutcome::Permanent {
                 cause: AttemptCause::Transform,
             };
         }
-        AttemptError::Send(_) => return AttemptOutcome::retry(AttemptCause::Protocol),
     };
     AttemptOutcome::retry(match error {
         CallError::ConnectTimeout(_) => return AttemptOutcome::ConnectTimeout,
@@ -446,7 +445,7 @@ fn outcome_of(error: &AttemptError) -> AttemptOutcome {
         CallError::Tls(_) | CallError::NoTls => AttemptCause::Tls,
         CallError::HostName => AttemptCause::Unsendable,
         CallError::Timeout(_) => AttemptCause::Timeout,
-        CallError::Http(_) => AttemptCause::Protocol,
+        CallError::Broken(_) | CallError::Closed | CallError::Response(_) => AttemptCause::Protocol,
         CallError::TooManyConnections => {
             return AttemptOutcome::NotMade {
                 cause: AttemptCause::Busy,

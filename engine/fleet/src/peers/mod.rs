@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ankusa_config::{Config, UrlHost, parse_url};
 use ankusa_cores::Core;
 use ankusa_net::client::{
-    Call, CallError, Chunks, Client, ClientConfig, Destination, Scheme, TlsClient, TlsError,
+    Call, CallError, Client, ClientConfig, Destination, Scheme, TlsClient, TlsError,
 };
 use ankusa_net::types::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use ankusa_ring::lock;
@@ -271,7 +271,7 @@ async fn call(
         method: head.method,
         target: head.uri,
         headers: head.headers,
-        body: Chunks::new([body]),
+        body,
         connect_ms: CONNECT_MS,
         total_ms: timeout.as_millis() as u64,
         response_bytes_max: RESPONSE_BYTES_MAX,

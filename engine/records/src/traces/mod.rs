@@ -116,7 +116,7 @@ impl Exporter {
                         .await;
                     continue;
                 };
-                let body = [head.clone(), json.into(), tail.clone()];
+                let body = Bytes::from([head.clone(), json.into(), tail.clone()].concat());
                 let dropped = exporter.export(&*host, &outbound, &body).await.min(count);
                 exporter.count(Metric::SpansExported, count - dropped);
                 exporter.count(Metric::SpansDropped, dropped);
@@ -126,7 +126,7 @@ impl Exporter {
 
     /// Retries as OTLP specifies. Returns the number of spans that the collector has refused permanently,
     /// or `usize::MAX` for all.
-    async fn export(&self, host: &dyn Host, outbound: &Outbound, body: &[Bytes]) -> usize {
+    async fn export(&self, host: &dyn Host, outbound: &Outbound, body: &Bytes) -> usize {
         let (url, mut headers, mut failures) =
             (&self.config.url, self.config.headers.clone(), 0_u32);
         headers.insert("content-type", HeaderValue::from_static("application/json"));
@@ -137,7 +137,7 @@ impl Exporter {
                     Method::POST,
                     url,
                     headers.clone(),
-                    body.into(),
+                    body.clone(),
                     RESPONSE_BYTES_MAX,
                 )
                 .await

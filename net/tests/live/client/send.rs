@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ankusa_net::client::{
     CallError, Client, ClientConfig, Destination, Request, RequestLine, Response, Route, Scheme,
-    SendError, TlsClient, send,
+    TlsClient, send,
 };
 use ankusa_net::types::{Method, Uri};
 use ankusa_ring::Timer;
@@ -23,7 +23,7 @@ async fn send_within(
     client: &Client,
     destination: &Rc<Destination>,
     body: &[u8],
-) -> Result<Response, SendError> {
+) -> Result<Response, CallError> {
     let request = Request {
         line: &RequestLine::new(&Method::POST, &Uri::from_static("/in?x=1")),
         headers: &|headers| {
@@ -51,7 +51,7 @@ async fn send_body(
     client: &Client,
     destination: &Rc<Destination>,
     body: &[u8],
-) -> Result<Response, SendError> {
+) -> Result<Response, CallError> {
     send_within(30_000, client, destination, body).await
 }
 
@@ -105,7 +105,7 @@ fn a_request_is_resent_only_if_a_reused_connection_ends_without_a_byte() {
             results.push(
                 result
                     .map(|r| r.status)
-                    .map_err(|e| matches!(e, SendError::Closed)),
+                    .map_err(|e| matches!(e, CallError::Closed)),
             );
         }
         assert_eq!(results, [Ok(200), Ok(200), Err(true), Err(true)]);
@@ -211,10 +211,7 @@ fn timeouts_end_a_call_but_a_received_status_stands() {
         );
         for _ in 0..2 {
             let end = send_within(500, &client, &destination, b"").await;
-            assert!(
-                matches!(end, Err(SendError::Call(CallError::Timeout(500)))),
-                "{end:?}"
-            );
+            assert!(matches!(end, Err(CallError::Timeout(500))), "{end:?}");
         }
         assert_eq!(client.gauges().connections_open.get(), 0);
     });
@@ -237,10 +234,7 @@ fn tls_connections_are_verified_and_reused() {
         }
         assert_eq!(client.gauges().reused.get(), 2);
         let other = send_body(&client, &to(Scheme::Https, "other.test", servers[1].0), b"").await;
-        assert!(
-            matches!(other, Err(SendError::Call(CallError::Tls(_)))),
-            "{other:?}"
-        );
+        assert!(matches!(other, Err(CallError::Tls(_))), "{other:?}");
         servers
     });
     assert_eq!(
@@ -316,6 +310,40 @@ fn generated_response(random: &mut impl FnMut(usize) -> usize) -> Vec<u8> {
     response
 }
 
+/// Sends a request with hyper's client, and returns what [`send_body`] should.
+async fn read_with_hyper(port: u16) -> Option<Response> {
+    let stream = tokio::net::TcpStream::connect(("127.0.0.1", port))
+        .await
+        .unwrap();
+    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .handshake(hyper_util::rt::TokioIo::new(stream))
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    let request = hyper::Request::post("/").body(String::new()).unwrap();
+    let (head, mut body) = sender.send_request(request).await.ok()?.into_parts();
+    let header = |name| head.headers.get(name).map(|value| value.as_bytes().into());
+    let mut response = Response {
+        status: head.status.as_u16(),
+        retry_after: header("retry-after"),
+        location: header("location").filter(|_| head.status.is_redirection()),
+        ..Response::default()
+    };
+    let bytes_max = post([]).response_bytes_max;
+    while !response.is_cut
+        && let Some(frame) = http_body_util::BodyExt::frame(&mut body).await
+    {
+        match frame {
+            Ok(frame) => response.body.extend(frame.into_data().unwrap_or_default()),
+            Err(_) => response.is_cut = true,
+        }
+        response.is_cut |= response.body.len() > bytes_max;
+    }
+    response.body.truncate(bytes_max);
+    Some(response)
+}
+
 #[test]
 fn generated_responses_are_read_as_hyper_reads_them() {
     const CASES: usize = 1500;
@@ -354,26 +382,14 @@ fn generated_responses_are_read_as_hyper_reads_them() {
             idle_max: 0,
             ..ClientConfig::default()
         };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()
+            .unwrap();
         let (client, mut read_count) = (Client::new(config), 0);
         for case in &cases {
             let ours = send_body(&client, &destination, b"").await.ok();
-            let hypers = client
-                .call(&destination, post([]))
-                .await
-                .ok()
-                .map(|answer| Response {
-                    status: answer.status.as_u16(),
-                    retry_after: answer
-                        .headers
-                        .get("retry-after")
-                        .map(|v| v.as_bytes().into()),
-                    location: (answer.headers.get("location"))
-                        .filter(|_| answer.status.is_redirection())
-                        .map(|v| v.as_bytes().into()),
-                    body: answer.body.to_vec(),
-                    is_cut: answer.is_cut,
-                    ..Response::default()
-                });
+            let hypers = runtime.block_on(read_with_hyper(destination.port));
             assert_eq!(ours, hypers, "{}", case.escape_ascii());
             read_count += usize::from(ours.is_some());
         }

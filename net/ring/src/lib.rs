@@ -19,6 +19,7 @@ mod driver;
 mod epoll;
 pub mod executor;
 mod idle;
+mod job_thread;
 mod kernel;
 mod requests;
 mod sockets;
@@ -29,6 +30,7 @@ mod timers;
 mod uring;
 
 pub use driver::{EpollCore, Ring, install, is_epoll, probe_ring, reactor_turn, with_glommio};
+pub use job_thread::{JobThread, NotQueued};
 pub use kernel::{ClockId, Unavailable, clock_us};
 pub use stream::TcpStream;
 pub use tasks::{Class, lock, must_yield, run_detached, spawn, yield_if_needed};

@@ -107,7 +107,7 @@ impl KafkaLog {
         let (asking, watching) = (make()?, make()?);
         RawClient::new(&settings, "try", Arc::default()).map_err(refused)?;
         let inner = Arc::new(Inner {
-            asker: SideThread::start("ankusa-kafka-ask", move || asking).map_err(thread)?,
+            asker: SideThread::start("ankusa-kafka-ask", asking).map_err(thread)?,
             jobs: keeper::start(Arc::clone(&settings)).map_err(thread)?,
             ready: Arc::new(AtomicU8::new(Readiness::Unknown as u8)),
             files_changed: Arc::default(),

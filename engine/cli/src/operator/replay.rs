@@ -178,7 +178,6 @@ pub(super) fn start(
         ));
     }
     context.resolve_tenant(&mut request.filter.names)?;
-    // The default is written out, so that a node of an earlier release applies it too.
     let is_default = args.ids.is_none() && kind != "quarantine";
     request.skip_decisions = match args.include_decisions {
         true => Some(false),

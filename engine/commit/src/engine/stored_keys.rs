@@ -42,7 +42,7 @@ impl<D: Disk> Engine<D> {
                 }
                 !is_unconfirmed
             });
-            restore_rows(router, usable, now_s);
+            restore_stored(router, usable, now_s);
         };
         while let Some(block) = rows.next_block(now_s).await {
             match block {
@@ -103,11 +103,11 @@ impl<D: Disk> Engine<D> {
             if log.halves(row.id).is_some() || log.parked(row.seq).is_some() {
                 stuck.push(row);
             } else if !log.lacks(row.seq) {
-                restore_rows(router, std::iter::once(&row), now_s);
+                restore_stored(router, std::iter::once(&row), now_s);
             }
         }
         for row in stuck {
-            restore_rows(router, std::iter::once(&row), now_s);
+            restore_stored(router, std::iter::once(&row), now_s);
             let (key, id) = (KeyHash(row.hash), row.id);
             router.carry(Claim { key, id });
         }
@@ -117,20 +117,20 @@ impl<D: Disk> Engine<D> {
 impl ClaimRouter {
     /// Restores the keys of hooks that were recovered from the intake log.
     pub fn restore_rows(&self, rows: &[DedupeRow], now_s: u32) {
-        for row in rows {
-            let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
-            self.restore(KeyHash(row.hash), row.id, expiry_s, now_s);
+        for (key, id, expiry_s) in rows.iter().map(stored_key) {
+            self.restore(key, id, expiry_s, now_s);
         }
     }
 }
 
-fn restore_rows<'a>(router: &ClaimRouter, rows: impl Iterator<Item = &'a DedupeRow>, now_s: u64) {
+fn restore_stored<'a>(router: &ClaimRouter, rows: impl Iterator<Item = &'a DedupeRow>, now_s: u64) {
     if planted!(ForgetKeys) {
         return;
     }
-    let keys = rows.map(|row| {
-        let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
-        (KeyHash(row.hash), row.id, expiry_s)
-    });
-    router.restore_all(keys, now_s as u32);
+    router.restore_all(rows.map(stored_key), now_s as u32);
+}
+
+fn stored_key(row: &DedupeRow) -> (KeyHash, ankusa_wal::HookId, u32) {
+    let expiry_s = u32::try_from(row.expires_at_s).unwrap_or(u32::MAX);
+    (KeyHash(row.hash), row.id, expiry_s)
 }

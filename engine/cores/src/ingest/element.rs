@@ -136,7 +136,8 @@ impl Element {
     }
 }
 
-/// Whether the method, the sub-path or the query of a request can be an event. `target` lacks the source's credential.
+/// Whether the method, the sub-path or the query of a request can be an event, so that a batch without elements still
+/// needs a hook. `target` lacks the source's credential.
 pub(super) fn has_event_in_head(source: &Source, method: &[u8], target: &[u8]) -> bool {
     let has_sub_path = || match source.endpoint.sub_path(&String::from_utf8_lossy(target)) {
         Some(sub_path) => !sub_path.is_empty(),
@@ -240,7 +241,8 @@ impl<'a> StoredBatch<'a> {
             rule,
             verification: hook.verification,
             content_encoding: encoding.map(|(_, value)| value),
-            has_event_in_head: has_event_in_head(source, hook.method, hook.target),
+            method: hook.method,
+            target: hook.target,
             body: &Bytes::copy_from_slice(hook.body),
             head_bytes: header_bytes.sum::<usize>() + hook.target.len(),
         };

@@ -53,8 +53,9 @@ pub(in crate::ingest) struct Whole<'a> {
     pub(in crate::ingest) rule: &'a Split,
     pub(in crate::ingest) verification: Verification,
     pub(in crate::ingest) content_encoding: Option<&'a [u8]>,
-    /// Whether the method or the query can be the event, so that a batch without elements still needs a hook.
-    pub(in crate::ingest) has_event_in_head: bool,
+    pub(in crate::ingest) method: &'a [u8],
+    /// The path and the query, without the source's credential.
+    pub(in crate::ingest) target: &'a [u8],
     pub(in crate::ingest) body: &'a Bytes,
     /// The size of the headers that each element gets.
     pub(in crate::ingest) head_bytes: usize,
@@ -141,7 +142,13 @@ impl<D: Disk> Ingest<D> {
         let (pieces, _memory) =
             match ankusa_routing::split_within(memory, whole.rule, whole.body, limits, pause).await
             {
-                Err(SplitError::Empty | SplitError::NoLine) if !whole.has_event_in_head => {
+                Err(SplitError::Empty | SplitError::NoLine)
+                    if !crate::ingest::element::has_event_in_head(
+                        whole.source,
+                        whole.method,
+                        whole.target,
+                    ) =>
+                {
                     (Vec::new(), None)
                 }
                 found => found?,

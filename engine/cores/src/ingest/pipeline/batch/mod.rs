@@ -60,20 +60,18 @@ impl<D: Disk> Ingest<D> {
                 is_kept_in_outage: hook.is_kept_in_outage(),
             },
         };
+        let target = hook
+            .source
+            .endpoint
+            .stored_target(hook.request.head().target());
         let whole = Whole {
             origin,
             source: &hook.source,
             rule,
             verification: hook.verification,
             content_encoding: hook.request.head().header("content-encoding"),
-            has_event_in_head: element::has_event_in_head(
-                &hook.source,
-                hook.request.head().method(),
-                &hook
-                    .source
-                    .endpoint
-                    .stored_target(hook.request.head().target()),
-            ),
+            method: hook.request.head().method(),
+            target: &target,
             body: &hook.request.body,
             head_bytes: head.head_bytes().len(),
         };

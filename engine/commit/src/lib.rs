@@ -34,8 +34,11 @@
 
 pub mod claims;
 pub mod dual;
+#[cfg(test)]
+mod dual_tests;
 mod engine;
 pub mod group;
 pub mod rows;
+pub mod testing;
 
 pub use engine::{Engine, EngineParts};

@@ -66,7 +66,7 @@ pub fn noticed_by(mutation: Mutation) -> NoticedBy {
         | Mutation::PromoteOnOneHalf
         | Mutation::DropPermanent => DualSim(500),
         Mutation::OffsetFromUnconfirmed => {
-            Test("ack_tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log")
+            Test("dual_tests::marks::the_offset_stays_below_a_record_that_is_only_in_the_log")
         }
         Mutation::AssumeFailedAbsent => Test(
             "ack_tests::ack::both_halves_fail_although_the_record_landed_one_id_and_one_delivery",

@@ -11,7 +11,7 @@ use ankusa_delivery::dispatch::{
     Attempt, AttemptOutcome, Limits, NO_SOURCE, Plan, RetryPolicy, SinkTable, Target,
 };
 use ankusa_runtime::metrics::{Registry, SinkLabel};
-use ankusa_wal::disk::sim::{Fault, FaultPlan, OpKind, SimDisk};
+use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::sim::SimHost;
 use ankusa_wal::{Envelope, HookId, Host, SinkName, StoreConfig};
 
@@ -81,15 +81,4 @@ pub fn parts(
         sinks: Rc::new(OneSink(Rc::clone(given), registry.sink("x"))),
         log: None,
     }
-}
-
-/// Applies these faults to the next syncs.
-pub fn syncs_meet(disk: &SimDisk, faults: &[Fault]) {
-    let log = disk.log();
-    let done = log.iter().filter(|op| op.kind == OpKind::SyncData).count();
-    let mut plan = FaultPlan::none();
-    for (at, fault) in faults.iter().enumerate() {
-        plan = plan.nth(OpKind::SyncData, (done + at) as u64, *fault);
-    }
-    disk.set_faults(plan);
 }

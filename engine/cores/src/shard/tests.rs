@@ -123,7 +123,7 @@ impl Rig {
 
     /// Injects these faults into the next file syncs, in order.
     fn syncs_meet(&self, faults: &[Fault]) {
-        fixture::syncs_meet(&self.disk, faults);
+        ankusa_commit::testing::syncs_meet(&self.disk, faults);
     }
 
     fn run_ms(&self, ms: u64) {

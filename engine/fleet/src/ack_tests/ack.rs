@@ -8,8 +8,8 @@ use ankusa_wal::Host;
 use ankusa_wal::disk::sim::{Fault, OpKind};
 
 use super::rig::{rig, settings};
-use super::script::Mode;
 use crate::ack_tests::rig::{UNAVAILABLE, rig_with};
+use ankusa_commit::testing::Mode;
 
 #[test]
 fn no_ack_without_intake_confirm() {

@@ -11,7 +11,7 @@ use ankusa_wal::disk::sim::{Fault, SimDisk, SimDiskConfig};
 use ankusa_wal::sim::SimWorld;
 
 use super::rig::{Answered, Rig, settings};
-use super::script::Script;
+use ankusa_commit::testing::Script;
 
 #[derive(Clone, Copy)]
 struct Row {

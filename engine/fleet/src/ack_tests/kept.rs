@@ -5,7 +5,7 @@ use ankusa_intake::Readiness;
 use serde_json::{Value, json};
 
 use super::rig::{Answered, Rig, rig_with, settings};
-use super::script::Mode;
+use ankusa_commit::testing::Mode;
 
 fn in_outage(pending_max_records: u64) -> Rig {
     let rig = rig_with(DualSettings {

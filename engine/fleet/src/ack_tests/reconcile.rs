@@ -9,7 +9,7 @@ use ankusa_wal::disk::sim::{Fate, Fault};
 use ankusa_wal::{HookExtra, HookId, Outcome, Seq};
 
 use super::rig::{self, Rig, UNAVAILABLE, rig, rig_with, settings};
-use super::script::Mode;
+use ankusa_commit::testing::Mode;
 
 #[test]
 fn completes_the_log_half_after_the_log_returns() {

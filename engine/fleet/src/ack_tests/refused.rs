@@ -6,7 +6,7 @@ use ankusa_commit::dual::{BreakerState, DualSettings, Event, NodeLog};
 use ankusa_intake::{Class, PermanentAbout, Readiness};
 
 use super::rig::{Rig, UNAVAILABLE, rig_with, settings};
-use super::script::Mode;
+use ankusa_commit::testing::Mode;
 
 fn three() -> Rig {
     rig_with(DualSettings {

@@ -13,15 +13,15 @@ use ankusa_cores::ingest::{Ingest, IngestLimits, IngestParts, Observer, Readines
 use ankusa_cores::log::LogMetrics;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::shard::fixture::{self, Given};
-use ankusa_intake::Class;
 use ankusa_net::server::{Handler, HeadDecision, Request};
 use ankusa_runtime::metrics::{CoreMetrics, MetricsConfig, Registry};
 use ankusa_wal::disk::sim::{Fate, Fault, SimDisk, SimDiskConfig};
 use ankusa_wal::sim::{SimHost, SimWorld};
 use ankusa_wal::{HookId, Host, TaskClass};
 
-use super::script::{Mode, Script, ScriptPublisher};
 use crate::dedupe::testing::Member;
+use ankusa_commit::testing::{Mode, Script, ScriptPublisher};
+pub(super) use ankusa_commit::testing::{UNAVAILABLE, settings};
 
 const CONFIG: &str = "\
 http: { ip: 127.0.0.1 }
@@ -53,8 +53,6 @@ sources:
 
 const HASH_KEY: [u8; 16] = [3; 16];
 
-pub(super) const UNAVAILABLE: Class = Class::Unavailable;
-
 fn config() -> &'static Arc<Config> {
     static READ: OnceLock<Arc<Config>> = OnceLock::new();
     READ.get_or_init(|| {
@@ -62,21 +60,6 @@ fn config() -> &'static Arc<Config> {
         file.write_all(CONFIG.as_bytes()).unwrap();
         Arc::new(load(Some(file.path()), &Env::of(&[])).unwrap().config)
     })
-}
-
-/// The default test settings, with generous limits.
-pub(super) fn settings() -> DualSettings {
-    DualSettings {
-        publish_timeout_us: 2_000_000,
-        reconcile_deadline_us: 20_000_000,
-        breaker_failures: 1_000,
-        probe_us: 1_000_000,
-        offset_flush_us: 1_000_000,
-        pending_max_records: 10_000,
-        pending_max_bytes: 64 << 20,
-        max_record_bytes: 16 << 10,
-        group_bytes_max: 32 << 10,
-    }
 }
 
 /// A request in flight, and its response once there is one.
@@ -298,27 +281,13 @@ impl Rig {
 
     /// Simulates a crash and restarts from the data that was durable.
     pub(super) fn crash(&self) -> Rig {
-        self.crash_drawn(SimWorld::new(2).in_order(), 0)
-    }
-
-    /// Like `crash`, with different settings after the restart.
-    pub(super) fn crash_with(&self, settings: DualSettings) -> Rig {
-        self.next_life(SimWorld::new(2).in_order(), 0, settings)
-    }
-
-    /// Like `crash`, in a new simulation. `draw` selects which unsynced writes are lost.
-    pub(super) fn crash_drawn(&self, world: SimWorld, draw: u64) -> Rig {
-        self.next_life(world, draw, settings())
-    }
-
-    fn next_life(&self, world: SimWorld, draw: u64, settings: DualSettings) -> Rig {
+        let world = SimWorld::new(2).in_order();
         let snapshot = self.disk.snapshot();
-        let modes = snapshot.modes(draw, 4);
-        let image = snapshot.image(&modes[draw as usize % modes.len()]);
+        let image = snapshot.image(&snapshot.modes(0, 4)[0]);
         let disk = SimDisk::with_image(&world, SimDiskConfig::new(2), &image);
         let script = Script::new(&world);
         *script.landed.borrow_mut() = self.script.landed.borrow().clone();
-        Rig::boot(world, disk, script, settings)
+        Rig::boot(world, disk, script, settings())
     }
 
     pub(super) fn log(&self) -> &Rc<ShardLog> {
@@ -380,7 +349,7 @@ impl Rig {
 
     /// Injects these faults into the next file syncs, one per sync.
     pub(super) fn syncs_meet(&self, faults: &[Fault]) {
-        fixture::syncs_meet(&self.disk, faults);
+        ankusa_commit::testing::syncs_meet(&self.disk, faults);
     }
 
     /// Fails the next sync, which fences its group.
@@ -412,18 +381,6 @@ impl Rig {
         let text = self.registry.render();
         let found = text.lines().find_map(|l| l.strip_prefix(line));
         found.map_or(0.0, |value| value.trim().parse().unwrap())
-    }
-
-    /// The watermark and offset as the store has them.
-    pub(super) fn stored_marks(&self) -> (u64, Vec<u64>, Option<u64>) {
-        let state = self.shard.store.state();
-        let meta = state.meta();
-        let exceptions = meta.watermark.exceptions.iter().map(|s| s.0).collect();
-        (
-            meta.watermark.seq.0,
-            exceptions,
-            meta.offset.offset.map(|o| o.0),
-        )
     }
 }
 

@@ -12,8 +12,8 @@ use ankusa_wal::disk::sim::{Fault, SimDisk, SimDiskConfig};
 use ankusa_wal::sim::SimWorld;
 
 use super::rig::{Answered, Rig, rig, settings};
-use super::script::Script;
 use crate::dedupe::testing::{Member, unique_id};
+use ankusa_commit::testing::Script;
 
 /// Set in the child process to the URL of the server.
 pub(super) const URL_VARIABLE: &str = "ACK_PATH_REDIS_URL";

@@ -1,19 +1,19 @@
 //! Tests that all stored hooks are republished when the log loses records while the node runs.
 
-#![allow(clippy::unwrap_used)]
-
-use ankusa_commit::group::LogAnswer;
+use crate::group::LogAnswer;
 use ankusa_wal::disk::sim::Fault;
 use ankusa_wal::{IntakeIdentity, IntakeOffset, LogOffset, Record};
 
+use super::rig::Reply;
 use super::rig::{Rig, rig};
-use super::script::Mode;
+use crate::group::Verdict;
+use crate::testing::Mode;
 
 fn three_kept() -> Rig {
     let rig = rig().serve();
-    rig.shard.dispatch.set_paused(rig.sink(), true);
+    rig.consumer.pause();
     for key in ["a", "b", "c"] {
-        assert_eq!(rig.posted(key).answered().status, 201);
+        assert!(rig.posted(key).is_acked());
     }
     rig.node.note_head(3, rig.node.ask_head());
     rig.run_ms(1_200);
@@ -33,7 +33,7 @@ fn all_are_there_again(rig: &Rig, ids: &[ankusa_wal::HookId]) {
     let last = rig.script.landed.borrow().iter().map(|r| r.seq).max();
     assert!(watermark >= last.unwrap());
     assert_eq!(offset, Some(rig.script.head() - 1));
-    rig.shard.dispatch.set_paused(rig.sink(), false);
+    rig.consumer.start();
     rig.run_ms(500);
     let mut delivered = rig.delivered();
     delivered.sort();
@@ -48,7 +48,7 @@ fn a_confirm_of_the_lost_log_that_waits_in_line_counts_no_more() {
     rig.log_down();
     let carried = rig.post("d");
     rig.until(|| !carried.is_open());
-    let next_seq = rig.shard.store.next_seq();
+    let next_seq = rig.engine.store.next_seq();
     let seq = ankusa_wal::Seq(next_seq.0 - 1);
     rig.log().receive(LogAnswer {
         seq,
@@ -89,7 +89,7 @@ fn a_confirm_below_the_position_known_when_it_was_handed_over_does_the_same() {
     rig.script.lose_all();
     // The new hook is in the new log. The earlier ones exist only in the store.
     let sent = rig.posted("d");
-    assert_eq!(sent.answered().status, 201);
+    assert!(sent.is_acked());
     ids.push(sent.id());
     rig.run_ms(1_000);
     assert_eq!(rig.node.epoch(), 1);
@@ -114,7 +114,7 @@ fn what_was_in_flight_to_the_old_log_is_not_taken_as_confirmed_by_it() {
     assert!(!sent.is_open());
     all_are_there_again(&rig, &ids);
     let retry = rig.posted("d");
-    assert!(retry.answered().duplicate);
+    assert!(retry.is_duplicate());
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn a_log_that_is_lost_while_a_boot_publishes_to_it_gets_everything_all_the_same(
     rig.run_ms(50);
     // Startup republishes `d`, at a position below the known head.
     rig.script.lose_all();
-    let republished = rig.shard.republish_local(None, |_| false);
+    let republished = rig.engine.republish_local(None, |_| false);
     assert_eq!(rig.world.block_on(republished).unwrap().records, 1);
     rig.log().offset_may_move();
     assert_eq!(rig.node.epoch(), 1);
@@ -204,7 +204,7 @@ fn a_log_that_is_lost_while_a_boot_publishes_to_it_gets_everything_all_the_same(
     rig.run_ms(1_500);
     let logged = rig.logged();
     assert!(ids.iter().all(|id| logged.contains(id)), "in one place");
-    rig.shard.dispatch.start();
+    rig.consumer.start();
     assert_eq!(rig.delivered_after(4).len(), 4);
 }
 
@@ -222,7 +222,7 @@ fn a_late_confirm_of_the_lost_log_is_no_head_of_the_new_one() {
     rig.run_ms(100);
     rig.script.let_go();
     rig.run_ms(3_000);
-    assert_eq!(rig.posted("e").answered().status, 201);
+    assert!(rig.posted("e").is_acked());
     rig.run_ms(1_000);
     assert_eq!(rig.node.epoch(), 1, "lost once");
 }
@@ -234,11 +234,11 @@ fn a_confirm_below_what_a_boot_has_read_shows_that_the_log_went_back() {
     let rig = three_kept();
     let mut ids = rig.logged();
     rig.log().has_read_below(3);
-    assert_eq!(rig.posted("d").answered().status, 201);
+    assert!(rig.posted("d").is_acked());
     ids.extend(rig.logged().last());
     assert_eq!(rig.node.epoch(), 0, "it is where it was");
     rig.log().has_read_below(5);
-    assert_eq!(rig.posted("e").answered().status, 201);
+    assert!(rig.posted("e").is_acked());
     ids.extend(rig.logged().last());
     assert_eq!(rig.node.epoch(), 1);
     rig.run_ms(1_000);
@@ -256,7 +256,7 @@ fn what_a_boot_saw_in_a_log_that_is_lost_since_is_published_again() {
     rig.script.lose_all();
     rig.node.note_head(0, rig.node.ask_head());
     rig.run_ms(500);
-    let republished = rig.shard.republish_local(None, |_| true);
+    let republished = rig.engine.republish_local(None, |_| true);
     // Startup itself must republish them, before the key of a local-only hook can mark a duplicate.
     assert_eq!(rig.world.block_on(republished).unwrap().records, 3);
     rig.log().offset_may_move();
@@ -272,12 +272,12 @@ fn what_a_boot_saw_in_a_log_that_is_lost_since_is_published_again() {
 #[test]
 fn what_a_core_has_confirmed_is_known_to_every_core_at_once() {
     let rig = three_kept();
-    assert_eq!(rig.posted("d").answered().status, 201);
+    assert!(rig.posted("d").is_acked());
     assert_eq!(rig.node.head().unwrap().0, rig.script.head());
     // The reply to a head query can be older than a confirmation. That is not a loss.
     let asked = rig.node.ask_head();
     let answer = rig.script.head();
-    assert_eq!(rig.posted("e").answered().status, 201);
+    assert!(rig.posted("e").is_acked());
     assert!(rig.node.note_head(answer, asked));
     assert_eq!(rig.node.head().unwrap().0, rig.script.head());
     assert_eq!(rig.node.epoch(), 0);
@@ -296,10 +296,10 @@ fn what_the_log_confirmed_before_it_was_lost_acks_nothing_afterwards() {
     rig.script.set(Mode::Lost);
     rig.node.note_head(0, rig.node.ask_head());
     rig.run_ms(300);
-    assert_eq!(sent.response(), (503, "intake_unavailable".into()));
+    assert_eq!(sent.reply(), Reply::Failed(Verdict::IntakeUnavailable));
     rig.log_up();
     rig.run_ms(5_000);
-    assert!(rig.posted("d").answered().duplicate);
+    assert!(rig.posted("d").is_duplicate());
     assert_eq!(rig.logged().len(), 4);
 }
 
@@ -312,7 +312,7 @@ fn a_log_that_lost_its_tail_keeps_what_a_newer_release_has_to_read() {
         offset: Some(LogOffset(0)),
         hold: Some(LogOffset(1)),
     };
-    let written = rig.shard.commit.write_group(64, 64, move |builder| {
+    let written = rig.engine.commit.write_group(64, 64, move |builder| {
         builder.record(Record::Offset(row));
     });
     rig.world.block_on(written).unwrap();
@@ -321,7 +321,7 @@ fn a_log_that_lost_its_tail_keeps_what_a_newer_release_has_to_read() {
     rig.run_ms(2_000);
     rig.node.note_head(rig.script.head(), rig.node.ask_head());
     rig.run_ms(2_500);
-    let offset = rig.shard.store.state().meta().offset;
+    let offset = rig.engine.store.state().meta().offset;
     assert_eq!(offset, row);
 }
 
@@ -336,6 +336,6 @@ fn a_republish_after_a_step_of_the_clock_moves_no_key() {
     rig.run_ms(3_000);
     assert_eq!(rig.logged().len(), 4);
     let retry = rig.posted("d");
-    assert!(retry.answered().duplicate);
+    assert!(retry.is_duplicate());
     assert_eq!(retry.id(), id);
 }

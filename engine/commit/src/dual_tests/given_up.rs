@@ -9,8 +9,9 @@ use ankusa_wal::offline::judge::Expect;
 use ankusa_wal::sim::SimWorld;
 use ankusa_wal::{HookId, Host, Record, Seq, TaskClass, offline};
 
-use super::rig::{Rig, rig, settings};
-use super::script::Script;
+use super::rig::{Rig, rig};
+use crate::testing::Script;
+use crate::testing::settings;
 
 /// Enough live hooks that a checkpoint needs more than one write.
 const LIVE: usize = 6_000;
@@ -19,14 +20,14 @@ const LIVE: usize = 6_000;
 /// one in a group of its own and two in the next.
 fn stored_during_a_checkpoint(slow: u64) -> (Rig, Vec<HookId>) {
     let rig = rig().serve();
-    rig.shard.dispatch.set_paused(rig.sink(), true);
+    rig.consumer.pause();
     for from in (0..LIVE).step_by(500) {
         let old = from..from + 500;
         let sent: Vec<_> = old.map(|n| rig.post(&format!("old{n}"))).collect();
         rig.until(|| sent.iter().all(|sent| !sent.is_open()));
     }
     // Finish the first hooks, so that the new ones reuse their entries in the hook table.
-    let (store, newest) = (rig.shard.store.clone(), Seq(LIVE as u64));
+    let (store, newest) = (rig.engine.store.clone(), Seq(LIVE as u64));
     for (first, last) in [(Seq(1), Seq(100)), (newest, newest)] {
         assert!(store.enqueue(Record::Finished { first, last }));
     }
@@ -75,12 +76,16 @@ fn a_repeat_of_a_hook_that_a_repair_gave_up_is_stored() {
             assert!(given_up.eq(id.filter(|_| has_hooks)), "{report}");
             let script = Script::new(&world);
             let again = Rig::boot(world, disk, script, settings()).serve();
-            again.shard.restore_deferred(&again.desk, 0);
+            again.engine.restore_deferred(&again.claims, 0);
             let finished = format!("old{}", LIVE - 1);
             for key in ["live", &finished, "new0", "new1", "new2"] {
                 let is_gone = damaged.is_some_and(|n| key == format!("new{n}"));
-                let repeat = again.posted(key).answered();
-                assert_eq!((repeat.status, repeat.duplicate), (201, !is_gone), "{key}");
+                let repeat = again.posted(key);
+                assert_eq!(
+                    (repeat.is_acked(), repeat.is_duplicate()),
+                    (true, !is_gone),
+                    "{key}"
+                );
             }
         }
     }
@@ -89,10 +94,10 @@ fn a_repeat_of_a_hook_that_a_repair_gave_up_is_stored() {
 /// The file and offset of a live hook.
 fn place(rig: &Rig, id: HookId) -> (String, u64) {
     let at = {
-        let state = rig.shard.store.state();
+        let state = rig.engine.store.state();
         state.hook(state.slot_of_id(id).unwrap()).unwrap().location
     };
-    let segments = rig.shard.store.segments();
+    let segments = rig.engine.store.segments();
     let segment = segments.iter().find(|s| s.segment == at.segment).unwrap();
     (format!("slot-{:04}.wal", segment.slot), at.offset)
 }

@@ -1,14 +1,13 @@
 //! Tests a hook whose publish always times out, for example because it is too large for the link.
 //! It looks like an outage of the log, but must not block anything else.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 
-use ankusa_commit::dual::{BreakerState, DualSettings};
+use crate::dual::{BreakerState, DualSettings};
 use ankusa_wal::HookId;
 
-use super::rig::{Rig, rig_with, settings};
+use super::rig::{Rig, rig_with};
+use crate::testing::settings;
 
 /// Creates local-only hooks that are republished one at a time. The first always times out.
 fn carried(hooks: usize) -> (Rig, Vec<HookId>) {
@@ -24,7 +23,7 @@ fn carried(hooks: usize) -> (Rig, Vec<HookId>) {
     }
     rig.run_ms(10);
     let ids: Vec<HookId> = {
-        let state = rig.shard.store.state();
+        let state = rig.engine.store.state();
         state.hooks().map(|s| state.hook(s).unwrap().id).collect()
     };
     assert_eq!(ids.len(), hooks);
@@ -40,7 +39,7 @@ fn the_others_are_completed_and_it_goes_on_once_a_minute() {
     assert_eq!(rig.logged(), ids[1..], "the first kept its turn for ever");
     assert_eq!(rig.log().facts().carried, 1);
     for n in 0..10 {
-        assert_eq!(rig.posted(&format!("new{n}")).answered().status, 201);
+        assert!(rig.posted(&format!("new{n}")).is_acked());
         rig.run_ms(3_000);
     }
     assert_eq!(rig.log().facts().stuck, 1);
@@ -78,7 +77,7 @@ fn a_breaker_that_it_opened_closes_though_it_never_gets_through() {
     assert_ne!(rig.node.breaker(), BreakerState::Closed);
     confirms_others(&rig, 100);
     rig.run_ms(20_000);
-    assert_eq!(rig.posted("new").answered().status, 201);
+    assert!(rig.posted("new").is_acked());
     rig.run_ms(60_000);
     assert_eq!(rig.node.breaker(), BreakerState::Closed, "not by it again");
 }
@@ -89,7 +88,7 @@ fn a_boot_ends_without_it_once_the_log_confirms_others() {
     let rig = rig.crash_with(settings());
     rig.script.outlasts.borrow_mut().insert(ids[0]);
     confirms_others(&rig, 100);
-    let republished = rig.shard.republish_local(None, |_| false);
+    let republished = rig.engine.republish_local(None, |_| false);
     let republished = rig.world.block_on(republished).unwrap();
     assert_eq!((republished.records, republished.refused), (4, 1));
     let mut logged = rig.logged();
@@ -109,7 +108,7 @@ fn many_of_them_leave_the_breaker_closed_also_after_a_boot() {
         for n in 0..60 {
             // Post one at a time, because a half-open breaker admits only one hook.
             let sent = rig.posted(&format!("{life}{n}"));
-            assert_eq!(sent.answered().status, 201, "{life} {n}");
+            assert!(sent.is_acked(), "{life} {n}");
             rig.run_ms(3_100);
         }
     };
@@ -120,7 +119,7 @@ fn many_of_them_leave_the_breaker_closed_also_after_a_boot() {
     });
     rig.script.outlasts.borrow_mut().extend(ids);
     confirms_others(&rig, 1_000);
-    let republished = rig.shard.republish_local(None, |_| false);
+    let republished = rig.engine.republish_local(None, |_| false);
     let republished = rig.world.block_on(republished).unwrap();
     assert_eq!(republished.refused, 12);
     let rig = rig.serve();

@@ -1,16 +1,17 @@
 //! Tests that hooks stored only locally are republished, even if the log rejects some or the
 //! pending limits are reached.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
-use ankusa_commit::dual::{DualSettings, Lease, Republished};
+use crate::dual::{DualSettings, Lease, Republished};
 use ankusa_intake::{Class, PermanentAbout};
 use ankusa_wal::HookId;
 
-use super::rig::{Rig, logged_while, rig, rig_with, settings};
-use super::script::Mode;
+use super::rig::Reply;
+use super::rig::{Rig, logged_while, rig, rig_with};
+use crate::group::Verdict;
+use crate::testing::Mode;
+use crate::testing::settings;
 
 /// Settings with a pending limit of `records`.
 fn room(records: u64) -> DualSettings {
@@ -23,7 +24,7 @@ fn room(records: u64) -> DualSettings {
 /// Restarts a node whose hooks are in its store but not in the log. Also returns their ids.
 fn local_only(hooks: usize, settings: DualSettings) -> (Rig, Vec<HookId>) {
     let rig = rig().serve();
-    rig.shard.dispatch.set_paused(rig.sink(), true);
+    rig.consumer.pause();
     rig.script.set(Mode::Lost);
     for n in 0..hooks {
         rig.post(&format!("k{n}"));
@@ -31,7 +32,7 @@ fn local_only(hooks: usize, settings: DualSettings) -> (Rig, Vec<HookId>) {
     }
     let again = rig.crash_with(settings);
     let ids: Vec<HookId> = {
-        let state = again.shard.store.state();
+        let state = again.engine.store.state();
         state.hooks().map(|s| state.hook(s).unwrap().id).collect()
     };
     assert_eq!(ids.len(), hooks);
@@ -39,7 +40,7 @@ fn local_only(hooks: usize, settings: DualSettings) -> (Rig, Vec<HookId>) {
 }
 
 fn republish(rig: &Rig, timeout: Option<Duration>) -> Republished {
-    let republished = rig.shard.republish_local(timeout, |_| false);
+    let republished = rig.engine.republish_local(timeout, |_| false);
     rig.world.block_on(republished).unwrap()
 }
 
@@ -51,22 +52,22 @@ fn a_boot_ends_and_new_hooks_are_taken_though_more_are_refused_than_there_is_roo
     rig.script.refuses.borrow_mut().extend(ids[..4].to_vec());
     let republished = republish(&rig, None);
     assert_eq!((republished.records, republished.refused), (5, 4));
-    rig.shard.restore_deferred(&rig.desk, 0);
+    rig.engine.restore_deferred(&rig.claims, 0);
     assert_eq!(rig.logged(), ids[4..]);
-    assert_eq!(rig.posted("new").answered().status, 201);
+    assert!(rig.posted("new").is_acked());
     rig.run_ms(1_200);
     let sums = rig.node.pending();
     assert_eq!((sums.records, sums.carried, sums.stuck), (0, 4, 4));
     let (_, exceptions, _) = rig.stored_marks();
     assert_eq!(exceptions.len(), 4, "each is named: {exceptions:?}");
     for id in &ids[..4] {
-        let state = rig.shard.store.state();
+        let state = rig.engine.store.state();
         let hook = state.hook(state.slot_of_id(*id).unwrap()).unwrap();
         assert!(rig.log().parked(hook.seq).unwrap().stuck);
     }
     rig.run_ms(62_000);
     assert_eq!(rig.node.pending().stuck, 4, "tried again, refused again");
-    assert_eq!(rig.posted("k0").response().1, "intake_pending");
+    assert_eq!(rig.posted("k0").reply(), Reply::Carried);
     rig.script.refuses.borrow_mut().clear();
     rig.run_ms(62_000);
     assert!(ids.iter().all(|id| rig.logged().contains(id)));
@@ -105,18 +106,21 @@ fn a_boot_ends_though_others_have_all_the_room() {
 #[test]
 fn a_lost_log_gets_everything_again_though_refused_hooks_have_all_the_room() {
     let rig = rig_with(room(2)).serve();
-    rig.shard.dispatch.set_paused(rig.sink(), true);
+    rig.consumer.pause();
     let mut acked: Vec<HookId> = ["a", "b", "c"].map(|key| rig.posted(key).id()).into();
     rig.node.note_head(3, rig.node.ask_head());
     rig.script
         .set(Mode::Fail(Class::Permanent(PermanentAbout::Record), 1));
     for key in ["d", "e"] {
-        assert_eq!(rig.posted(key).answered().status, 503);
+        assert_eq!(
+            rig.posted(key).reply(),
+            Reply::Failed(Verdict::IntakeUnavailable)
+        );
     }
     rig.run_ms(500);
     assert_eq!(rig.node.pending().stuck, 2);
     {
-        let state = rig.shard.store.state();
+        let state = rig.engine.store.state();
         let ids = state.hooks().map(|slot| state.hook(slot).unwrap().id);
         let refused = ids.filter(|id| !acked.contains(id));
         rig.script.refuses.borrow_mut().extend(refused);
@@ -169,13 +173,13 @@ fn a_hook_that_cannot_be_read_for_the_log_keeps_no_key() {
     for is_readable in [true, false] {
         let (rig, ids) = local_only(1, settings());
         let seq = {
-            let state = rig.shard.store.state();
+            let state = rig.engine.store.state();
             state.hook(state.slot_of_id(ids[0]).unwrap()).unwrap().seq
         };
         if !is_readable {
             rig.log().note_unreadable(seq);
         }
-        rig.shard.restore_deferred(&rig.desk, 0);
-        assert_eq!(rig.posted("k0").answered().duplicate, is_readable);
+        rig.engine.restore_deferred(&rig.claims, 0);
+        assert_eq!(rig.posted("k0").is_duplicate(), is_readable);
     }
 }

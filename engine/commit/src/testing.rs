@@ -1,5 +1,5 @@
-//! A scripted intake log. A test chooses whether records are stored, and whether they are
-//! confirmed, fail or get no response.
+//! A scripted intake log and other fixtures, for the tests of this crate and of those above it. A test chooses whether
+//! records are stored, and whether they are confirmed, fail or get no response.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -8,11 +8,43 @@ use std::task::{Context, Poll, Waker};
 
 use ankusa_intake::{Answer, Class, Confirm, Failure, Outgoing, PermanentAbout, Publisher};
 use ankusa_wal::HookId;
+use ankusa_wal::disk::sim::{Fault, FaultPlan, OpKind, SimDisk};
 use ankusa_wal::sim::SimWorld;
+
+use crate::dual::DualSettings;
+
+/// The failure of a log that is down.
+pub const UNAVAILABLE: Class = Class::Unavailable;
+
+/// The default test settings, with generous limits.
+pub fn settings() -> DualSettings {
+    DualSettings {
+        publish_timeout_us: 2_000_000,
+        reconcile_deadline_us: 20_000_000,
+        breaker_failures: 1_000,
+        probe_us: 1_000_000,
+        offset_flush_us: 1_000_000,
+        pending_max_records: 10_000,
+        pending_max_bytes: 64 << 20,
+        max_record_bytes: 16 << 10,
+        group_bytes_max: 32 << 10,
+    }
+}
+
+/// Applies these faults to the next syncs.
+pub fn syncs_meet(disk: &SimDisk, faults: &[Fault]) {
+    let log = disk.log();
+    let done = log.iter().filter(|op| op.kind == OpKind::SyncData).count();
+    let mut plan = FaultPlan::none();
+    for (at, fault) in faults.iter().enumerate() {
+        plan = plan.nth(OpKind::SyncData, (done + at) as u64, *fault);
+    }
+    disk.set_faults(plan);
+}
 
 /// How the log handles the records of a publish call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub enum Mode {
     /// Stores them, and confirms them after this many milliseconds.
     Confirm(u64),
     /// Does not store them, and fails them after this many milliseconds.
@@ -27,9 +59,12 @@ pub(super) enum Mode {
 
 /// A record in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Landed {
+pub struct Landed {
+    /// The seq of its hook.
     pub seq: u64,
+    /// The ID of its hook.
     pub id: HookId,
+    /// The encoded hook.
     pub value: Vec<u8>,
 }
 
@@ -43,13 +78,14 @@ struct Attempt {
 }
 
 /// The state of the log and of its only publisher.
-pub(super) struct Script {
+pub struct Script {
     world: SimWorld,
     mode: Cell<Mode>,
     /// A call that contains one of these hooks is rejected permanently.
     pub refuses: RefCell<BTreeSet<HookId>>,
     /// A call that contains one of these hooks times out.
     pub outlasts: RefCell<BTreeSet<HookId>>,
+    /// The stored records, in the order of their positions.
     pub landed: RefCell<Vec<Landed>>,
     /// The seqs of each publish call.
     pub calls: RefCell<Vec<Vec<u64>>>,
@@ -61,7 +97,8 @@ pub(super) struct Script {
 }
 
 impl Script {
-    pub(super) fn new(world: &SimWorld) -> Rc<Script> {
+    /// An empty log that confirms each record after a millisecond.
+    pub fn new(world: &SimWorld) -> Rc<Script> {
         Rc::new(Script {
             world: world.clone(),
             mode: Cell::new(Mode::Confirm(1)),
@@ -78,27 +115,27 @@ impl Script {
     }
 
     /// Sets the mode for later publish calls.
-    pub(super) fn set(&self, mode: Mode) {
+    pub fn set(&self, mode: Mode) {
         self.mode.set(mode);
     }
 
     /// The position of the next record.
-    pub(super) fn head(&self) -> u64 {
+    pub fn head(&self) -> u64 {
         self.landed.borrow().len() as u64
     }
 
     /// How often a hook is in the log.
-    pub(super) fn count(&self, id: HookId) -> usize {
+    pub fn count(&self, id: HookId) -> usize {
         self.landed.borrow().iter().filter(|r| r.id == id).count()
     }
 
     /// Empties the log, as if its topic had been recreated.
-    pub(super) fn lose_all(&self) {
+    pub fn lose_all(&self) {
         self.landed.borrow_mut().clear();
     }
 
     /// Confirms all stored records that have no result yet, as late if their attempts timed out.
-    pub(super) fn let_go(&self) {
+    pub fn let_go(&self) {
         let attempts = self.attempts.borrow();
         let landed = attempts.iter().filter(|(_, a)| a.position.is_some());
         let open: Vec<u64> = landed.map(|(number, _)| *number).collect();
@@ -144,7 +181,7 @@ impl Script {
 }
 
 /// The publisher. It shares the script, so that scheduled events can complete its attempts.
-pub(super) struct ScriptPublisher(pub Rc<Script>);
+pub struct ScriptPublisher(pub Rc<Script>);
 
 impl Publisher for ScriptPublisher {
     fn publish(

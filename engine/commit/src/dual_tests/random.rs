@@ -1,19 +1,19 @@
 //! Runs seeded random sequences of disk and log faults, and checks the marks, claims and counters
 //! against the actual content of the store and the log.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ankusa_commit::dual::{BreakerState, DualSettings};
+use crate::dual::{BreakerState, DualSettings};
 use ankusa_intake::{Class, PermanentAbout, Readiness};
 use ankusa_wal::disk::sim::{Fate, Fault, SimDisk, SimDiskConfig};
 use ankusa_wal::sim::{SimRng, SimWorld};
 use ankusa_wal::{HookExtra, HookId, Outcome, Seq};
 
-use super::rig::{Rig, Sent, UNAVAILABLE, settings};
-use super::script::{Mode, Script};
+use super::rig::{Rig, Sent};
+use crate::testing::UNAVAILABLE;
+use crate::testing::settings;
+use crate::testing::{Mode, Script};
 
 const SEEDS: u64 = 60;
 const STEPS: u64 = 80;
@@ -62,7 +62,7 @@ fn draw_fault(rng: &mut SimRng) -> Fault {
 
 /// Asserts that the stored watermark and offset are true of the store and the log.
 fn check_marks(rig: &Rig, seed: u64) {
-    let state = rig.shard.store.state();
+    let state = rig.engine.store.state();
     let meta = state.meta();
     let landed = rig.script.landed.borrow();
     let in_log: BTreeSet<u64> = landed.iter().map(|r| r.seq).collect();
@@ -158,7 +158,7 @@ fn run(seed: u64) {
         (0, 0, 0),
         "seed {seed}"
     );
-    assert_eq!(rig.desk.counts().1, 0, "seed {seed}: a claim is open");
+    assert_eq!(rig.claims.counts().1, 0, "seed {seed}: a claim is open");
     check_hooks(&rig, &sent, seed);
     rig.node.note_head(rig.script.head(), rig.node.ask_head());
     rig.run_ms(2_500);
@@ -167,7 +167,7 @@ fn run(seed: u64) {
     assert!(watermark >= last.unwrap_or(0), "seed {seed}");
     assert!(exceptions.is_empty(), "seed {seed}");
     assert_eq!(offset, rig.script.head().checked_sub(1), "seed {seed}");
-    assert_eq!(rig.shard.store.state().counts().hooks, 0, "seed {seed}");
+    assert_eq!(rig.engine.store.state().counts().hooks, 0, "seed {seed}");
 }
 
 fn check_hooks(rig: &Rig, sent: &[(String, Rc<Sent>)], seed: u64) {
@@ -178,8 +178,8 @@ fn check_hooks(rig: &Rig, sent: &[(String, Rc<Sent>)], seed: u64) {
     assert_eq!(logged, once, "seed {seed}: in one place only");
     let mut acked: BTreeMap<&str, HookId> = BTreeMap::new();
     for (key, sent) in sent {
-        let answered = sent.answered();
-        if let Some(id) = answered.id {
+        let answered = sent.reply();
+        if let Some(id) = answered.id() {
             assert!(once.contains(&id), "seed {seed}: acked and lost");
             let first = *acked.entry(key).or_insert(id);
             assert_eq!(first, id, "seed {seed}: two ids for key {key}");
@@ -187,12 +187,12 @@ fn check_hooks(rig: &Rig, sent: &[(String, Rc<Sent>)], seed: u64) {
     }
     // Every stored hook holds its key, so a retry gets its id.
     for key in sent.iter().map(|(key, _)| key) {
-        let retry = rig.posted(key).answered();
-        assert_eq!(retry.status, 201, "seed {seed}");
+        let retry = rig.posted(key).reply();
+        assert!(retry.id().is_some(), "seed {seed}");
         if let Some(first) = acked.get(key.as_str()) {
-            assert_eq!(retry.id, Some(*first), "seed {seed}");
+            assert_eq!(retry.id(), Some(*first), "seed {seed}");
         } else {
-            acked.insert(key, retry.id.unwrap());
+            acked.insert(key, retry.id().unwrap());
         }
     }
     let ids: BTreeSet<HookId> = acked.values().copied().collect();
@@ -217,8 +217,8 @@ fn replay(rig: &Rig) {
     let from = rig.stored_marks().2.map_or(0, |at| at + 1);
     let records: Vec<_> = rig.script.landed.borrow()[from as usize..].to_vec();
     for record in records {
-        let (seq, sink, store) = (Seq(record.seq), rig.sink(), rig.shard.store.clone());
-        let written = rig.shard.commit.write_group(2_000, 2_000, move |builder| {
+        let (seq, sink, store) = (Seq(record.seq), rig.sink(), rig.engine.store.clone());
+        let written = rig.engine.commit.write_group(2_000, 2_000, move |builder| {
             let is_stored = {
                 let state = store.state();
                 state.slot_of_seq(seq).is_some() || state.finished().contains(seq)
@@ -245,7 +245,7 @@ fn cut_off(seed: u64) {
         let steps = 5 + rng.below(30);
         let sent = history(&rig, seed, &mut rng, steps);
         let answers = sent.iter().filter(|(_, sent)| !sent.is_open());
-        acked.extend(answers.filter_map(|(_, sent)| sent.answered().id));
+        acked.extend(answers.filter_map(|(_, sent)| sent.acked_id()));
         delivered.extend(rig.delivered());
         let world = SimWorld::new(seed * 10 + life);
         rig = rig.crash_drawn(world, rng.below(1_000));

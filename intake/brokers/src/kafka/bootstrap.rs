@@ -45,11 +45,20 @@ fn address(host: &str, port: i32) -> Option<String> {
     }
 }
 
-/// The configured brokers and the learned ones, as a value for `bootstrap.servers`.
-pub(super) fn all_brokers(settings: &KafkaSettings) -> String {
+/// The configured brokers and the learned ones.
+pub(super) fn all_brokers(settings: &KafkaSettings) -> Vec<String> {
     let learned = lock(&settings.learned.0);
     let others = learned.iter().filter(|own| !settings.brokers.contains(own));
-    Vec::from_iter(settings.brokers.iter().chain(others).map(String::as_str)).join(",")
+    settings.brokers.iter().chain(others).cloned().collect()
+}
+
+/// The settings of a client that serves one request. Nobody repairs such a client, so the learned brokers must be among
+/// those to which it returns by itself.
+pub(super) fn with_learned_brokers(settings: &KafkaSettings) -> KafkaSettings {
+    KafkaSettings {
+        brokers: all_brokers(settings),
+        ..settings.clone()
+    }
 }
 
 unsafe extern "C" {
@@ -68,7 +77,7 @@ unsafe extern "C" {
 /// # Safety
 /// `client` must be valid.
 pub(super) unsafe fn add_brokers(client: *mut rd_kafka_t, settings: &KafkaSettings) {
-    let brokers = CString::new(all_brokers(settings));
+    let brokers = CString::new(all_brokers(settings).join(","));
     let brokers = brokers.expect("every address has been a C string before");
     // SAFETY: the caller guarantees the client. The library copies the list, and takes the client's lock.
     unsafe { rd_kafka_brokers_add0(client, brokers.as_ptr(), 0) };

@@ -16,6 +16,7 @@ use ankusa_intake::record::probe_headers;
 use atomic_waker::AtomicWaker;
 
 use super::admin::Admin;
+use super::bootstrap::with_learned_brokers;
 use super::raw::{ClientEvent, RawClient, Report};
 use super::settings::KafkaSettings;
 use super::topic;
@@ -31,6 +32,7 @@ pub(super) fn confirmed(
     partition: u32,
 ) -> Result<u64, AskError> {
     topic::has_partition(admin, partition)?;
+    let settings = &with_learned_brokers(settings);
     let client =
         RawClient::new(settings, "head", Arc::new(AtomicWaker::new())).map_err(AskError::Denied)?;
     let node = settings.node.as_bytes();

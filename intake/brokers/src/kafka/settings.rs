@@ -213,7 +213,7 @@ impl KafkaSettings {
             config.set(key, value);
         };
         // The consumer serves one read, so these brokers do not become outdated.
-        set("bootstrap.servers", &all_brokers(self));
+        set("bootstrap.servers", &all_brokers(self).join(","));
         // The client requires a group id, but never joins the group or commits to it.
         set("group.id", "ankusa-replay");
         set("enable.auto.commit", "false");

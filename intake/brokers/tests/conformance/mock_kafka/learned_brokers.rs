@@ -52,7 +52,9 @@ fn every_client_of_the_intake_log_returns_to_the_brokers_that_one_has_learned() 
     eventually("the request thread", || wait_for(log.bounds(0)).is_ok());
     // These clients are created after the fault.
     Driver::new(wait_for(log.publisher(1, 0)).unwrap()).until_confirmed();
-    let head = wait_for(log.confirmed_head(0)).unwrap();
+    // Each probe has a new client, which picks its first broker at random.
+    let heads = [(); 10].map(|()| wait_for(log.confirmed_head(0)).unwrap());
+    let head = heads[9];
     let mut replay = log.replay(ReplayRequest {
         node: NODE.into(),
         partition: 0,

@@ -38,7 +38,9 @@ def report(directory: Path, options: str, password: str = "secret") -> subproces
 class OnKafka(unittest.TestCase):
     def test_the_readme_loses_a_host(self) -> None:
         _, page = (REPOSITORY / "README.md").read_text().split("\n## Lose the host\n")
-        loss, result, preparation, *_ = blocks(page)
+        loss, result, *_ = blocks(page)
+        _, section = (REPOSITORY / "drills/README.md").read_text().split("\n## Lose a host on Kafka\n")
+        preparation, *_ = blocks(section)
         build, *commands = preparation.text.splitlines()
         self.assertEqual(build, "cargo build")
         self.assertLessEqual(len(commands), 2)

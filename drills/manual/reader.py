@@ -4,6 +4,7 @@
 |---|---|
 | An `sh` block | Runs each line, which must succeed. A node or a consumer keeps its terminal busy. |
 | A `text` block | Requires its lines in the output of the last command, or of the consumer after "The consumer prints:". `…` matches any text. |
+| A `rust` block | Requires its lines, in their order, in the engine's example. |
 | "Save this as `NAME`" | Writes the next block to that file. |
 | "In the first terminal", "second" or "third" | Switches to that shell. Each has its own variables and directory. |
 | "Stop the node with Ctrl-C", or "the consumer" | Sends `SIGINT` and waits for the exit. |
@@ -21,6 +22,7 @@ from terminal import BINARY, REPOSITORY, Terminal, wait_until
 
 PORTS = {"node": (4000, 4002), "consumer": (8080,)}
 SERVERS = {"node": r"(\S*/)?ankusa serve\b", "consumer": r"(python3|node) \S*(consumer|handler)\."}
+EXAMPLE = REPOSITORY / "engine/storage/examples/lose_a_disk.rs"
 BUILD = 'mkdir -p target/debug && ln -sf "$ANKUSA_BINARY" target/debug/ankusa'
 INSTRUCTION = re.compile(
     r"[Ii]n (?:a|the) (?P<terminal>first|second|third) terminal|[Ss]top the (?P<server>node|consumer) with Ctrl-C"
@@ -49,6 +51,13 @@ def missing_lines(expected: str, output: str) -> list[str]:
         return any(re.fullmatch(pattern, candidate) for candidate in actual)
 
     return [line for line in expected.splitlines() if not is_present(line)]
+
+
+def require_excerpt(code: str) -> None:
+    """The code must be lines of the example, which `cargo test` runs. Indentation is ignored."""
+    remaining = map(str.strip, EXAMPLE.read_text().splitlines())
+    for line in filter(None, map(str.strip, code.splitlines())):
+        assert line in remaining, f"{EXAMPLE.name} lacks this line, or has it earlier: {line}"
 
 
 def require_free(port: int) -> None:
@@ -111,6 +120,8 @@ class Reader:
                 # A text block before the first command is a diagram.
                 if self.commands:
                     self.expect(block)
+            elif block.language == "rust":
+                require_excerpt(block.text)
             elif block.language != "mermaid":
                 name = re.search(r"Save this as `([\w.]+)`", block.prose)
                 assert name, f"the page does not say what to do with this block:\n{block.text}"

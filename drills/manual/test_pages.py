@@ -1,6 +1,5 @@
 """Follows the README and the tutorial literally."""
 
-import re
 import socket
 import unittest
 from contextlib import closing
@@ -28,10 +27,13 @@ class Pages(unittest.TestCase):
             self.assertRegex("\n".join(commands), rf"(?s)\nankusa send .*\nankusa {query}")
 
     def test_readme(self) -> None:
-        # on_kafka.py follows that section.
-        commands = follow(re.sub(r"(?s)\n### On Kafka\n.*?\n## ", "\n## ", (REPOSITORY / "README.md").read_text()))
-        self.assert_ends_with_a_hook(commands)
-        self.assertRegex(commands[-1], "^cargo test ")
+        commands = follow((REPOSITORY / "README.md").read_text())
+        self.assertRegex("\n".join(commands), r"(?s)^cargo run .*\ncurl -i .*\ncargo test .*\nkill -9 .*\nwc -l [^\n]*$")
+        self.assertEqual(sum(command.startswith("cargo test ") for command in commands), 1)
+
+    def test_rust_that_the_example_lacks_fails_the_test(self) -> None:
+        with self.assertRaisesRegex(AssertionError, "lacks this line"):
+            follow("```rust\nstorage.undo(id).await?;\n```\n")
 
     def test_the_first_hook_of_the_readme_keeps_its_body_and_can_be_resent(self) -> None:
         start, _ = (REPOSITORY / "README.md").read_text().split("\n## Lose the host\n")

@@ -1,4 +1,4 @@
-// Takes the README's screenshot of a node whose consumer fails for a while and recovers.
+// Takes the tutorial's screenshot of a node whose consumer fails for a while and recovers.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { startBrowser } from "./browser.js";

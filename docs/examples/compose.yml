@@ -1,4 +1,4 @@
-# One node with the image's demo source. See docs/operate/containers.md.
+# One node with the image's demo source. See docs/operate/install.md#containers.
 # This file has been parsed by Docker Compose, but not run.
 #
 #   engine/packaging/image && podman save localhost/ankusa | docker load

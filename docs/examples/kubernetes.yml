@@ -1,4 +1,4 @@
-# The configuration of a fleet in dual mode, for the chart. See docs/operate/containers.md#kubernetes.
+# The configuration of a fleet in dual mode, for the chart. See docs/operate/install.md#kubernetes.
 admin: { token: "${ADMIN_TOKEN}" }
 wal: { type: dual }
 intake:

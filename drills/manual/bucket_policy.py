@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs a node on MinIO with only the S3 policy of docs/operate/stores.md. Needs `minio` in PATH."""
+"""Runs a node on MinIO with only the S3 policy of docs/operate/dual-mode.md. Needs `minio` in PATH."""
 
 import json
 import re
@@ -16,7 +16,7 @@ STORE = "s3://hooks/prod --region us-east-1"
 
 
 def documented_policy() -> str:
-    page = (REPOSITORY / "docs/operate/stores.md").read_text()
+    page = (REPOSITORY / "docs/operate/dual-mode.md").read_text()
     return json.dumps(json.loads(page.split("```json\n")[1].split("```")[0]))
 
 

@@ -1,4 +1,4 @@
-"""Follows docs/operate/kafka-fleet.md, on brokers that need TLS and SCRAM, and loses a host with waiting hooks.
+"""Follows "A fleet on Kafka" in docs/operate/kafka.md, on brokers that need TLS and SCRAM, and loses a host with waiting hooks.
 
 `drills/packages/install kafka-fleet` runs it like hosts.py. It replaces only the addresses of the brokers, the bucket and the CA.
 """
@@ -76,7 +76,7 @@ def steps() -> list[list[str]]:
             return line + SERVERS.replace("127.0.0.1", OUTSIDE)
         return line + ENDPOINT if "ankusa init" in line else line.replace("b1:9093,b2:9093,b3:9093", BROKERS)
 
-    return [[with_addresses(line) for line in block] for block in code_blocks("kafka-fleet.md")]
+    return [[with_addresses(line) for line in block] for block in code_blocks("kafka.md", section="A fleet on Kafka")]
 
 
 def check_mistakes(init: str) -> None:

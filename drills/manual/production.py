@@ -90,8 +90,11 @@ def wait_for(what: str, holds: Callable[[], bool]) -> None:
         time.sleep(0.2)
 
 
-def code_blocks(page: str, language: str = "sh") -> list[list[str]]:
+def code_blocks(page: str, language: str = "sh", section: str | None = None) -> list[list[str]]:
     text = (Path(__file__).parents[2] / "docs/operate" / page).read_text()
+    if section:
+        _, rest = text.split(f"\n## {section}\n")
+        text = rest.split("\n## ")[0]
     return [block.splitlines() for block in re.findall(rf"```{language}\n(.*?)```", text.replace("\\\n", ""), re.DOTALL)]
 
 

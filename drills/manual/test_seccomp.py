@@ -1,4 +1,4 @@
-"""Runs the command of docs/operate/containers.md that extends a seccomp profile."""
+"""Runs the command of docs/operate/install.md that extends a seccomp profile."""
 
 import json
 import subprocess

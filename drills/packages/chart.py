@@ -125,7 +125,7 @@ class Chart(unittest.TestCase):
         return self.check(script, **variables, **secrets)
 
     def test_the_manual_installs_one_node_and_its_profile(self) -> None:
-        _, page = (REPOSITORY / "docs/operate/containers.md").read_text().split("\n## Kubernetes\n")
+        _, page = (REPOSITORY / "docs/operate/install.md").read_text().split("\n## Kubernetes\n")
         commands = page.split("```sh\n")[1].split("kubectl exec")[0]
         self.check(commands, IMAGE="localhost/ankusa", STRIPE_SECRET="whsec_0123456789abcdef")
         decode = "kubectl get secret ankusa -o go-template='{{index .data \"%s\" | base64decode}}'"

@@ -1,4 +1,4 @@
-# See docs/operate/containers.md#kubernetes.
+# See docs/operate/install.md#kubernetes.
 
 # The text of ankusa.yml. Required; pass it with --set-file config=ankusa.yml.
 config: ""

@@ -27,7 +27,7 @@ static DIRECTORY: Rule = rule("an https URL", "", |url| {
 
 #[rustfmt::skip]
 pub(crate) const KEYS: &[Key] = &[
-    Key::map("http.acme", "Enables [HTTPS with automatic certificates](../operate/security.md#https), and accepts the CA's terms."),
+    Key::map("http.acme", "Enables [HTTPS with automatic certificates](../operate/production.md#https), and accepts the CA's terms."),
     Key::texts("http.acme.domains", &DOMAIN, "Up to 25 names. Port 443 of each must reach the ingest port.").required(),
     Key::text("http.acme.email", &text::FIELD, "The contact address for the CA."),
     Key::text("http.acme.directory", &DIRECTORY, "The CA's directory URL.").or(DEFAULT_DIRECTORY),

@@ -4,14 +4,17 @@ use super::*;
 
 #[test]
 fn each_recipe_sends_the_message_that_the_manual_shows() {
-    let page = ankusa_harness::manual::page("docs/guides/routing.md");
+    let pages = ["docs/guides/routing.md", "docs/examples/chat-recipes.md"]
+        .map(ankusa_harness::manual::page);
     let blocks = |section: &'static str, language: &str| {
         let fence = format!("```{language}\n");
         let blocks = section.split(&fence).skip(1);
         Vec::from_iter(blocks.map(|block| block.split("```").next().unwrap().to_owned()))
     };
     let recipes = Vec::from_iter(
-        page.split("\n### ")
+        pages
+            .into_iter()
+            .flat_map(|page| page.split("\n### "))
             .filter(|section| section.contains("```json")),
     );
     assert_eq!(recipes.len(), 4);

@@ -26,9 +26,9 @@ const NAMES: &[&str] = &["pull"];
 pub(super) const TYPE: Registration = Registration {
     names: NAMES,
     keys: &[
-        Key::int("sources.*.sinks.#.visibility_timeout_ms", 1000, LEASE_MAX.as_millis() as u64, Unit::Millis, "The length of a [lease](../guides/pull.md#leases), unless the consumer asks for another.").or("30000").types(NAMES).live(),
-        Key::int("sources.*.sinks.#.discard_after_ms", 1000, 365 * 86_400_000, Unit::Millis, "The age at which waiting hooks are [discarded](../guides/pull.md#forgotten-queues) while no consumer polls. If absent, they are kept.").types(NAMES).live(),
-        Key::int("pull.port", 1, 65_535, Unit::Of(""), "The port on which consumers [pull hooks](../guides/pull.md). Required for `type: pull`. If absent, no port is opened."),
+        Key::int("sources.*.sinks.#.visibility_timeout_ms", 1000, LEASE_MAX.as_millis() as u64, Unit::Millis, "The length of a [lease](../guides/sinks.md#leases), unless the consumer asks for another.").or("30000").types(NAMES).live(),
+        Key::int("sources.*.sinks.#.discard_after_ms", 1000, 365 * 86_400_000, Unit::Millis, "The age at which waiting hooks are [discarded](../guides/sinks.md#forgotten-queues) while no consumer polls. If absent, they are kept.").types(NAMES).live(),
+        Key::int("pull.port", 1, 65_535, Unit::Of(""), "The port on which consumers [pull hooks](../guides/sinks.md#pull-sinks). Required for `type: pull`. If absent, no port is opened."),
         Key::text("pull.ip", &text::IP, "The address to listen on.").or("127.0.0.1"),
         Key::int("pull.max_connections", 1, 10_000, Unit::Of("connections"), "Limit on open connections. Further ones wait.").or("256"),
         Key::text("pull.advertise_url", &text::ENDPOINT, "The URL at which the other nodes of a fleet reach this port.").or_computed("pull.port at pull.ip, or for a wildcard address at the host of fleet.advertise_url"),

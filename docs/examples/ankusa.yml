@@ -40,7 +40,7 @@ sources:
     provider: stripe         # sets the verification and the dedupe key
     # To rotate the secret with an overlap, list two files:
     #   secret: ["${file:/etc/ankusa/stripe.current}", "${file:/etc/ankusa/stripe.previous}"]
-    # See "Rotate a secret" in docs/guides/providers.md.
+    # See docs/operate/routine.md#rotate-a-providers-secret.
     secret: "${STRIPE_WHSEC}"
     verify:                  # overrides single keys of the preset
       tolerance_seconds: 300

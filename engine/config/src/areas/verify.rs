@@ -168,7 +168,7 @@ const WITH_SECRET: &[&str] = &[
 
 pub(crate) const KEYS: &[Key] = &[
     Key::word("sources.*.verify.type", &["none", "stripe", "github", "standard_webhooks", "shopify", "slack", "hmac", "ed25519", "ecdsa", "rsa", "bearer", "basic", "jwt"], "The verification scheme.").required().live(),
-    Key::secrets("sources.*.verify.secret", "The secret, or up to 8 during a [rotation](../guides/providers.md#rotate-a-secret). `standard_webhooks` takes base64 with an optional `whsec_` prefix, or a `whpk_` public key. `stripe` uses the whole text as the key, so keep its `whsec_` prefix. For `jwt`, it is optional and selects HMAC.").required().types(WITH_SECRET).live(),
+    Key::secrets("sources.*.verify.secret", "The secret, or up to 8 during a [rotation](../operate/routine.md#rotate-a-providers-secret). `standard_webhooks` takes base64 with an optional `whsec_` prefix, or a `whpk_` public key. `stripe` uses the whole text as the key, so keep its `whsec_` prefix. For `jwt`, it is optional and selects HMAC.").required().types(WITH_SECRET).live(),
     Key::int("sources.*.verify.tolerance_seconds", 1, 86_400, Unit::Seconds, "The largest difference between the signed timestamp and the node's clock. For `jwt`, the allowance for `exp`, `nbf` and `iat`.").or_computed("300 if there is a timestamp").types(&["stripe", "standard_webhooks", "slack", "hmac", "ed25519", "ecdsa", "rsa", "jwt"]).live(),
     Key::text("sources.*.verify.signature_header", &text::HEADER, "The header that holds the signature. Required unless `signature_from` is set.").types(DESCRIBED).live(),
     Key::texts("sources.*.verify.signature_from", &REQUEST_FIELD, "The fields that hold signatures. One valid signature is enough.").types(DESCRIBED).live(),

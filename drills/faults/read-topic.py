@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reads the intake topic with a client that is not ours, and decodes it by docs/internals/storage.md alone.
+"""Reads the intake topic with a client that is not ours, and decodes it by docs/reference/deliveries.md alone.
 
 usage: read-topic.py BROKERS TOPIC     (needs the package kafka-python)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from host import LOGS, output
 from model import Part, Tier
 
-MANUAL = re.compile(r"[^/]*\.md|docs/.*\.(md|png|svg)")
+MANUAL = re.compile(r"[^/]*\.md|docs/.*\.(md|png|svg)|(bench|drills|wal)/[^/]*\.md|engine/(formats|delivery/README)\.md")
 # Seeds, numbers of seeds and compiler settings.
 SETTINGS = re.compile(r"ANKUSA_|PROPTEST_|CARGO_PROFILE_|RUSTFLAGS$")
 

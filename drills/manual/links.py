@@ -4,8 +4,8 @@
 Usage: links.py [REPOSITORY]
 
 In Markdown, each relative link must lead to a tracked file or directory, and its anchor to a
-heading or an `<a id="…">`. In other files, so must each path of a page below `docs/`, with its
-anchor or with the heading that is quoted before it.
+heading or an `<a id="…">`. In other files, so must each path of a page below `docs/` or beside
+the code, with its anchor or with the heading that is quoted before it.
 Each page must be reachable from the index of the manual.
 Each table must have a delimiter row, and the same number of cells in every row.
 External URLs are not checked. The exit code is 1 if anything is broken.
@@ -38,7 +38,9 @@ URL = re.compile(r"[a-z][a-z0-9+.-]*:")
 # The gap between the words can hold the line break of a comment or a string.
 MENTION = re.compile(
     r'(?:\\?"(?P<heading>[^"\\\n]+)\\?" in[\s\\/!#`]+)?'
-    r"(?:(?<![\w/.-])|(?<=\.\./))(?P<path>docs/[\w/.-]+\.md)(?:#(?P<anchor>[\w-]+))?"
+    r"(?:(?<![\w/.-])|(?<=\.\./))"
+    r"(?P<path>(?:docs/[\w/.-]+|(?:bench|drills|wal)/[\w-]+|engine/(?:formats|delivery/README))\.md)"
+    r"(?:#(?P<anchor>[\w-]+))?"
 )
 
 

@@ -55,7 +55,7 @@ pub fn check(input: &[u8]) {
     }
 }
 
-/// Prepends the signature line as `docs/internals/storage.md` specifies it, without using the code under test.
+/// Prepends the signature line as `wal/storage.md` specifies it, without using the code under test.
 fn signed(body: &[u8]) -> Vec<u8> {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, KEY), body);
     let digits: String = tag.as_ref().iter().map(|b| format!("{b:02x}")).collect();

@@ -87,7 +87,7 @@ fn read(frame: &[u8]) -> Result<FrameHeader, &'static str> {
     Ok(header)
 }
 
-/// Encodes the input's records as `docs/internals/storage.md` specifies. Returns the payload and each record's length.
+/// Encodes the input's records as `wal/storage.md` specifies. Returns the payload and each record's length.
 fn framed(mut input: &[u8]) -> (Vec<u8>, Vec<usize>) {
     let (mut payload, mut lens) = (Vec::new(), Vec::new());
     while let Some(([kind, flags, extra, body], rest)) = input.split_first_chunk() {

@@ -129,7 +129,7 @@ fn reseal(image: &mut SimImage) {
     }
 }
 
-/// Recomputes the checksums of one frame, using the layout in `docs/internals/storage.md`.
+/// Recomputes the checksums of one frame, using the layout in `wal/storage.md`.
 fn reseal_frame(bytes: &mut [u8]) {
     if !bytes.starts_with(b"ANKAGRP1") {
         return;

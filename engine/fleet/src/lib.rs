@@ -4,7 +4,7 @@
 //!
 //! Only [`dedupe`] is on a hook's path. Requests to the store block, so they run on the fleet's own threads, which reach
 //! the cores through the mesh. An unavailable store or peer stops neither ingest nor delivery.
-//! `docs/internals/fleet.md` describes the objects.
+//! `engine/formats.md` describes the objects.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 #![allow(missing_docs)]

@@ -2,7 +2,7 @@
 //!
 //! Each node runs the production code from its restore to its exit, with its cores, its blocking threads
 //! and its admin API. The scheduler, the backup store, the intake log, Redis, the sockets and the consumers are
-//! simulated. A seed determines the configuration and every other choice. `docs/internals/simulation.md`
+//! simulated. A seed determines the configuration and every other choice. `drills/simulation.md`
 //! lists the actions and the invariants.
 
 #![allow(clippy::unwrap_used)]

@@ -1,7 +1,7 @@
 //! The on-disk encoding of segment headers, group frames, records and envelopes.
 //!
 //! Integers are little-endian and have explicit widths. Each module documents one layout, and encodes and
-//! decodes it with pure functions over slices. Decoders never panic, whatever the input. `docs/internals/storage.md`
+//! decodes it with pure functions over slices. Decoders never panic, whatever the input. `wal/storage.md`
 //! specifies the same layouts.
 
 pub mod segment;

@@ -13,7 +13,7 @@ use crate::sim::SimWorld;
 use crate::state::RowState;
 use crate::{HookId, LogOffset, Seq, ShardId, SinkNo, Store, StoreConfig};
 
-/// A version 1 segment, generated from `docs/internals/storage.md` by a program that shares no code with this one. It
+/// A version 1 segment, generated from `wal/storage.md` by a program that shares no code with this one. It
 /// has a header, a frame with a hook, a delivery and a sink name, and an empty frame.
 const V1_SEGMENT: &[u8] = include_bytes!("fixtures/v1-segment.bin");
 

@@ -122,7 +122,7 @@ const _: () = assert!(BLOCK_HEAD_BYTES + HEAD_BYTES < BLOCK_BYTES);
 mod tests {
     use super::*;
 
-    /// A list without lengths, generated from `docs/internals/storage.md` by a program that shares no code with this
+    /// A list without lengths, generated from `wal/storage.md` by a program that shares no code with this
     /// one.
     const V1_SLOTS: &[u8] = include_bytes!("../format/fixtures/v1-slots.bin");
 

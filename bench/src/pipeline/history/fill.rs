@@ -1,4 +1,4 @@
-//! Writes history objects directly, as docs/internals/history-format.md specifies them. Sending ten
+//! Writes history objects directly, as engine/formats.md specifies them. Sending ten
 //! million hooks would take minutes.
 
 use std::fs;

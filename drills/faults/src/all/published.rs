@@ -153,7 +153,7 @@ fn mutations(out: &mut String, outcome: &Outcome) {
     let caught = all.iter().filter(|control| control.caught == control.runs);
     let _ = writeln!(
         out,
-        "\nThe simulations and tests also ran with {} [deliberate bugs](simulation.md#mutations), one at a \
+        "\nThe simulations and tests also ran with {} [deliberate bugs](../../drills/simulation.md#mutations), one at a \
          time, and detected {} of them.\n{} describes each bug, and how it was found.",
         all.len(),
         caught.count(),

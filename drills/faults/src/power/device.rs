@@ -20,7 +20,7 @@ use crate::rng::Rng;
 /// The granularity at which a write can be torn.
 pub const SECTOR_BYTES: usize = 512;
 
-/// First bytes of a group and of a segment (docs/internals/storage.md).
+/// First bytes of a group and of a segment (wal/storage.md).
 const GROUP_MAGIC: &[u8; 8] = b"ANKAGRP1";
 const SEGMENT_MAGIC: &[u8; 8] = b"ANKASEG1";
 

@@ -25,7 +25,7 @@ use super::flush_probe::AfterFailedFlush;
 use super::history_sync::{TIMEOUT, commit_journal, discard_cache, wait_for_device};
 use super::rig::{Request, Rig, RigPlan};
 
-/// The offset of the store tag in a group, which identifies its shard (docs/internals/storage.md).
+/// The offset of the store tag in a group, which identifies its shard (wal/storage.md).
 const TAG_OFFSET: usize = 44;
 /// The time that shard 0 gets to ack wrongly.
 const STOP_TIME: Duration = Duration::from_secs(1);

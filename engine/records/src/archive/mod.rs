@@ -3,7 +3,7 @@
 //! A hook is committed with an archive hold, which keeps it in the WAL. On each core, a [`Feeder`]
 //! copies held hooks to the `writer` threads, and releases a hold only after its object is stored.
 //! The hold is the only durable state, so a crash or restore can archive a hook twice but cannot
-//! skip one. `docs/internals/history-format.md` specifies the object format.
+//! skip one. `engine/formats.md` specifies the object format.
 
 pub(crate) mod batch;
 mod blank;

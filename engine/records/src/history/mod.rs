@@ -3,7 +3,7 @@
 //! Each shard collects events in a batch (`ankusa_delivery::history`). The `encoders` turn the batches into
 //! compressed blocks. The `writer` thread appends them to one file, and seals that file into objects of
 //! the archive's format. Nothing waits for the history: when it cannot keep up, events are dropped and
-//! counted. `docs/internals/history-format.md` specifies the files.
+//! counted. `engine/formats.md` specifies the files.
 
 mod block;
 mod bodies;

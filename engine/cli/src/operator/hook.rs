@@ -108,7 +108,7 @@ pub(crate) enum HookCommand {
     /// Permanently erase hooks: end their deliveries, and never show or resend them
     ///
     /// Copies of the body remain in the backups and the intake log until they expire. See
-    /// docs/guides/events.md.
+    /// docs/operate/data-retention.md.
     Erase {
         /// The hook ids, at most 100. Without them, the filters of `hook list` select the hooks
         #[arg(num_args = 1..=100, value_name = "ID", value_parser = hook_id)]

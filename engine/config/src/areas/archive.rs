@@ -37,8 +37,8 @@ pub(crate) const KEYS: &[Key] = &[
     Key::secret("archive.store.s3.secret_access_key", "The secret access key; required with `access_key_id`.").live(),
     Key::int("archive.roll_bytes", 64 << 10, 256 << 20, Unit::Bytes, "The uncompressed size at which an object is written.").or("16 MiB"),
     Key::int("archive.roll_ms", 100, 300_000, Unit::Millis, "The age at which a smaller object is written.").or("30000"),
-    Key::int("archive.retention_days", 0, 36_500, Unit::Of("days"), "The age at which this node [deletes its objects](../guides/events.md#archive-retention), or those of all nodes with `fleet.shared`. 0 keeps everything.").or("0"),
-    Key::boolean("archive.evict_delivered", "Whether an archive on the data volume [deletes its oldest delivered hooks](../guides/events.md#an-archive-on-the-data-volume) when disk space is low. Needs the history on disk.").or("false"),
+    Key::int("archive.retention_days", 0, 36_500, Unit::Of("days"), "The age at which this node [deletes its objects](../operate/data-retention.md#archive-retention), or those of all nodes with `fleet.shared`. 0 keeps everything.").or("0"),
+    Key::boolean("archive.evict_delivered", "Whether an archive on the data volume [deletes its oldest delivered hooks](../operate/data-retention.md#an-archive-on-the-data-volume) when disk space is low. Needs the history on disk.").or("false"),
     Key::int("archive.discard_after_ms", 0, 31_536_000_000, Unit::Millis, "Applies only after `archive.store` is removed: the age at which a hook that was never archived stops waiting for the archive.").or("604800000"),
 ];
 

@@ -12,12 +12,12 @@ LONG = Tier.LONG
 EVERY_PART = r"Cargo\.(toml|lock)|drills/(check|gate/|servers/tools|harness/)"
 # For parts that are in the second tier only because the default gate must end within 30 minutes.
 PRODUCT = "(engine|wal|net|intake|recovery)/|drills/(faults|sim)/"
-STORE = "wal/|recovery/|engine/(commit/|storage/|cores/src/(log|shard)/|src/node/|fleet/src/host_loss/|operations/)"
+STORE = "wal/|recovery/|engine/(commit/|storage/|cores/src/(log|shard)/|src/node/|backup/|host-loss/|operations/)"
 INTAKE = "intake/|engine/config/src/(connection|areas/(broker_sinks|intake)|sink_types/(mod|kafka|jetstream))|engine/(commit/src/dual|cores/src/log)/|engine/delivery/src/sinks/(broker|clients/mod)|engine/tests/node/(broker_sinks|dual)/"
 SINKS = "net/|engine/config/src/areas/(sink_auth|sinks|delivery)|engine/delivery/src/|engine/tests/node/(consumers|sink_auth)/"
 QUEUES = "engine/config/src/(connection|areas/(broker_sinks|sink_auth|sinks))|engine/(config/src/sink_types|delivery/src/sinks)/|engine/tests/node/broker_sinks/|drills/servers/queues/"
-ADMIN = "engine/admin/|engine/operations/src/api/|engine/console/|drills/console/"
-OPERATOR = f"{STORE}|engine/(records|fleet)/|drills/faults/src/fleet/"
+ADMIN = "engine/admin/|engine/api/src/|engine/console/|drills/console/"
+OPERATOR = f"{STORE}|engine/(api|events|fleet|fleet-dedupe|health|jobs|problems|quarantine)/|drills/faults/src/fleet/"
 
 FLEET = "minio valkey-server haproxy"
 DISKS = "sudo e2fsprogs xfsprogs mount"
@@ -112,11 +112,11 @@ SERVERS = Lane([
     Part("SHA-256 kernels, emulated", SECOND, "emulated_kernels",
          needs="qemu-x86_64", paths="engine/sha256/", permits=[Permit.DEBIAN_AMD64]),
     Part("tests on MinIO", SECOND, tests=ignored("with_minio"),
-         needs="minio", paths=f"{STORE}|engine/config/src/(areas/backup|resolved/(stores|credentials))|engine/records/src/archive/|engine/cores/src/log/bucket/|.*with_minio"),
+         needs="minio", paths=f"{STORE}|engine/config/src/(areas/backup|resolved/(stores|credentials))|engine/events/src/archive/|engine/cores/src/log/bucket/|.*with_minio"),
     Part("bucket policy", SECOND, "some_tests python3 -B drills/manual/bucket_policy.py --verbose",
          needs="minio", paths=f"{STORE}|docs/operate/dual-mode|drills/manual/bucket_policy"),
     Part("tests on Valkey", SECOND, tests=ignored("with_valkey"),
-         needs="valkey-server", paths=f"{QUEUES}|engine/.*/(dedupe|claims|ack_tests)/|engine/cores/src/ingest/pipeline/|engine/fleet/src/host_loss/lost_periods|engine/(operations|admin)/src/duplicates|.*with_valkey"),
+         needs="valkey-server", paths=f"{QUEUES}|engine/fleet-dedupe/|engine/.*/(dedupe|claims)/|engine/cores/src/ingest/pipeline/|engine/host-loss/src/lost_periods|engine/(operations|admin)/src/duplicates|.*with_valkey"),
     Part("tests on NATS", SECOND, tests=ignored("with_nats"), needs="nats-server nats-py", paths=f"{INTAKE}|.*with_nats|drills/servers/fleet"),
     Part("tests on Azurite", SECOND,
          "installing drills/servers/azurite/install && run_tests && drill host-loss --intake bucket --azurite --rate 100 --hooks 150",
@@ -133,7 +133,7 @@ SERVERS = Lane([
     Part("handlers of every preset", SECOND, tests=ignored("handler_of_every_preset"),
          paths="engine/(config/src/providers|cli/src/init)|.*consumers/comparison"),
     Part("small volume", SECOND, "run_tests_as_root", ignored("small_hosts::with_root", NODE, skip="::slow::"),
-         needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="engine/(config/src/fit|records/src/archive)|.*small_hosts"),
+         needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="engine/(config/src/fit|events/src/archive)|.*small_hosts"),
     Part("declared mounts", SECOND, "run_tests_as_root", ignored("with_mounts", NODE),
          permits=[Permit.MOUNTS], paths="engine/runtime/src/(directory_store|mounts)|.*stores/directory"),
     Part("local users", SECOND, "run_tests_as_root", ignored("local_users::with_root", NODE),
@@ -142,7 +142,7 @@ SERVERS = Lane([
     Part("power-dm, spare devices", SECOND, "run_tests_as_root", ignored("dm::spare::"),
          needs=DISKS, permits=[Permit.MOUNTS, Permit.DEVICES], paths="drills/faults/src/dm/"),
     Part("wrong clocks", SECOND, tests=ignored("with_faketime"),
-         needs="faketime jq zstd", paths="engine/(records|runtime)/|.*with_faketime"),
+         needs="faketime jq zstd", paths="engine/(events|health|quarantine|runtime)/|.*with_faketime"),
     Part("tests on proxies", SECOND, tests=ignored("with_haproxy with_nginx with_tinyproxy"),
          needs="haproxy nginx tinyproxy node", paths=f"{SINKS}|engine/cli/src/init|docs/operate/load-balancing"),
     Part("tests on Caddy", SECOND, tests=ignored("with_caddy"),
@@ -194,7 +194,7 @@ FLEET_DRILLS = Lane([
     Part("host-loss, bucket", SECOND, "drill host-loss --intake bucket --rate 200 --hooks 300",
          needs="minio", paths=f"{STORE}|{INTAKE}|drills/faults/src/fleet/"),
     Part("fleet, bucket", SECOND, "drill fleet --short --intake bucket",
-         needs=FLEET, paths=f"{INTAKE}|engine/fleet/|drills/faults/src/fleet/"),
+         needs=FLEET, paths=f"{INTAKE}|engine/(backup|fleet|fleet-dedupe|host-loss)/|drills/faults/src/fleet/"),
     Part("operator, real servers", LONG, "optimized drill operator --real-servers --seeds 1", needs="minio valkey-server kafka", reads_manual=True),
     Part("host-loss, disk", LONG, "optimized drill host-loss --wal disk"),
     Part("host-loss, 16 cores", LONG, "optimized drill host-loss --intake bucket --rate 100 --hooks 150 --cores 16,4,16", needs="minio"),

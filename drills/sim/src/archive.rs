@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_commit::group::Commit;
-use ankusa_records::archive::{Batch, Feeder, Outlet};
+use ankusa_events::archive::{Batch, Feeder, Outlet};
 use ankusa_wal::disk::sim::SimDisk;
 use ankusa_wal::{Host, TaskClass};
 

@@ -12,7 +12,7 @@ use ankusa_commit::claims::{Asked, Claim, ClaimRouter, ClaimStore, Claimed};
 use ankusa_commit::dual::{CoreLog, CoreLogParts, DualSettings, NodeLog};
 use ankusa_config::Config;
 use ankusa_cores::log::LogMetrics;
-use ankusa_fleet::host_loss::recovery::serving_sources;
+use ankusa_host_loss::recovery::serving_sources;
 use ankusa_intake::{Expected, IntakeLog, Publisher, question};
 use ankusa_recovery::boot::may_deliver;
 use ankusa_recovery::port::{NodeState, PortError, PortFuture, Progress, Stamp};

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use ankusa_api::{ArchiveSearch, ArchivedHook, HookRequest, lossy};
 use ankusa_cores::Core;
+use ankusa_events::archive::readers::read;
+use ankusa_events::archive::search::{self, Match, Wanted};
+use ankusa_events::archive::{ArchiveError, Text};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{ArchiveSearch, ArchivedHook, HookRequest, lossy};
-use ankusa_records::archive::readers::read;
-use ankusa_records::archive::search::{self, Match, Wanted};
-use ankusa_records::archive::{ArchiveError, Text};
 use ankusa_wal::HookId;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

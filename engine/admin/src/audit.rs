@@ -9,12 +9,12 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use ankusa_api::{Audit, AuditRecord, AuditRow};
 use ankusa_config::is_name;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, Trigger, ask};
 use ankusa_net::types::Request;
 use ankusa_net::web::Peer;
-use ankusa_operations::api::{Audit, AuditRecord, AuditRow};
 use ankusa_wal::{Disk, Host, Record, State, TrailRow};
 use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::{Map, Value};

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
+use ankusa_api as api;
+use ankusa_jobs::redrive::Wanted;
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api;
 use ankusa_operations::backfill::{Run, Worker};
-use ankusa_records::jobs::redrive::Wanted;
 use ankusa_wal::Host;
 use serde_json::{Map, Value, json};
 

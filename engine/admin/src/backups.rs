@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_api as api;
+use ankusa_backup::{Role, Stores};
 use ankusa_cores::{Backups, Core};
-use ankusa_fleet::host_loss::backup::{Role, Stores};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api;
 use ankusa_recovery::backup::catalog;
 use ankusa_wal::Host;
 use serde_json::{Map, Value, json};

@@ -5,11 +5,11 @@
 
 use std::rc::Rc;
 
+use ankusa_api::Cancellation;
 use ankusa_cores::Core;
-use ankusa_operations::api::Cancellation;
-use ankusa_records::jobs::scan::cancel::{self, CancelError, EXAMPLES_MAX};
-use ankusa_records::jobs::scan::dead_letters::received_ms;
-use ankusa_records::jobs::scan::purge::Selection;
+use ankusa_jobs::scan::cancel::{self, CancelError, EXAMPLES_MAX};
+use ankusa_jobs::scan::dead_letters::received_ms;
+use ankusa_jobs::scan::purge::Selection;
 use ankusa_wal::Host;
 use serde_json::{Map, Value};
 

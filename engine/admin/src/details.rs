@@ -5,15 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_api::{Details, LastAttempt, Names};
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::history::{Entry, EventKind};
-use ankusa_operations::api::{Details, LastAttempt, Names};
-use ankusa_records::history::{Purpose, Search};
-use ankusa_records::jobs::Finder;
-use ankusa_records::jobs::redrive::Wanted;
-use ankusa_records::jobs::redrive::job::Selection;
-use ankusa_records::jobs::scan::history::{EventView, events};
+use ankusa_events::history::{Purpose, Search};
+use ankusa_jobs::Finder;
+use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::scan::history::{EventView, events};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::format::Envelope;
 use ankusa_wal::{Disk, HookId, Host, SinkNo};
@@ -112,7 +112,7 @@ async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [Found]) {
     let row = |index: usize| Some(&rows[rows.binary_search_by_key(&index, |row| row.index).ok()?]);
     let missing = found.iter().filter(|own| own.last.failure.is_none());
     let ids: BTreeSet<HookId> = missing.filter_map(|own| Some(row(own.index)?.id)).collect();
-    if ids.is_empty() || ankusa_records::history::status(core).is_none() {
+    if ids.is_empty() || ankusa_events::history::status(core).is_none() {
         return;
     }
     let Ok(search) = Search::new(Selection::of_ids(ids), None, Purpose::List) else {

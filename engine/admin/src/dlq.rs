@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ankusa_api::{DeadLetter, DeadLetters, Names};
 use ankusa_cores::Core;
 use ankusa_delivery::dispatch::retry::dead_code::StatusFilter;
-use ankusa_operations::api::{DeadLetter, DeadLetters, Names};
-use ankusa_records::jobs::redrive::Wanted;
-use ankusa_records::jobs::scan::dead_letters::{DeadFilter, Offer, count, offer, received_ms};
+use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::scan::dead_letters::{DeadFilter, Offer, count, offer, received_ms};
 use ankusa_wal::State;
 use ankusa_wal::state::{DeadCursor, Hook, Row};
 
@@ -192,7 +192,7 @@ fn merge<T>(offers: Vec<Offer<T>>, limit: usize) -> (Vec<T>, Option<Cursors>) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use ankusa_records::jobs::scan::dead_letters::died_ms;
+    use ankusa_jobs::scan::dead_letters::died_ms;
 
     fn offered(shard: u16, died: &[u32], to: u64) -> Offer<(u16, u32)> {
         let letter = |(i, at): (usize, &u32)| (*at, 100 - i as u64, (shard, *at));

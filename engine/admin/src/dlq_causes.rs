@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ankusa_api::{DeadLetterCause, DeadLetterCauses, Names};
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::retry::dead_code;
-use ankusa_operations::api::{DeadLetterCause, DeadLetterCauses, Names};
-use ankusa_records::jobs::Finder;
-use ankusa_records::jobs::redrive::Wanted;
+use ankusa_jobs::Finder;
+use ankusa_jobs::redrive::Wanted;
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::state::{DeadCursor, DeadLetter};

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
+use ankusa_api::Retried;
 use ankusa_cores::Core;
 use ankusa_net::types::Request;
-use ankusa_operations::api::Retried;
 use bytes::Bytes;
 
 use super::input::{self, invalid};

@@ -1,16 +1,16 @@
-//! `POST /v1/erasures`: permanently erases hooks by id. `ankusa_records::erase` turns a selection into ids.
+//! `POST /v1/erasures`: permanently erases hooks by id. `ankusa_events::erase` turns a selection into ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api::{DebouncedDelivery, Erasure, lossy};
 use ankusa_cores::Core;
-use ankusa_operations::api::{DebouncedDelivery, Erasure, lossy};
+use ankusa_events::erase::{Debounced, debounced};
+use ankusa_events::history::{Purpose, Reach, Row, Trace};
+use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_operations::erasure::{self, Incomplete};
-use ankusa_records::erase::{Debounced, debounced};
-use ankusa_records::history::{Purpose, Reach, Row, Trace};
-use ankusa_records::jobs::redrive::job::Selection;
-use ankusa_records::jobs::scan::dead_letters::received_ms;
 use ankusa_runtime::element_id;
 use ankusa_wal::{HookId, Host};
 use serde_json::{Map, Value, json};
@@ -78,7 +78,7 @@ pub(super) async fn erase(
         searched.clone()?;
     }
     let mut response = Erasure::default();
-    if has_batches && ankusa_records::history::status(core).is_some() {
+    if has_batches && ankusa_events::history::status(core).is_some() {
         response.incomplete =
             searched.is_err() || add_old_elements(core, &ids, who, &mut found).await != Ok(true);
         ids.extend(found.hooks.keys());
@@ -114,7 +114,7 @@ pub(super) async fn erase(
     response.incomplete |= !response.whole_batches.is_empty();
     // A selection by filters has the mismatches that match them.
     if has_batches && !ids.is_empty() {
-        let left = ankusa_records::erase_mismatches::find(core, ids[..].into()).await;
+        let left = ankusa_events::erase_mismatches::find(core, ids[..].into()).await;
         response.incomplete |= left.has_gap || !left.ids.is_empty();
         response.mismatches = left.ids.iter().map(HookId::to_string).collect();
     }

@@ -7,14 +7,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api as api;
+use ankusa_api::{DeadDelivery, Delivery, Hook, HookRequest, LastAttempt, lossy};
 use ankusa_commit::dual::Halves;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
 use ankusa_delivery::dispatch::AttemptCause;
 use ankusa_delivery::dispatch::retry::dead_code;
+use ankusa_jobs::scan::dead_letters::{died_ms, received_ms};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{self, DeadDelivery, Delivery, Hook, HookRequest, LastAttempt, lossy};
-use ankusa_records::jobs::scan::dead_letters::{died_ms, received_ms};
 use ankusa_wal::format::Envelope;
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, HookId, Host, Verification};

@@ -60,14 +60,14 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use ankusa_api as api;
 use ankusa_cores::Core;
+use ankusa_health::traffic::TrafficMonitor;
 use ankusa_net::Listener;
 use ankusa_net::tls::CurrentIdentity;
 use ankusa_net::types::{Request, Response, StatusCode};
 use ankusa_net::web::{WebLimits, WebService};
-use ankusa_operations::api;
 use ankusa_operations::backfill::Backfills;
-use ankusa_records::health::traffic::TrafficMonitor;
 use ankusa_runtime::local_users::LocalUsers;
 use ankusa_runtime::names::SourceId;
 use ankusa_wal::{Host, TaskClass};

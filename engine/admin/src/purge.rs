@@ -5,12 +5,12 @@
 
 use std::rc::Rc;
 
+use ankusa_api::DeadLetterPurge;
 use ankusa_cores::Core;
-use ankusa_operations::api::DeadLetterPurge;
-use ankusa_records::jobs::Finder;
-use ankusa_records::jobs::redrive::Wanted;
-use ankusa_records::jobs::redrive::job::sink_name;
-use ankusa_records::jobs::scan::purge::{Done, Selection, discard};
+use ankusa_jobs::Finder;
+use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::redrive::job::sink_name;
+use ankusa_jobs::scan::purge::{Done, Selection, discard};
 use ankusa_wal::{HookId, Host};
 use serde_json::{Map, Value, json};
 

@@ -3,15 +3,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ankusa_api::{Quarantine, QuarantinePurge, Quarantined, lossy};
 use ankusa_commit::rows::table;
 use ankusa_cores::Core;
 use ankusa_cores::ingest::{Entry, Usage, is_kept};
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::End;
+use ankusa_jobs::redrive::job::{Kind, Selection};
 use ankusa_net::types::{Request, StatusCode};
-use ankusa_operations::api::{Quarantine, QuarantinePurge, Quarantined, lossy};
-use ankusa_records::jobs::redrive::job::{Kind, Selection};
-use ankusa_records::quarantine::{self, Direction};
+use ankusa_quarantine::Direction;
 use ankusa_wal::{Disk, HookId, Host};
 use bytes::Bytes;
 use serde_json::{Map, json};
@@ -70,7 +70,7 @@ async fn search(
     limit: usize,
 ) -> Result<Found, Refused> {
     let answers = try_every_shard(core, move |core, shard| async move {
-        let rows = quarantine::scan(
+        let rows = ankusa_quarantine::scan(
             &*core.host,
             &shard,
             &selection,
@@ -112,7 +112,9 @@ pub(crate) async fn list(
     let (selection, limit) = (selection(query)?, query.limit()?);
     let mut found = search(core, selection, Direction::NewestFirst, cursor, limit).await?;
     if who.is_limited() {
-        let counts = quarantine::by_source::of_node(core).await?.into_iter();
+        let counts = ankusa_quarantine::by_source::of_node(core)
+            .await?
+            .into_iter();
         found.total = Usage::default();
         found.total.hooks = counts
             .filter(|count| who.sees(&count.tenant))
@@ -229,7 +231,7 @@ async fn check_no_release(
     rows: Arc<Vec<(HookId, Vec<u8>)>>,
 ) -> Result<(), Refused> {
     let jobs = try_every_shard(core, move |core, shard| async move {
-        Ok(quarantine::pending_release(&*core.host, &shard, &rows).await)
+        Ok(ankusa_quarantine::pending_release(&*core.host, &shard, &rows).await)
     });
     let Some(id) = jobs.await?.into_iter().flatten().next() else {
         return Ok(());
@@ -253,7 +255,7 @@ async fn purge(
     check_no_release(core, Arc::clone(&rows)).await?;
     let answers = try_every_shard(core, move |core, shard| async move {
         let ids: Vec<HookId> = rows.iter().map(|(id, _)| *id).collect();
-        Ok(quarantine::delete(&core, &shard, &ids, End::Purged).await?)
+        Ok(ankusa_quarantine::delete(&core, &shard, &ids, End::Purged).await?)
     });
     let deleted = answers.await?;
     Ok(QuarantinePurge {

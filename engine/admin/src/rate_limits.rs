@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
+use ankusa_api as api;
 use ankusa_commit::rows::table;
 use ankusa_config::rate_limits::{InvalidLimit, RateLimit};
 use ankusa_cores::Core;
 use ankusa_fleet::overrides;
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api;
 use serde_json::{Map, Value, json};
 
 use super::audit::{self, AuditedAction, Caller, Trail};

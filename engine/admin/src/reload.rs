@@ -4,12 +4,12 @@ use std::rc::Rc;
 use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
+use ankusa_api::{Backlogs, QuarantinedSource, SinkBacklog};
 use ankusa_cores::Core;
+use ankusa_jobs::backlog;
 use ankusa_net::types::{Request, StatusCode};
-use ankusa_operations::api::{Backlogs, QuarantinedSource, SinkBacklog};
 use ankusa_operations::reload::requests::{self, Outcome, ReloadError};
-use ankusa_records::jobs::backlog;
-use ankusa_records::quarantine::by_source;
+use ankusa_quarantine::by_source;
 use ankusa_wal::Host;
 use bytes::Bytes;
 use futures_lite::FutureExt;

@@ -2,7 +2,7 @@
 
 use ankusa_config::Config;
 use ankusa_config::grouping::SequenceRules;
-use ankusa_records::jobs::redrive::job::{Kind, Selection};
+use ankusa_jobs::redrive::job::{Kind, Selection};
 use ankusa_runtime::names::SinkId;
 
 /// The warning about the dead letters of one sink.

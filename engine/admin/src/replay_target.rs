@@ -7,9 +7,9 @@ use ankusa_config::Config;
 use ankusa_config::access::Role;
 use ankusa_config::resolved::Source;
 use ankusa_cores::Core;
+use ankusa_jobs::backlog::{self, Backlog};
+use ankusa_jobs::redrive::job::Selection;
 use ankusa_net::types::StatusCode;
-use ankusa_records::jobs::backlog::{self, Backlog};
-use ankusa_records::jobs::redrive::job::Selection;
 
 use super::invalid::invalid_because;
 use super::reply::Refused;

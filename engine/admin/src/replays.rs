@@ -1,4 +1,4 @@
-//! `/v1/replays`: starts, lists and controls [replay jobs](ankusa_records::jobs::redrive).
+//! `/v1/replays`: starts, lists and controls [replay jobs](ankusa_jobs::redrive).
 //!
 //! A change is durable in every shard before it is reported.
 
@@ -6,18 +6,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api::{DryRun, Names, Replay, ReplayShards, Replays};
 use ankusa_config::access::Role;
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::ReplayId;
+use ankusa_events::history::{self, HistoryError, Purpose};
+use ankusa_jobs::redrive::job::{self, Kind, Selection};
+use ankusa_jobs::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
 use ankusa_net::types::{HeaderValue, StatusCode};
-use ankusa_operations::api::{DryRun, Names, Replay, ReplayShards, Replays};
 use ankusa_operations::replayers;
-use ankusa_records::history::{self, HistoryError, Purpose};
-use ankusa_records::jobs::redrive::job::{self, Kind, Selection};
-use ankusa_records::jobs::redrive::{
-    self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored,
-};
 use ankusa_runtime::is_within_share;
 use ankusa_wal::{Disk, Host, State};
 use serde_json::{Map, Value, json};

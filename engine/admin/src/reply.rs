@@ -86,7 +86,7 @@ pub(crate) fn text(status: StatusCode, content_type: &'static str, body: String)
     reply
 }
 
-/// An error response. Its members must be among those of [`api::Error`](ankusa_operations::api::Error).
+/// An error response. Its members must be among those of [`api::Error`](ankusa_api::Error).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     /// The HTTP status.

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_api::verdict::Coverage;
+use ankusa_api::{
+    DeliveryCounts, InexactPeriod, OlderCounts, Report, ReportHour, ReportSink, ReportSource,
+    RequestCounts, UnverifiedCounts,
+};
 use ankusa_cores::Core;
 use ankusa_cores::ingest::{
     DUPLICATES, EXPIRED_STRAY, REFUSED, REFUSED_KEPT, REFUSED_STRAY, Sender, Unverified,
 };
 use ankusa_delivery::End;
 use ankusa_fleet::Fleet;
-use ankusa_operations::api::{
-    DeliveryCounts, InexactPeriod, OlderCounts, Report, ReportHour, ReportSink, ReportSource,
-    RequestCounts, UnverifiedCounts,
-};
-use ankusa_operations::verdict::Coverage;
-use ankusa_records::counts::{self, Counts, Scope, Sum};
-use ankusa_records::jobs::redrive::Wanted;
-use ankusa_records::jobs::scan::unfinished::{Scan, Unfinished};
-use ankusa_records::{health, uptime};
+use ankusa_health::counts::{self, Counts, Scope, Sum};
+use ankusa_health::uptime;
+use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::scan::unfinished::{Scan, Unfinished};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::gaps::{Record, UNNAMED};
 use ankusa_wal::Host;
@@ -74,7 +74,7 @@ pub(super) async fn show(
         // IMPORTANT: in this order, so that a hook that is deleted meanwhile is in one of them.
         let unfinished = scan.run().await;
         let sum = counts::sum(&*core.host, &shard, &question.scope).await;
-        health::gaps::flush(&core);
+        ankusa_health::gaps::flush(&core);
         (unfinished, sum)
     });
     let mut sum = Sum::default();
@@ -132,7 +132,7 @@ fn current_gaps(core: &Core) -> Record {
     // The cores serve a moment before the node notes its start.
     uptime::get(&core.node).inspect(|uptime| uptime.set_serving(&config));
     let mut record = core.node.gaps.record();
-    health::gaps::note_sources(&mut record, &config, core.host.wall_ms());
+    ankusa_health::gaps::note_sources(&mut record, &config, core.host.wall_ms());
     record.clone()
 }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ankusa_api::{ListedGaps, MissedEvents, Report, Scope, Settled};
 use ankusa_commit::rows::Batch;
 use ankusa_fleet::peers;
 use ankusa_fleet::settings::{self, Proposal};
+use ankusa_health::gaps::settled::{self, Cover, Settlement};
+use ankusa_health::uptime::RETENTION_MS;
 use ankusa_net::types::Request;
-use ankusa_operations::api::{ListedGaps, MissedEvents, Report, Scope, Settled};
-use ankusa_records::health::gaps::settled::{self, Cover, Settlement};
-use ankusa_records::uptime::RETENTION_MS;
 use ankusa_runtime::names::SourceId;
 use ankusa_wal::Host;
 use bytes::Bytes;

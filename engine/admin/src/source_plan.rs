@@ -3,12 +3,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ankusa_api::{Provider, ProviderParameter, Providers, SourceChange, SourcePlan};
 use ankusa_config::managed::{ManagedSource, form};
 use ankusa_config::presets;
 use ankusa_cores::Core;
 use ankusa_fleet::managed::removed_backlogs;
 use ankusa_net::types::Request;
-use ankusa_operations::api::{Provider, ProviderParameter, Providers, SourceChange, SourcePlan};
 use ankusa_runtime::names::SourceId;
 use bytes::Bytes;
 

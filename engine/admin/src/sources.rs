@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ankusa_api::{Pace, Sink, SinkFailure, Source, SourceUrls, Sources};
 use ankusa_config::managed::ManagedSource;
 use ankusa_config::{Config, SinkConfig, SinkKind, SourceConfig, redact_expressions, resolved};
 use ankusa_cores::{Core, ask};
 use ankusa_delivery::dispatch::{BreakerState, LaneState, LastFailure, SinkPace, Symptoms};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{Pace, Sink, SinkFailure, Source, SourceUrls, Sources};
 use ankusa_runtime::names::{SinkId, SourceId};
 use ankusa_runtime::states::SinkBreaker;
 use ankusa_wal::host::LocalFuture;

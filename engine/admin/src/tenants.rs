@@ -6,12 +6,13 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ankusa_api as api;
+use ankusa_api::Tenant;
 use ankusa_commit::rows::table;
 use ankusa_cores::Core;
 use ankusa_cores::ingest::Entry;
 use ankusa_cores::shard::Shard;
-use ankusa_operations::api::{self, Tenant};
-use ankusa_records::jobs::redrive::Wanted;
+use ankusa_jobs::redrive::Wanted;
 use ankusa_routing::yield_if_due;
 use ankusa_wal::{Disk, Host};
 

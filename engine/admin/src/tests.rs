@@ -2,9 +2,9 @@
 use std::future::Future;
 use std::pin::pin;
 
+use ankusa_api as api;
 use ankusa_config::Secret;
 use ankusa_net::types::{Request, StatusCode};
-use ankusa_operations::api;
 use ankusa_runtime::executor::CoreHost;
 use ankusa_runtime::testing::on_test_core;
 use ankusa_wal::TrailRow;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ankusa_api::{Names, Timeline};
 use ankusa_cores::{Core, ask};
-use ankusa_operations::api::{Names, Timeline};
-use ankusa_records::health::traffic::TrafficMonitor;
+use ankusa_health::traffic::TrafficMonitor;
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::metrics::minutes::Minute;
 use ankusa_wal::Host;

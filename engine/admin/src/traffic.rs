@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api::{SourceTraffic, Traffic, TrafficSample};
 use ankusa_cores::{Core, ask};
-use ankusa_operations::api::{SourceTraffic, Traffic, TrafficSample};
-use ankusa_records::health::traffic::{TrafficMonitor, WINDOW_MS};
+use ankusa_health::traffic::{TrafficMonitor, WINDOW_MS};
 use ankusa_runtime::metrics::recent;
 use ankusa_wal::{Host, TaskClass};
 

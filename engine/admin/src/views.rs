@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_api as api;
 use ankusa_config::access::Role;
 use ankusa_cores::Core;
 use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_cores::log::Intake;
 use ankusa_cores::shard::Shard;
+use ankusa_health::readiness;
 use ankusa_net::types::{HeaderValue, StatusCode};
-use ankusa_operations::api;
-use ankusa_records::health::readiness;
 use ankusa_runtime::metrics::{CONTENT_TYPE, Metric, Renderer};
 use ankusa_wal::{Disk, Host};
 

@@ -6,11 +6,12 @@
 
 use std::rc::Rc;
 
+use ankusa_api as api;
+use ankusa_api::{Names, WaitingDelivery};
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
 use ankusa_delivery::dispatch::{BreakerState, LaneState};
-use ankusa_operations::api::{self, Names, WaitingDelivery};
-use ankusa_records::jobs::scan::waiting::{TIMEOUT, Waiting, oldest};
+use ankusa_jobs::scan::waiting::{TIMEOUT, Waiting, oldest};
 use ankusa_wal::{Disk, Host, Seq, SinkNo};
 
 use super::input::Query;

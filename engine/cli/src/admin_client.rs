@@ -9,9 +9,9 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
+use ankusa_api::Error as ErrorBody;
 use ankusa_config::client::Client;
 use ankusa_config::{AdminConfig, Config};
-use ankusa_operations::api::Error as ErrorBody;
 use ankusa_operations::test_hook::transport::{self, local_address};
 use ankusa_runtime::http_client::{self, CONNECT_TIMEOUT, ExchangeError};
 use serde::de::DeserializeOwned;

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api::{BackupResult, BackupRun, Backups};
+use ankusa_backup::{Role, SetupError, Stores};
 use ankusa_config::Config;
-use ankusa_fleet::host_loss::backup::restore::{self, Choice};
-use ankusa_fleet::host_loss::backup::{Role, SetupError, Stores};
-use ankusa_operations::api::{BackupResult, BackupRun, Backups};
+use ankusa_host_loss::restore::{self, Choice};
 use ankusa_recovery::backup::{
     BackupDisk, CatalogError, Folder, Listed, Manifest, catalog, check_objects,
 };
@@ -430,7 +430,7 @@ fn set_aside(config: &Config, from: From, out: &mut impl Write) -> Result<(), Fa
     let label = jiff::Timestamp::now()
         .strftime("%Y%m%dT%H%M%S%.3fZ")
         .to_string();
-    ankusa_fleet::host_loss::lost_periods::announce_set_aside(config);
+    ankusa_host_loss::lost_periods::announce_set_aside(config);
     for found in found {
         let objects = &stores.list[found.store].objects;
         let folder = objects.folder(&found.prefix);

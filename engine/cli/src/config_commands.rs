@@ -57,7 +57,7 @@ pub(super) fn ignored_file(file: Option<&Path>) -> Option<Warning> {
 /// Warnings about where the stores are on this host. Before the data directory exists, a volume may still
 /// be mounted there, so its file system is not judged.
 pub(super) fn placement_warnings(config: &ankusa_config::Config) -> Vec<Warning> {
-    let mut placement = ankusa_fleet::host_loss::Placement::inspect(config);
+    let mut placement = ankusa_backup::Placement::inspect(config);
     placement
         .unsafe_fs
         .take_if(|_| !config.node.data_dir.exists());

@@ -169,7 +169,7 @@ pub(super) enum InitError {
     )]
     Waiting(String),
     #[error(transparent)]
-    Store(#[from] ankusa_fleet::host_loss::backup::SetupError),
+    Store(#[from] ankusa_backup::SetupError),
     #[error("nothing was changed: {0}")]
     Find(#[from] ankusa_fleet::configuration::record::FindError),
     #[error(

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 pub(super) use super::table::{fields, table, table_with_optional};
 
-use ankusa_operations::api::{LastAttempt, to_value};
+use ankusa_api::LastAttempt;
+use ankusa_api::to_value;
 use ankusa_runtime::advice::wrap;
 use ankusa_runtime::escape;
 use ankusa_runtime::text::time;

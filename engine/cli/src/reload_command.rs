@@ -4,12 +4,12 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use ankusa_api::{Backlogs, Error as ErrorBody, to_value};
 use ankusa_config::{Config, Env, Origin, Place, Warning};
-use ankusa_operations::api::{Backlogs, Error as ErrorBody, to_value};
+use ankusa_jobs::backlog;
 use ankusa_operations::reload::requests::{ReloadError, Report};
 use ankusa_operations::reload::{replacement_warning, socket};
-use ankusa_records::jobs::backlog;
-use ankusa_records::quarantine::by_source;
+use ankusa_quarantine::by_source;
 use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::Args;

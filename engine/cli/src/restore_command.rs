@@ -3,9 +3,9 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use ankusa_backup::Stores;
 use ankusa_config::Config;
-use ankusa_fleet::host_loss::backup::Stores;
-use ankusa_fleet::host_loss::backup::restore::{self, Choice, Request, Restored};
+use ankusa_host_loss::restore::{self, Choice, Request, Restored};
 use ankusa_runtime::system::System;
 use ankusa_runtime::{eprintln, text};
 use ankusa_wal::data_dir::{HomeError, Restoring};
@@ -43,7 +43,7 @@ pub(super) fn restore(
     };
     let restored = run(config, request)?;
     let restored = restored.ok_or_else(|| no_backup(&stores, asked))?;
-    ankusa_fleet::host_loss::lost_periods::announce(config);
+    ankusa_host_loss::lost_periods::announce(config);
     if request.repeats_deliveries && config.intake.is_some() {
         eprintln!("note: {REPEATS}");
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use ankusa_operations::api::Scope;
+use ankusa_api::Scope;
 use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::{Arg, ArgMatches, Command};

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use ankusa_api::{Tenants, to_value};
 use ankusa_config::Config;
-use ankusa_operations::api::{Tenants, to_value};
 use ankusa_operations::test_hook::{self, Options, Sent, header};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;

@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 
+use ankusa_api::Status;
 use ankusa_config::{Config, DEFAULT_FILE, Origin};
-use ankusa_fleet::host_loss::backup::restore;
-use ankusa_operations::api::Status;
+use ankusa_host_loss::restore;
 use ankusa_operations::offline;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::{FlagFile, eprintln};

@@ -321,8 +321,9 @@ fn an_error_status_differs_from_an_invalid_response() {
 
 #[test]
 fn responses_of_other_releases_are_read_and_passed_on() {
-    use ankusa_operations::api::{Replay, Status};
-    use ankusa_records::health::problems::Severity;
+    use ankusa_api::Replay;
+    use ankusa_api::Status;
+    use ankusa_problems::Severity;
     let json = json!({
         "healthy": true, "added": [1], "sinks_total": null,
         "sinks": [{ "sink": "out", "breaker": "added", "last_failure": "timeout", "added": {} }],

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ankusa_config::Config;
-use ankusa_fleet::host_loss::lost_periods::{Loss, LostPeriods, WriteError};
+use ankusa_host_loss::lost_periods::{Loss, LostPeriods, WriteError};
 use ankusa_runtime::executor::{BenchCore, BenchCoreError};
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::{eprint, eprintln, escape};
@@ -272,7 +272,7 @@ fn repair(
         if let Some(config) = config.filter(|config| loses_data && config.backup.enabled) {
             let step = match config.intake {
                 Some(_) => "run `ankusa recover` before you start the node",
-                None => ankusa_fleet::host_loss::DRAIN_THEN_RESTORE,
+                None => ankusa_host_loss::DRAIN_THEN_RESTORE,
             };
             let advice =
                 format!("The backups may have these hooks. To keep them, after the repair {step}.");

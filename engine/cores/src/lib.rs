@@ -145,6 +145,11 @@ impl Core {
         self.node.services.get()
     }
 
+    /// The core's quarantine, once it serves. `None` without a WAL.
+    pub fn quarantine(&self) -> Option<Rc<ingest::Quarantine<NodeDisk>>> {
+        self.ingest.borrow().as_ref()?.services.quarantine.clone()
+    }
+
     /// Sends an event to the main thread.
     pub fn tell(&self, event: Event) {
         // The receiver is dropped only when the process exits.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Mutex;
 
 use ankusa_cores::ask;
-use ankusa_records::counts::{Cause, Gap, RETENTION_HOURS, Saved, Scope, Sum};
-use ankusa_records::was_quarantining;
+use ankusa_health::counts::{Cause, Gap, RETENTION_HOURS, Saved, Scope, Sum};
+use ankusa_health::was_quarantining;
 use ankusa_ring::lock;
 use ankusa_runtime::gaps;
 use ankusa_runtime::names::SinkId;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ankusa_cores::ErasedIds;
-use ankusa_records::erase::{self, EraseError};
+use ankusa_events::erase::{self, EraseError};
 use ankusa_ring::lock;
 use ankusa_runtime::objects::StoreError;
 use ankusa_runtime::system::Signal;

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use ankusa_backup::stores::SetupError;
 use ankusa_config::Config;
 use ankusa_recovery::backup::{CatalogError, SigningKey, catalog};
 use ankusa_runtime::objects::StoreError;
@@ -11,7 +12,6 @@ use ankusa_runtime::system::System;
 use super::place::Place;
 use super::registry::directory::Directory;
 use super::{erasures, settings};
-use crate::host_loss::backup::stores::SetupError;
 
 pub struct Inspection {
     pub nodes: usize,

@@ -9,13 +9,9 @@
 #![warn(unreachable_pub, clippy::print_stderr)]
 #![allow(missing_docs)]
 
-#[cfg(test)]
-mod ack_tests;
 pub mod configuration;
 pub mod counts;
-pub mod dedupe;
 mod erasures;
-pub mod host_loss;
 pub mod inspect;
 mod keys;
 pub mod managed;
@@ -35,13 +31,14 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ankusa_backup::stores::SetupError;
 use ankusa_config::Config;
 use ankusa_config::sharing::Sharing;
 use ankusa_cores::log::Intake;
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Backups, Core, Message, NodeState};
-use ankusa_records::history::Writers;
-use ankusa_records::uptime::{self, Uptime};
+use ankusa_events::history::Writers;
+use ankusa_health::uptime::{self, Uptime};
 use ankusa_ring::lock;
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::system::{Deadline, System};
@@ -49,8 +46,6 @@ use ankusa_runtime::{Pool, objects};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Host, TaskClass};
 use futures_lite::FutureExt;
-
-use crate::host_loss::backup::stores::SetupError;
 
 pub use erasures::ErasuresError;
 pub use place::{Place, SHARED, Sealed, SealedError, is_node_id};

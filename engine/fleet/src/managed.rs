@@ -16,7 +16,7 @@ use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_cores::ingest::{Binding, Source, SourceTable, Verifier};
 use ankusa_cores::shard::{CoreObserver, Shard};
 use ankusa_delivery::sinks::SinkError;
-use ankusa_records::jobs::{backlog, redrive};
+use ankusa_jobs::{backlog, redrive};
 use ankusa_routing::dedupe::KeyPlan;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::{Host, SinkNo, State, TaskClass};

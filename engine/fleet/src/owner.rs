@@ -1,11 +1,11 @@
 //! The thread that tells a starting node with the same ID that this one accepts hooks.
 
-use ankusa_records::health::problems::{Code, Problem, Subject};
-use ankusa_records::health::readiness;
+use ankusa_health::readiness;
+use ankusa_host_loss::takeover::liveness::{self, ANSWER_INTERVAL, SILENCE};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_ring::lock;
 
 use super::Fleet;
-use crate::host_loss::takeover::liveness::{self, ANSWER_INTERVAL, SILENCE};
 
 /// Runs until the process ends.
 pub(super) fn run(fleet: &Fleet) {

@@ -3,6 +3,8 @@
 
 use std::io;
 
+use ankusa_backup::last_run::{self, RunInfo};
+use ankusa_backup::stores::{SetupError, Stores};
 use ankusa_config::{Config, Secret};
 use ankusa_recovery::backup::{CatalogError, Folder, Manifest, catalog};
 use ankusa_runtime::objects::{Objects, StoreError};
@@ -11,8 +13,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::keys::{Invalid, Keys, signer};
-use crate::host_loss::backup::last_run::{self, RunInfo};
-use crate::host_loss::backup::stores::{SetupError, Stores};
 
 /// The prefix of the objects that all nodes use. `=` is not valid in a node name.
 pub const SHARED: &str = "fleet=shared";

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ankusa_config::Config;
 use ankusa_cores::log::Pass;
 use ankusa_cores::{Core, Event, ask};
-use ankusa_records::jobs::backlog;
+use ankusa_jobs::backlog;
 use ankusa_ring::lock;
 use ankusa_runtime::objects::StoreError;
 use ankusa_runtime::states::PeerState;
@@ -201,7 +201,7 @@ fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
     write_mark(&fleet.config())?;
     write(fleet, &fleet.id, &own, found.numbers, Kind::Final)?;
     remove_log(fleet, &fleet.id, |log| {
-        crate::host_loss::log_trim::first_needed(&backup.manifest, log)
+        ankusa_backup::log_trim::first_needed(&backup.manifest, log)
     });
     Ok(true)
 }

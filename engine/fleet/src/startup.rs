@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_cores::{Core, ask};
-use ankusa_records::erase;
-use ankusa_records::jobs::revive;
+use ankusa_events::erase;
+use ankusa_jobs::revive;
 use ankusa_recovery::backup::Manifest;
 use ankusa_recovery::boot::History;
 use ankusa_ring::lock;

@@ -7,7 +7,6 @@
 #![warn(unreachable_pub, clippy::print_stderr)]
 #![allow(missing_docs)]
 
-pub mod api;
 pub mod backfill;
 pub mod duplicates;
 pub mod erasure;
@@ -17,4 +16,3 @@ pub mod reload;
 pub mod replayers;
 pub mod test_hook;
 pub mod tryout;
-pub mod verdict;

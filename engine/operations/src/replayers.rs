@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
+use ankusa_events::archive::Redrive;
+use ankusa_events::history::Resend;
 use ankusa_fleet::within;
-use ankusa_records::archive::Redrive;
-use ankusa_records::history::Resend;
-use ankusa_records::jobs::Tally;
-use ankusa_records::jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
-use ankusa_records::jobs::redrive::runner::Handles;
-use ankusa_records::jobs::redrive::{DeadLetters, Redirect, STEP_HOOKS_MAX};
-use ankusa_records::jobs::revive::{Reviver, Sources};
-use ankusa_records::quarantine::Release;
+use ankusa_jobs::Tally;
+use ankusa_jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
+use ankusa_jobs::redrive::runner::Handles;
+use ankusa_jobs::redrive::{DeadLetters, Redirect, STEP_HOOKS_MAX};
+use ankusa_jobs::revive::{Reviver, Sources};
+use ankusa_quarantine::Release;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::Host;
 

@@ -5,15 +5,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
+use ankusa_backup::Placement;
 use ankusa_config::{Config, cpus};
 use ankusa_cores::log::Intake;
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Backups, Event, Message, NodeState, Outside, ReloadNo};
-use ankusa_fleet::host_loss::Placement;
-use ankusa_fleet::host_loss::lost_periods::LostPeriods;
+use ankusa_events::archive::Archive;
+use ankusa_events::history;
+use ankusa_host_loss::lost_periods::LostPeriods;
 use ankusa_operations::reload::requests::Requests;
-use ankusa_records::archive::Archive;
-use ankusa_records::history;
 use ankusa_runtime::executor;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::logging::Log;
@@ -44,7 +44,7 @@ pub(super) struct Resources<'a> {
     /// A supervisor keeps the ingest socket for the next process.
     pub(super) is_socket_stored: bool,
     pub(super) health_body: &'static str,
-    pub(super) dedupe: Option<ankusa_fleet::dedupe::Fleet>,
+    pub(super) dedupe: Option<ankusa_fleet_dedupe::Fleet>,
     pub(super) log: Option<&'a Log>,
 }
 
@@ -53,12 +53,15 @@ fn start_services(r: &mut Resources<'_>) -> Result<(Backups, Archive), String> {
     // Without enough memory, these threads would fail first, with an error that names no limit.
     executor::check_memory("a core")?;
     let (config, cores, state) = (&r.config, r.cpus.len(), &mut r.state);
-    let backups = ankusa_fleet::host_loss::backup::start(
+    let backups = ankusa_backup::start(
         &state.system,
         config,
         &r.home,
         &r.mesh,
         &r.registry,
+        |core, shard| {
+            Box::pin(async move { ankusa_health::gaps::copy::write(&core, &shard).await })
+        },
     )?;
     let archive = Archive::start(state, config, cores, &r.registry)
         .map_err(|error| format!("cannot start the archive: {error}"))?;

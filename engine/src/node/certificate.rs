@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ankusa_config::acme::Acme;
 use ankusa_config::{CertificateError, PemFiles, TlsConfig};
+use ankusa_health::uptime::Uptime;
 use ankusa_net::tls::CurrentIdentity;
-use ankusa_records::uptime::Uptime;
 use ankusa_runtime::metrics::{Metric, Registry};
 
 use super::acme::{self, AcmeError, Renewal};

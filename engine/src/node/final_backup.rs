@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ankusa_config::fit::FILE_TRANSFER_BYTES;
 use ankusa_cores::{Backups, CopyMark, Core};
-use ankusa_records::quarantine::unprotected;
+use ankusa_quarantine::unprotected;
 use ankusa_ring::lock;
 use ankusa_runtime::states::BackupState;
 use ankusa_runtime::system::System;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use ankusa_config::Config;
 use ankusa_cores::log::{Intake, Obstacle, Phase};
 use ankusa_cores::{Core, Message, ask};
-use ankusa_fleet::host_loss::recovery::{at_boot, log_reset};
-use ankusa_fleet::host_loss::takeover::{self, PrefixClient};
 use ankusa_fleet::startup;
+use ankusa_host_loss::recovery::{at_boot, log_reset};
+use ankusa_host_loss::takeover::{self, PrefixClient};
 use ankusa_intake::{AskError, Asked, IntakeLog};
 use ankusa_recovery::Refusal;
 use ankusa_runtime::metrics::Metric;
@@ -47,7 +47,7 @@ pub(crate) async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), St
 /// Runs on core 0: checks that the node id is this store's, replays the log, and releases all cores.
 async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     refuse_foreign(core.facts.intake_node.as_deref(), &intake.node)?;
-    ankusa_fleet::host_loss::log_monitor::keep(core, intake);
+    ankusa_host_loss::log_monitor::keep(core, intake);
     startup::all_open(core).await;
     if let Some(log) = intake.adapter.bucket() {
         let facts = core.keeper.facts();
@@ -56,7 +56,7 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
         })
         .await;
         let (system, backups) = (core.node.system.clone(), core.backups.clone());
-        log.spawn(move |log| ankusa_fleet::host_loss::log_trim::run(&system, log, &backups));
+        log.spawn(move |log| ankusa_backup::log_trim::run(&system, log, &backups));
     }
     // A log in a bucket has one partition.
     let is_bucket = intake.adapter.bucket().is_some();

@@ -42,21 +42,22 @@ use ankusa_cores::log::{Intake, Phase};
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Backups, Event, Message, NodeState, Outside, ReloadNo};
 use ankusa_delivery::sinks::FileWriters;
-use ankusa_fleet::dedupe::{Fleet, FleetError};
-use ankusa_fleet::host_loss::lost_periods::{self, LostPeriods};
+use ankusa_events::archive::Archive;
+use ankusa_events::history;
+use ankusa_fleet_dedupe::{Fleet, FleetError};
+use ankusa_health::uptime;
+use ankusa_host_loss::lost_periods::{self, LostPeriods};
 use ankusa_net::client::TlsClient;
 use ankusa_net::dns::ResolverThreads;
 use ankusa_operations::reload::requests::Requests;
-use ankusa_records::archive::Archive;
-use ankusa_records::{history, uptime};
-use ankusa_runtime::executor::Backend;
+use ankusa_runtime::executor::{self, Backend};
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::gaps::Gaps;
 use ankusa_runtime::logging::{LineFormat, Log};
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::metrics::{Metric, MetricsConfig, Registry};
 use ankusa_runtime::system::System;
-use ankusa_runtime::{FlagFile, eprintln, executor};
+use ankusa_runtime::{FlagFile, eprintln};
 use tracing::level_filters::LevelFilter;
 
 use self::assemble::Resources;
@@ -157,7 +158,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         Arc::clone(&refusals),
         Arc::clone(&gaps),
     )?;
-    let was_empty = ankusa_fleet::host_loss::backup::restore::is_needed(&config);
+    let was_empty = ankusa_host_loss::restore::is_needed(&config);
     if let std::ops::ControlFlow::Break(exit) = restore::before_open(&System::REAL, &config, &inbox)
     {
         return Ok(exit);
@@ -198,9 +199,14 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
     state.gaps = gaps;
     state.services.insert(refusals);
     state.hashing = ankusa_runtime::hasher::choose_method();
-    uptime::start(&mut state, &config.node.data_dir, port.restart_hold)
-        .map_err(|error| format!("cannot start the uptime thread: {error}"))?;
-    ankusa_records::health::memory::start(&mut state, &config, &registry)
+    uptime::start(
+        &mut state,
+        &config.node.data_dir,
+        port.restart_hold,
+        history::last_seal_ms,
+    )
+    .map_err(|error| format!("cannot start the uptime thread: {error}"))?;
+    ankusa_health::memory::start(&mut state, &config, &registry)
         .map_err(|error| format!("cannot start the thread that watches the memory: {error}"))?;
     let admin_tls = certificate::watch_optional("admin.tls", config.sharing.admin_tls.as_ref());
     if let Some(identity) = admin_tls.map_err(|error| format!("admin.tls: {error}"))? {

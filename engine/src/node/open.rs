@@ -130,7 +130,7 @@ async fn open_shard(
     core.share_limits(&shard);
     shard.dispatch.set_hasher(core.hasher.clone());
     let shard = Rc::new(shard);
-    ankusa_records::history::attach(core, &shard);
+    ankusa_events::history::attach(core, &shard);
     core.shards.borrow_mut().push(shard);
     Ok(line)
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use ankusa_config::{Config, Env, Origin};
 use ankusa_cores::{Event, ReloadNo, Round};
+use ankusa_events::history::History;
 use ankusa_fleet::settings::pauses;
 use ankusa_operations::reload::requests::{Outcome, ReloadError, Report};
 use ankusa_operations::reload::{self, Next, trials};
-use ankusa_records::history::History;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::TaskClass;
 
@@ -204,7 +204,7 @@ impl Node<'_> {
         self.log
             .inspect(|log| log.set_level(level(config.log.level)));
         self.acme().inspect(|acme| acme.retry());
-        ankusa_records::health::memory::reload(&self.state, &config);
+        ankusa_health::memory::reload(&self.state, &config);
         self.backups.reload(&config);
         self.pull().inspect(|port| port.reload(&config));
         self.fleet().inspect(|fleet| fleet.reload(&config));

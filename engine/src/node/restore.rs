@@ -8,12 +8,12 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use ankusa_backup::{Stores, Unavailable};
 use ankusa_config::Config;
 use ankusa_cores::Event;
-use ankusa_fleet::host_loss::backup::restore::{self, Choice, Request};
-use ankusa_fleet::host_loss::backup::{Stores, Unavailable};
-use ankusa_fleet::host_loss::takeover::liveness;
 use ankusa_fleet::startup;
+use ankusa_host_loss::restore::{self, Choice, Request};
+use ankusa_host_loss::takeover::liveness;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::system::System;
 use ankusa_runtime::{FlagFile, text};

@@ -15,20 +15,19 @@ use ankusa_config::Config;
 use ankusa_config::descriptors::Shares;
 use ankusa_cores::ask::Asks;
 use ankusa_cores::ingest::{Acceptor, DirectDelivery, Ingest, IngestParts};
-use ankusa_cores::log::LogMetrics;
-use ankusa_cores::log::{Intake, LazyPublisher};
+use ankusa_cores::log::{Intake, LazyPublisher, LogMetrics};
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::shard::{CoreObserver, SWEEP};
 use ankusa_cores::{
     Backups, Core, Direct, Event, Flag, Message, NodeState, Outside, Pins, Place, ReadyCache,
     body_bytes_held_max,
 };
-use ankusa_fleet::dedupe::{Fleet, FleetClient};
 use ankusa_fleet::{managed, settings, startup};
+use ankusa_fleet_dedupe::{Fleet, FleetClient};
+use ankusa_health::{lifecycle, readiness};
 use ankusa_net::dns::Resolver;
 use ankusa_net::server::{Limits, Server};
 use ankusa_operations::reload;
-use ankusa_records::health::{lifecycle, readiness};
 use ankusa_recovery::boot::may_deliver;
 use ankusa_runtime::executor::CoreHost;
 use ankusa_runtime::hasher::Hasher;
@@ -262,13 +261,13 @@ async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>
         None => open_shards(&core, &start.facts, &sinks).await?,
     };
     mutations::point("boot.opened");
-    let watch = ankusa_records::quarantine::unprotected::watch(Rc::clone(&core));
+    let watch = ankusa_quarantine::unprotected::watch(Rc::clone(&core));
     host.start(TaskClass::Dispatch, watch);
     (managed::load_at_startup(&core).await)
         .map_err(|error| StartError::Message(error.to_string()))?;
     if core.index == 0 {
         ankusa_fleet::overrides::load(&core);
-        ankusa_records::history::traces(&core).inspect(|traces| traces.start(&core));
+        ankusa_events::history::traces(&core).inspect(|traces| traces.start(&core));
     }
     restore_claims(&core).await?;
     mutations::point("boot.claims_restored");
@@ -325,7 +324,7 @@ async fn begin(
         .ok_or(StartError::IngestTask)??;
     start_dispatch(core);
     for shard in core.shards.borrow().iter() {
-        let jobs = ankusa_records::jobs::redrive::runner::supervise(
+        let jobs = ankusa_jobs::redrive::runner::supervise(
             Rc::clone(core),
             Rc::clone(shard),
             ankusa_operations::replayers::replayer,
@@ -333,15 +332,15 @@ async fn begin(
         core.host.start(TaskClass::Dispatch, jobs);
     }
     lifecycle::start(core);
-    ankusa_records::health::gaps::start(core);
+    ankusa_health::gaps::start(core);
     ankusa_operations::erasure::bytes::start(core);
     core.host.start(
         TaskClass::Dispatch,
-        ankusa_fleet::host_loss::recent_losses::store(Rc::clone(core)),
+        ankusa_host_loss::recent_losses::store(Rc::clone(core)),
     );
     core.host.start(
         TaskClass::Dispatch,
-        ankusa_records::health::problems::drops::maintain(Rc::clone(core)),
+        ankusa_jobs::drops::maintain(Rc::clone(core)),
     );
     if core.index == 0 && core.direct.is_none() {
         settings::pauses::follow_file(core, None);
@@ -375,7 +374,7 @@ async fn serve(
     for source in config.managed.all() {
         managed::number_sinks(&*home()?, &source)?;
     }
-    ankusa_records::counts::upkeep::start(core);
+    ankusa_health::counts::upkeep::start(core);
     // IMPORTANT: a hook may be acknowledged only when the numbers of its sinks are durable. Each group takes
     // only some of the queued records, so without this flush a hook could overtake them.
     while let Acceptor::Wal(commit) = &commit
@@ -405,7 +404,7 @@ async fn serve(
         ready: Box::new(move || readiness::ask(&ready_core)),
         congested: Box::new(move || port.held_back() > 0),
         services: ankusa_cores::ingest::Services {
-            quarantine: ankusa_records::quarantine::start(core, Arc::clone(&listener.quarantine)),
+            quarantine: ankusa_quarantine::start(core, Arc::clone(&listener.quarantine)),
             route_log: home.map(|home| home.route_log(Rc::clone(metrics))),
             hashed_keys: home.map(|home| home.dispatch.hashed_keys()),
             hasher: core.hasher.clone(),
@@ -430,7 +429,7 @@ async fn serve(
         },
     };
     let ingest = Rc::new(Ingest::new(parts));
-    if let Some(refusals) = ankusa_records::health::gaps::startup_refusals(core) {
+    if let Some(refusals) = ankusa_health::gaps::startup_refusals(core) {
         while ingest.record_startup_refusals(refusals) {
             ankusa_routing::yield_if_due(&*core.host).await;
         }

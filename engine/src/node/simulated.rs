@@ -10,9 +10,9 @@ use ankusa_cores::log::Intake;
 use ankusa_cores::shard::home::HomeKeeper;
 use ankusa_cores::{Event, Message, Network, NodeState, Outside};
 use ankusa_delivery::sinks::{Endpoints, FileWriters};
-use ankusa_fleet::host_loss::lost_periods;
+use ankusa_health::uptime;
+use ankusa_host_loss::lost_periods;
 use ankusa_net::dns::ResolverThreads;
-use ankusa_records::uptime;
 use ankusa_runtime::exit::Exit;
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::system::System;
@@ -37,7 +37,7 @@ pub(crate) fn serve(
     machine: Machine<impl Network + Endpoints + Copy + 'static>,
 ) -> Exit {
     let (system, cores) = (machine.system, machine.mesh.cores());
-    let was_empty = ankusa_fleet::host_loss::backup::restore::is_needed(&config);
+    let was_empty = ankusa_host_loss::restore::is_needed(&config);
     if let ControlFlow::Break(exit) = restore::before_open(&system, &config, &machine.events.1) {
         return exit;
     }
@@ -66,7 +66,12 @@ pub(crate) fn serve(
     let (mut state, config) = (NodeState::new(system, &config, shards), Arc::new(config));
     state.was_empty = was_empty;
     let data_dir = &config.node.data_dir;
-    if let Err(error) = uptime::start(&mut state, data_dir, None) {
+    if let Err(error) = uptime::start(
+        &mut state,
+        data_dir,
+        None,
+        ankusa_events::history::last_seal_ms,
+    ) {
         return fail(&error.to_string());
     }
     // The simulated host has its own trusted time.

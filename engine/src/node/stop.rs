@@ -11,9 +11,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ankusa_cores::Core;
-use ankusa_fleet::host_loss::{log_monitor, takeover};
+use ankusa_events::{archive, history};
+use ankusa_health::uptime;
+use ankusa_host_loss::{log_monitor, takeover};
 use ankusa_net::server::Server;
-use ankusa_records::{archive, history, uptime};
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
 
@@ -120,14 +121,14 @@ pub(super) async fn shut_down(
             ));
         }
     }
-    ankusa_records::health::gaps::flush(core);
+    ankusa_health::gaps::flush(core);
     let are_tried = || last_work.iter_mut().all(|work| work.are_hooks_tried());
     wait_until(core, left().min(LAST_HOOKS_WAIT), are_tried).await;
     for shard in &shards {
         shard.dispatch.begin_stop();
     }
     for shard in &shards {
-        ankusa_records::health::gaps::copy::write(core, shard).await;
+        ankusa_health::gaps::copy::write(core, shard).await;
         if !shard.dispatch.stop(left()).await {
             faults.push(format!(
                 "shard {}: deliveries were still in progress",
@@ -162,7 +163,7 @@ pub(super) async fn shut_down(
                 shard.id
             ));
         }
-        ankusa_records::counts::upkeep::stop(core, &shard);
+        ankusa_health::counts::upkeep::stop(core, &shard);
         if let Err(error) = shard.store.close().await {
             faults.push(format!("shard {}: {error}", shard.id));
         }

@@ -6,9 +6,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use ankusa_commit::rows::table;
 use ankusa_config::Config;
 use ankusa_cores::Core;
+use ankusa_jobs::backlog::{self, Backlog};
 use ankusa_operations::reload::data_dir;
-use ankusa_records::jobs::backlog::{self, Backlog};
-use ankusa_records::quarantine::by_source::{self, Quarantined};
+use ankusa_quarantine::by_source::{self, Quarantined};
 use ankusa_wal::TaskClass;
 
 use super::Node;

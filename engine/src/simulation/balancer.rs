@@ -1,6 +1,6 @@
 //! A balancer that polls `/ready`, and forwards requests whatever the answer is.
 
-use ankusa_records::health::readiness;
+use ankusa_health::readiness;
 use ankusa_runtime::gaps::{Cause, subtract};
 use ankusa_wal::{Host, TaskClass};
 

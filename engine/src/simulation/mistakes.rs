@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use ankusa_fleet::host_loss::DRAIN_THEN_RESTORE;
-use ankusa_operations::api::Verdict;
+use ankusa_api::Verdict;
+use ankusa_host_loss::DRAIN_THEN_RESTORE;
 use serde_json::{Value, json};
 
 use super::World;

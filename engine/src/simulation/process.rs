@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_admin::Admin;
 use ankusa_cores::{Core, Event};
-use ankusa_fleet::dedupe::SimulatedRedis;
+use ankusa_fleet_dedupe::SimulatedRedis;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::disk::SimulatedDisk;
 use ankusa_runtime::executor::CoreHost;

@@ -114,7 +114,7 @@ pub(super) async fn query(host: usize, command: Cmd) -> RedisResult<Value> {
 #[test]
 #[ignore = "needs valkey-server"]
 fn the_simulated_script_agrees_with_valkey() {
-    const SCRIPT: &str = include_str!("../../fleet/src/dedupe/claims.lua");
+    const SCRIPT: &str = include_str!("../../fleet-dedupe/src/claims.lua");
     let server = ankusa_harness::valkey::Valkey::start("").unwrap();
     let mut real = redis::Client::open(server.url())
         .unwrap()

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ankusa_operations::api::{Report, to_value};
-use ankusa_records::counts::Cause as Inexact;
+use ankusa_api::{Report, to_value};
+use ankusa_health::counts::Cause as Inexact;
 use serde_json::Value;
 
 use super::World;

@@ -1,6 +1,6 @@
 //! Compares the verdict of the fleet's report with the ledger, once the faults have ended.
 
-use ankusa_operations::api::{Report, Verdict, to_value};
+use ankusa_api::{Report, Verdict, to_value};
 use ankusa_runtime::gaps::Cause;
 use ankusa_wal::Host;
 use serde_json::{Value, json};

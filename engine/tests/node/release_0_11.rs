@@ -1,6 +1,6 @@
 //! The data that release 0.11.0 was the first to store. `fixtures/make-0.11` describes it.
 //!
-//! Only fleet dedupe reads the mark in the lost period's ID, so a unit test in `engine/fleet/src/dedupe/lost/periods.rs` checks it.
+//! Only fleet dedupe reads the mark in the lost period's ID, so a unit test in `engine/fleet-dedupe/src/lost/periods.rs` checks it.
 
 use std::fs;
 use std::path::Path;

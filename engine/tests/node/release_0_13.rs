@@ -1,6 +1,6 @@
 //! The data that release 0.13.0 was the first to store. `fixtures/make-0.13` describes it.
 //!
-//! Only fleet dedupe stores leases, so a unit test in `engine/fleet/src/host_loss/lost_periods.rs` checks their record.
+//! Only fleet dedupe stores leases, so a unit test in `engine/host-loss/src/lost_periods.rs` checks their record.
 
 use std::fs;
 use std::path::Path;

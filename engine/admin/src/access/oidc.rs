@@ -8,7 +8,7 @@ use ankusa_config::jwt::JwtKeys;
 use ankusa_config::{Config, Secret};
 use ankusa_cores::Core;
 use ankusa_cores::ingest::{KeySet, Reason, bearer_claims, has_value};
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_wal::Host;
 use serde_json::Value;
 

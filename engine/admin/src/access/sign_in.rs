@@ -6,8 +6,8 @@
 //! Without `admin.token`, the credential is the local user. A link then lets in a browser whose connections belong to
 //! another user, as they do through an SSH tunnel.
 
+use ankusa_api as api;
 use ankusa_net::types::{HeaderValue, Request, StatusCode};
-use ankusa_operations::api;
 use ankusa_runtime::random;
 use ankusa_wal::Host;
 use aws_lc_rs::constant_time::verify_slices_are_equal;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ankusa_operations::api::{DeadLetterPurge, DeadLetters, QuarantinePurge};
+use ankusa_api::{DeadLetterPurge, DeadLetters, QuarantinePurge};
 use serde_json::{Value, json};
 
 use super::bodies::{Deleted, Entries};

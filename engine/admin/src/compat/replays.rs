@@ -1,7 +1,7 @@
 //! Replay jobs in the reference's form.
 
+use ankusa_api::{Names, Replay, Replays};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{Names, Replay, Replays};
 use serde_json::{Map, Value, json};
 
 use super::bodies::{Job, Jobs};

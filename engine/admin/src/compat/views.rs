@@ -1,9 +1,9 @@
 //! Health, metrics, the audit trail and sources in the reference's form.
 
+use ankusa_api::Ready;
 use ankusa_config::compat::{RENAMED_IN_SINK, sink_secret, source_entry};
 use ankusa_config::placeholder;
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::Ready;
 use ankusa_runtime::metrics::CONTENT_TYPE;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! `POST /v1/erasures` with filters: finds a page of hooks on the nodes in scope, and has all of them erase it.
 
+use ankusa_api::{Erasure, Events, to_value};
 use ankusa_net::types::Request;
-use ankusa_operations::api::{Erasure, Events, to_value};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 

@@ -4,9 +4,10 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ankusa_api as api;
+use ankusa_api::{NodeStatus, Scope, Unanswered, to_value};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{self, NodeStatus, Scope, Unanswered, to_value};
-use ankusa_records::health::problems::{Code, Listed, Problem, Subject};
+use ankusa_problems::{Code, Listed, Problem, Subject};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

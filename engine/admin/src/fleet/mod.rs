@@ -19,12 +19,12 @@ pub(super) use merge::rule;
 
 use std::collections::BTreeMap;
 
+use ankusa_api as api;
 use ankusa_delivery::ReplayId;
 use ankusa_fleet::settings::SettingsError;
 use ankusa_fleet::settings::pauses::PauseError;
 use ankusa_fleet::{Fleet, peers};
 use ankusa_net::types::{HeaderValue, Request, StatusCode};
-use ankusa_operations::api;
 use ankusa_wal::Host;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};

@@ -3,17 +3,17 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api::{FleetNode, Nodes, Rescue, Retirement, SettingsLog};
 use ankusa_config::Config;
 use ankusa_cores::Core;
 use ankusa_fleet::Fleet;
-use ankusa_fleet::host_loss::recent_losses;
 use ankusa_fleet::registry::{Heartbeat, Node, View};
 use ankusa_fleet::rescue::{self, RescueError, Stage};
 use ankusa_fleet::retire::{self, RetireError, Step};
 use ankusa_fleet::settings::Fault;
+use ankusa_health::was_quarantining;
+use ankusa_host_loss::recent_losses;
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{FleetNode, Nodes, Rescue, Retirement, SettingsLog};
-use ankusa_records::was_quarantining;
 use ankusa_runtime::states::{PeerState, RescueState, SettingsState};
 use ankusa_wal::Host;
 use serde_json::{Map, Value};

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use ankusa_api::{FleetNode, Nodes, SettingsLog};
 use ankusa_fleet::registry::Setting;
-use ankusa_operations::api::{FleetNode, Nodes, SettingsLog};
-use ankusa_records::health::problems::{Code, Problem, Severity, Subject};
+use ankusa_problems::{Code, Problem, Severity, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::metrics::PEER_FAMILIES;
 use ankusa_runtime::names::SourceId;

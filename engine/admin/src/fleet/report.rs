@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use ankusa_api::verdict::{Coverage, warnings};
+use ankusa_api::{Problem, Report, to_value};
+use ankusa_health::counts::Scope;
 use ankusa_net::types::{Request, StatusCode};
-use ankusa_operations::api::{Problem, Report, to_value};
-use ankusa_operations::verdict::{Coverage, warnings};
-use ankusa_records::counts::Scope;
-use ankusa_records::health::problems::Listed;
+use ankusa_problems::Listed;
 use ankusa_runtime::gaps::Cause;
 use ankusa_wal::Host;
 use ankusa_wal::state::tally::hour_at;

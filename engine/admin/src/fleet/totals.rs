@@ -1,8 +1,9 @@
 //! Adds up the responses of several nodes. Each type names a rule for every member, so a new member does
 //! not compile until it has one. Pure.
 
-use ankusa_operations::api::{self, to_value};
-use ankusa_operations::verdict::missed::merge as merge_missed;
+use ankusa_api as api;
+use ankusa_api::to_value;
+use ankusa_api::verdict::missed::merge as merge_missed;
 use ankusa_runtime::states::{Reported, SinkBreaker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -209,10 +210,10 @@ fn by_key<T: Total, K: Ord>(own: &mut Vec<T>, other: Vec<T>, key: fn(&T) -> K) {
 }
 
 fn add_unfinished(
-    own: &mut Option<ankusa_records::jobs::scan::unfinished::Unfinished>,
-    other: Option<ankusa_records::jobs::scan::unfinished::Unfinished>,
+    own: &mut Option<ankusa_jobs::scan::unfinished::Unfinished>,
+    other: Option<ankusa_jobs::scan::unfinished::Unfinished>,
 ) {
-    ankusa_records::jobs::scan::unfinished::Unfinished::add(own, other);
+    ankusa_jobs::scan::unfinished::Unfinished::add(own, other);
 }
 
 fn by_hour(own: &mut Vec<api::ReportHour>, other: Vec<api::ReportHour>) {

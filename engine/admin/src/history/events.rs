@@ -3,15 +3,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api::{Event, EventDelivery, Events, LastAttempt, UndecidedHook};
 use ankusa_config::resolved::Source;
 use ankusa_cores::Core;
-use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{Event, EventDelivery, Events, LastAttempt, UndecidedHook};
-use ankusa_records::history::{
+use ankusa_events::history::{
     self, HistoryError, InvalidSearch, Purpose, Reach, Row, Search, Writers,
 };
-use ankusa_records::jobs::redrive::job::{Kind, Selection};
-use ankusa_records::jobs::scan::dead_letters::received_ms;
+use ankusa_jobs::redrive::job::{Kind, Selection};
+use ankusa_jobs::scan::dead_letters::received_ms;
+use ankusa_net::types::StatusCode;
 use ankusa_wal::HookId;
 use serde_json::Map;
 

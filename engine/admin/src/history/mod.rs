@@ -1,6 +1,6 @@
 //! `GET /v1/hooks/{id}/history`, `/v1/search`, `/v1/events` and `/v1/history`: what happened to a hook.
 //!
-//! `ankusa_records::history` finds the hooks. These routes add the details that each place has of them.
+//! `ankusa_events::history` finds the hooks. These routes add the details that each place has of them.
 //! Runs on the admin core; each shard is read on its own core.
 
 mod events;
@@ -18,12 +18,15 @@ use ankusa_wal::{HookId, Host};
 pub(super) use self::events::{compile, events as list_events, needs_history, usual_reach};
 pub(super) use search::search;
 
+use ankusa_api::History;
+use ankusa_api::HookHistory;
 use ankusa_cores::Core;
-use ankusa_operations::api::{History, HookHistory};
-use ankusa_records::history::{self, Purpose};
-use ankusa_records::jobs::redrive::Wanted;
-use ankusa_records::jobs::redrive::job::Selection;
-use ankusa_records::jobs::scan::history::{EventView, events};
+use ankusa_events::history;
+use ankusa_events::history::Purpose;
+use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::scan::history::EventView;
+use ankusa_jobs::scan::history::events;
 
 use super::access::Principal;
 use super::gather::every_shard;

@@ -3,9 +3,9 @@
 //! The store does not distinguish a delivered hook from a purged one. A delivery is therefore
 //! `delivered` only if the history has the sink's confirmation. Pure.
 
-use ankusa_operations::api::{Delivery, HookHistory, LastAttempt};
-use ankusa_records::history::PRECEDENCE;
-use ankusa_records::jobs::scan::history::EventView;
+use ankusa_api::{Delivery, HookHistory, LastAttempt};
+use ankusa_events::history::PRECEDENCE;
+use ankusa_jobs::scan::history::EventView;
 
 /// Completes `deliveries` and `state` in the view of a hook. `events` are sorted, oldest first.
 pub(super) fn resolve(view: &mut HookHistory, events: &[EventView]) {

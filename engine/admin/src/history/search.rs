@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
+use ankusa_api::{Search, lossy};
 use ankusa_cores::Core;
-use ankusa_operations::api::{Search, lossy};
-use ankusa_records::history::{Purpose, Row};
+use ankusa_events::history::{Purpose, Row};
 use ankusa_routing::dedupe::DedupeKey;
 
 use super::events::TIME_LIMIT;

@@ -1,6 +1,6 @@
 //! What a fleet adds to the routes. The merge adds these members to the JSON of the response types.
 
-use ankusa_operations::api::{NodeStatus, Scope};
+use ankusa_api::{NodeStatus, Scope};
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 

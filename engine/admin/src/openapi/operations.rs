@@ -1,7 +1,7 @@
 //! The description of each route and request key.
 
+use ankusa_api::*;
 use ankusa_config::ConfigView;
-use ankusa_operations::api::*;
 use ankusa_operations::reload::requests::Report;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
@@ -92,7 +92,7 @@ pub(super) fn operation(action: Action) -> Operation {
             .details("It settles what `GET /v1/report` lists under `missed` for the same parameters and scope, unless a cause continues.")
             .requires(&["before"])
             .fails("503", "`node_unavailable`: a node has not answered, and nothing was settled."),
-        A::Report => ok::<ankusa_operations::api::Report>("Count what became of the hooks of a period, by source and sink")
+        A::Report => ok::<ankusa_api::Report>("Count what became of the hooks of a period, by source and sink")
             .details("The period is extended to whole hours, and is the last 24 by default. `sink` selects only among the \
                 deliveries. With `scope=fleet`, rescued and retired nodes are included."),
         A::AllSources => ok::<Sources>("List the sources of all tenants"),
@@ -203,14 +203,14 @@ pub(super) fn parameter(action: Action, key: &str) -> Value {
         (_, "backfill") => (json!({}), "Always refused: it is allowed only in the configuration file."),
         (_, "revision") => (json!({ "type": "integer" }), "Refuses the request unless the source has this revision."),
         (_, "keep_secrets") => (boolean, "Keeps the stored value wherever the body has the redacted value of `definition`."),
-        (A::Events | A::Erase | A::ReplayStart, "state") => (one_of(&ankusa_records::jobs::redrive::job::STATES), "For events: the state of the hook."),
+        (A::Events | A::Erase | A::ReplayStart, "state") => (one_of(&ankusa_jobs::redrive::job::STATES), "For events: the state of the hook."),
         (A::Events | A::Erase, "status") => (string, "A status (404), class (5xx) or cause (timeout) of any failed attempt."),
         (A::Events | A::Erase, "reason") => (string, "Why the request was refused or put in quarantine."),
         (A::Settle, "before") => (json!({ "type": "integer" }), "The `now` of the report. Nothing from this time on is settled."),
         (A::Report | A::Settle, "source") => (json!({ "type": "string", "pattern": "^([A-Za-z0-9_-]{1,64}|[*])$" }), "`*` selects the gaps of paths that name no source."),
         (_, "before") => (string, "The strict verdict ignores the hooks and gaps from this time on, in milliseconds since 1970. Use the `now` of an earlier report."),
         (_, "hourly") => (boolean, "Also returns the totals of each hour."),
-        (_, "outcome") => (one_of(&ankusa_records::jobs::redrive::job::OUTCOMES), "For events: a count of the report that includes the hook, at `sink` or at any sink."),
+        (_, "outcome") => (one_of(&ankusa_jobs::redrive::job::OUTCOMES), "For events: a count of the report that includes the hook, at `sink` or at any sink."),
         (_, "group") => (string, "For events: the result of the source's `group_by`."),
         (_, "batch") => (string, "For events: the id of a request that was split."),
         (_, "event_type") => (string, "For events: event types or patterns such as `invoice.*`, separated by commas."),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_delivery::sinks::pull::Clock;
 use ankusa_fleet::Fleet;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_ring::lock;
 use ankusa_runtime::http_client;
 use ankusa_runtime::states::PeerState;

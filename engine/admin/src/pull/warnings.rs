@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ankusa_cores::Core;
 use ankusa_delivery::sinks::pull::{Queue, idle_time};
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_ring::lock;
 use ankusa_runtime::advice::Advice;
 

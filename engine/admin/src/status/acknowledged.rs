@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ankusa_api::Acknowledgement;
 use ankusa_commit::rows::{Batch, table};
 use ankusa_cores::Core;
 use ankusa_fleet::settings::{self, Proposal};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::Acknowledgement;
-use ankusa_records::health::problems::is_in_name;
+use ankusa_problems::is_in_name;
 use ankusa_wal::Host;
 use serde_json::{Map, Value, json};
 

@@ -2,8 +2,8 @@
 
 use ankusa_config::Config;
 use ankusa_cores::Core;
-use ankusa_records::archive::{Archive, DAY_MS, VolumeUsage};
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_events::archive::{Archive, DAY_MS, VolumeUsage};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::text::{size, time};
 
 const MORE_SPACE: &str = "Move archive.store to another volume or a bucket, enlarge the volume, or lower archive.retention_days, which deletes older bodies.";

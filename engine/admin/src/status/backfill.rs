@@ -1,7 +1,7 @@
 //! The problems of a source's backfill.
 
 use ankusa_operations::backfill::{GIVEN_UP_MAX, Worker};
-use ankusa_records::health::problems::{Code, Problem, Severity, Subject};
+use ankusa_problems::{Code, Problem, Severity, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::text::duration;
 use ankusa_wal::Host;

@@ -2,7 +2,7 @@
 
 use ankusa_config::counts::SourceCounts;
 use ankusa_config::split::{Remedy, Split, Unsplit};
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use ankusa_api::TenantAtQuota;
 use ankusa_cores::Core;
-use ankusa_operations::api::TenantAtQuota;
-use ankusa_records::jobs::redrive::{ReplayState, job, parts};
+use ankusa_jobs::redrive::{ReplayState, job, parts};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::names::SinkId;
 

@@ -1,9 +1,9 @@
 //! Reports the limits that the node is about to reach, or that shorten a window. Pure.
 
+use ankusa_api::Status;
 use ankusa_config::{Config, DedupeScope};
 use ankusa_cores::shard::window_s;
-use ankusa_operations::api::Status;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::text::{duration, size};
 use ankusa_wal::HookId;
@@ -130,7 +130,7 @@ pub(super) fn history(status: &Status, peak_bytes: u64, config: &Config) -> Opti
 
 #[cfg(test)]
 mod tests {
-    use ankusa_operations::api::HistoryStatus;
+    use ankusa_api::HistoryStatus;
 
     use super::*;
 

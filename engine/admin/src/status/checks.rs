@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use ankusa_api::Status;
 use ankusa_config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
-use ankusa_operations::api::Status;
-use ankusa_records::health::problems::drops::{self, Cause, Dropped};
-use ankusa_records::health::problems::{CertificateProblem, Code, Listed, Problem, Set, Subject};
-use ankusa_records::health::traffic::Report;
-use ankusa_records::quarantine::by_source::Quarantined;
+use ankusa_health::traffic::Report;
+use ankusa_jobs::drops::{self, Cause, Dropped};
+use ankusa_problems::{CertificateProblem, Code, Listed, Problem, Set, Subject};
+use ankusa_quarantine::by_source::Quarantined;
 use ankusa_ring::lock;
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::metrics::Metric;
@@ -56,7 +56,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         },
         capacity::nearest_limit(
             &config,
-            ankusa_records::health::memory::problem(core).is_some(),
+            ankusa_health::memory::problem(core).is_some(),
             |metric| registry.total(metric, 0),
         ),
         |metric| match metric {
@@ -66,9 +66,9 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         },
     ));
     set.extend(restart::problem(view, &config));
-    set.extend(ankusa_records::uptime::get(&core.node).and_then(|uptime| uptime.clock_problem()));
+    set.extend(ankusa_health::uptime::get(&core.node).and_then(|uptime| uptime.clock_problem()));
     set.extend(host_loss::problems(view));
-    set.extend(ankusa_fleet::host_loss::log_trim::problem(core));
+    set.extend(ankusa_backup::log_trim::problem(core));
     set.extend(ankusa_operations::erasure::bytes::problem(core));
     set.extend(admin.issuer.problem(&config));
     set.extend(super::credentials::problems(&config, now_ms));
@@ -79,9 +79,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(fleet::problem(registry, now_ms));
     set.extend(fleet::lapsed_leases(registry, &config));
     // If memory limits the backlog, raising `wal.max_live_hooks` is no remedy.
-    set.extend(
-        ankusa_records::health::memory::problem(core).or_else(|| capacity::backlog(view, &config)),
-    );
+    set.extend(ankusa_health::memory::problem(core).or_else(|| capacity::backlog(view, &config)));
     set.extend(super::archive::problems(core, &config, now_ms));
     set.extend(capacity::history(view, history::peak_bytes(core), &config));
     set.extend(capacity::dedupe(inputs.evicted, &config, now_ms));
@@ -171,7 +169,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
             listed.problem.advice.omit_default_tenant();
         }
     }
-    ankusa_records::health::problems::causes::link(
+    ankusa_problems::causes::link(
         &mut all,
         &super::circumstances::of(core, &config, view).await,
     );
@@ -189,7 +187,7 @@ async fn report_many(host: &dyn Host, set: &mut Set, problems: impl IntoIterator
 /// For an ordered sink, adds what a replay does to the order, and that a retried hook holds back others.
 fn with_order_warning(
     config: &ankusa_config::Config,
-    sink: &ankusa_operations::api::SinkStatus,
+    sink: &ankusa_api::SinkStatus,
     mut problems: Vec<Problem>,
 ) -> Vec<Problem> {
     if let Some(problem) = problems

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 
+use ankusa_api::{SinkStatus, Status};
 use ankusa_config::{Config, SinkKind};
 use ankusa_cores::Core;
 use ankusa_fleet::configuration;
-use ankusa_operations::api::{SinkStatus, Status};
-use ankusa_records::health::problems::Subject;
-use ankusa_records::health::problems::causes::Circumstances;
+use ankusa_problems::Subject;
+use ankusa_problems::causes::Circumstances;
 use ankusa_routing::yield_if_due;
 
 pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumstances {

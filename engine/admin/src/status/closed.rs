@@ -1,10 +1,10 @@
 //! Reports the sources and sinks that can accept no hook until the operator acts. Pure.
 
+use ankusa_api::SinkStatus;
 use ankusa_config::resolved::Source;
 use ankusa_config::{Config, OnVerifyFailure};
 use ankusa_delivery::dispatch::AttemptCause;
-use ankusa_operations::api::SinkStatus;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;
 

@@ -1,7 +1,7 @@
 //! Reports hourly counts that do not add up.
 
 use ankusa_cores::Core;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SinkId;
 

@@ -3,7 +3,7 @@
 
 use ankusa_config::Config;
 use ankusa_config::resolved::Store;
-use ankusa_records::health::problems::{Code, Listed, Problem, Subject};
+use ankusa_problems::{Code, Listed, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 
 pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Problem> {

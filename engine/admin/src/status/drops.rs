@@ -1,8 +1,8 @@
 //! Reports the hooks that the node has dropped by itself in the last day. Pure.
 
 use ankusa_config::Config;
-use ankusa_records::health::problems::drops::{Cause, Dropped};
-use ankusa_records::health::problems::{Code, Loss, Problem, Subject};
+use ankusa_jobs::drops::{Cause, Dropped};
+use ankusa_problems::{Code, Loss, Problem, Subject};
 use ankusa_runtime::text::time;
 
 use super::mismatches;

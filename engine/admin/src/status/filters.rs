@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ankusa_config::Config;
 use ankusa_config::counts::FilterCounts;
 use ankusa_config::resolved::Source;
-use ankusa_records::health::problems::{Code, Problem, Set, Subject};
+use ankusa_problems::{Code, Problem, Set, Subject};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::{SinkId, SourceId};

@@ -6,14 +6,14 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ankusa_api::{Finding, FleetNode, Nodes, Verdict};
 use ankusa_cores::ingest::{DUPLICATES, REFUSED};
 use ankusa_cores::{Conflict, Core, ask};
 use ankusa_fleet::Fleet;
-use ankusa_fleet::host_loss::lost_periods::MARGIN_MS;
-use ankusa_operations::api::{Finding, FleetNode, Nodes, Verdict};
-use ankusa_records::counts::{Scope, Sum};
-use ankusa_records::health::problems::drops::{self, Cause};
-use ankusa_records::health::problems::{Code, Effect, Loss, Problem, Severity, Subject};
+use ankusa_health::counts::{Scope, Sum};
+use ankusa_host_loss::lost_periods::MARGIN_MS;
+use ankusa_jobs::drops::{self, Cause};
+use ankusa_problems::{Code, Effect, Loss, Problem, Severity, Subject};
 use ankusa_ring::lock;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::gaps;
@@ -230,7 +230,7 @@ fn of_takeover(core: &Core) -> Option<(Verdict, Problem)> {
 
 /// The present problems with unverified requests, for the sources that had such requests in the period.
 pub(crate) fn of_traffic(
-    report: &ankusa_records::health::traffic::Report,
+    report: &ankusa_health::traffic::Report,
     who: &Principal,
     sum: &Sum,
 ) -> Vec<Finding> {

@@ -1,7 +1,7 @@
 //! Reports that Redis has recently lost dedupe keys, or that the nodes ignore some.
 
 use ankusa_config::Config;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::metrics::{Metric, Registry};
 

@@ -6,7 +6,7 @@ use ankusa_config::Config;
 use ankusa_config::routing::RoutingConfig;
 use ankusa_cores::Core;
 use ankusa_delivery::dispatch::{BlockedGroups, GroupStatus};
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::{SinkId, SourceId};
 

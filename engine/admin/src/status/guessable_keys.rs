@@ -2,7 +2,7 @@
 
 use ankusa_config::Config;
 use ankusa_fleet::Fleet;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 
 /// The limit on the names in each list of the message.

@@ -1,10 +1,10 @@
 //! Reports the history on disk, and the deletion of old archive objects.
 
+use ankusa_api::HistoryStatus;
 use ankusa_cores::Core;
-use ankusa_operations::api::HistoryStatus;
-use ankusa_records::archive::Archive;
-use ankusa_records::health::problems::{Code, Problem, Subject};
-use ankusa_records::history;
+use ankusa_events::archive::Archive;
+use ankusa_events::history;
+use ankusa_problems::{Code, Problem, Subject};
 
 pub(super) fn view(core: &Core) -> Option<HistoryStatus> {
     history::status(core).map(|status| HistoryStatus {

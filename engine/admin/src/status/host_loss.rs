@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use ankusa_api::Status;
 use ankusa_cores::{Core, ask};
-use ankusa_operations::api::Status;
-use ankusa_records::health::problems::{Code, Problem, Subject};
-use ankusa_records::jobs::redrive::restored;
-use ankusa_records::quarantine::unprotected;
+use ankusa_jobs::redrive::restored;
+use ankusa_problems::{Code, Problem, Subject};
+use ankusa_quarantine::unprotected;
 
 use super::CORE_TIMEOUT;
 

@@ -1,7 +1,7 @@
 //! What the intake log adds to the problems of `status`.
 
 use ankusa_cores::log::Intake;
-use ankusa_records::health::problems::{Code, Listed, Problem, Subject};
+use ankusa_problems::{Code, Listed, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::text::size;
 

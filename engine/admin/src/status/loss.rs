@@ -1,9 +1,9 @@
 //! Reports acknowledged hooks that may already be lost.
 
+use ankusa_api::Nodes;
 use ankusa_cores::Core;
-use ankusa_fleet::host_loss::recent_losses::{self, RecentLoss};
-use ankusa_operations::api::Nodes;
-use ankusa_records::health::problems::{Code, Problem, Severity, Subject};
+use ankusa_host_loss::recent_losses::{self, RecentLoss};
+use ankusa_problems::{Code, Problem, Severity, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::states::PeerState;
 use ankusa_runtime::text::time;

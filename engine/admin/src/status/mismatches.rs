@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ankusa_api::SinkStatus;
 use ankusa_config::Config;
 use ankusa_config::dedupe_key::UrlRule;
-use ankusa_operations::api::SinkStatus;
-use ankusa_records::health::problems::drops::Dropped;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_jobs::drops::Dropped;
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;
 use ankusa_runtime::text::time;

@@ -3,14 +3,13 @@
 
 use std::ops::Range;
 
+use ankusa_api::verdict::missed::{Judged, merge};
+use ankusa_api::verdict::silence;
+use ankusa_api::verdict::warnings::{self, Shown};
+use ankusa_api::{MissedEvents, Resend, Status};
 use ankusa_cores::ingest::MINUTE_MS;
-use ankusa_operations::api::{MissedEvents, Resend, Status};
-use ankusa_operations::verdict::missed::{Judged, merge};
-use ankusa_operations::verdict::silence;
-use ankusa_operations::verdict::warnings::{self, Shown};
-use ankusa_records::WARNING_MS;
-use ankusa_records::health::problems::{Code, Problem, Set, Subject};
-use ankusa_records::health::traffic;
+use ankusa_health::{WARNING_MS, traffic};
+use ankusa_problems::{Code, Problem, Set, Subject};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::gaps::{Cause, join};
@@ -216,8 +215,8 @@ fn problem(outage: &Range<u64>, sources: &[&str]) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use ankusa_api::verdict::missed::Rule;
     use ankusa_config::providers::facts;
-    use ankusa_operations::verdict::missed::Rule;
     use ankusa_runtime::gaps::{Gap, Record};
     use ankusa_runtime::names::SourceId;
 

@@ -47,16 +47,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_api::{AckLatency, BackupStatus, Counters, IntakeStatus, Status, StoreStatus};
 use ankusa_config::WalType;
 use ankusa_cores::log::Intake;
 use ankusa_cores::{Backups, Core, ask};
 use ankusa_delivery::dispatch::GroupStatus;
-use ankusa_operations::api::{
-    AckLatency, BackupStatus, Counters, IntakeStatus, Status, StoreStatus,
-};
-use ankusa_records::health::problems::{Listed, Problem, Scope, drops as stored_drops};
-use ankusa_records::health::readiness;
-use ankusa_records::quarantine::by_source;
+use ankusa_health::readiness;
+use ankusa_jobs::drops as stored_drops;
+use ankusa_problems::{Listed, Problem, Scope};
+use ankusa_quarantine::by_source;
 use ankusa_runtime::metrics::recent::{self, RecentLatency};
 use ankusa_runtime::metrics::{DeliveryResult, Metric, RefusedReason, Registry, SourceRefusal};
 use ankusa_runtime::names::SinkId;

@@ -10,7 +10,7 @@ use ankusa_config::Config;
 use ankusa_config::counts::NearMiss;
 use ankusa_cores::ingest::DUPLICATES;
 use ankusa_cores::{Core, ask};
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;

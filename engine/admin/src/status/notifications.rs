@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api::{NotificationTest, Notifications, NotifiedSink, TestedSink};
 use ankusa_cores::Core;
 use ankusa_fleet::peers;
+use ankusa_health::notifications::test::{self, Outcome};
+use ankusa_health::notifications::{OfPeers, subscribed};
 use ankusa_net::types::StatusCode;
-use ankusa_operations::api::{NotificationTest, Notifications, NotifiedSink, TestedSink};
-use ankusa_records::health::notifications::test::{self, Outcome};
-use ankusa_records::health::notifications::{OfPeers, subscribed};
-use ankusa_records::health::problems::{Code, Listed, Problem, Subject};
+use ankusa_problems::{Code, Listed, Problem, Subject};
 use ankusa_wal::host::LocalFuture;
 use futures_util::StreamExt;
 use serde_json::{Map, Value, json};

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use ankusa_api::Status;
+use ankusa_backup::Placement;
 use ankusa_config::Config;
 use ankusa_cores::log::Obstacle;
 use ankusa_delivery::dispatch::retry::dead_code::cause_named;
-use ankusa_fleet::host_loss::Placement;
-use ankusa_operations::api::Status;
-use ankusa_records::health::problems::{Listed, Problem};
+use ankusa_problems::{Listed, Problem};
 use serde_json::{Value, json};
 
 use super::capacity::Limit;

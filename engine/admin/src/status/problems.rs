@@ -3,12 +3,10 @@
 mod consumers;
 mod remedy;
 
+use ankusa_api::{BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota};
 use ankusa_delivery::dispatch::{AttemptCause, LONG_PAUSE_MS};
-use ankusa_operations::api::{
-    BackupStatus, IntakeStatus, SinkStatus, Status, StoreStatus, TenantAtQuota,
-};
-use ankusa_records::health::problems::{Code, Problem, Severity, Subject};
-use ankusa_records::jobs::backlog;
+use ankusa_jobs::backlog;
+use ankusa_problems::{Code, Problem, Severity, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::states::{BackupState, LogState, Mode, SinkBreaker, StoreState};
@@ -491,7 +489,8 @@ fn last_cause(sink: &SinkStatus) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use ankusa_records::health::problems::Severity::{Error, Warning};
+    use ankusa_problems::Severity::Error;
+    use ankusa_problems::Severity::Warning;
     use serde_json::{Value, json};
 
     use super::*;

@@ -1,8 +1,8 @@
 //! Reports the quarantined hooks of each source. Pure.
 
-use ankusa_records::health::problems::{Code, Problem, Subject};
-use ankusa_records::health::traffic::Report;
-use ankusa_records::quarantine::by_source::Quarantined;
+use ankusa_health::traffic::Report;
+use ankusa_problems::{Code, Problem, Subject};
+use ankusa_quarantine::by_source::Quarantined;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;
 

@@ -1,9 +1,9 @@
 //! Shows the changes of the last reload that are not in effect until a restart. Pure.
 
+use ankusa_api::Status;
 use ankusa_config::Config;
-use ankusa_operations::api::Status;
 use ankusa_operations::reload::data_dir;
-use ankusa_records::health::problems::{Code, Problem, Severity, Subject};
+use ankusa_problems::{Code, Problem, Severity, Subject};
 use ankusa_runtime::advice::Advice;
 
 pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use ankusa_api::Status;
+use ankusa_backup::Placement;
 use ankusa_config::{Config, IntakeType, WalType};
 use ankusa_cores::Core;
 use ankusa_cores::log::Obstacle;
-use ankusa_fleet::host_loss::Placement;
-use ankusa_operations::api::Status;
 use ankusa_runtime::states::{BackupState, Mode};
 
 pub(super) fn placement(core: &Core) -> Placement {

@@ -1,6 +1,6 @@
 //! Limits what the sender of a request can put into a notification. Pure.
 
-use ankusa_records::health::problems::{Code, Listed, Problem, Scope, Subject};
+use ankusa_problems::{Code, Listed, Problem, Scope, Subject};
 use ankusa_runtime::advice::Advice;
 
 const NOT_NOTIFIED: [Code; 3] = [
@@ -43,7 +43,8 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
 
 #[cfg(test)]
 mod tests {
-    use ankusa_records::health::problems::{Set, Severity};
+    use ankusa_problems::Set;
+    use ankusa_problems::Severity;
 
     use super::*;
 

@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use ankusa_api::{MissedReplies, Queue, SinkStatus};
 use ankusa_config::{Config, RetryConfig};
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_limits::Backoff;
-use ankusa_operations::api::{MissedReplies, Queue, SinkStatus};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::names::{SinkId, SourceId};
 use ankusa_runtime::states::SinkBreaker;

@@ -1,7 +1,7 @@
 //! The status for a caller that is limited to tenants. Members are copied by name, so one that is added
 //! to the node's status does not appear here. Pure.
 
-use ankusa_operations::api::{HistoryStatus, Queue, Status, StoreStatus};
+use ankusa_api::{HistoryStatus, Queue, Status, StoreStatus};
 
 /// The sinks, refusals and quotas of `all` are already those of the caller's tenants, as is `quarantined`.
 pub(super) fn narrow(all: Status, quarantined: u64) -> Status {

@@ -4,10 +4,11 @@ mod connects;
 
 use std::cmp::Reverse;
 
-use ankusa_operations::api::{self, Refusals, SourceRefusals};
-use ankusa_operations::verdict::advice::wrong_path;
-use ankusa_records::health::problems::{Code, Problem, Severity, Subject};
-use ankusa_records::health::traffic::{Finding, Report, Silent, UnknownPath, WINDOW_MS};
+use ankusa_api as api;
+use ankusa_api::verdict::advice::wrong_path;
+use ankusa_api::{Refusals, SourceRefusals};
+use ankusa_health::traffic::{Finding, Report, Silent, UnknownPath, WINDOW_MS};
+use ankusa_problems::{Code, Problem, Severity, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::metrics::{RefusalCause as Cause, SourceRefusal as Refusal};
 use ankusa_runtime::names::SourceId;

@@ -6,10 +6,10 @@ use std::fmt::Write;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_api as api;
 use ankusa_config::access::Role;
-use ankusa_operations::api;
-use ankusa_records::health::notifications::{self, Notice, Notices, Notifier};
-use ankusa_records::health::problems::{Code, Effect, Listed, Problem, Severity, Subject};
+use ankusa_health::notifications::{self, Notice, Notices, Notifier};
+use ankusa_problems::{Code, Effect, Listed, Problem, Severity, Subject};
 use ankusa_runtime::metrics::{STATUS_FAMILIES, TENANT_SERIES_MAX};
 use ankusa_wal::{Host, TaskClass};
 use serde_json::json;

@@ -3,8 +3,8 @@
 
 use std::error::Error;
 
+use ankusa_backup::{RunInfo, Stores};
 use ankusa_config::{Config, Secret};
-use ankusa_fleet::host_loss::backup::{RunInfo, Stores};
 use ankusa_fleet::inspect::peers_signed_with;
 use ankusa_recovery::backup::{CatalogError, Folder, ManifestError, SigningKey, catalog};
 use ankusa_runtime::system::System;

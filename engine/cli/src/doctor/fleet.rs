@@ -1,7 +1,7 @@
 //! Checks that Redis accepts claims, and that its settings let it keep the keys.
 
 use ankusa_config::{Config, DedupeScope};
-use ankusa_fleet::dedupe::{Fleet, ServerInfo};
+use ankusa_fleet_dedupe::{Fleet, ServerInfo};
 
 use super::Check;
 

@@ -4,11 +4,11 @@ use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use ankusa_api::Status;
 use ankusa_config::fit::FEW_CORES;
 use ankusa_config::{Config, Cores, Origin, WalType, cpus, descriptors, files};
-use ankusa_operations::api::Status;
 use ankusa_operations::test_hook::transport::local_address;
-use ankusa_records::health::problems::Severity;
+use ankusa_problems::Severity;
 use ankusa_runtime::executor::pinning_warning;
 use ankusa_runtime::text::size;
 use ankusa_wal::disk::preflight::{FsTrust, directory_findings, judge_fs};

@@ -1,8 +1,8 @@
 //! Checks that the intake log reaches back to the backup that a replacement host would restore.
 
+use ankusa_backup::Stores;
 use ankusa_config::{Config, IntakeType};
 use ankusa_cores::log::{Adapter, Topic};
-use ankusa_fleet::host_loss::backup::Stores;
 use ankusa_intake::{AskError, Bounds};
 use ankusa_recovery::backup::Manifest;
 use ankusa_recovery::boot::{LogIdentity, log_identity};

@@ -1,8 +1,8 @@
 //! Finds the backup that an empty data directory would be restored from. Verifies manifests, but not
 //! the objects that they list.
 
-use ankusa_fleet::host_loss::backup::Stores;
-use ankusa_fleet::host_loss::backup::restore::is_damage;
+use ankusa_backup::Stores;
+use ankusa_host_loss::restore::is_damage;
 use ankusa_recovery::restore::search::{self, Found};
 use ankusa_recovery::restore::{self, Plan};
 use ankusa_runtime::text;

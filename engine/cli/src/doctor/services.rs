@@ -1,9 +1,9 @@
 //! Checks the intake log and the object stores with the node's own clients and credentials.
 
+use ankusa_backup::Stores;
 use ankusa_bucket::Traffic;
 use ankusa_config::{Config, IntakeConfig, IntakeType, WalType};
 use ankusa_cores::log::{Adapter, BucketLog, Topic, access};
-use ankusa_fleet::host_loss::backup::Stores;
 use ankusa_intake::{AskError, Verified};
 use ankusa_runtime::system::System;
 use futures_lite::future::block_on;

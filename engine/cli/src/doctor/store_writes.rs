@@ -6,10 +6,10 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ankusa_backup::{Role, Store};
 use ankusa_bucket::Traffic;
 use ankusa_config::Config;
 use ankusa_cores::log::VERSIONING_ADVICE;
-use ankusa_fleet::host_loss::backup::{Role, Store};
 use ankusa_recovery::backup::folder::{Bucket, Condition, read_small};
 use ankusa_recovery::backup::{Folder, LocalFolder, hex};
 use ankusa_recovery::objects::BackupStore;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ankusa_backup::is_on_system_disk;
 use ankusa_config::{Config, ConfigError, Env};
-use ankusa_fleet::host_loss::is_on_system_disk;
 use ankusa_runtime::directory_store::{choose_id, mark, mark_name};
 use ankusa_runtime::names::shell_word;
 use clap::Args;

@@ -10,7 +10,7 @@ use ankusa_config::fit::free_bytes;
 use ankusa_config::{Config, Env, IntakeType};
 use ankusa_fleet::Place;
 use ankusa_fleet::configuration::record::{FindError, Record};
-use ankusa_fleet::host_loss::backup::restore::{self, Choice};
+use ankusa_host_loss::restore::{self, Choice};
 use ankusa_operations::offline::{self, RecoverError};
 use ankusa_runtime::system::System;
 use ankusa_runtime::{eprintln, text};

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use ankusa_api::Status;
 use ankusa_config::acme::DEFAULT_DIRECTORY;
 use ankusa_config::{Config, DEFAULT_FILE, Env};
-use ankusa_fleet::host_loss::takeover::liveness::OWNER_RUNNING;
-use ankusa_operations::api::Status;
+use ankusa_host_loss::takeover::liveness::OWNER_RUNNING;
 use ankusa_runtime::{eprint, eprintln};
 use clap::Args;
 use serde_json::Value;

@@ -5,12 +5,12 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
+use ankusa_api::{Nodes, Status};
 use ankusa_config::edit::{Action, Edit, items};
 use ankusa_config::managed::as_written;
 use ankusa_config::{Config, Env, Fault, Origin, Problem};
-use ankusa_operations::api::{Nodes, Status};
 use ankusa_operations::reload::requests::{Report, file_sha256};
-use ankusa_records::health::problems::Code;
+use ankusa_problems::Code;
 use ankusa_runtime::eprintln;
 use ankusa_runtime::states::PeerState;
 use serde_json::{Value, json};

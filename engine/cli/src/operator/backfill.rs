@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ankusa_operations::api::{Backfill, BackfillRun, Names, to_value};
+use ankusa_api::{Backfill, BackfillRun, Names, to_value};
 use clap::Args;
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use ankusa_operations::api::Cancellation;
-use ankusa_records::jobs::scan::cancel::EXAMPLES_MAX;
+use ankusa_api::Cancellation;
+use ankusa_jobs::scan::cancel::EXAMPLES_MAX;
 use ankusa_runtime::eprintln;
 use clap::Args;
 use serde_json::{Value, json};

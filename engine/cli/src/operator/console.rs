@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use ankusa_operations::api::SignIn;
+use ankusa_api::SignIn;
 use ankusa_operations::test_hook::transport::local_address;
 use ankusa_runtime::eprintln;
 

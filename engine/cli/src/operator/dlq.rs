@@ -1,8 +1,6 @@
 //! `dlq list | causes | purge`.
 
-use ankusa_operations::api::{
-    DeadLetter, DeadLetterCause, DeadLetterCauses, DeadLetterPurge, Names,
-};
+use ankusa_api::{DeadLetter, DeadLetterCause, DeadLetterCauses, DeadLetterPurge, Names};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::names::name_options;
 use ankusa_runtime::text::counted;
@@ -78,7 +76,7 @@ pub(crate) fn run(context: &mut Context<'_>, command: DlqCommand) -> Result<(), 
                     node_of(&page.json, "items", row),
                     path(item.names.parts()),
                     date(item.died_at),
-                    text(ankusa_operations::api::Details::requests(
+                    text(ankusa_api::Details::requests(
                         item.details.as_ref(),
                         item.attempts,
                     )),

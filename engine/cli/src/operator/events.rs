@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ankusa_operations::api::{Erasure, Event, Events};
+use ankusa_api::{Erasure, Event, Events};
 use ankusa_runtime::text::counted;
 use ankusa_runtime::{element_id, eprintln, escape};
 use ankusa_wal::HookId;

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use ankusa_operations::api::{HookHistory, Names, Search, WaitingDelivery};
+use ankusa_api::{HookHistory, Names, Search, WaitingDelivery};
 use ankusa_runtime::eprintln;
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
@@ -391,7 +391,7 @@ pub(super) fn waiting_table(items: &[WaitingDelivery], response: &Value) -> Stri
             crate::scope::node_of(response, "items", row),
             path(item.names.parts()),
             date(item.received_at),
-            text(ankusa_operations::api::Details::requests(
+            text(ankusa_api::Details::requests(
                 item.details.as_ref(),
                 item.attempts,
             )),

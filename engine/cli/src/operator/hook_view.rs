@@ -1,7 +1,7 @@
 //! Formats the history of one hook for a terminal. Pure.
 
-use ankusa_operations::api::{Delivery, HookHistory};
-use ankusa_records::jobs::scan::history::EventView as HistoryEvent;
+use ankusa_api::{Delivery, HookHistory};
+use ankusa_jobs::scan::history::EventView as HistoryEvent;
 use ankusa_routing::dedupe::Chunks;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -28,8 +28,8 @@ mod tenant;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
+use ankusa_api::{Names, Status, to_value};
 use ankusa_config::Config;
-use ankusa_operations::api::{Names, Status, to_value};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::exit::Exit;
 use clap::Args;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ankusa_operations::api::{FleetNode, Nodes, Rescue};
+use ankusa_api::{FleetNode, Nodes, Rescue};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::states::{PeerState, RescueState};
 use ankusa_runtime::text::{counted, duration};

@@ -1,8 +1,8 @@
 //! Prints problems and their advice, for `status`, `report` and `doctor`.
 
+use ankusa_api::{Problem, Status};
 use ankusa_config::Config;
-use ankusa_operations::api::{Problem, Status};
-use ankusa_records::health::problems::Severity;
+use ankusa_problems::Severity;
 use ankusa_runtime::advice::{Advice, Layout, wrap};
 use ankusa_runtime::text::counted;
 use serde_json::Value;

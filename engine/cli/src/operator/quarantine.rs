@@ -1,7 +1,7 @@
 //! `quarantine list | release | purge`.
 
+use ankusa_api::{QuarantinePurge, Quarantined};
 use ankusa_cores::ingest::reason_labels;
-use ankusa_operations::api::{QuarantinePurge, Quarantined};
 use ankusa_runtime::text::counted;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};

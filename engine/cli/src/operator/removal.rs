@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use ankusa_operations::api::{Backlogs, WaitingDelivery};
-use ankusa_records::jobs::backlog::Backlog;
-use ankusa_records::jobs::scan::unfinished::RUNNING_MS;
+use ankusa_api::{Backlogs, WaitingDelivery};
+use ankusa_jobs::backlog::Backlog;
+use ankusa_jobs::scan::unfinished::RUNNING_MS;
 use ankusa_runtime::text::counted;
 use serde_json::json;
 

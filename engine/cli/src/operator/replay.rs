@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use ankusa_operations::api::{DryRun, Replay, Replays};
-use ankusa_records::jobs::redrive::{RATE_AUTO, restored};
+use ankusa_api::{DryRun, Replay, Replays};
+use ankusa_jobs::redrive::{RATE_AUTO, restored};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::text::counted;
 use clap::{Args, Subcommand};

@@ -1,7 +1,7 @@
 //! Explains why a replay or release would send fewer hooks than the operator expects.
 
-use ankusa_operations::api::{Backlogs, DryRun, Names, Status};
-use ankusa_records::quarantine::by_source;
+use ankusa_api::{Backlogs, DryRun, Names, Status};
+use ankusa_quarantine::by_source;
 use ankusa_runtime::eprintln;
 use ankusa_runtime::text::counted;
 

@@ -4,13 +4,11 @@ mod settle;
 
 use std::time::{Duration, Instant};
 
-use ankusa_operations::api::{
-    DownPeriod, Finding, InexactPeriod, MissedEvents, Report, Verdict, to_value,
-};
-use ankusa_operations::verdict::advice::{self, explain_all};
-use ankusa_operations::verdict::missed::SOURCES_MAX;
-use ankusa_records::counts::Cause as Inexact;
-use ankusa_records::jobs::scan::unfinished::RUNNING_MS;
+use ankusa_api::verdict::advice::{self, explain_all};
+use ankusa_api::verdict::missed::SOURCES_MAX;
+use ankusa_api::{DownPeriod, Finding, InexactPeriod, MissedEvents, Report, Verdict, to_value};
+use ankusa_health::counts::Cause as Inexact;
+use ankusa_jobs::scan::unfinished::RUNNING_MS;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::gaps::{Cause, UNNAMED};
 use clap::Args;

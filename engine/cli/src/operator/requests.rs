@@ -1,6 +1,6 @@
 //! The queries and request bodies that the commands send. Members that are `None` are left out.
 
-use ankusa_operations::api::Names;
+use ankusa_api::Names;
 use serde::Serialize;
 use serde_json::Value;
 

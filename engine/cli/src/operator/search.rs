@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use ankusa_operations::api::Events;
-use ankusa_records::jobs::scan::dead_letters::received_ms;
+use ankusa_api::Events;
+use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_runtime::eprintln;
 use ankusa_runtime::text::counted;
 use ankusa_wal::HookId;

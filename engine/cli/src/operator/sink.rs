@@ -1,6 +1,6 @@
 //! `sink pause | resume | retry | test | schema`.
 
-use ankusa_operations::api::{Names, Sink, Source};
+use ankusa_api::{Names, Sink, Source};
 use clap::{Args, Subcommand};
 
 use super::requests::SinkChange;

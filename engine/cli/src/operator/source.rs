@@ -4,11 +4,9 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use ankusa_api::{Names, Sink, Source, SourceChange, SourcePlan, SourceSummary, to_value};
 use ankusa_config::managed::{WrittenSource, read_sources, redact_literals};
 use ankusa_config::{ConfigError, Env, REDACTED};
-use ankusa_operations::api::{
-    Names, Sink, Source, SourceChange, SourcePlan, SourceSummary, to_value,
-};
 use ankusa_runtime::eprintln;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
+use ankusa_api::{Sink, Source, SourceChange, SourcePlan, SourceSummary};
 use ankusa_config::edit::{Action, Edit};
 use ankusa_config::managed::{as_written, differences, redact_literals};
-use ankusa_operations::api::{Sink, Source, SourceChange, SourcePlan, SourceSummary};
 use ankusa_runtime::eprintln;
 use serde_json::{Value, json};
 

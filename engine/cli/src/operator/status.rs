@@ -1,10 +1,10 @@
 //! `status`: the health of the node on one screen.
 
-use ankusa_operations::api::{
+use ankusa_api::{
     AckLatency, Acknowledgement, BackupStatus, Counters, IntakeStatus, NodeStatus,
     NotificationTest, Pace, Refusals, SinkStatus, SourceRefusals, Status, StoreStatus, UnknownPath,
 };
-use ankusa_records::health::problems::Code;
+use ankusa_problems::Code;
 use ankusa_runtime::text::{counted, duration, size};
 
 use super::{Context, Failure, Format, problems};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ankusa_operations::api::{DebouncedDelivery, Events, Names};
+use ankusa_api::{DebouncedDelivery, Events, Names};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::text::counted;
 

@@ -1,7 +1,7 @@
 //! The meaning of `--source` and `--sink` without `--tenant`: that name in any tenant. A list shows
 //! all matches. A command that changes something requires that they belong to one tenant.
 
-use ankusa_operations::api::{Names, Tenant, Tenants};
+use ankusa_api::{Names, Tenant, Tenants};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::names::name_options;
 use ankusa_runtime::text::counted;

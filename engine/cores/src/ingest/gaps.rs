@@ -1,4 +1,4 @@
-//! What one core has noticed for the node's record of gaps. `ankusa_records::health::gaps` collects it every second.
+//! What one core has noticed for the node's record of gaps. `ankusa_health::gaps` collects it every second.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -53,6 +53,7 @@ pub use pipeline::{
     Ingest, IngestLimits, IngestParts, Observer, Readiness, Services, StartupIngest,
     StartupRefusals,
 };
+pub use quarantine::delete::{delete_quarantined, quarantined_bytes};
 pub use quarantine::{
     Entry, NotReleased, Quarantine, QuarantineLimits, Released, Usage, UsageBySource,
     quarantine_keys,

@@ -1,6 +1,6 @@
 //! Counts accepted and refused requests by source, and hooks for paths that no source has.
 //!
-//! Each core counts for itself. `ankusa_records::health::traffic` periodically takes the counts of all cores.
+//! Each core counts for itself. `ankusa_health::traffic` periodically takes the counts of all cores.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

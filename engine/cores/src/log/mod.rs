@@ -2,7 +2,7 @@
 //!
 //! This module owns the adapter and the readiness `Status`. The state that the commit path needs
 //! is in [`NodeLog`]. Publishing and the result of each hook belong to `ankusa_commit::dual`, and
-//! replay belongs to `ankusa_fleet::host_loss::recovery`.
+//! replay belongs to `ankusa_host_loss::recovery`.
 //!
 //! [`Intake::open`] runs on the main thread before the cores are pinned. Core 0 updates the status.
 

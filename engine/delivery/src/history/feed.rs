@@ -1,6 +1,6 @@
 //! Collects the events of one shard for the history on disk.
 //!
-//! The core only copies a few fields into a batch. `ankusa_records::history` takes the batch several times
+//! The core only copies a few fields into a batch. `ankusa_events::history` takes the batch several times
 //! a second, and its threads encode and write it.
 
 use std::collections::VecDeque;

@@ -15,7 +15,7 @@ use ankusa_config::Config;
 use ankusa_config::snapshot::Snapshot;
 use ankusa_cores::{Hold, RetentionHold};
 use ankusa_limits::Backoff;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_recovery::backup::owner;
 use ankusa_ring::lock;
 use ankusa_runtime::FlagFile;

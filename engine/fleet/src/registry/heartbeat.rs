@@ -4,8 +4,9 @@ use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_records::jobs::backlog;
-use ankusa_records::quarantine::unprotected;
+use ankusa_host_loss::recent_losses;
+use ankusa_jobs::backlog;
+use ankusa_quarantine::unprotected;
 use ankusa_ring::lock;
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::names::SourceId;
@@ -15,7 +16,6 @@ use super::directory::Directory;
 use super::node::must_announce;
 use super::profile::{LogName, Profile};
 use super::{Heartbeat, Unfinished, absence};
-use crate::host_loss::recent_losses;
 use crate::rescue::record::Stage;
 use crate::{Fleet, peers};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ankusa_host_loss::recent_losses::RecentLoss;
 use ankusa_runtime::states::{PeerState, Presence};
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,6 @@ use super::directory::hour_of;
 use super::profile::{LogName, Profile};
 use super::search::Activity;
 use super::{Unfinished, View};
-use crate::host_loss::recent_losses::RecentLoss;
 use crate::rescue::record::{Record, Stage};
 use crate::retire::Retirement;
 

@@ -6,6 +6,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_backup::last_run::is_registered;
+use ankusa_backup::log_trim::first_needed;
 use ankusa_cores::log::{BucketLog, ROOT};
 use ankusa_intake::AskError;
 use ankusa_recovery::backup::{Manifest, owner};
@@ -14,8 +16,6 @@ use ankusa_runtime::states::{PeerState, Presence};
 
 use super::node::BackupSummary;
 use super::{NODES_MAX, Node, Registry, View};
-use crate::host_loss::backup::last_run::is_registered;
-use crate::host_loss::log_trim::first_needed;
 use crate::place::{Backup, Place};
 use crate::{Fleet, is_node_id, rescue};
 

@@ -2,8 +2,8 @@
 
 use ankusa_config::Config;
 use ankusa_cores::Core;
-use ankusa_records::health::lifecycle;
-use ankusa_records::jobs::redrive;
+use ankusa_health::lifecycle;
+use ankusa_jobs::redrive;
 use ankusa_wal::State;
 use serde::{Deserialize, Serialize};
 

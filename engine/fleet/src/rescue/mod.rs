@@ -23,6 +23,7 @@ use std::io;
 use std::sync::Mutex;
 
 use ankusa_commit::rows::RowError;
+use ankusa_host_loss::lost_periods::{self, Loss};
 use ankusa_intake::AskError;
 use ankusa_ring::lock;
 use ankusa_runtime::objects::StoreError;
@@ -34,7 +35,6 @@ use self::record::Record;
 use super::registry::Node;
 use super::registry::directory::Directory;
 use super::{Fleet, Timeout};
-use crate::host_loss::lost_periods::{self, Loss};
 
 pub use own_backup::BackupHooks;
 pub use record::Stage;
@@ -66,7 +66,7 @@ pub enum RescueError {
     #[error(
         "cannot write the lost period to Redis, so resent events would be dropped as duplicates: {0}"
     )]
-    Redis(#[from] crate::dedupe::FleetError),
+    Redis(#[from] ankusa_fleet_dedupe::FleetError),
     #[error("the rescuer cannot read the settings log")]
     Settings,
     #[error(transparent)]

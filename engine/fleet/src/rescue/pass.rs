@@ -8,6 +8,7 @@ use ankusa_config::fit::HOOK_BYTES;
 use ankusa_cores::ingest::quarantine_keys;
 use ankusa_cores::log::Intake;
 use ankusa_delivery::End;
+use ankusa_host_loss::lost_periods::{self, Loss};
 use ankusa_intake::{AskError, Bounds, From, IntakeLog, ReplayRequest, Replayed};
 use ankusa_limits::budget::HOOKS_MIN;
 use ankusa_recovery::apply::{is_present, why_unreadable};
@@ -26,7 +27,6 @@ use super::writer::Writer;
 use super::{Lease, RescueError};
 use crate::counts::RescuedCounts;
 use crate::erasures::ErasuresError;
-use crate::host_loss::lost_periods::{self, Loss};
 use crate::place::Backup;
 use crate::registry::{Heartbeat, Unfinished};
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_delivery::dispatch::EarlierEnd;
+use ankusa_host_loss::recovery::ended_bytes_max;
 use ankusa_intake::Replayed;
 use ankusa_recovery::CurrentSources;
 use ankusa_recovery::apply::{Grouping, Subject};
@@ -21,7 +22,6 @@ use super::router::{Router, first_state};
 use super::scratch::BackupShard;
 use super::store::Copy;
 use crate::Fleet;
-use crate::host_loss::recovery::ended_bytes_max;
 
 /// The memory for a delivery while its order is checked.
 const CANDIDATE_BYTES: usize = size_of::<Candidate>() + 2 * size_of::<Member>();

@@ -3,13 +3,13 @@
 //! A *pass* reads one backup and some ranges of the intake log, shard by shard: first the shard's
 //! live hooks by seq, then its records by partition and position. It copies them by their time of receipt.
 
+use ankusa_host_loss::recent_losses::RecentLoss;
 use ankusa_intake::Bounds;
-use ankusa_records::health::problems::Loss;
+use ankusa_problems::Loss;
 use ankusa_recovery::backup::Manifest;
 use ankusa_runtime::text::time;
 use serde::{Deserialize, Serialize};
 
-use crate::host_loss::recent_losses::RecentLoss;
 use crate::place::Backup;
 
 const FAULTS_MAX: usize = 20;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ankusa_config::Config;
 use ankusa_delivery::dispatch::NO_SOURCE;
+use ankusa_host_loss::recovery::current_sources::ConfiguredSources;
 use ankusa_intake::Replayed;
 use ankusa_recovery::CurrentSources;
 use ankusa_recovery::resume::SinkNames;
@@ -13,7 +14,6 @@ use ankusa_wal::{Envelope, planted};
 
 use super::scratch;
 use super::store::Copy;
-use crate::host_loss::recovery::current_sources::ConfiguredSources;
 
 pub(super) struct Router {
     pub(super) config: Arc<Config>,

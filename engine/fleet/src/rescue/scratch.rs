@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_cores::shard::store_config;
+use ankusa_fleet_dedupe::wall_ms;
 use ankusa_intake::{Replayed, wait_for};
 use ankusa_limits::budget::Headroom;
 use ankusa_recovery::backup::manifest::ShardEntry;
@@ -25,7 +26,6 @@ use ankusa_wal::store::envelope_of_record;
 use ankusa_wal::{Host, OpenError, SegmentId, Seq, ShardId, State, TaskClass, segment_files};
 
 use super::RescueError;
-use crate::dedupe::wall_ms;
 
 const DIR: &str = "rescue";
 const SYNC_BYTES: usize = 256 << 10;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ankusa_host_loss::lost_periods::LostPeriods;
 use ankusa_ring::lock;
 use ankusa_runtime::states::PeerState;
 use ankusa_wal::planted;
@@ -11,7 +12,6 @@ use ankusa_wal::planted;
 use super::record::{OwnBackup, Record, Stage};
 use super::signs::{Mark, Sign};
 use super::{Lease, RescueError, pass, scratch};
-use crate::host_loss::lost_periods::LostPeriods;
 use crate::registry::directory::Directory;
 use crate::registry::{Node, View, WATCH_MS};
 use crate::{Fleet, peers, retire};

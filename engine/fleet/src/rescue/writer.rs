@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ankusa_host_loss::{lost_periods, recent_losses};
 use ankusa_runtime::states::PeerState;
 use ankusa_runtime::system::Size;
 
@@ -22,7 +23,6 @@ use super::scratch::Scratch;
 use super::sorter::{CHUNK_BYTES, Sorter};
 use super::store::{self, Copy, Limit, Written};
 use super::{Lease, RescueError};
-use crate::host_loss::{lost_periods, recent_losses};
 
 /// A group of copies is small, so that it delays a group of new hooks only briefly.
 const GROUP_HOOKS: usize = 8;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use ankusa_backup::stores::SetupError;
 use ankusa_commit::rows::Batch;
 use ankusa_config::Config;
 use ankusa_intake::Answering;
@@ -14,7 +15,6 @@ use ankusa_runtime::system::System;
 use super::log::Remote;
 use super::replica::{Proposal, Replica, Row};
 use super::{Fault, PAUSE, PENDING_PAUSE, SOURCE, SettingsError, local};
-use crate::host_loss::backup::stores::SetupError;
 use crate::place::{Place, SHARED};
 use crate::{Fleet, Timeout, managed, startup};
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use ankusa_commit::rows::{Batch, table};
 use ankusa_config::{Config, managed};
 use ankusa_cores::Core;
-use ankusa_records::health::readiness;
+use ankusa_health::readiness;
 use ankusa_runtime::metrics::{BackfillFault, Metric};
 use ankusa_runtime::names::SourceId;
 use ankusa_wal::{Host, TaskClass};

@@ -1,7 +1,7 @@
 //! Tells what can keep a copy of an erased body after the node has removed its own.
 
 use ankusa_cores::Core;
-use ankusa_records::archive::Archive;
+use ankusa_events::archive::Archive;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::states::PeerState;
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_cores::Core;
+use ankusa_events::erase::{self, EraseError, Erased};
 use ankusa_fleet::{ErasuresError, Fleet};
-use ankusa_records::erase::{self, EraseError, Erased};
 use ankusa_wal::HookId;
 
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use ankusa_fleet::host_loss::lost_periods::WriteError;
+use ankusa_host_loss::lost_periods::WriteError;
 use ankusa_recovery::{PortError, Refusal};
 use ankusa_wal::data_dir::HomeError;
 use ankusa_wal::{OpenError, ShardId};
@@ -56,7 +56,7 @@ pub enum RecoverError {
     OtherBackup(ankusa_fleet::rescue::RescueError),
     #[error(
         "the node's prefix in backup.store cannot be read, or belongs to a different store. In that case, {}",
-        ankusa_fleet::host_loss::DRAIN_THEN_RESTORE
+        ankusa_host_loss::DRAIN_THEN_RESTORE
     )]
     OtherPrefix,
     #[error("cannot store a quarantined hook: {0}")]

@@ -7,11 +7,11 @@
 use std::path::Path;
 use std::rc::Rc;
 
+use ankusa_backup::log_trim::first_needed;
 use ankusa_cores::shard::Shard;
-use ankusa_fleet::host_loss::log_trim::first_needed;
-use ankusa_fleet::host_loss::lost_periods::{Loss, LostPeriods, WriteError, newest_quarantined_ms};
+use ankusa_health::QuarantineLoss;
+use ankusa_host_loss::lost_periods::{Loss, LostPeriods, WriteError, newest_quarantined_ms};
 use ankusa_intake::{From, IntakeLog, ReplayRequest, gap_start};
-use ankusa_records::QuarantineLoss;
 use ankusa_recovery::backup::Manifest;
 use ankusa_recovery::{Options, Summary};
 use ankusa_wal::data_dir::StoreOrigin;

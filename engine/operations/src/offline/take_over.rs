@@ -1,10 +1,10 @@
 //! The steps that `ankusa take-over` adds to a recovery.
 
+use ankusa_backup::log_trim::first_needed;
 use ankusa_config::Config;
 use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_fleet::host_loss::log_trim::first_needed;
-use ankusa_fleet::host_loss::takeover::Survey;
 use ankusa_fleet::rescue::BackupHooks;
+use ankusa_host_loss::takeover::Survey;
 use ankusa_recovery::Stamp;
 use ankusa_recovery::boot::History;
 use ankusa_runtime::eprintln;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ankusa_config::{Config, Routing, SourceConfig};
-use ankusa_records::jobs::backlog::WARNINGS_MAX;
+use ankusa_jobs::backlog::WARNINGS_MAX;
 
 /// A sink with more changed keys than this is named once. Adding or removing a sink changes all its keys.
 const SINK_KEYS_MAX: usize = 3;

@@ -17,7 +17,7 @@ use ankusa_config::acme::Acme;
 use ankusa_config::{CertificateError, PemFiles, TlsConfig};
 use ankusa_fleet::Fleet;
 use ankusa_net::tls::CurrentIdentity;
-use ankusa_records::health::problems::{CertificateProblem, Code, Problem, Severity, Subject};
+use ankusa_problems::{CertificateProblem, Code, Problem, Severity, Subject};
 use ankusa_ring::lock;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::escape;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ankusa_config::PemFiles;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 
 use super::shared::Shared;

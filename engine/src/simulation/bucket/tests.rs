@@ -421,7 +421,9 @@ fn a_retired_node_leaves_no_hook_in_the_log() {
 
 #[test]
 fn a_discarded_mismatch_fails_the_report_of_its_day_after_a_month_and_a_restore() {
-    use ankusa_records::health::problems::drops::{self, Cause, Dropped};
+    use ankusa_jobs::drops;
+    use ankusa_jobs::drops::Cause;
+    use ankusa_jobs::drops::Dropped;
     const DAY_MS: u64 = 86_400_000;
     with_nodes(1, "1s", |world, _| {
         let process = Handle(0).process();

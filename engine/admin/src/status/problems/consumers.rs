@@ -1,8 +1,8 @@
 //! The problems of a consumer that its breaker does not show. Pure.
 
+use ankusa_api::SinkStatus;
 use ankusa_delivery::dispatch::AttemptCause;
-use ankusa_operations::api::SinkStatus;
-use ankusa_records::health::problems::{Code, Problem, Subject};
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::metrics::ReplyResult;
 use ankusa_runtime::states::SinkBreaker;
 

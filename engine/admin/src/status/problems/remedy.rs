@@ -2,8 +2,8 @@
 //! named only with its condition and its effect. A next step never quotes a sender, because notifications
 //! neutralize mentions and links only in the message. Pure.
 
+use ankusa_api::SinkStatus;
 use ankusa_delivery::dispatch::AttemptCause;
-use ankusa_operations::api::SinkStatus;
 use ankusa_runtime::advice::Advice;
 
 /// A sentence to append to a message.

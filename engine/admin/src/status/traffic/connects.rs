@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use ankusa_health::traffic::FailedRun;
 use ankusa_net::server::ConnectFailure;
-use ankusa_records::health::problems::{Code, Problem, Subject};
-use ankusa_records::health::traffic::FailedRun;
+use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 
 pub(super) fn problem(runs: &[FailedRun]) -> Option<Problem> {

@@ -1,6 +1,6 @@
 //! `ankusa report --settle`: lists the open gaps, and records that they have been dealt with.
 
-use ankusa_operations::api::{MissedEvents, Settled};
+use ankusa_api::{MissedEvents, Settled};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::gaps::UNNAMED;
 use ankusa_runtime::text::counted;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use ankusa_api::Names;
 use ankusa_config::{Routing, SourceConfig, VerifyConfig};
 use ankusa_cores::ingest::{Element, is_kept};
-use ankusa_operations::api::Names;
 use ankusa_routing::{SplitError, SplitLimits, never_yield};
 use ankusa_syntax::{BATCH_ID, describes_body, same_name};
 use ankusa_wal::format::envelope;
@@ -122,7 +122,7 @@ impl Sample {
         head.headers
             .retain(|[name, _]| !describes_body(name.as_bytes(), &signatures));
         let content_type = ankusa_cores::ingest::content_type(self.content_type.as_bytes(), rule);
-        head.content_type = ankusa_operations::api::lossy(content_type);
+        head.content_type = ankusa_api::lossy(content_type);
         head.dedupe_key = None;
         let sample = |element: Element| {
             let mut sample = Sample {
@@ -130,9 +130,7 @@ impl Sample {
                 ..head.clone()
             };
             element.visit(&mut |name, value| {
-                sample
-                    .headers
-                    .push([name, value].map(ankusa_operations::api::lossy))
+                sample.headers.push([name, value].map(ankusa_api::lossy))
             });
             let flaw = element.flaw().cloned();
             if flaw.is_some() {

@@ -6,9 +6,9 @@ mod report;
 
 use std::io;
 
+use ankusa_api::{Names, Preview, Sink, Source, to_value};
 use ankusa_config::{Config, ConfigError, resolved};
 use ankusa_delivery::sinks::preview::preview;
-use ankusa_operations::api::{Names, Preview, Sink, Source, to_value};
 use ankusa_operations::test_hook::header;
 use ankusa_runtime::eprintln;
 use ankusa_wal::Envelope;

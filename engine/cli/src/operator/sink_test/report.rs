@@ -1,6 +1,6 @@
 //! The output of `sink test`. Pure.
 
-use ankusa_operations::api::{Preview, SinkPreview};
+use ankusa_api::{Preview, SinkPreview};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;

@@ -4,6 +4,7 @@
 //! encrypted copy; otherwise the request gets 503, but stays in quarantine. At a limit, new requests are refused;
 //! nothing is evicted. Quarantined hooks claim no dedupe key.
 
+pub(super) mod delete;
 mod entry;
 mod limits;
 mod release;

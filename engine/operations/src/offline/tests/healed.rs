@@ -1,6 +1,6 @@
 //! Tests that repair damaged acknowledged data from the intake log.
 
-use ankusa_fleet::host_loss::recovery::heal::heal;
+use ankusa_host_loss::recovery::heal::heal;
 use ankusa_wal::disk::blocking::{BlockingDisk, block_on};
 use ankusa_wal::offline::{self, DumpItem, DumpOptions};
 

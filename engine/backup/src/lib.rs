@@ -1,0 +1,123 @@
+//! Takes backups of a running node, and restores an empty data directory.
+//!
+//! Each backup store has its own worker thread, schedule and state, so one store never waits for the
+//! other. A core only takes a checkpoint and pins its segments (`pins`). Other threads read the
+//! state through [`Backups`]. The age of a backup counts from its start, because hooks acknowledged
+//! later may not be in it. The backup format is defined in `ankusa-recovery`.
+
+#![warn(unreachable_pub, clippy::print_stderr)]
+
+mod copy;
+mod early;
+pub mod last_run;
+mod location;
+pub mod log_trim;
+mod placement;
+pub mod stores;
+mod throttle;
+mod worker;
+
+pub(crate) mod pins;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use ankusa_config::Config;
+use ankusa_cores::shard::home::HomeKeeper;
+use ankusa_cores::{Backups, Message, Shared};
+use ankusa_runtime::mesh::Mesh;
+use ankusa_runtime::metrics::{Metric, Registry};
+use ankusa_runtime::system::System;
+
+pub use last_run::RunInfo;
+pub use location::location;
+pub use pins::BeforeCheckpoint;
+pub use placement::{Placement, is_on_system_disk};
+pub use stores::{Role, SetupError, Store, Stores, Unavailable};
+
+/// Limit on queued backup requests. Further requests are refused.
+const REQUESTS_MAX: usize = 16;
+
+/// Starts one worker per store if backups are enabled. The first backup follows [`Backups::begin`].
+///
+/// # Errors
+/// A store is misconfigured, or a thread cannot be started.
+pub fn start(
+    system: &System,
+    config: &Config,
+    home: &HomeKeeper,
+    mesh: &Mesh<Message>,
+    registry: &Arc<Registry>,
+    before_checkpoint: BeforeCheckpoint,
+) -> Result<Backups, String> {
+    if !config.backup.enabled {
+        return Ok(Backups::off());
+    }
+    let key = stores::signing_key(config);
+    let key = key.ok_or("backup.signing_key is not set")?;
+    let config = Arc::new(config.clone());
+    let no_thread = |error| format!("cannot start a backup thread: {error}");
+    let start = |role, secondary| -> Result<Backups, String> {
+        let store = worker::open_store(system, &config, role).map_err(|error| error.to_string())?;
+        let shared = Arc::new(Shared {
+            max_age_ms: config.backup.max_age_ms,
+            require_fresh: config.backup.require_fresh,
+            place: store.objects.folder(&config.store_prefix()).describe(),
+            bytes_per_s: config.backup.bytes_per_s.into(),
+            secondary,
+            ..Shared::default()
+        });
+        let (requests, inbox) = sync_channel(REQUESTS_MAX);
+        worker::start(worker::Parts {
+            system: system.clone(),
+            config: Arc::clone(&config),
+            store,
+            key: key.clone(),
+            home: home.clone(),
+            mesh: mesh.clone(),
+            registry: Arc::clone(registry),
+            shared: Arc::clone(&shared),
+            inbox,
+            before_checkpoint,
+        })
+        .map_err(no_thread)?;
+        let requests = Some(requests);
+        Ok(Backups { shared, requests })
+    };
+    let secondary = config.backup.secondary.as_ref();
+    let secondary = secondary.map(|_| start(Role::Secondary, None));
+    let backups = start(Role::Primary, secondary.transpose()?)?;
+    let (shared, registry) = (Arc::downgrade(&backups.shared), Arc::clone(registry));
+    let own = system.clone();
+    system
+        .spawn("backup-age", move || report_ages(&own, &shared, &registry))
+        .map_err(no_thread)?;
+    Ok(backups)
+}
+
+/// Updates the age gauges every second. The workers cannot do this, because they block when a store
+/// hangs. Without a backup, the age is that of the process.
+fn report_ages(system: &System, primary: &Weak<Shared>, registry: &Registry) {
+    let started_ms = system.wall_ms();
+    let age = |at_ms| {
+        system
+            .wall_ms()
+            .saturating_sub(if at_ms == 0 { started_ms } else { at_ms })
+    };
+    while let Some(primary) = primary.upgrade() {
+        let secondary = primary.secondary.as_ref().map(|store| &store.shared);
+        let mut newest_ms = 0;
+        for (label, store) in std::iter::once(&primary).chain(secondary).enumerate() {
+            let at_ms = store.newest_ms.load(Ordering::SeqCst);
+            registry.node_set_series(Metric::BackupStoreAge, label, age(at_ms));
+            newest_ms = newest_ms.max(at_ms);
+        }
+        registry.node_set(Metric::BackupAge, age(newest_ms));
+        system.sleep(Duration::from_secs(1));
+    }
+}

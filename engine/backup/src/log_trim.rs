@@ -1,0 +1,143 @@
+//! Trims the intake log in `backup.store` behind the node's backups. Blocking; runs on its own thread.
+//!
+//! The log keeps every record that a restore of any backup in either store would replay.
+
+use std::error::Error;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use ankusa_cores::log::BucketLog;
+use ankusa_cores::{Backups, Core, LastRun};
+use ankusa_problems::{Code, Problem, Subject};
+use ankusa_recovery::backup::{Manifest, catalog};
+use ankusa_ring::lock;
+use ankusa_runtime::system::System;
+use ankusa_wal::planted;
+
+use crate::stores::Stores;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+struct Trimmer {
+    /// The identity and the floor of the last complete trim.
+    done: (String, u64),
+    /// The incarnation of a replacement without a backup, and when it was first seen.
+    pin: Option<(u64, Instant)>,
+}
+
+/// The first position of the log `identity` that a restore of this backup reads.
+pub fn first_needed(manifest: &Manifest, identity: &str) -> u64 {
+    let is_same = manifest.store.intake_log.as_deref() == Some(identity);
+    let next = manifest
+        .offset()
+        .filter(|_| is_same)
+        .map_or(0, |offset| offset + 1);
+    manifest
+        .shards
+        .iter()
+        .filter_map(|shard| shard.hold)
+        .fold(next, u64::min)
+}
+
+/// Trims after each backup to the primary store, until the process ends.
+pub fn run(system: &System, log: &BucketLog, backups: &Backups) {
+    let (mut trimmer, mut seen, mut error) = (Trimmer::default(), None, None);
+    loop {
+        system.sleep(POLL_INTERVAL);
+        let (.., LastRun { number, run, .. }) = backups.runs();
+        if std::mem::replace(&mut seen, number) != number && number.is_some() {
+            let limit = || lock(&backups.shared.trim_limit);
+            let trimmed = trimmer.trim(system, log, |floor| limit().begin_trim(floor, run));
+            limit().end_trim();
+            error = trimmed.err().map(|error| error.to_string());
+            backups
+                .shared
+                .log_floor
+                .store(trimmer.done.1, Ordering::SeqCst);
+            if let Some(error) = &error {
+                tracing::warn!("cannot trim the intake log: {error}");
+            }
+        }
+        let failing = std::iter::once(backups)
+            .chain(backups.secondary())
+            .find(|store| store.runs().2.error.is_some());
+        log.set_trim_fault(
+            failing
+                .map(|store| format!("the backups to {} fail", store.place()))
+                .or_else(|| error.clone()),
+        );
+    }
+}
+
+/// The warning of `status` while the log is not trimmed.
+pub fn problem(core: &Core) -> Option<Problem> {
+    let cause = core.intake.as_ref()?.adapter.bucket()?.trim_fault()?;
+    Some(Problem::warning(
+        Code::IntakeNotTrimmed,
+        Subject::Node,
+        format!("The intake log is not trimmed, so it grows and keeps erased hooks: {cause}."),
+        "Correct the cause. The next backup then trims the log.",
+    ))
+}
+
+impl Trimmer {
+    /// `limit` can lower the floor that the backups allow.
+    fn trim(
+        &mut self,
+        system: &System,
+        log: &BucketLog,
+        limit: impl FnOnce(u64) -> u64,
+    ) -> Result<(), Box<dyn Error>> {
+        let (config, prefix) = (log.config(), log.prefix());
+        let (stores, identity) = (
+            Stores::open(system, &config, None)?,
+            prefix.identity()?.unwrap_or_default(),
+        );
+        let (mut floor, mut incarnation) = (u64::MAX, 0);
+        for store in &stores.list {
+            let (folder, mut needed) = (store.objects.folder(&stores.names.prefix), Vec::new());
+            for number in catalog::numbers(&*folder).map_err(|error| store.unavailable(&error))? {
+                match catalog::read(&*folder, &stores.key, number) {
+                    Ok(manifest) => {
+                        needed.push(first_needed(&manifest, &identity));
+                        incarnation = incarnation.max(u64::from(manifest.store.incarnation));
+                    }
+                    Err(error) if error.is_damage() => {}
+                    // It has expired since the listing.
+                    Err(catalog::CatalogError::Io { source, .. })
+                        if source.kind() == std::io::ErrorKind::NotFound => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            if planted!(BucketTrimsToNewestBackup) {
+                needed.truncate(1);
+            }
+            floor = floor.min(needed.into_iter().min().unwrap_or(0));
+        }
+        let floor = limit(floor);
+        let target = (identity, floor);
+        if floor == 0 || self.done == target {
+            return Ok(());
+        }
+        // IMPORTANT: list the pins after the backups. A replacement whose pin comes later replays at least
+        // to `floor`, or refuses to start. One that never takes a backup is waited for as long as the
+        // retention of a topic must be.
+        let timeout = Duration::from_millis(config.backup.max_age_ms.unwrap_or_default()) * 2;
+        for pin in prefix.pins()?.into_iter().rev() {
+            if pin > incarnation && !planted!(BucketTrimIgnoresPin) {
+                self.pin.take_if(|(seen, _)| *seen != pin);
+                if system.now() < self.pin.get_or_insert((pin, system.now())).1 + timeout {
+                    return Err(
+                        "a replacement of this node has started and has no backup yet".into(),
+                    );
+                }
+            }
+            prefix.unpin(pin)?;
+        }
+        self.pin = None;
+        log.trim(floor)?;
+        self.done = target;
+        Ok(())
+    }
+}

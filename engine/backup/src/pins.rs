@@ -1,0 +1,76 @@
+//! A core's part of a backup: it takes a checkpoint and pins the segments until they are copied.
+//!
+//! Runs on a shard core, in the maintenance task class.
+
+use std::rc::Rc;
+use std::sync::mpsc::SyncSender;
+
+use ankusa_cores::Core;
+use ankusa_cores::shard::Shard;
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{BackupSource, Lsn, ShardId, TaskClass};
+
+/// Writes into a shard what its backup must include beside the hooks.
+pub type BeforeCheckpoint = fn(Rc<Core>, Rc<Shard<NodeDisk>>) -> LocalFuture<()>;
+
+/// A shard's reply to a backup request.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// No record was written since the previous backup.
+    Same,
+    /// The data to copy, and the number of the pin to release afterwards.
+    Source(Box<BackupSource>, u64),
+    /// The checkpoint failed for this reason.
+    Failed(String),
+}
+
+/// Asks a shard of this core for the data to back up. `last` is the LSN at which the previous backup ended.
+pub(crate) fn ask(
+    core: &Rc<Core>,
+    shard: ShardId,
+    last: Option<Lsn>,
+    before: BeforeCheckpoint,
+    answer: SyncSender<Answer>,
+) {
+    let shards = core.shards.borrow();
+    let Some(shard) = shards.iter().find(|s| s.id == shard).map(Rc::clone) else {
+        let _ = answer.try_send(Answer::Failed("the shard is not open".into()));
+        return;
+    };
+    let (host, core) = (Rc::clone(&core.host), Rc::clone(core));
+    host.start(TaskClass::Maintenance, async move {
+        // A stopping core has done this before it closed the shard.
+        if !core.is_stopping() {
+            before(Rc::clone(&core), Rc::clone(&shard)).await;
+        }
+        let store = &shard.store;
+        // The last checkpoint has counts that no record has.
+        let is_same = !core.is_stopping()
+            && last >= Some(store.last_record_lsn())
+            && store.applied_lsn() == store.durable_lsn()
+            && store.queued() == 0;
+        let reply = if is_same {
+            Answer::Same
+        } else {
+            match store.backup_source().await {
+                Ok((mut source, pin)) => {
+                    // The copy includes the hooks that became durable during the checkpoint. If the
+                    // shard then stays idle, later backups reuse this entry.
+                    if store.applied_lsn() == source.durable_lsn {
+                        source.marks.next_seq = store.state().next_seq();
+                    }
+                    Answer::Source(Box::new(source), core.pins.hold(pin))
+                }
+                Err(error) => Answer::Failed(error.to_string()),
+            }
+        };
+        // If the worker has stopped waiting, it will never release the pin, so release it here.
+        if let Err(back) = answer.try_send(reply)
+            && let std::sync::mpsc::TrySendError::Full(Answer::Source(_, no))
+            | std::sync::mpsc::TrySendError::Disconnected(Answer::Source(_, no)) = back
+        {
+            core.pins.release(no);
+        }
+    });
+}

@@ -1,0 +1,106 @@
+//! Marks archived hooks as erased, so that every reader skips them, and then removes their content from the objects.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use ankusa_cores::Core;
+use ankusa_jobs::scan::dead_letters::received_ms;
+use ankusa_recovery::objects::BackupStore;
+use ankusa_runtime::element_id::ErasedSet;
+use ankusa_wal::HookId;
+use aws_lc_rs::digest;
+
+use super::ArchiveError;
+use super::blank::{self, Blanked};
+use super::layout::{self, Entry, HOUR_MS};
+use super::read_ahead::Objects;
+use super::readers::Pacer;
+use crate::index::Index;
+
+/// An object of up to this size is read with one request.
+const WHOLE_BYTES_MAX: u64 = 16 << 20;
+
+/// Changes with each erasure on this node. A reader of the archive compares it before and after a page.
+pub(crate) fn count(core: &Core) -> u64 {
+    core.node.archive_erasures.load(Ordering::SeqCst)
+}
+
+/// Durably stores a marker for each hook, whether or not it has been archived yet. Blocking.
+pub(crate) fn mark(store: &dyn BackupStore, ids: &[HookId]) -> io::Result<()> {
+    let hour_of = |id: &HookId| received_ms(&id.0) / HOUR_MS;
+    let mut hours = ids.chunk_by(|a, b| hour_of(a) == hour_of(b));
+    hours.try_for_each(|ids| layout::put_markers(store, ids))
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Rewrite {
+    /// The object has no content of an erased hook.
+    Needless,
+    Done,
+    /// Another node has changed the object since it was read.
+    Conflict,
+    /// The object is unchanged, because it would grow. Call [`replace`].
+    TooLarge,
+}
+
+/// Replaces an object by one with the same name, size and index, in which the erased hooks are blank.
+/// `marked` are the markers of its hour, and `writer` names this node. Blocking.
+///
+/// Other nodes may rewrite the object at the same time. The caller must therefore list the markers and call this again
+/// until it is needless.
+pub fn rewrite(
+    store: &dyn BackupStore,
+    mut entry: Entry,
+    marked: &ErasedSet,
+    is_erased: impl Fn(HookId) -> bool,
+    writer: &str,
+) -> Result<Rewrite, ArchiveError> {
+    entry.whole = Some(Objects::new(2 * WHOLE_BYTES_MAX));
+    let is_erased = |id| marked.contains(&id) || is_erased(id);
+    let (mut bytes, mut unmarked) = (Vec::new(), Vec::new());
+    let (mut has_changed, mut pacer) = (false, Pacer::new());
+    let mut old_hash = digest::Context::new(&digest::SHA256);
+    for frame in entry.frames(store)? {
+        pacer.pause();
+        let old = entry.compressed(store, &frame)?;
+        old_hash.update(&old);
+        // This verifies the checksum, so that a read which overlaps another node's write is not stored.
+        let lines = entry.parse(&frame, &old)?;
+        let ids = lines.iter().map(|line| line.id);
+        unmarked.extend(ids.filter(|id| is_erased(*id) && !marked.contains(id)));
+        match blank::frame_without(&lines, old.len(), is_erased)? {
+            Blanked::Unchanged => bytes.extend(old),
+            // The index limits the size of the text too.
+            Blanked::Frame(new) if entry.parse(&frame, &new).is_ok() => {
+                bytes.extend(new);
+                has_changed = true;
+            }
+            Blanked::Frame(_) | Blanked::TooLarge => return Ok(Rewrite::TooLarge),
+        }
+    }
+    // A reader would take a blank line without a marker for a hook.
+    mark(store, &unmarked)?;
+    if !has_changed {
+        return Ok(Rewrite::Needless);
+    }
+    let index_at = bytes.len() as u64;
+    bytes.extend(entry.read(store, index_at, (entry.size - index_at) as u32)?);
+    old_hash.update(&bytes[index_at as usize..]);
+    match layout::replace_unchanged(store, &entry.path, old_hash.finish(), &bytes, writer)? {
+        true => Ok(Rewrite::Done),
+        false => Ok(Rewrite::Conflict),
+    }
+}
+
+/// Replaces an object by one with another name that lacks the erased hooks, as an eviction does. A running replay then
+/// reads the object from its start again, and can deliver a hook twice. Blocking.
+pub fn replace(
+    store: &dyn BackupStore,
+    index: &Index,
+    entry: &Entry,
+    is_erased: impl Fn(HookId) -> bool,
+    writer: &str,
+) -> Result<(), ArchiveError> {
+    let frames = entry.frames(store)?;
+    super::evict::remove_hooks(store, index, entry, &frames, is_erased, writer).map(drop)
+}

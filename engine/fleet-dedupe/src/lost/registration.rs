@@ -1,0 +1,45 @@
+//! Detects that a node runs on another store than before, whose hooks may therefore be lost.
+//!
+//! `<namespace>:node:<name>` holds the UUID of the node's store. Each data directory compares it
+//! once and then only writes it, so two running nodes with one name do not keep reporting losses.
+
+use std::cell::RefCell;
+
+use redis::RedisResult;
+
+use super::{Connection, Holder, LostKeys, Periods, get};
+
+/// Takes whether Redis named another store, records that durably, and returns the node's periods.
+pub type RecordComparison = Box<dyn FnOnce(bool) -> Periods + Send>;
+
+/// The name and store of this node.
+pub struct Registration {
+    pub holder: Holder,
+    /// Present until the store has been compared with the one in Redis.
+    pub record: RefCell<Option<RecordComparison>>,
+}
+
+impl LostKeys {
+    /// Writes the node's store to Redis, after recording the loss of the store that it replaces.
+    pub(crate) async fn register(
+        &self,
+        connection: &Connection,
+        node: &Registration,
+    ) -> RedisResult<()> {
+        let holder = &node.holder;
+        self.node.get_or_init(|| holder.node.clone());
+        let key = format!("{}:node:{}", self.namespace, holder.node);
+        if node.record.borrow().is_some() {
+            let known = get(connection, key.clone()).await?;
+            if let Some(record) = node.record.take() {
+                // This blocks on the disk, but no claim uses the connection before its first check.
+                let periods = record(!known.is_empty() && known != holder.store.as_bytes());
+                self.periods
+                    .borrow_mut()
+                    .merge(periods.0, self.system.expiry_ms());
+            }
+        }
+        let mut set = redis::cmd("SET");
+        connection.query(set.arg(key).arg(&holder.store)).await
+    }
+}

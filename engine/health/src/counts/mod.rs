@@ -1,0 +1,164 @@
+//! The hourly counts behind `ankusa report`. The store keeps them (`ankusa_wal::state::tally`); this
+//! module reads, checks and expires them.
+
+pub(crate) mod marks;
+mod refusals;
+mod sum;
+pub mod upkeep;
+
+use ankusa_wal::state::tally;
+use ankusa_wal::{Disk, HookId, Host, Seq, State, TableId};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::marks::Marks;
+pub use self::marks::{Cause, Gap, RETENTION_HOURS};
+pub use self::sum::{Counts, Scope, Sum};
+use ankusa_cores::ingest::{Entry, REFUSAL_MINUTES};
+use ankusa_cores::shard::Shard;
+use ankusa_delivery::End;
+use ankusa_routing::yield_if_due;
+use ankusa_runtime::gaps::Record;
+use ankusa_runtime::names::SinkId;
+
+/// Quarantined hooks that are read without a yield.
+const SLICE_ROWS: usize = 256;
+
+/// For a tenant, source and sink: each hour, counter and value, sorted by hour. A source has an empty sink,
+/// and its quarantined hooks count as waiting.
+type Rows = Vec<(SinkId, Vec<(u32, u8, u64)>)>;
+
+/// The counts of one shard of a node that has left the fleet.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Saved {
+    pub marks: Marks,
+    pub rows: Rows,
+    /// The gaps of the node, in its first shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gaps: Option<Record>,
+}
+
+/// A position in the counts of a shard.
+#[derive(Default)]
+struct Cursor {
+    series: usize,
+    quarantined: Option<HookId>,
+}
+
+impl Cursor {
+    fn next(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
+        self.next_series(state, scope)
+            .or_else(|| self.next_quarantined(state, scope))
+    }
+
+    /// All counts of a sink are read at one moment, so that they can be compared.
+    fn next_series(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
+        let (series, live) = tally::series(state, self.series)?;
+        self.series += 1;
+        let names = SinkId::from(series.names());
+        if !scope.has(names) {
+            return Some(Rows::new());
+        }
+        let parts = [&series.counts].into_iter().chain(live);
+        let mut entries = Vec::from_iter(parts.flat_map(|part| part.range(scope.hours.clone())));
+        let earlier = 0..scope.hours.start;
+        if names.sink.is_empty() {
+            // An outage can have begun before the period.
+            entries.extend(
+                series
+                    .counts
+                    .range(earlier)
+                    .filter(|entry| entry.1 == REFUSAL_MINUTES),
+            );
+        } else if let Some(live) = live {
+            entries.extend(live.range(earlier));
+        }
+        entries.sort();
+        Some(vec![(names.lossy(), entries)])
+    }
+
+    fn next_quarantined(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
+        let (from, mut rows) = (self.quarantined, Rows::new());
+        let index = state
+            .table(TableId::QUARANTINE)
+            .after(from.as_ref().map(|id| &id.0[..]));
+        let hooks = Vec::from_iter(
+            index
+                .take(SLICE_ROWS)
+                .map(|(key, value)| Entry::read(key, value)),
+        );
+        self.quarantined = Some(hooks.last()?.id);
+        let mut keys = Vec::from_iter(hooks.iter().map(|hook| {
+            let names = SinkId::new(hook.tenant, hook.source, b"".as_slice());
+            (names, tally::hour_of(hook.id))
+        }));
+        keys.sort_unstable();
+        for same in keys
+            .chunk_by(|a, b| a == b)
+            .filter(|same| scope.has(same[0].0))
+        {
+            let (names, hour) = same[0];
+            rows.push((
+                names.lossy(),
+                vec![(hour, tally::WAITING, same.len() as u64)],
+            ));
+        }
+        Some(rows)
+    }
+}
+
+/// Notes that a hook which a repair removed is stored again, if it is.
+pub fn note_restored(state: &mut State, seq: Seq) -> Option<()> {
+    let slot = state.slot_of_seq(seq)?;
+    let hour = tally::hour_of(state.hook(slot)?.id);
+    let sinks = Vec::from_iter(state.rows(slot).map(|row| state.row(row).sink));
+    let source = tally::Owner::SourceOf(*sinks.first()?);
+    for owner in sinks.into_iter().map(tally::Owner::Sink).chain([source]) {
+        tally::add(state, owner, hour, sum::RESTORED);
+    }
+    Some(())
+}
+
+/// Adds up the counts of one shard.
+pub async fn sum<D: Disk>(host: &dyn Host, shard: &Shard<D>, scope: &Scope) -> Sum {
+    sum_by(host, shard, scope, Cursor::next).await
+}
+
+async fn sum_by<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    scope: &Scope,
+    next: fn(&mut Cursor, &State, &Scope) -> Option<Rows>,
+) -> Sum {
+    let read_marks = || Marks::read(&shard.store.state(), tally::hour_at(host.wall_ms()));
+    loop {
+        let (marks, mut cursor, mut sum) = (read_marks(), Cursor::default(), Sum::default());
+        sum.add_marks(scope, &marks);
+        let mut next = || next(&mut cursor, &shard.store.state(), scope);
+        while let Some(rows) = next() {
+            sum.add(scope, &marks, &rows);
+            yield_if_due(host).await;
+        }
+        // Otherwise some of these hours were deleted meanwhile.
+        if read_marks().kept_from <= marks.kept_from.max(scope.hours.start) {
+            return sum;
+        }
+    }
+}
+
+impl Saved {
+    /// The counts of a shard whose hooks another node takes over. It does not yield.
+    pub fn handed_over(state: &State, now_ms: u64) -> Saved {
+        let (mut cursor, scope) = (Cursor::default(), Scope::all());
+        let mut rows = Rows::from_iter(std::iter::from_fn(|| cursor.next(state, &scope)).flatten());
+        for (_, counter, _) in rows.iter_mut().flat_map(|(_, entries)| entries) {
+            if matches!(*counter, tally::WAITING | tally::DEAD) {
+                *counter = End::HandedOver.counter();
+            }
+        }
+        Saved {
+            marks: Marks::read(state, tally::hour_at(now_ms)),
+            rows,
+            gaps: crate::gaps::copy::read(state),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The losses that a node reports for a day after a restore or a repair.
+//!
+//! `lost-periods.json` is in no backup, so they are also a row of shard 0 and a part of the heartbeat. They
+//! then stay visible if the node is lost again, stopped or retired. Runs on core 0.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ankusa_commit::rows::{Batch, table};
+use ankusa_cores::Core;
+use ankusa_health::{QuarantineLoss, WARNING_MS, was_quarantining};
+use ankusa_problems::Loss;
+use ankusa_runtime::metrics::Metric;
+use ankusa_wal::{Host, State};
+use serde::{Deserialize, Serialize};
+
+use super::lost_periods::MARGIN_MS;
+
+const KEY: &str = "restores";
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Until the first backup of a planned replacement, which can find a loss.
+const FIRST_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
+#[serde(default)]
+pub struct RecentLoss {
+    pub only_quarantined: bool,
+    /// Whether the node was quarantining hooks shortly before.
+    pub is_likely: bool,
+    /// Whether this was a planned replacement, which loses hooks only if the node ran again after its clean stop.
+    pub after_clean_stop: bool,
+    /// The time from which providers should resend, or 0 if it is unknown.
+    pub from: u64,
+    /// When the node found the loss.
+    pub at: u64,
+}
+
+impl RecentLoss {
+    /// The previous host can still acknowledge hooks for a while after its replacement has started.
+    pub fn until_ms(&self) -> u64 {
+        self.at.saturating_add(MARGIN_MS)
+    }
+
+    pub fn shown_until_ms(&self) -> u64 {
+        self.at.saturating_add(WARNING_MS)
+    }
+
+    pub fn of_node(&self, node: &str) -> Loss {
+        Loss {
+            node: node.into(),
+            from: Some(self.from).filter(|ms| *ms > 0),
+            until: Some(self.until_ms()),
+            only_quarantined: self.only_quarantined,
+        }
+    }
+}
+
+/// Leaves out the old losses, and joins the others into one of each kind. Pure.
+pub fn merge(all: impl IntoIterator<Item = RecentLoss>, now_ms: u64) -> Vec<RecentLoss> {
+    let mut kinds = BTreeMap::<_, RecentLoss>::new();
+    for loss in all
+        .into_iter()
+        .filter(|loss| now_ms < loss.shown_until_ms())
+    {
+        let sum = kinds
+            .entry((loss.after_clean_stop, loss.only_quarantined))
+            .or_insert(loss);
+        (sum.from, sum.at) = (sum.from.min(loss.from), sum.at.max(loss.at));
+        sum.is_likely |= loss.is_likely;
+    }
+    kinds.into_values().collect()
+}
+
+/// `state` is that of shard 0.
+pub fn stored(state: &State) -> Vec<RecentLoss> {
+    let row = state.table(table::DROPS).get(KEY.as_bytes());
+    row.and_then(|row| serde_json::from_slice(row).ok())
+        .unwrap_or_default()
+}
+
+pub fn of_core(core: &Core) -> Vec<RecentLoss> {
+    let mut all = core
+        .home()
+        .map(|home| stored(&home.store.state()))
+        .unwrap_or_default();
+    let registry = core.observer.metrics.registry();
+    let [at, from] = [Metric::PossibleLoss, Metric::PossibleLossResendFrom]
+        .map(|metric| registry.total(metric, 0) * 1000);
+    if at > 0 {
+        all.push(RecentLoss {
+            from,
+            at,
+            ..RecentLoss::default()
+        });
+    }
+    if let Some(loss) = core.service::<QuarantineLoss>() {
+        let is_likely = was_quarantining(loss.newest_ms, loss.backup_ms);
+        if is_likely || core.config.borrow().may_quarantine() {
+            all.push(RecentLoss {
+                only_quarantined: true,
+                is_likely,
+                after_clean_stop: false,
+                from: loss.backup_ms,
+                at: loss.restored_ms,
+            });
+        }
+    }
+    let planned = core
+        .service::<RecentLoss>()
+        .map(|loss| match has_had_twin(core) {
+            true => RecentLoss {
+                after_clean_stop: false,
+                from: loss.from.saturating_sub(MARGIN_MS),
+                ..*loss
+            },
+            false => *loss,
+        });
+    all.extend(
+        planned.filter(|loss| !loss.only_quarantined || core.config.borrow().may_quarantine()),
+    );
+    merge(all, core.host.wall_ms())
+}
+
+/// Whether another host has restored the same backup, and has run before this one. Its hooks are in no backup.
+fn has_had_twin(core: &Core) -> bool {
+    core.node.was_empty
+        && core
+            .backups
+            .shared
+            .follows_own_incarnation
+            .load(Ordering::SeqCst)
+}
+
+/// Keeps the row current. A later round repeats a failed write.
+pub async fn store(core: Rc<Core>) {
+    let (0, Ok(home)) = (core.index, core.home()) else {
+        return;
+    };
+    while !core.is_stopping() {
+        let may_find_twin = core.node.was_empty
+            && core.service::<RecentLoss>().is_some()
+            && core.backups.runs().1 == 0;
+        let current = of_core(&core);
+        let is_new = !current.is_empty() && current != stored(&home.store.state());
+        if is_new {
+            let mut batch = Batch::default();
+            batch.put(table::DROPS, KEY, serde_json::json!(current).to_string());
+            let _ = home.commit.write_rows(batch).await;
+        }
+        core.host
+            .sleep(if may_find_twin {
+                FIRST_INTERVAL
+            } else {
+                INTERVAL
+            })
+            .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_shown_for_a_day() {
+        let loss = RecentLoss {
+            at: 1_000,
+            ..RecentLoss::default()
+        };
+        let after_hours = |hours: u64| merge([loss], loss.at + hours * 3_600_000);
+        assert_eq!((after_hours(23), after_hours(24)), (vec![loss], vec![]));
+    }
+}

@@ -1,0 +1,66 @@
+//! The engine's side of recovery: the node operations that [`ankusa_recovery::run`] needs.
+//!
+//! [`ConfiguredSources`] supplies the current sinks of each source, `ankusa_storage::recover` recovers the shards, and
+//! `HomeKeeper` holds the node-wide facts. Recovery runs either at startup across the cores (`mesh`), or on a stopped store as
+//! `ankusa recover` , which first repairs damaged acknowledged frames (`heal`). Both use the
+//! same driver, adapter and per-shard code, and so does the simulation.
+//!
+//! The recovery crate defines the steps and their decision table, and `ankusa_commit::dual` does the
+//! publishing.
+
+pub mod current_sources;
+pub(crate) mod dry;
+pub mod heal;
+pub mod log_reset;
+pub mod mesh;
+
+#[cfg(test)]
+mod tests;
+
+pub use current_sources::{ConfiguredSources, serving_sources};
+pub use dry::DryPort;
+pub use mesh::at_boot;
+
+use std::time::Duration;
+
+use ankusa_config::{Config, IntakeConfig};
+use ankusa_cores::ingest::quarantine_keys;
+use ankusa_cores::log::Topic;
+use ankusa_recovery::{Options, Start};
+
+/// Records in a batch.
+const CHUNK_RECORDS: usize = 500;
+
+/// Limit per shard on batches that are submitted but not yet durable.
+const BATCHES_PER_SHARD: usize = 4;
+
+/// Builds the recovery options from the configuration.
+pub fn options(config: &Config, intake: &IntakeConfig, shards: usize) -> Options {
+    Options {
+        node: intake.node_id.clone(),
+        expected: Topic::of(config, intake).expected,
+        verify: intake.verify_topic,
+        wait: true,
+        probe: Duration::from_millis(intake.probe_ms),
+        start: Start::Stored,
+        replay: intake.recover_on_boot,
+        allow_gap: false,
+        dry_run: false,
+        chunk_records: CHUNK_RECORDS,
+        // Leave room for per-record overhead, so that a batch fits in one group.
+        chunk_bytes: config.wal.group_max_bytes as usize / 4 * 3,
+        inflight: BATCHES_PER_SHARD * shards.max(1),
+        ended_bytes_max: ended_bytes_max(config),
+        keys: quarantine_keys(config),
+    }
+}
+
+/// The memory for the ends that the progress records of a lost host name.
+pub fn ended_bytes_max(config: &Config) -> usize {
+    config.recovery_bytes() / 2
+}
+
+/// The memory in which one of `shards` remembers the dedupe keys of the hooks that it recovers, for the history.
+pub fn subject_bytes_max(config: &Config, shards: u16) -> usize {
+    config.recovery_bytes() / 4 / usize::from(shards.max(1))
+}

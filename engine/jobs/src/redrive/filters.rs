@@ -1,0 +1,57 @@
+//! Applies the current filters of a source to the hooks of a replay.
+
+use ankusa_cores::Core;
+use ankusa_cores::shard::Shard;
+use ankusa_wal::format::envelope;
+use ankusa_wal::format::filter_mark::{DEAD_REASON, FilterMark};
+use ankusa_wal::state::RowState;
+use ankusa_wal::{Disk, Envelope, Seq, SinkNo, State};
+
+/// Removes the sinks that do not want the hook, and renews its mark. `sinks` are numbers in `shard`.
+pub async fn apply_filters<D: Disk>(
+    core: &Core,
+    shard: &Shard<D>,
+    hook: &mut Vec<u8>,
+    sinks: &mut Vec<SinkNo>,
+) {
+    let (_, tenant, source) = envelope::peek(hook);
+    let sources = core.ingest.borrow().as_ref().map(|ingest| ingest.sources());
+    let source = sources.and_then(|sources| sources.find(tenant, source));
+    let filters = source.as_ref().and_then(|source| source.filters.as_ref());
+    let filters = filters.map(|filters| &*filters.config);
+    let has_archive = source.as_ref().is_some_and(|source| source.archive);
+    let skipped = ankusa_routing::refilter(filters, has_archive, hook, &*core.host).await;
+    let state = shard.store.state();
+    sinks.retain(|no| (state.names().get(*no)).is_none_or(|sink| !skipped.contains(&sink.name)));
+}
+
+/// Whether the hook's delivery to this sink is a dead letter because of the sink's filter.
+pub(super) fn is_held_back(state: &State, seq: Seq, sink: SinkNo) -> bool {
+    let row = state.row_of(seq, sink).map(|row| state.row(row).state);
+    matches!(row, Some(RowState::Failed { reason, .. }) if reason == DEAD_REASON)
+}
+
+/// Whether a dead letter must stay one, because a filter has held it back and is now false for it.
+///
+/// The attempt decides that for a hook with a mark. A hook has none if the filter has first failed after the hook was
+/// stored, as in a recovery. Once its delivery is due again, nothing shows that the filter had failed.
+pub(super) async fn stays_held_back<D: Disk>(
+    core: &Core,
+    shard: &Shard<D>,
+    seq: Seq,
+    sink: SinkNo,
+) -> bool {
+    if !is_held_back(&shard.store.state(), seq, sink) {
+        return false;
+    }
+    let Ok(mut hook) = shard.store.read(seq).await.map(|hook| hook.to_vec()) else {
+        return true;
+    };
+    let mark = |hook: &[u8]| Envelope::parse(hook).ok()?.filter_mark();
+    if mark(&hook).is_some() {
+        return false;
+    }
+    let mut sinks = vec![sink];
+    apply_filters(core, shard, &mut hook, &mut sinks).await;
+    sinks.is_empty() || mark(&hook) == Some(FilterMark::Unwanted)
+}

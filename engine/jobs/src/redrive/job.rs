@@ -1,0 +1,217 @@
+//! The keyed rows of a replay job, and the interface to its kinds.
+//!
+//! A job that resends dead letters by name fits in its [`Part`] and has no rows, so it does not
+//! change the store format. Any other job has [`Filter::Nothing`] there, and its [`Selection`] in a row.
+
+use std::error::Error;
+use std::rc::Rc;
+
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{HookId, Seq, SinkNo, State};
+use serde_json::Value;
+
+pub use super::selection::{
+    Kind, OUTCOMES, STATES, Selection, is_sink_name, parse_field, sink_name, time_ms,
+};
+use ankusa_commit::rows::{Batch, table};
+use ankusa_delivery::ReplayId;
+
+use super::{Filter, Part, ReplayState, slot_for_new};
+use crate::decisions::Handling;
+use crate::decisions::Tally;
+use crate::scan::dead_letters::received_ms;
+
+/// A selection with `field` is stored inside this member. Release 0.4.0 then cannot run the job; it would
+/// otherwise ignore the filter and resend every hook.
+const WITH_FIELD: &str = "with_field";
+/// The same for a period of delivery, and release 0.5.0.
+const WITH_DELIVERY: &str = "with_delivery";
+/// The same for `skip_decisions`, and release 0.7.0.
+const WITHOUT_DECISIONS: &str = "without_decisions";
+/// The same for `text`, and release 0.12.0.
+const WITH_TEXT: &str = "with_text";
+
+/// The input of one step of a job.
+pub struct Page {
+    pub selection: Rc<Selection>,
+    /// Hooks that arrived later are not part of the job.
+    pub started_at_ms: u64,
+    /// The cursor of the last committed step; empty at first.
+    pub cursor: Vec<u8>,
+    /// The maximum number of hooks to move, at least 1.
+    pub limit: usize,
+    /// The last hook to move, if other shards have later hooks of the job that must go first.
+    pub until: Option<HookId>,
+    /// The step must only count. Its batch is dropped.
+    pub dry_run: bool,
+    /// The job; `None` in a dry run.
+    pub replay: Option<ReplayId>,
+    /// A dry run has time left to read dead letters.
+    pub counts_decisions: bool,
+}
+
+impl Page {
+    pub fn reaches(&self, id: HookId) -> bool {
+        self.until.is_none_or(|until| id <= until)
+    }
+
+    pub fn decisions(&self) -> Handling {
+        match (self.selection.skips_decisions, self.counts_decisions) {
+            (true, _) => Handling::Skip,
+            (false, true) => Handling::Count,
+            (false, false) => Handling::Send,
+        }
+    }
+}
+
+/// The result of one step. The batch, the cursor and the counts are committed in one group.
+#[derive(Default)]
+pub struct Step {
+    pub batch: Batch,
+    pub cursor: Vec<u8>,
+    pub moved: u64,
+    /// Those of `moved` that a release has dropped, because their event was already accepted.
+    pub duplicates: u64,
+    pub skipped: u64,
+    /// The decisions that match the other filters. With `skip_decisions`, they are in no other count.
+    pub decisions: Tally,
+    /// A batch counts once in `moved`. Its further elements count here, against the job's rate.
+    pub extra_hooks: usize,
+    pub is_end: bool,
+    /// The job could not examine some hooks, which may match.
+    pub has_gap: bool,
+    /// Deliveries that the step created outside of `batch`.
+    pub deliveries: Vec<(Seq, SinkNo)>,
+    /// The dead letters that `batch` makes due.
+    pub made_due: Vec<(Seq, SinkNo)>,
+}
+
+/// A kind of job that reads its hooks page by page, oldest first.
+pub trait Replayer {
+    /// Handles the hooks after `page.cursor`. After an error or a crash, it is called again with the
+    /// same cursor.
+    fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>>;
+
+    /// The next hooks that a step would handle, about `page.limit` of them. Only a kind that has a part in every shard
+    /// needs it, so that the parts can be merged.
+    fn upcoming(self: Rc<Self>, _page: Page) -> LocalFuture<Vec<HookId>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Forgets a position that is kept only in memory, because a step has failed.
+    fn rewind(&self) {}
+}
+
+/// The key of a job's selection and cursor.
+pub(super) fn key(id: ReplayId) -> [u8; 8] {
+    id.0.to_be_bytes()
+}
+
+/// The key of a job's last error in the table of cursors.
+pub(super) fn error_key(id: ReplayId) -> Vec<u8> {
+    [&key(id)[..], b"error"].concat()
+}
+
+/// The key of the row in the table of cursors that records [`Step::has_gap`].
+pub(super) fn gap_key(id: ReplayId) -> Vec<u8> {
+    [&key(id)[..], b"gap"].concat()
+}
+
+pub fn has_gap(state: &State, id: ReplayId) -> bool {
+    state
+        .table(table::REPLAY_CURSORS)
+        .get(&gap_key(id))
+        .is_some()
+}
+
+/// The key of the row in the table of cursors that has the sum of [`Step::duplicates`].
+pub(super) fn duplicates_key(id: ReplayId) -> Vec<u8> {
+    [&key(id)[..], b"duplicates"].concat()
+}
+
+pub fn duplicates_of(state: &State, id: ReplayId) -> u64 {
+    let row = state.table(table::REPLAY_CURSORS).get(&duplicates_key(id));
+    row.and_then(|row| row.try_into().ok())
+        .map_or(0, u64::from_be_bytes)
+}
+
+/// What a job selects, or `None` if it selects nothing in this shard.
+pub fn selection_of(state: &State, part: &Part) -> Option<Selection> {
+    match state.table(table::REPLAYS).get(&key(part.id)) {
+        Some(row) => {
+            let row: Value = serde_json::from_slice(row).ok()?;
+            let inner = [WITH_FIELD, WITH_DELIVERY, WITHOUT_DECISIONS, WITH_TEXT]
+                .iter()
+                .find_map(|name| row.get(name));
+            Selection::parse(inner.unwrap_or(&row).as_object()?).ok()
+        }
+        None => part.filter.wanted(state.names()).map(Selection::from),
+    }
+}
+
+/// The cursor of a job's last committed step; empty at first.
+pub fn cursor_of(state: &State, id: ReplayId) -> &[u8] {
+    state
+        .table(table::REPLAY_CURSORS)
+        .get(&key(id))
+        .unwrap_or_default()
+}
+
+/// The error of a job's last step, if it failed.
+pub fn error_of(state: &State, id: ReplayId) -> Option<String> {
+    let row = state.table(table::REPLAY_CURSORS).get(&error_key(id))?;
+    Some(String::from_utf8_lossy(row).into_owned())
+}
+
+/// The start time of a job. It covers all hooks that exist now, even if the clock was set back.
+pub fn start_time(state: &State, kind: Kind, now_ms: u64) -> u64 {
+    now_ms.max(match kind {
+        Kind::Dlq => u64::from(state.last_death_s()) * 1000,
+        Kind::Quarantine => {
+            let newest = state.table(table::QUARANTINE).before(None).next();
+            newest
+                .and_then(|(id, _)| id.first_chunk())
+                .map_or(0, received_ms)
+        }
+        Kind::Archive | Kind::Events => 0,
+    })
+}
+
+/// The changes that add a job to a shard, or `None` if the shard has too many unfinished jobs.
+pub fn create(state: &State, shard: u16, mut part: Part, selection: &Selection) -> Option<Batch> {
+    let counter = |number| state.meta().counter(number);
+    let slot = slot_for_new(counter)?;
+    let mut batch = Batch::default();
+    if let Some(old) = Part::read(slot, counter)
+        && state.table(table::REPLAYS).get(&key(old.id)).is_some()
+    {
+        batch.delete(table::REPLAYS, key(old.id));
+        batch.delete(table::REPLAY_CURSORS, key(old.id));
+        batch.delete(table::REPLAY_CURSORS, error_key(old.id));
+        batch.delete(table::REPLAY_CURSORS, gap_key(old.id));
+        batch.delete(table::REPLAY_CURSORS, duplicates_key(old.id));
+    }
+    if selection.is_by_name() {
+        part.filter = Filter::of(&selection.wanted(), state.names());
+    } else {
+        part.filter = Filter::Nothing;
+        let mut row = Value::Object(selection.filters());
+        row["kind"] = selection.kind.word().into();
+        if selection.text.is_some() {
+            row = serde_json::json!({ WITH_TEXT: row });
+        } else if selection.skips_decisions {
+            row = serde_json::json!({ WITHOUT_DECISIONS: row });
+        } else if selection.delivered_period().is_some() {
+            row = serde_json::json!({ WITH_DELIVERY: row });
+        } else if selection.field.is_some() {
+            row = serde_json::json!({ WITH_FIELD: row });
+        }
+        batch.put(table::REPLAYS, key(part.id), row.to_string());
+    }
+    if !selection.kind.runs_on(shard) {
+        part.state = ReplayState::Done;
+    }
+    part.started_at_ms = start_time(state, selection.kind, part.started_at_ms);
+    batch.record(part.record(slot));
+    Some(batch)
+}

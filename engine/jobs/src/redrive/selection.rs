@@ -1,0 +1,480 @@
+//! The kind and filters of a replay job, as they are requested, stored and shown.
+
+use std::collections::BTreeSet;
+
+use ankusa_config::is_name;
+use ankusa_cores::ingest::reason_labels;
+use ankusa_delivery::dispatch::NO_SOURCE;
+use ankusa_delivery::dispatch::retry::dead_code::{MISMATCH, StatusFilter, reason_word};
+use ankusa_runtime::element_id;
+use ankusa_wal::HookId;
+use ankusa_wal::state::RowState;
+use serde_json::{Map, Value, json};
+
+use super::Wanted;
+
+const IDS_MAX: usize = 1000;
+/// The size limit of `event_type`, `where` and `text`.
+const TEXT_BYTES_MAX: usize = 4096;
+/// The values of the `state` filter.
+pub const STATES: [&str; 14] = [
+    "waiting",
+    "delivered",
+    "dead",
+    "purged",
+    "quarantined",
+    "skipped",
+    "superseded",
+    "discarded",
+    "expired",
+    "handed_over",
+    "duplicate",
+    "split",
+    "refused",
+    "unknown",
+];
+
+/// The values of the `outcome` filter, which are counts of the report. Unlike a state, an outcome belongs to
+/// one delivery, or stays true when the hook moves on.
+pub const OUTCOMES: [&str; 11] = [
+    "accepted",
+    "quarantined",
+    "released",
+    "delivered",
+    "waiting",
+    "dead",
+    "filtered",
+    "superseded",
+    "discarded",
+    "purged",
+    "handed_over",
+];
+
+/// Where a job takes its hooks from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    #[default]
+    Dlq,
+    Quarantine,
+    Archive,
+    /// The hooks that a search of the history finds.
+    Events,
+}
+
+impl Kind {
+    /// Whether jobs of this kind have work in a shard. The archive and the history belong to the whole node.
+    pub fn runs_on(self, shard: u16) -> bool {
+        !self.stores_copies() || shard == 0
+    }
+
+    /// Whether jobs of this kind store hooks again. Those copies are not in the intake log.
+    pub fn stores_copies(self) -> bool {
+        matches!(self, Kind::Archive | Kind::Events)
+    }
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Kind::Dlq => "dlq",
+            Kind::Quarantine => "quarantine",
+            Kind::Archive => "archive",
+            Kind::Events => "events",
+        }
+    }
+
+    /// The valid values of the `reason` filter.
+    pub fn reasons(self) -> Vec<&'static str> {
+        match self {
+            Kind::Dlq => (1..=u8::MAX).map_while(reason_word).collect(),
+            Kind::Quarantine => reason_labels(),
+            Kind::Archive | Kind::Events => Vec::new(),
+        }
+    }
+}
+
+/// A member whose value is invalid, or that does not apply to the kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid value for {0}")]
+pub struct InvalidFilter(pub &'static str);
+
+/// The hooks that a job applies to. All filters that are set must match.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    pub kind: Kind,
+    pub tenant: Option<String>,
+    pub source: Option<String>,
+    pub sink: Option<String>,
+    pub ids: BTreeSet<HookId>,
+    /// The first and last time of receipt, in milliseconds.
+    pub since: Option<u64>,
+    pub until: Option<u64>,
+    /// The first and last time at which a delivery became a dead letter.
+    pub died_since: Option<u64>,
+    pub died_until: Option<u64>,
+    /// The first and last time of a successful delivery, to `sink` or to any sink.
+    pub delivered_since: Option<u64>,
+    pub delivered_until: Option<u64>,
+    pub reason: Option<String>,
+    /// The last failure of a dead letter.
+    pub status: Option<StatusFilter>,
+    /// The source and the sink that get the dead letters in place of their own, in the same tenant.
+    pub to_source: Option<String>,
+    pub to_sink: Option<String>,
+    /// Leaves out the delivery of a decision to the sink that decides it.
+    pub skips_decisions: bool,
+    /// Patterns of event types, separated by commas.
+    pub event_type: Option<String>,
+    pub group: Option<String>,
+    /// The id of a request that was split.
+    pub batch: Option<String>,
+    /// One of [`STATES`].
+    pub state: Option<String>,
+    /// One of [`OUTCOMES`].
+    pub outcome: Option<String>,
+    /// The text of `where`.
+    pub condition: Option<String>,
+    /// Text that the body contains.
+    pub text: Option<String>,
+    /// The name of an indexed field, or `*` for any, and its value.
+    pub field: Option<(String, String)>,
+    /// The id of a request in `ids` also selects its elements, and that of an element its request. Not stored.
+    pub with_elements: bool,
+    /// The tenants to which the caller of a search is limited. Not stored: a job of such a caller has `tenant`.
+    pub visible: Option<BTreeSet<String>>,
+}
+
+fn member<T>(
+    members: &Map<String, Value>,
+    key: &'static str,
+    parse: impl Fn(&Value) -> Option<T>,
+) -> Result<Option<T>, InvalidFilter> {
+    let value = members.get(key);
+    value
+        .map(|value| parse(value).ok_or(InvalidFilter(key)))
+        .transpose()
+}
+
+fn name(value: &Value) -> Option<String> {
+    value
+        .as_str()
+        .filter(|text| is_name(text))
+        .map(String::from)
+}
+
+/// Whether a filter may name this sink. Dead letters whose source was not configured during a
+/// recovery belong to a sink that is not a valid name.
+pub fn is_sink_name(text: &str) -> bool {
+    is_name(text) || text.as_bytes() == NO_SOURCE
+}
+
+pub fn sink_name(value: &Value) -> Option<String> {
+    let name = value.as_str().filter(|text| is_sink_name(text));
+    name.map(String::from)
+}
+
+fn hook_id(value: &Value) -> Option<HookId> {
+    HookId::parse(value.as_str()?)
+}
+
+fn hook_ids(value: &Value) -> Option<BTreeSet<HookId>> {
+    let ids = value
+        .as_array()
+        .filter(|ids| (1..=IDS_MAX).contains(&ids.len()))?;
+    ids.iter().map(hook_id).collect()
+}
+
+fn status(value: &Value) -> Option<StatusFilter> {
+    match value {
+        Value::String(text) => StatusFilter::parse(text),
+        number => StatusFilter::parse(&number.as_u64()?.to_string()),
+    }
+}
+
+/// Splits `NAME=VALUE`. A value that no field can have is refused, so that it is not reported as absent.
+pub fn parse_field(text: &str) -> Option<(String, String)> {
+    let (name, value) = text.split_once('=')?;
+    let is_value = (1..=256).contains(&value.len()) && !value.contains(char::is_control);
+    (is_value && (name == "*" || is_name(name))).then(|| (name.into(), value.into()))
+}
+
+/// Milliseconds since 1970, or an RFC 3339 time.
+pub fn time_ms(value: &Value) -> Option<u64> {
+    let Some(text) = value.as_str() else {
+        return value.as_u64();
+    };
+    text.parse().ok().or_else(|| {
+        let time: jiff::Timestamp = text.parse().ok()?;
+        time.as_millisecond().try_into().ok()
+    })
+}
+
+impl Selection {
+    pub fn of_ids(ids: BTreeSet<HookId>) -> Selection {
+        Selection {
+            ids,
+            ..Selection::default()
+        }
+    }
+
+    /// Reads the kind and the filters from a JSON object. Other members are ignored.
+    pub fn parse(members: &Map<String, Value>) -> Result<Selection, InvalidFilter> {
+        let kinds = [Kind::Dlq, Kind::Quarantine, Kind::Archive, Kind::Events];
+        let kind = member(members, "kind", |v| {
+            kinds.into_iter().find(|kind| v == kind.word())
+        })?;
+        let kind = kind.ok_or(InvalidFilter("kind"))?;
+        let died_ms = |value: &Value| time_ms(value).filter(|_| kind == Kind::Dlq);
+        let can_redirect = kind == Kind::Dlq && members.contains_key("source");
+        let target = |value: &Value| name(value).filter(|_| can_redirect);
+        let is_search = kind == Kind::Events;
+        let delivered_ms = |value: &Value| time_ms(value).filter(|_| is_search);
+        let text = |value: &Value| {
+            let fits = |text: &&str| is_search && (1..=TEXT_BYTES_MAX).contains(&text.len());
+            value.as_str().filter(fits).map(String::from)
+        };
+        let mut selection = Selection {
+            kind,
+            tenant: member(members, "tenant", name)?,
+            source: member(members, "source", name)?,
+            sink: member(members, "sink", |v| {
+                sink_name(v).filter(|_| kind != Kind::Quarantine)
+            })?,
+            ids: member(members, "ids", hook_ids)?.unwrap_or_default(),
+            since: member(members, "since", time_ms)?,
+            until: member(members, "until", time_ms)?,
+            died_since: member(members, "died_since", died_ms)?,
+            died_until: member(members, "died_until", died_ms)?,
+            delivered_since: member(members, "delivered_since", delivered_ms)?,
+            delivered_until: member(members, "delivered_until", delivered_ms)?,
+            reason: member(members, "reason", |v| {
+                name(v).filter(|word| is_search || kind.reasons().contains(&word.as_str()))
+            })?,
+            status: member(members, "status", |v| {
+                status(v).filter(|status| {
+                    kind == Kind::Dlq
+                        || (is_search
+                            && !matches!(
+                                status,
+                                StatusFilter::Cancelled
+                                    | StatusFilter::Mismatch
+                                    | StatusFilter::Unknown
+                            ))
+                })
+            })?,
+            to_source: member(members, "to_source", target)?,
+            to_sink: member(members, "to_sink", target)?,
+            skips_decisions: member(members, "skip_decisions", |v| {
+                v.as_bool().filter(|_| kind != Kind::Quarantine)
+            })?
+            .unwrap_or(false),
+            event_type: member(members, "event_type", text)?,
+            group: member(members, "group", text)?,
+            batch: member(members, "batch", |v| {
+                Some(hook_id(v).filter(|_| is_search)?.to_string())
+            })?,
+            state: member(members, "state", |v| {
+                text(v).filter(|word| STATES.contains(&word.as_str()))
+            })?,
+            outcome: member(members, "outcome", |v| {
+                text(v).filter(|word| OUTCOMES.contains(&word.as_str()))
+            })?,
+            condition: member(members, "where", text)?,
+            text: member(members, "text", text)?,
+            field: member(members, "field", |v| parse_field(&text(v)?))?,
+            ..Selection::default()
+        };
+        selection.ids.extend(member(members, "id", hook_id)?);
+        if selection.ids.len() > IDS_MAX {
+            return Err(InvalidFilter("ids"));
+        }
+        Ok(selection)
+    }
+
+    /// The filters that are set, in the form that [`Selection::parse`] reads.
+    pub fn filters(&self) -> Map<String, Value> {
+        let ids: Vec<String> = self.ids.iter().map(HookId::to_string).collect();
+        let members = [
+            ("tenant", json!(self.tenant)),
+            ("source", json!(self.source)),
+            ("sink", json!(self.sink)),
+            ("ids", json!((!ids.is_empty()).then_some(ids))),
+            ("since", json!(self.since)),
+            ("until", json!(self.until)),
+            ("died_since", json!(self.died_since)),
+            ("died_until", json!(self.died_until)),
+            ("delivered_since", json!(self.delivered_since)),
+            ("delivered_until", json!(self.delivered_until)),
+            ("reason", json!(self.reason)),
+            ("status", json!(self.status.map(|s| s.to_string()))),
+            ("to_source", json!(self.to_source)),
+            ("to_sink", json!(self.to_sink)),
+            (
+                "skip_decisions",
+                json!(self.skips_decisions.then_some(true)),
+            ),
+            ("event_type", json!(self.event_type)),
+            ("group", json!(self.group)),
+            ("batch", json!(self.batch)),
+            ("state", json!(self.state)),
+            ("outcome", json!(self.outcome)),
+            ("where", json!(self.condition)),
+            ("text", json!(self.text)),
+            (
+                "field",
+                json!(
+                    self.field
+                        .as_ref()
+                        .map(|(name, value)| format!("{name}={value}"))
+                ),
+            ),
+        ];
+        let set = members.into_iter().filter(|(_, value)| !value.is_null());
+        set.map(|(key, value)| (key.into(), value)).collect()
+    }
+
+    /// The filters by name.
+    pub fn wanted(&self) -> Wanted {
+        Wanted {
+            tenant: self.tenant.clone(),
+            source: self.source.clone(),
+            sink: self.sink.clone(),
+        }
+    }
+
+    /// Whether this selects dead letters only by name. Any other job needs store format 2.
+    pub fn is_by_name(&self) -> bool {
+        *self == Selection::from(self.wanted())
+    }
+
+    /// Whether dead letters go to another source or sink.
+    pub fn has_target(&self) -> bool {
+        self.to_source.is_some() || self.to_sink.is_some()
+    }
+
+    /// Only a job that resends dead letters to their own sinks stores none.
+    pub fn stores_cursor(&self) -> bool {
+        self.kind != Kind::Dlq || self.has_target()
+    }
+
+    /// Whether a search must read the request of every hook that the other filters match.
+    pub fn reads_requests(&self) -> bool {
+        self.condition.is_some() || self.text.is_some()
+    }
+
+    /// Whether `state` selects only hooks that are in the store.
+    pub fn has_stored_state(&self) -> bool {
+        matches!(
+            self.state.as_deref(),
+            Some("waiting" | "dead" | "quarantined")
+        )
+    }
+
+    /// Whether a search selects by outcomes that only the history records.
+    pub fn depends_on_history(&self) -> bool {
+        let has_end =
+            self.state.as_ref().is_some_and(|state| state != "unknown") && !self.has_stored_state();
+        has_end
+            || self.status.is_some()
+            || self.reason.is_some()
+            || self.delivered_period().is_some()
+    }
+
+    /// The hooks that might match if their outcomes were known. `None` if no filter needs a recorded outcome.
+    pub fn with_unknown_outcome(&self, selects_sink: bool) -> Option<Selection> {
+        let ends = || self.state.iter().chain(&self.outcome).map(String::as_str);
+        let excludes_finished =
+            ends().any(|end| matches!(end, "waiting" | "dead" | "quarantined" | "refused"));
+        let needs_outcome = selects_sink
+            || self.delivered_period().is_some()
+            || self.status.is_some()
+            || ends().any(|end| !matches!(end, "accepted" | "unknown"));
+        (needs_outcome && !excludes_finished).then(|| Selection {
+            state: Some("unknown".into()),
+            outcome: None,
+            status: None,
+            sink: None,
+            delivered_since: None,
+            delivered_until: None,
+            until: self.until.into_iter().chain(self.delivered_until).min(),
+            ..self.clone()
+        })
+    }
+
+    /// Whether the filters by id and time match.
+    pub fn has_hook(&self, id: HookId, time_ms: u64) -> bool {
+        self.since.is_none_or(|since| since <= time_ms)
+            && self.until.is_none_or(|until| time_ms <= until)
+            && (self.ids.is_empty()
+                || self.ids.contains(&id)
+                || (self.with_elements
+                    && (element_id::set_covers(&self.ids, id)
+                        || element_id::set_has_element_of(&self.ids, id))))
+    }
+
+    pub fn delivered_period(&self) -> Option<std::ops::RangeInclusive<u64>> {
+        self.delivered_since.or(self.delivered_until)?;
+        Some(self.delivered_since.unwrap_or(0)..=self.delivered_until.unwrap_or(u64::MAX))
+    }
+
+    pub(super) fn died_period(&self) -> std::ops::RangeInclusive<u64> {
+        self.died_since.unwrap_or(0)..=self.died_until.unwrap_or(u64::MAX)
+    }
+
+    pub fn has_source(&self, tenant: &[u8], source: &[u8]) -> bool {
+        let has_tenant = |all: &BTreeSet<String>| all.iter().any(|name| name.as_bytes() == tenant);
+        self.visible.as_ref().is_none_or(has_tenant)
+            && matches(self.tenant.as_deref(), tenant)
+            && matches(self.source.as_deref(), source)
+    }
+
+    pub fn has_sink(&self, sink: &[u8]) -> bool {
+        matches(self.sink.as_deref(), sink)
+    }
+
+    pub fn has_reason(&self, reason: &[u8]) -> bool {
+        matches(self.reason.as_deref(), reason)
+    }
+
+    /// Whether a row of this hook is a dead letter that the job may send.
+    pub fn may_send(&self, id: HookId, state: RowState) -> bool {
+        match state {
+            RowState::Failed { .. } => true,
+            RowState::Mismatch { .. } => self.names_mismatch(id),
+            RowState::Due { .. } | RowState::Finished => false,
+        }
+    }
+
+    /// Whether the job may send this hook if it is a mismatch. The operator must have named its ID or that reason.
+    pub fn names_mismatch(&self, id: HookId) -> bool {
+        self.ids.contains(&id)
+            || self.status == Some(StatusFilter::Mismatch)
+            || self.reason.as_deref() == reason_word(MISMATCH)
+            || ankusa_wal::planted!(ReplaySendsMismatches)
+    }
+
+    /// Whether a dead letter with this stored reason code matches.
+    pub(super) fn has_dead_code(&self, code: u8) -> bool {
+        let reason = reason_word(code).unwrap_or_default();
+        self.has_reason(reason.as_bytes()) && self.status.is_none_or(|status| status.matches(code))
+    }
+}
+
+fn matches(filter: Option<&str>, value: &[u8]) -> bool {
+    filter.is_none_or(|filter| filter.as_bytes() == value)
+}
+
+impl From<Wanted> for Selection {
+    fn from(
+        Wanted {
+            tenant,
+            source,
+            sink,
+        }: Wanted,
+    ) -> Selection {
+        Selection {
+            tenant,
+            source,
+            sink,
+            ..Selection::default()
+        }
+    }
+}

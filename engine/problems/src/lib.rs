@@ -1,0 +1,154 @@
+//! A problem is a condition that needs an operator. It is identified by its code and its subject; its
+//! text is only for people. The checks in `ankusa_admin::status` report all problems into one [`Set`].
+
+#![warn(unreachable_pub, clippy::print_stderr)]
+
+pub mod causes;
+mod code;
+mod set;
+mod subject;
+
+use std::collections::BTreeSet;
+
+use ankusa_runtime::advice::Advice;
+use serde::{Deserialize, Serialize};
+
+pub use code::{Code, Effect, Scope};
+pub use set::{Listed, Set};
+pub use subject::{Subject, is_in_name};
+
+/// `error` means that hooks are being refused, not delivered or not protected.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Error,
+    // A command shows a severity that it does not know as a warning.
+    #[default]
+    #[serde(other)]
+    Warning,
+}
+
+/// The acknowledged hooks that are or may be lost.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct Loss {
+    /// The id of the node that held them.
+    pub node: String,
+    /// The start of the period in which they were acknowledged. Null if they can be of any age.
+    pub from: Option<u64>,
+    /// The end of that period. Null if it is not known.
+    pub until: Option<u64>,
+    pub only_quarantined: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Problem {
+    pub severity: Severity,
+    pub code: Code,
+    pub subject: Subject,
+    pub message: String,
+    pub advice: Advice,
+    pub loss: Option<Loss>,
+    /// Its ID in release 0.4.0, if that differs. An acknowledgement of either ID applies.
+    pub former_id: Option<String>,
+    /// The number of affected hooks, if its growth causes another notification. Otherwise 0.
+    pub count: u64,
+    /// The separate faults that it stands for, if a new one causes another notification.
+    pub members: BTreeSet<String>,
+    /// Its cause may have been repaired. It keeps an alert open, but raises none.
+    pub may_be_repaired: bool,
+    /// The events should arrive without the operator.
+    pub is_note: bool,
+    /// For a sink that cannot reach its server, its tenant and that server. One alert can name all such sinks.
+    pub server: Option<String>,
+    /// Set when all problems are known.
+    pub cause: Option<causes::Cause>,
+}
+
+impl Severity {
+    pub fn error_if(is_error: bool) -> Severity {
+        if is_error {
+            Severity::Error
+        } else {
+            Severity::Warning
+        }
+    }
+}
+
+/// Why the node cannot get its automatic certificate. The thread that orders it sets this.
+#[derive(Clone, Default)]
+pub struct CertificateProblem(pub std::sync::Arc<std::sync::Mutex<Option<Problem>>>);
+
+impl Problem {
+    pub fn new(
+        severity: Severity,
+        code: Code,
+        subject: Subject,
+        message: impl Into<String>,
+        advice: impl Into<Advice>,
+    ) -> Problem {
+        Problem {
+            severity,
+            code,
+            subject,
+            message: message.into(),
+            advice: advice.into(),
+            loss: None,
+            count: 0,
+            members: BTreeSet::new(),
+            may_be_repaired: false,
+            is_note: false,
+            server: None,
+            cause: None,
+            former_id: code.was_an_id().then(|| code.word().into()),
+        }
+    }
+
+    pub fn error(
+        code: Code,
+        subject: Subject,
+        message: impl Into<String>,
+        advice: impl Into<Advice>,
+    ) -> Problem {
+        Problem::new(Severity::Error, code, subject, message, advice)
+    }
+
+    pub fn warning(
+        code: Code,
+        subject: Subject,
+        message: impl Into<String>,
+        advice: impl Into<Advice>,
+    ) -> Problem {
+        Problem::new(Severity::Warning, code, subject, message, advice)
+    }
+
+    pub fn with_loss(self, loss: Loss) -> Problem {
+        Problem {
+            loss: Some(loss),
+            ..self
+        }
+    }
+
+    pub fn with_count(self, count: u64) -> Problem {
+        Problem { count, ..self }
+    }
+
+    pub fn id(&self) -> String {
+        match self.subject.name_in_id() {
+            Some(name) => format!("{}:{name}", self.code.word()),
+            None => self.code.word().into(),
+        }
+    }
+}

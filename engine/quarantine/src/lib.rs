@@ -1,0 +1,244 @@
+//! Lists, purges, expires and releases the quarantined hooks of a core's shards.
+
+#![warn(unreachable_pub, clippy::print_stderr)]
+
+pub mod by_source;
+mod release;
+pub mod unprotected;
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ankusa_commit::rows::table;
+use ankusa_config::snapshot::{ACKNOWLEDGED_RETENTION, QUARANTINE_RETENTION};
+use ankusa_cores::Core;
+use ankusa_cores::ingest::{Entry, Quarantine, QuarantineLimits, Usage};
+use ankusa_cores::shard::Shard;
+use ankusa_delivery::End;
+use ankusa_jobs::drops::{self, Cause, Dropped, Drops};
+use ankusa_jobs::redrive::job::Selection;
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::gaps::{self, Gap};
+use ankusa_runtime::metrics::Metric;
+use ankusa_wal::host::next_tick;
+use ankusa_wal::{Disk, HookId, Host, State, TaskClass, planted};
+
+pub use ankusa_cores::ingest::delete_quarantined as delete;
+pub use release::{Release, pending_release};
+
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+/// Rows that are examined or deleted without a yield.
+const SLICE_ROWS: usize = 512;
+
+/// Creates the quarantine of a core and starts its background tasks. Returns `None` if the core has
+/// no shard.
+pub fn start(core: &Rc<Core>, limits: Arc<QuarantineLimits>) -> Option<Rc<Quarantine<NodeDisk>>> {
+    let home = core.home().ok()?;
+    let stores = core
+        .shards
+        .borrow()
+        .iter()
+        .map(|shard| shard.store.clone())
+        .collect();
+    let owner = Rc::clone(core);
+    let config = Box::new(move || Arc::clone(&owner.config.borrow()));
+    let quarantine = Quarantine::new(
+        Rc::clone(&core.host) as Rc<dyn Host>,
+        home.commit.clone(),
+        home.log().cloned(),
+        stores,
+        config,
+        limits,
+    );
+    core.host.start(
+        TaskClass::Dispatch,
+        publish_usage(Rc::clone(core), Rc::clone(&quarantine)),
+    );
+    core.host
+        .start(TaskClass::Maintenance, expire(Rc::clone(core)));
+    core.host.start(
+        TaskClass::Dispatch,
+        by_source::watch(Rc::clone(core), Rc::clone(&quarantine)),
+    );
+    Some(quarantine)
+}
+
+async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
+    loop {
+        let (usage, metrics) = (quarantine.refresh(), &core.observer.metrics);
+        metrics.set(Metric::QuarantineHooks, usage.hooks);
+        metrics.set(Metric::QuarantineBytes, usage.bytes);
+        next_tick(&*core.host, REFRESH_INTERVAL).await;
+    }
+}
+
+/// The times of receipt before which quarantined requests expire.
+#[derive(Clone, Copy)]
+struct Expiry {
+    /// For a request that may be a provider's acknowledged event. Never later than `others_ms`.
+    acknowledged_ms: u64,
+    others_ms: u64,
+}
+
+impl Expiry {
+    fn of(core: &Core) -> Expiry {
+        let config = core.config.borrow().quarantine;
+        let until_ms = |key, own_days| {
+            let days = core.node.retention.days(key, own_days);
+            days.map_or(0, |days| {
+                core.host.expiry_ms().saturating_sub(days * DAY_MS)
+            })
+        };
+        let others_ms = until_ms(QUARANTINE_RETENTION, config.retention_days);
+        let acknowledged_ms = match config.keeps_acknowledged {
+            _ if planted!(AcknowledgedQuarantineExpires) => others_ms,
+            true => 0,
+            false => until_ms(ACKNOWLEDGED_RETENTION, config.retention_days).min(others_ms),
+        };
+        Expiry {
+            acknowledged_ms,
+            others_ms,
+        }
+    }
+}
+
+/// Deletes the hooks whose retention has ended.
+async fn expire(core: Rc<Core>) {
+    // By shard: the last hook that was examined. The oldest hooks may never expire, so each round continues there.
+    let mut cursors = HashMap::new();
+    while !core.is_stopping() {
+        let expiry = Expiry::of(&core);
+        let shards = core.shards.borrow().clone();
+        for shard in shards {
+            let cursor = cursors.entry(shard.id).or_default();
+            let (ids, dropped) = expired(&shard.store.state(), expiry, cursor, core.host.wall_ms());
+            if drops::record(&shard, &dropped).await.is_err() {
+                continue;
+            }
+            add_gaps(&core, &shard.store.state(), &ids);
+            // A failed deletion is repeated in the next pass over the index.
+            if let Ok(Usage {
+                hooks: hooks @ 1.., ..
+            }) = delete(&core, &shard, &ids, End::Expired).await
+            {
+                ankusa_limits::log_limited!(
+                    warn,
+                    Duration::from_secs(60),
+                    hooks,
+                    "deleted quarantined hooks older than quarantine.retention_days"
+                );
+            }
+        }
+        core.host.sleep(EXPIRY_INTERVAL).await;
+    }
+}
+
+/// The gap of an expired hook lasts until its deletion, so that the daily check reports it.
+fn add_gaps(core: &Core, state: &State, expired: &[HookId]) {
+    let index = state.table(table::QUARANTINE);
+    let entries = expired
+        .iter()
+        .filter_map(|id| Some(Entry::read(&id.0, index.get(&id.0)?)));
+    for entry in entries.filter(|entry| !entry.is_stray) {
+        let gap = Gap::new(
+            gaps::Cause::QuarantineExpired,
+            entry.received_at_ms..core.host.wall_ms(),
+        );
+        core.node
+            .gaps
+            .record()
+            .add(Some(entry.names().as_deref()), gap);
+    }
+}
+
+/// The expired hooks among the next rows after `cursor`, which returns to the start after the last old hook.
+fn expired(
+    state: &State,
+    expiry: Expiry,
+    cursor: &mut Option<HookId>,
+    at_ms: u64,
+) -> (Vec<HookId>, Drops) {
+    let after = cursor.take();
+    let rows = state
+        .table(table::QUARANTINE)
+        .after(after.as_ref().map(|id| &id.0[..]));
+    let entries = rows
+        .take(SLICE_ROWS)
+        .map(|(key, value)| Entry::read(key, value));
+    let mut expired =
+        Vec::from_iter(entries.take_while(|entry| entry.received_at_ms < expiry.others_ms));
+    *cursor = expired.get(SLICE_ROWS - 1).map(|last| last.id);
+    expired.retain(|entry| {
+        !entry.may_be_acknowledged_event() || entry.received_at_ms < expiry.acknowledged_ms
+    });
+    let dropped = expired.iter().map(|entry| {
+        let (from_ms, until_ms) = (entry.received_at_ms, entry.received_at_ms);
+        (
+            Cause::Expired(entry.names()),
+            Dropped {
+                hooks: 1,
+                from_ms,
+                until_ms,
+                at_ms,
+            },
+        )
+    });
+    (
+        expired.iter().map(|entry| entry.id).collect(),
+        drops::sum(dropped),
+    )
+}
+
+/// The order of a scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    OldestFirst,
+    NewestFirst,
+}
+
+/// The id and index value of the first `limit` selected hooks that follow `cursor`.
+pub async fn scan<D: Disk>(
+    host: &dyn Host,
+    shard: &Shard<D>,
+    selection: &Selection,
+    direction: Direction,
+    mut cursor: Option<HookId>,
+    limit: usize,
+) -> Vec<(HookId, Vec<u8>)> {
+    let mut found = Vec::new();
+    loop {
+        {
+            let state = shard.store.state();
+            let index = state.table(table::QUARANTINE);
+            let from = cursor.as_ref().map(|id| &id.0[..]);
+            let rows: Vec<_> = match direction {
+                Direction::OldestFirst => index.after(from).take(SLICE_ROWS).collect(),
+                Direction::NewestFirst => index.before(from).take(SLICE_ROWS).collect(),
+            };
+            for &(key, value) in &rows {
+                let entry = Entry::read(key, value);
+                cursor = Some(entry.id);
+                if is_selected(selection, &entry) {
+                    found.push((entry.id, value.to_vec()));
+                }
+                if found.len() == limit {
+                    return found;
+                }
+            }
+            if rows.len() < SLICE_ROWS {
+                return found;
+            }
+        }
+        host.yield_now().await;
+    }
+}
+
+fn is_selected(selection: &Selection, entry: &Entry<'_>) -> bool {
+    selection.has_hook(entry.id, entry.received_at_ms)
+        && selection.has_source(entry.tenant, entry.source)
+        && selection.has_reason(entry.reason)
+}

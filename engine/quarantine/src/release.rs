@@ -1,0 +1,230 @@
+//! The replay job of kind `quarantine`. Its cursor is the id of the last hook that it has handled.
+
+use std::error::Error;
+use std::rc::Rc;
+
+use ankusa_commit::rows::table;
+use ankusa_cores::Core;
+use ankusa_cores::ingest::{Entry, NotReleased, Released};
+use ankusa_cores::shard::Shard;
+use ankusa_delivery::history::ReleasedAs;
+use ankusa_delivery::{End, ReplayId};
+use ankusa_jobs::redrive::job::{self, Kind, Page, Replayer, Step};
+use ankusa_jobs::redrive::{parts, split};
+use ankusa_jobs::scan::dead_letters::received_ms;
+use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::metrics::{IngestOutcome, Metric};
+use ankusa_wal::host::LocalFuture;
+use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkName, SinkNo};
+use futures_util::future::join_all;
+
+use super::{Direction, SLICE_ROWS, is_selected, scan};
+
+/// The hooks of a step are committed concurrently, unless a sink is `ordered` or a source has `split`. These
+/// limits bound its memory.
+const STEP_HOOKS: usize = 64;
+const STEP_BYTES: u64 = 1 << 20;
+
+/// A running or paused release that has yet to handle one of these hooks in the shard. `rows` are
+/// results of [`scan`].
+pub async fn pending_release(
+    host: &dyn Host,
+    shard: &Shard<NodeDisk>,
+    rows: &[(HookId, Vec<u8>)],
+) -> Option<ReplayId> {
+    let unfinished: Vec<_> = parts(&shard.store.state())
+        .filter(|(_, part)| !part.state.is_ended())
+        .collect();
+    for (_, part) in unfinished {
+        let selection = job::selection_of(&shard.store.state(), &part);
+        let Some(selection) = selection.filter(|s| s.kind == Kind::Quarantine) else {
+            continue;
+        };
+        let is_pending = |(id, row): &(HookId, Vec<u8>)| {
+            let state = shard.store.state();
+            state.quarantined(*id).is_some()
+                && id.0.as_slice() > job::cursor_of(&state, part.id)
+                && received_ms(&id.0) <= part.started_at_ms
+                && is_selected(&selection, &Entry::read(&id.0, row))
+        };
+        for slice in rows.chunks(SLICE_ROWS) {
+            if slice.iter().any(is_pending) {
+                return Some(part.id);
+            }
+            host.yield_now().await;
+        }
+    }
+    None
+}
+
+/// Releases the quarantined hooks of one shard, oldest first.
+pub struct Release {
+    pub core: Rc<Core>,
+    pub shard: Rc<Shard<NodeDisk>>,
+}
+
+impl Replayer for Release {
+    fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
+        Box::pin(async move { Ok(self.release_page(page).await?) })
+    }
+
+    fn upcoming(self: Rc<Self>, page: Page) -> LocalFuture<Vec<HookId>> {
+        Box::pin(async move { self.next_ids(&page, &page.cursor).await })
+    }
+}
+
+impl Release {
+    /// The cursor stops before the first hook that must be tried again.
+    async fn release_page(&self, page: Page) -> Result<Step, NotReleased> {
+        let mut ids = self.next_ids(&page, &page.cursor).await;
+        let is_end = ids.is_empty();
+        ids.retain(|id| page.reaches(*id));
+        // The time of the release must precede those of the deliveries.
+        let began_ms = self.core.host.wall_ms();
+        let is_selected = |sink: &SinkName| page.selection.has_source(&sink.tenant, &sink.source);
+        let is_ordered = self.shard.dispatch.has_ordered(is_selected).await;
+        let is_serial = is_ordered || ids.iter().any(|id| self.may_split(*id));
+        let (mut results, mut extra_hooks) = (Vec::new(), 0);
+        for together in ids.chunks(if is_serial { 1 } else { STEP_HOOKS }) {
+            if let (Some(replay), Ok(home), true) = (page.replay, self.core.home(), is_ordered) {
+                together
+                    .iter()
+                    .for_each(|id| home.dispatch.expect_release(*id, replay));
+            }
+            let own = join_all(together.iter().map(|id| self.release(*id, page.dry_run))).await;
+            extra_hooks += own
+                .iter()
+                .flatten()
+                .map(|released| released.hooks.len() - 1)
+                .sum::<usize>();
+            results.extend(own);
+            if !matches!(results.last(), Some(Ok(_) | Err(NotReleased::Unverified)))
+                || results.len() + extra_hooks >= page.limit
+            {
+                break;
+            }
+        }
+        let mut step = Step {
+            cursor: page.cursor.clone(),
+            is_end,
+            extra_hooks,
+            ..Step::default()
+        };
+        let (mut failure, mut released) = (None, Vec::new());
+        for (id, result) in ids.into_iter().zip(results) {
+            match result {
+                Ok(own) => {
+                    step.moved += 1;
+                    step.duplicates += u64::from(own.form == ReleasedAs::Duplicate);
+                    step.deliveries.extend(self.deliveries(&own.hooks));
+                    released.push((id, own));
+                }
+                Err(NotReleased::Unverified) => step.skipped += u64::from(failure.is_none()),
+                Err(error) => failure = Some(error),
+            }
+            if failure.is_none() {
+                step.cursor = id.0.into();
+            }
+        }
+        // The job need not wait out its rate after the last batch.
+        if extra_hooks > 0 && failure.is_none() {
+            step.is_end = self.next_ids(&page, &step.cursor).await.is_empty();
+        }
+        if !page.dry_run {
+            // Needed for a duplicate, a batch, and a hook that moved to the core's home shard.
+            let ids = Vec::from_iter(released.iter().map(|(id, _)| *id));
+            (super::delete(&self.core, &self.shard, &ids, End::Moved).await)
+                .map_err(|_| NotReleased::Refused(IngestOutcome::StoreUnavailable))?;
+            if let Some(feed) = &mut self.shard.dispatch.history().borrow_mut().feed {
+                for (id, own) in &released {
+                    feed.released(*id, &own.names, began_ms, own.form);
+                }
+            }
+            self.core
+                .observer
+                .metrics
+                .add(Metric::QuarantineReleased, step.moved);
+        }
+        match failure {
+            Some(error) if step.moved + step.skipped == 0 => Err(error),
+            _ => Ok(step),
+        }
+    }
+
+    async fn next_ids(&self, page: &Page, cursor: &[u8]) -> Vec<HookId> {
+        let cursor = cursor.try_into().ok().map(HookId);
+        let (host, limit) = (&*self.core.host, page.limit.min(STEP_HOOKS));
+        let found = scan(
+            host,
+            &self.shard,
+            &page.selection,
+            Direction::OldestFirst,
+            cursor,
+            limit,
+        )
+        .await;
+        let (mut ids, mut bytes) = (Vec::new(), 0);
+        for (id, _) in found {
+            if bytes >= STEP_BYTES || received_ms(&id.0) > page.started_at_ms {
+                break;
+            }
+            bytes +=
+                ankusa_cores::ingest::quarantined_bytes(&self.shard.store.state(), id).unwrap_or(0);
+            ids.push(id);
+        }
+        ids
+    }
+
+    fn may_split(&self, id: HookId) -> bool {
+        let state = self.shard.store.state();
+        let entry = Entry::read(
+            &id.0,
+            state
+                .table(table::QUARANTINE)
+                .get(&id.0)
+                .unwrap_or_default(),
+        );
+        split::source_of(&self.core, entry.tenant, entry.source).is_some()
+    }
+
+    async fn release(&self, id: HookId, dry_run: bool) -> Result<Released, NotReleased> {
+        let store = &self.shard.store;
+        let seq = store
+            .state()
+            .quarantined(id)
+            .ok_or(NotReleased::Unverified)?;
+        let stored = store.read(seq).await.map_err(|error| {
+            if !matches!(error, ReadError::NotFound(_)) {
+                tracing::error!(%id, %error, "cannot read a quarantined hook; run `ankusa wal verify`");
+            }
+            NotReleased::Unverified
+        })?;
+        if self.core.host.must_yield() {
+            self.core.host.yield_now().await;
+        }
+        // If only the intake log took an earlier attempt, the reconciler writes that copy.
+        let is_carried =
+            |shard: &Rc<Shard<_>>| shard.log().is_some_and(|log| log.halves(id).is_some());
+        if !dry_run && self.core.shards.borrow().iter().any(is_carried) {
+            return Err(NotReleased::InProgress);
+        }
+        let envelope = Envelope::parse(&stored).map_err(|_| NotReleased::Unverified)?;
+        let ingest = self.core.ingest.borrow().clone();
+        let ingest = ingest.ok_or(NotReleased::InProgress)?;
+        let is_erased = |element| {
+            self.core.node.erased.contains(element) || store.state().quarantined(id).is_none()
+        };
+        ingest.release(&envelope, dry_run, is_erased).await
+    }
+
+    /// The deliveries of released hooks in this shard.
+    fn deliveries(&self, hooks: &[HookId]) -> Vec<(Seq, SinkNo)> {
+        let state = self.shard.store.state();
+        let slots = hooks.iter().filter_map(|id| state.slot_of_id(*id));
+        let rows = slots
+            .flat_map(|slot| state.rows(slot))
+            .map(|row| state.row(row));
+        rows.filter_map(|row| Some((state.hook(row.slot)?.seq, row.sink)))
+            .collect()
+    }
+}

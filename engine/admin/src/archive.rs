@@ -18,6 +18,7 @@ use super::hooks::verification_name;
 use super::input::{Query, invalid};
 use super::invalid::{check_period, invalid_because};
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// After this time a search starts no further read.
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);
@@ -38,6 +39,7 @@ impl From<ArchiveError> for Refused {
 /// `GET /v1/archive/hooks/{id}`.
 pub(super) async fn show(
     core: &Core,
+    services: &Services,
     id: &str,
     query: &Query<'_>,
     who: &Principal,
@@ -49,14 +51,18 @@ pub(super) async fn show(
         who.sees(&lossy(&found.line.tenant.0))
             .then(|| reply::ok(&view(&found, with_body)))
     };
-    fetch(core, id, encode)
+    fetch(core, services, id, encode)
         .await?
         .flatten()
         .ok_or_else(Refused::not_found)
 }
 
 /// `GET /v1/archive/hooks`.
-pub(super) async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refused> {
+pub(super) async fn list(
+    core: &Core,
+    services: &Services,
+    query: &Query<'_>,
+) -> Result<Reply, Refused> {
     let wanted = Wanted::Key {
         tenant: query.name("tenant")?,
         source: query.name("source")?.ok_or_else(|| invalid("source"))?,
@@ -73,8 +79,8 @@ pub(super) async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refuse
         ("since", Some(*period.start())),
         ("until", Some(*period.end())),
     )?;
-    let deadline = core.node.system.deadline(SEARCH_LIMIT);
-    let found = read(core, TIMEOUT, move |store| {
+    let deadline = core.system().deadline(SEARCH_LIMIT);
+    let found = read(core, &services.events, TIMEOUT, move |store| {
         let found = search::search(store, &wanted, &period, &deadline)?;
         Ok(ArchiveSearch {
             hooks: found.hooks.iter().map(|hook| view(hook, false)).collect(),
@@ -88,10 +94,11 @@ pub(super) async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refuse
 /// The view of an archived hook. `None` if there is no archive or the hook is not in it.
 pub(super) async fn by_id(
     core: &Core,
+    services: &Services,
     id: HookId,
     with_body: bool,
 ) -> Result<Option<ArchivedHook>, Refused> {
-    match fetch(core, id, move |found| view(&found, with_body)).await {
+    match fetch(core, services, id, move |found| view(&found, with_body)).await {
         Err(ArchiveError::Disabled) => Ok(None),
         result => Ok(result?),
     }
@@ -99,11 +106,12 @@ pub(super) async fn by_id(
 
 async fn fetch<T: Send + 'static>(
     core: &Core,
+    services: &Services,
     id: HookId,
     encode: impl FnOnce(Match) -> T + Send + 'static,
 ) -> Result<Option<T>, ArchiveError> {
-    let deadline = core.node.system.deadline(TIMEOUT);
-    read(core, TIMEOUT, move |store| {
+    let deadline = core.system().deadline(TIMEOUT);
+    read(core, &services.events, TIMEOUT, move |store| {
         Ok(search::fetch(store, id, &deadline)?.map(encode))
     })
     .await

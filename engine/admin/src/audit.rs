@@ -10,9 +10,10 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use ankusa_api::{Audit, AuditRecord, AuditRow};
+use ankusa_backup::Trigger;
 use ankusa_config::is_name;
 use ankusa_cores::shard::Shard;
-use ankusa_cores::{Core, Trigger, ask};
+use ankusa_cores::{Core, ask};
 use ankusa_net::types::Request;
 use ankusa_net::web::Peer;
 use ankusa_wal::{Disk, Host, Record, State, TrailRow};
@@ -22,6 +23,7 @@ use serde_json::{Map, Value};
 use super::access::Principal;
 use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// The requester of an admin action.
 pub(crate) struct Caller {
@@ -128,7 +130,7 @@ impl Trail {
         let no = self.next_no(&home(core)?.store.state());
         Ok(Record::Audit(row(
             no,
-            core.host.wall_ms(),
+            core.host().wall_ms(),
             caller,
             audited,
             effect,
@@ -142,11 +144,12 @@ impl Trail {
     pub(crate) async fn run<T>(
         &self,
         core: &Rc<Core>,
+        services: &Services,
         caller: &Caller,
         audited: &AuditedAction,
         work: impl Future<Output = Result<T, Refused>>,
     ) -> Result<T, Refused> {
-        self.run_all(core, caller, std::slice::from_ref(audited), work)
+        self.run_all(core, services, caller, std::slice::from_ref(audited), work)
             .await
     }
 
@@ -154,11 +157,12 @@ impl Trail {
     pub(crate) async fn run_all<T>(
         &self,
         core: &Rc<Core>,
+        services: &Services,
         caller: &Caller,
         all: &[AuditedAction],
         work: impl Future<Output = Result<T, Refused>>,
     ) -> Result<T, Refused> {
-        self.run_described(core, caller, all, work, |_| Effect::default())
+        self.run_described(core, services, caller, all, work, |_| Effect::default())
             .await
     }
 
@@ -166,13 +170,14 @@ impl Trail {
     pub(super) async fn run_described<T>(
         &self,
         core: &Rc<Core>,
+        services: &Services,
         caller: &Caller,
         all: &[AuditedAction],
         work: impl Future<Output = Result<T, Refused>>,
         describe: impl Fn(&T) -> Effect,
     ) -> Result<T, Refused> {
         let home = home(core)?;
-        let at_ms = core.host.wall_ms();
+        let at_ms = core.host().wall_ms();
         let mut begun = Vec::new();
         for audited in all {
             let no = self.next_no(&home.store.state());
@@ -195,7 +200,7 @@ impl Trail {
             write(core, &home, row(no, at_ms, caller, audited, effect)).await;
         }
         if all.iter().any(|audited| audited.action != BACKUP_START) {
-            core.backups.request_early(Trigger::Admin);
+            services.backups.request_early(Trigger::Admin);
         }
         done
     }
@@ -233,7 +238,7 @@ async fn write<D: Disk>(core: &Core, home: &Shard<D>, row: TrailRow) -> bool {
             .is_some_and(|row| row.no == no && row.body == body)
     };
     let records = vec![Record::Audit(row)];
-    home.write(&*core.host, records, is_there, ask::TIMEOUT)
+    home.write(core.host(), records, is_there, ask::TIMEOUT)
         .await
 }
 
@@ -262,7 +267,7 @@ pub(crate) async fn list(
     };
     let home = home(core)?;
     // Return only durable rows.
-    if !home.settled(&*core.host, ask::TIMEOUT).await {
+    if !home.settled(core.host(), ask::TIMEOUT).await {
         return Err(Refused::unavailable("store_unavailable"));
     }
     let mut rows = Vec::new();
@@ -282,7 +287,7 @@ pub(crate) async fn list(
         rows.extend(
             views.filter(|row| who.sees_owner(row.record.get("tenant").and_then(Value::as_str))),
         );
-        ankusa_routing::yield_if_due(&*core.host).await;
+        ankusa_routing::yield_if_due(core.host()).await;
     }
     rows.truncate(limit);
     let next = rows.last().filter(|_| rows.len() == limit);
@@ -296,7 +301,7 @@ pub(crate) async fn list(
         }
         row
     });
-    Ok(reply::page(&*core.host, &page, views).await)
+    Ok(reply::page(core.host(), &page, views).await)
 }
 
 /// Hides each filter on the content of hooks, which can quote the data of a customer.

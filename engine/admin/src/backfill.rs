@@ -19,7 +19,7 @@ impl Admin {
         let &[tenant, source] = names else {
             return Err(Refused::not_found());
         };
-        match self.core.config.borrow().has_source(tenant, source) {
+        match self.core.config().has_source(tenant, source) {
             true => Ok(self.backfills.worker(tenant, source)),
             false => Err(Refused::new(StatusCode::NOT_FOUND, "unknown_source")),
         }
@@ -38,7 +38,7 @@ impl Admin {
             paused_ms: worker
                 .paused_until_us
                 .get()
-                .saturating_sub(self.core.host.mono_us())
+                .saturating_sub(self.core.host().mono_us())
                 / 1000,
             last: worker.last.borrow().as_ref().map(view),
             manual: worker.manual.borrow().as_ref().map(view),
@@ -65,7 +65,7 @@ impl Admin {
         let since_ms = super::dlq::filter(Wanted::default(), |key| body.get(key).map(text))?.since;
         let (since_ms, began_ms) = (
             since_ms.ok_or_else(|| invalid("since"))?,
-            self.core.host.wall_ms(),
+            self.core.host().wall_ms(),
         );
         if since_ms > began_ms {
             return Err(invalid_because("since", "is in the future"));
@@ -98,7 +98,9 @@ impl Admin {
             ..Run::default()
         };
         let begin = async { Ok(worker.manual.replace(Some(run.clone()))) };
-        self.trail.run(&self.core, caller, &audited, begin).await?;
+        self.trail
+            .run(&self.core, &self.services, caller, &audited, begin)
+            .await?;
         Ok(reply::json_with(StatusCode::ACCEPTED, &view(&run)))
     }
 }

@@ -3,12 +3,11 @@
 //! Only `kept=true` reads the backup stores, on another thread. Runs on the core that serves the admin port.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_api as api;
-use ankusa_backup::{Role, Stores};
-use ankusa_cores::{Backups, Core};
+use ankusa_backup::{Backups, Role, Stores};
+use ankusa_cores::Core;
 use ankusa_net::types::StatusCode;
 use ankusa_recovery::backup::catalog;
 use ankusa_wal::Host;
@@ -17,6 +16,7 @@ use serde_json::{Map, Value, json};
 use super::audit::{AuditedAction, BACKUP_START, Caller, Trail};
 use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// The size limit of a backup's note.
 const NOTE_BYTES_MAX: usize = 200;
@@ -25,23 +25,23 @@ const KEPT_MAX: usize = 20;
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `GET /v1/backups`.
-pub(crate) async fn show(core: &Rc<Core>, lists_kept: bool) -> Reply {
-    let mut primary = view(&core.backups, core.host.wall_ms());
+pub(crate) async fn show(core: &Rc<Core>, services: &Services, lists_kept: bool) -> Reply {
+    let mut primary = view(&services.backups, core.host().wall_ms());
     if lists_kept {
-        add_kept(core, Role::Primary, &mut primary).await;
+        add_kept(core, services, Role::Primary, &mut primary).await;
         if let Some(secondary) = &mut primary.secondary {
-            add_kept(core, Role::Secondary, secondary).await;
+            add_kept(core, services, Role::Secondary, secondary).await;
         }
     }
     reply::ok(&primary)
 }
 
-async fn add_kept(core: &Core, role: Role, view: &mut api::Backups) {
-    let Some(fleet) = ankusa_fleet::get(core) else {
+async fn add_kept(core: &Core, services: &Services, role: Role, view: &mut api::Backups) {
+    let Some(fleet) = services.membership.get() else {
         return;
     };
-    let (config, system) = (Arc::clone(&core.config.borrow()), core.node.system.clone());
-    let listed = fleet.off_core(&*core.host, STORE_TIMEOUT, move |_| {
+    let (config, system) = (core.config(), core.system().clone());
+    let listed = fleet.off_core(core.host(), STORE_TIMEOUT, move |_| {
         let stores = Stores::open(&system, &config, Some(role)).map_err(|e| e.to_string())?;
         list(&stores).map_err(|error| error.to_string())
     });
@@ -109,11 +109,12 @@ fn view(backups: &Backups, now_ms: u64) -> api::Backups {
 /// `POST /v1/backups`.
 pub(crate) async fn start(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
-    if !core.backups.is_on() {
+    if !services.backups.is_on() {
         return Err(Refused::new(StatusCode::CONFLICT, "backup_disabled"));
     }
     let note = match body.get("note") {
@@ -135,12 +136,12 @@ pub(crate) async fn start(
     };
     let begin = async {
         let busy = || Refused::unavailable("busy");
-        let secondary = core.backups.secondary().map(Backups::now);
+        let secondary = services.backups.secondary().map(Backups::now);
         Ok(api::BackupRun {
-            run: core.backups.now().ok_or_else(busy)?,
+            run: services.backups.now().ok_or_else(busy)?,
             secondary_run: secondary.map(|run| run.ok_or_else(busy)).transpose()?,
         })
     };
-    let runs = trail.run(core, caller, &audited, begin).await?;
+    let runs = trail.run(core, services, caller, &audited, begin).await?;
     Ok(reply::json_with(StatusCode::ACCEPTED, &runs))
 }

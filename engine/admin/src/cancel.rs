@@ -18,9 +18,11 @@ use super::dlq::Cursors;
 use super::gather::try_every_shard;
 use super::reply::{self, Refused, Reply};
 use super::{details, purge, replays, waiting};
+use crate::Services;
 
 pub(super) async fn cancel(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     body: &Map<String, Value>,
@@ -36,13 +38,13 @@ pub(super) async fn cancel(
         };
         let describe = |done: &Cancellation| Effect::affecting(done.cancelled + done.running);
         let done = trail
-            .run_described(core, caller, &[audited], work, describe)
+            .run_described(core, services, caller, &[audited], work, describe)
             .await?;
         return Ok(reply::ok(&done));
     }
     let mut found = work.await?;
     let page = found.examples.iter().map(|item| (&item.id, &item.names));
-    for (index, details, last) in details::of_page(core, page, false).await? {
+    for (index, details, last) in details::of_page(core, services, page, false).await? {
         found.examples[index].details = Some(details);
         found.examples[index].last = Some(last);
     }
@@ -54,11 +56,11 @@ async fn on_all_shards(
     selection: Selection,
     cursors: Cursors,
 ) -> Result<Cancellation, Refused> {
-    let end_us = core.host.mono_us() + purge::WORK_US;
+    let end_us = core.host().mono_us() + purge::WORK_US;
     let shards = try_every_shard(core, move |core, shard| async move {
         // A cursor counts down from `u64::MAX`, and is 0 at the end.
         let from = u32::try_from(u64::MAX - cursors.of(shard.id.0).0).ok();
-        let host = &*core.host;
+        let host = core.host();
         let progress = cancel::run(host, &shard, &selection, from, end_us).await?;
         let views = progress
             .examples

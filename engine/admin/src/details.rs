@@ -20,6 +20,7 @@ use ankusa_wal::{Disk, HookId, Host, SinkNo};
 
 use super::gather::every_shard;
 use super::reply::Refused;
+use crate::Services;
 
 /// How long a shard may read hooks from disk for their keys. Later keys stay unknown.
 const READ_US: u64 = 100_000;
@@ -44,6 +45,7 @@ struct Found {
 /// `page`. The page consists of hook ids and sink names.
 pub(super) async fn of_page<'a>(
     core: &Rc<Core>,
+    services: &Services,
     page: impl Iterator<Item = (&'a String, &'a Names)>,
     is_admin: bool,
 ) -> Result<Vec<(usize, Details, LastAttempt)>, Refused> {
@@ -56,10 +58,10 @@ pub(super) async fn of_page<'a>(
     });
     let rows: Arc<[Row]> = rows.collect();
     let shards = every_shard(core, Arc::clone(&rows), |core, shard, rows| async move {
-        details(&*core.host, &shard, &rows).await
+        details(core.host(), &shard, &rows).await
     });
     let mut found: Vec<_> = shards.await?.into_iter().flatten().collect();
-    add_from_disk(core, &rows, &mut found).await;
+    add_from_disk(core, services, &rows, &mut found).await;
     let decisions = BTreeSet::from_iter(every_shard(core, rows, decisions).await?.concat());
     let found = found.into_iter().map(
         |Found {
@@ -94,10 +96,10 @@ async fn decisions(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, page: Arc<[Row]>)
         let sink = sinks.find(|no| state.names().get(*no).is_some_and(|own| *own.name == *name))?;
         Some((state.hook(slot)?.seq, sink))
     };
-    let mut finder = Finder::new(&core.config.borrow(), &shard.store);
-    let end_us = core.host.mono_us() + DECISIONS_US;
+    let mut finder = Finder::new(&core.config(), &shard.store);
+    let end_us = core.host().mono_us() + DECISIONS_US;
     let mut found = Vec::new();
-    for row in page.iter().take_while(|_| core.host.mono_us() < end_us) {
+    for row in page.iter().take_while(|_| core.host().mono_us() < end_us) {
         if let Some((seq, sink)) = locate(row)
             && finder.is_decision(seq, sink).await == Some(true)
         {
@@ -108,18 +110,21 @@ async fn decisions(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, page: Arc<[Row]>)
 }
 
 /// Adds the failures that are no longer in memory, as after a restart.
-async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [Found]) {
+async fn add_from_disk(core: &Rc<Core>, services: &Services, rows: &[Row], found: &mut [Found]) {
     let row = |index: usize| Some(&rows[rows.binary_search_by_key(&index, |row| row.index).ok()?]);
     let missing = found.iter().filter(|own| own.last.failure.is_none());
     let ids: BTreeSet<HookId> = missing.filter_map(|own| Some(row(own.index)?.id)).collect();
-    if ids.is_empty() || ankusa_events::history::status(core).is_none() {
+    if ids.is_empty() || ankusa_events::history::status(&services.events).is_none() {
         return;
     }
     let Ok(search) = Search::new(Selection::of_ids(ids), None, Purpose::List) else {
         return;
     };
     let time_limit = Duration::from_micros(READ_US);
-    let Ok(page) = search.find(core, None, rows.len(), time_limit).await else {
+    let Ok(page) = search
+        .find(core, &services.events, None, rows.len(), time_limit)
+        .await
+    else {
         return;
     };
     for own in found.iter_mut().filter(|own| own.last.failure.is_none()) {
@@ -132,8 +137,8 @@ async fn add_from_disk(core: &Rc<Core>, rows: &[Row], found: &mut [Found]) {
             own.last = failure;
             own.requests += 1;
         }
-        if core.host.must_yield() {
-            core.host.yield_now().await;
+        if core.host().must_yield() {
+            core.host().yield_now().await;
         }
     }
 }

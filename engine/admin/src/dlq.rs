@@ -23,6 +23,7 @@ use super::input::{Query, invalid};
 use super::invalid::check_period;
 use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// A page cursor: one position in each shard's list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,6 +95,7 @@ pub(super) fn filter(
 /// Returns one page. Sink responses are included only if `is_admin`.
 pub(crate) async fn list(
     core: &Rc<Core>,
+    services: &Services,
     query: &Query<'_>,
     is_admin: bool,
 ) -> Result<Reply, Refused> {
@@ -112,7 +114,7 @@ pub(crate) async fn list(
             let from = cursors.of(shard.id.0);
             (
                 total,
-                offer(&*core.host, &shard, &filter, from, limit, view).await,
+                offer(core.host(), &shard, &filter, from, limit, view).await,
             )
         },
     );
@@ -120,7 +122,9 @@ pub(crate) async fn list(
     let (mut items, next) = merge(offers, limit);
     if query.flag("details")? {
         let page = items.iter().map(|item| (&item.id, &item.names));
-        for (index, details, last) in super::details::of_page(core, page, is_admin).await? {
+        for (index, details, last) in
+            super::details::of_page(core, services, page, is_admin).await?
+        {
             items[index].details = Some(details);
             if items[index].last.last_failure.is_none() {
                 items[index].last = last;
@@ -138,7 +142,7 @@ pub(crate) async fn list(
         total: filter.is_by_name().then(|| totals.iter().sum()),
         warning: is_unknown.then(|| "unknown_source".into()),
     };
-    Ok(reply::page(&*core.host, &page, items).await)
+    Ok(reply::page(core.host(), &page, items).await)
 }
 
 fn view(shard: u16, state: &State, hook: &Hook, row: &Row) -> Option<DeadLetter> {

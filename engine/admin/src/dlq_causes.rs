@@ -64,8 +64,8 @@ async fn of_shard(
     wanted: Wanted,
 ) -> Vec<DeadLetterCause> {
     let mut groups = BTreeMap::<(SinkNo, u8), Group>::new();
-    let mut finder = Finder::new(&core.config.borrow(), &shard.store);
-    let reads_until_us = core.host.mono_us() + READ_US;
+    let mut finder = Finder::new(&core.config(), &shard.store);
+    let reads_until_us = core.host().mono_us() + READ_US;
     let mut cursor = DeadCursor::NEWEST;
     loop {
         let rows;
@@ -98,13 +98,13 @@ async fn of_shard(
         }
         for (seq, sink, reason) in to_read
             .into_iter()
-            .take_while(|_| core.host.mono_us() < reads_until_us)
+            .take_while(|_| core.host().mono_us() < reads_until_us)
         {
             if finder.is_decision(seq, sink).await == Some(true) {
                 groups.entry((sink, reason)).or_default().decisions += 1;
             }
         }
-        yield_if_due(&*core.host as &dyn Host).await;
+        yield_if_due(core.host() as &dyn Host).await;
     }
     let state = shard.store.state();
     let view = |((sink, code), group): ((SinkNo, u8), Group)| {

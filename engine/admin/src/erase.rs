@@ -20,6 +20,7 @@ use super::audit::{self, AuditedAction, Caller, Trail};
 use super::history::{compile, usual_reach};
 use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// Each id is one write to the archive, and the audit record lists all of them.
 pub(super) const IDS_MAX: usize = 100;
@@ -53,6 +54,7 @@ impl From<Incomplete> for Refused {
 
 pub(super) async fn erase(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     body: &Map<String, Value>,
@@ -69,18 +71,18 @@ pub(super) async fn erase(
         has_batches.ok_or_else(|| invalid_because("batches", "expected a boolean"))?;
     let who = &caller.principal;
     let mut found = Found::default();
-    let mut searched = find(core, &ids, who, Reach::Node, &mut found).await;
-    if searched.is_ok() && (who.is_limited() || has_batches) && core.archive.borrow().is_some() {
-        searched = find(core, &ids, who, Reach::Archive, &mut found).await;
+    let mut searched = find(core, services, &ids, who, Reach::Node, &mut found).await;
+    if searched.is_ok() && (who.is_limited() || has_batches) && services.events.has_archive() {
+        searched = find(core, services, &ids, who, Reach::Archive, &mut found).await;
     }
     // A failed search does not keep an admin of the node from erasing the named hooks.
     if who.is_limited() {
         searched.clone()?;
     }
     let mut response = Erasure::default();
-    if has_batches && ankusa_events::history::status(core).is_some() {
-        response.incomplete =
-            searched.is_err() || add_old_elements(core, &ids, who, &mut found).await != Ok(true);
+    if has_batches && ankusa_events::history::status(&services.events).is_some() {
+        response.incomplete = searched.is_err()
+            || add_old_elements(core, services, &ids, who, &mut found).await != Ok(true);
         ids.extend(found.hooks.keys());
         ids.sort();
         ids.dedup();
@@ -95,9 +97,11 @@ pub(super) async fn erase(
         let debounced = debounced(core, ids.into())
             .await
             .map_err(Incomplete::from)?;
-        let work = async { Ok(erasure::erase(core, ids.into()).await?) };
+        let work = async { Ok(erasure::erase(core, &services.erasures, ids.into()).await?) };
         let audited = audit_rows(ids, &owners);
-        let erased = trail.run_all(core, caller, &audited, work).await?;
+        let erased = trail
+            .run_all(core, services, caller, &audited, work)
+            .await?;
         let removed = erased.stored.len() as u64;
         tracing::info!(hooks = ids.len(), removed, "hooks were erased");
         response.ids.extend(ids.iter().map(HookId::to_string));
@@ -107,7 +111,7 @@ pub(super) async fn erase(
     }
     // Erasing such a request would also erase the events of others, so that is left to the operator.
     let is_left = |batch: &&HookId| {
-        element_id::has_element_of(&ids, **batch) && !core.node.erased.contains(**batch)
+        element_id::has_element_of(&ids, **batch) && !services.events.erased().contains(**batch)
     };
     let left = found.whole_batches.iter().filter(is_left);
     response.whole_batches = left.map(HookId::to_string).collect();
@@ -119,10 +123,10 @@ pub(super) async fn erase(
         response.mismatches = left.ids.iter().map(HookId::to_string).collect();
     }
     if !ids.is_empty() {
-        let deadline_ms = erasure::bytes::deadline_ms(&core.config.borrow());
-        response.cleared_by = Some(core.host.wall_ms() + deadline_ms);
+        let deadline_ms = erasure::bytes::deadline_ms(&core.config());
+        response.cleared_by = Some(core.host().wall_ms() + deadline_ms);
         response.expires_at = response.cleared_by;
-        response.kept_by = erasure::copies::kept_by(core);
+        response.kept_by = erasure::copies::kept_by(core, &services.erasures);
     }
     Ok(reply::ok(&response))
 }
@@ -146,12 +150,13 @@ fn audit_rows(ids: &[HookId], owners: &BTreeMap<HookId, String>) -> Vec<AuditedA
 /// Searches for those of `ids` that are not in `found` yet, and for the requests of the elements among them.
 async fn find(
     core: &Rc<Core>,
+    services: &Services,
     ids: &[HookId],
     who: &Principal,
     reach: Reach,
     found: &mut Found,
 ) -> Result<(), Refused> {
-    let has_archive = core.archive.borrow().is_some();
+    let has_archive = services.events.has_archive();
     let mut before = Some(HookId([u8::MAX; 16]));
     while before.is_some() {
         let is_wanted = |id: &HookId| element_id::is_derived(*id) || !found.hooks.contains_key(id);
@@ -164,7 +169,9 @@ async fn find(
         selection.since = selection.ids.first().map(|id| received_ms(&id.0));
         selection.until = selection.ids.last().map(|id| received_ms(&id.0));
         let search = compile(core, selection, who, Purpose::Erase)?.with_reach(reach.clone());
-        let page = search.find(core, before, PAGE_HOOKS, PAGE_TIME).await?;
+        let page = search
+            .find(core, &services.events, before, PAGE_HOOKS, PAGE_TIME)
+            .await?;
         for row in page.rows {
             let Row { trace, .. } = &row;
             for &id in ids
@@ -191,11 +198,12 @@ async fn find(
 /// request, so its erasure does not cover them. Returns whether the search was complete.
 async fn add_old_elements(
     core: &Rc<Core>,
+    services: &Services,
     ids: &[HookId],
     who: &Principal,
     found: &mut Found,
 ) -> Result<bool, Refused> {
-    let deadline = core.node.system.deadline(ELEMENTS_TIME);
+    let deadline = core.system().deadline(ELEMENTS_TIME);
     let mut is_complete = true;
     for &id in ids.iter().filter(|id| !element_id::is_derived(**id)) {
         // A request from the quarantine may have been split later.
@@ -212,11 +220,13 @@ async fn add_old_elements(
             until: Some(received_ms(&id.0) + ELEMENT_DELAY_MS),
             ..Selection::default()
         };
-        let reach = usual_reach(core, &selection, Purpose::Erase);
+        let reach = usual_reach(core, services, &selection, Purpose::Erase);
         let search = compile(core, selection, who, Purpose::Erase)?.with_reach(reach);
         let mut before = Some(HookId([u8::MAX; 16]));
         while before.is_some() && !deadline.has_passed() {
-            let page = search.find(core, before, IDS_MAX, PAGE_TIME).await?;
+            let page = search
+                .find(core, &services.events, before, IDS_MAX, PAGE_TIME)
+                .await?;
             is_complete &= !page.has_gap();
             before = page.next;
             for Row { trace, .. } in page.rows {
@@ -260,7 +270,7 @@ async fn add_erased(
                 owners.entry(id).or_insert_with(|| tenant.into());
             }
         }
-        ankusa_routing::yield_if_due(&*core.host).await;
+        ankusa_routing::yield_if_due(core.host()).await;
     }
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
 use ankusa_api::verdict::missed::{self, Rule};
 use ankusa_api::{DownPeriod, MissedEvents, MissedPeriod, Report, WatchedSource};
@@ -12,11 +11,13 @@ use ankusa_cores::Core;
 use ankusa_cores::ingest::{REFUSED_KEPT, Sender};
 use ankusa_health::counts::{Scope, Sum};
 use ankusa_health::gaps::{has_fault, settled};
-use ankusa_health::{traffic, uptime};
+use ankusa_health::traffic;
 use ankusa_ring::lock;
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::gaps::{Cause, Gap, Record, overlap, subtract};
 use ankusa_runtime::names::{SinkId, SourceId};
+
+use crate::Services;
 
 const WATCHED_MAX: usize = 1000;
 /// The most existing paths that the advice for a wrong one names.
@@ -33,14 +34,14 @@ pub(super) struct Node<'a> {
 }
 
 /// The causes of gaps that this node still has.
-fn continuing(core: &Core) -> Vec<Cause> {
-    let missing = lock(&core.node.gaps.missing).clone();
+fn continuing(core: &Core, services: &Services) -> Vec<Cause> {
+    let missing = lock(&core.gaps().missing).clone();
     let causes = [
-        (Cause::Refused, has_fault(core)),
-        (Cause::Unready, has_fault(core)),
+        (Cause::Refused, has_fault(core, &services.health)),
+        (Cause::Unready, has_fault(core, &services.health)),
         (
             Cause::Certificate,
-            uptime::get(&core.node).is_some_and(|own| own.lacks_certificate()),
+            services.health.uptime().lacks_certificate(),
         ),
         (Cause::UnknownSource, !missing.sources.is_empty()),
         (Cause::MissingSink, !missing.sinks_of.is_empty()),
@@ -54,14 +55,17 @@ fn continuing(core: &Core) -> Vec<Cause> {
 /// The sources that can have a gap in `period` or that set `expect_every_ms`, each with that setting.
 pub(super) async fn sources(
     core: &Core,
+    services: &Services,
     node: Node<'_>,
     record: &Record,
     period: &Range<u64>,
 ) -> Vec<(Rule, Option<u64>)> {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let affects_all = record.of_node().any(|gap| overlap(&gap.period(), period));
     let mut with_gaps = BTreeSet::from_iter(record.sources());
-    let continuing = node.traffic.map_or(Vec::new(), |_| continuing(core));
+    let continuing = node
+        .traffic
+        .map_or(Vec::new(), |_| continuing(core, services));
     // A source that does not exist has only its own gaps.
     let absent = |names: SourceId| Rule {
         facts: facts(""),
@@ -103,7 +107,7 @@ pub(super) async fn sources(
             };
             found.push((rule, options.expect_every_ms));
         }
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     paths.retain(|_, own| own.len() <= PATHS_MAX);
     for names in with_gaps {
@@ -122,6 +126,7 @@ pub(super) async fn sources(
 /// Adds the gaps of `sum` to the report of a node.
 pub(super) async fn add(
     core: &Core,
+    services: &Services,
     scope: &Scope,
     sum: &Sum,
     node: Node<'_>,
@@ -139,8 +144,8 @@ pub(super) async fn add(
         until: gap.until_ms,
         cause: gap.cause,
     }));
-    for (rule, expect_every_ms) in sources(core, node, record, &period).await {
-        yield_if_due(&*core.host).await;
+    for (rule, expect_every_ms) in sources(core, services, node, record, &period).await {
+        yield_if_due(core.host()).await;
         let SourceId { tenant, source } = &rule.names;
         if !scope.has(SinkId::new(tenant.as_bytes(), source.as_bytes(), b"")) {
             continue;

@@ -25,7 +25,7 @@ where
     F: Future<Output = T> + 'static,
 {
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let (input, shards) = (input.clone(), core.shards.borrow().clone());
+        let (input, shards) = (input.clone(), core.shards());
         Box::pin(async move {
             let mut results = Vec::new();
             for shard in shards {

@@ -46,12 +46,12 @@ pub(crate) async fn show(
     let task = move |core: Rc<Core>| -> ankusa_wal::host::LocalFuture<Option<String>> {
         let who = who.clone();
         Box::pin(async move {
-            let shards = core.shards.borrow().clone();
+            let shards = core.shards();
             for shard in shards {
-                if let Some((view, body)) = find(&*core.host, &shard, id, with_body).await
+                if let Some((view, body)) = find(core.host(), &shard, id, with_body).await
                     && who.sees_owner(view.request.as_ref().map(|request| &*request.tenant))
                 {
-                    return Some(encode_with_body(&*core.host, &view, body).await);
+                    return Some(encode_with_body(core.host(), &view, body).await);
                 }
             }
             None

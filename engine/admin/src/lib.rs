@@ -5,7 +5,6 @@
 //! reported as done. No response contains a secret, and a hook's body is returned only with `body=true`.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
-#![allow(missing_docs)]
 
 mod access;
 mod archive;
@@ -43,6 +42,7 @@ mod replays;
 mod reply;
 mod report;
 mod routes;
+mod services;
 mod settle;
 mod source_plan;
 mod sources;
@@ -80,6 +80,8 @@ use input::Query;
 use reply::{Refused, Reply};
 use routes::{Action, Route};
 
+pub use services::Services;
+
 /// The OpenAPI description of the admin API. A test in `openapi` generates the file.
 const OPENAPI: &str = include_str!("openapi.json");
 /// The size limit of a request body. Admin requests are small.
@@ -90,6 +92,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// The admin port of a node.
 pub struct Admin {
     core: Rc<Core>,
+    services: Services,
     started_at_ms: u64,
     traffic: Rc<TrafficMonitor>,
     samples: traffic::Samples,
@@ -115,15 +118,16 @@ impl Drop for ActionGuard<'_> {
 
 impl Admin {
     /// Starts the services of the admin port, without a listener.
-    pub fn new(core: &Rc<Core>) -> Rc<Admin> {
-        let node_id = core.config.borrow().store_prefix();
-        let traffic = TrafficMonitor::start(core, node_id);
+    pub fn new(core: &Rc<Core>, services: &Services) -> Rc<Admin> {
+        let node_id = core.config().store_prefix();
+        let traffic = TrafficMonitor::start(core, &services.health, node_id);
         Rc::new(Admin {
             core: Rc::clone(core),
-            started_at_ms: core.host.wall_ms(),
+            services: services.clone(),
+            started_at_ms: core.host().wall_ms(),
             samples: traffic::Samples::start(core, Rc::clone(&traffic)),
             traffic,
-            backfills: Backfills::start(core),
+            backfills: Backfills::start(core, &services.health, &services.membership),
             watch: status::Watch::default(),
             trail: Trail::default(),
             issuer: access::Issuer::default(),
@@ -134,37 +138,34 @@ impl Admin {
         })
     }
 
-    /// Binds the admin port and serves it in the core's dispatch task class.
+    /// Binds the admin port and serves it in the core's dispatch task class. `server` receives the handle that stops it.
     ///
     /// # Errors
     /// A message for the operator if the address cannot be bound.
-    pub fn start(core: &Rc<Core>) -> Result<SocketAddr, String> {
+    pub fn start(
+        core: &Rc<Core>,
+        services: &Services,
+        tls: Option<CurrentIdentity>,
+        server: Rc<RefCell<Option<ankusa_net::web::WebServer>>>,
+    ) -> Result<SocketAddr, String> {
         let address = {
-            let config = core.config.borrow();
+            let config = core.config();
             SocketAddr::new(config.admin.ip, config.admin.port)
         };
         let listener = Listener::bind(address).map_err(|e| format!("admin: {e}"))?;
         let bound = listener.local_addr();
-        let admin = Admin::new(core);
+        let admin = Admin::new(core, services);
         status::Watch::start(&admin);
-        let core = Rc::clone(core);
         // The server's tasks run in the class of the task that starts it.
-        core.host.start(TaskClass::Dispatch, {
-            let core = Rc::clone(&core);
-            async move {
-                let limits = WebLimits {
-                    connections_max: CONNECTIONS_MAX,
-                    body_bytes_max: BODY_BYTES_MAX,
-                    ..WebLimits::default()
-                };
-                let server = ankusa_net::web::WebServer::start(
-                    listener,
-                    admin,
-                    limits,
-                    core.service::<CurrentIdentity>().cloned(),
-                );
-                *core.admin.borrow_mut() = Some(server);
-            }
+        core.host().start(TaskClass::Dispatch, async move {
+            let limits = WebLimits {
+                connections_max: CONNECTIONS_MAX,
+                body_bytes_max: BODY_BYTES_MAX,
+                ..WebLimits::default()
+            };
+            server.replace(Some(ankusa_net::web::WebServer::start(
+                listener, admin, limits, tls,
+            )));
         });
         Ok(bound)
     }
@@ -175,7 +176,7 @@ impl Admin {
         let (route, names) = routes::find(request.method().as_str(), request.uri().path())?;
         let request = &*access::rules::confine(request, route, &names)?;
         let who = Principal::of(request)?;
-        route.check_wal(core.config.borrow().has_wal())?;
+        route.check_wal(core.config().has_wal())?;
         let query = Query::parse(request.uri().query().unwrap_or_default(), route.query)?;
         if let Action::SourceCreate | Action::SourceReplace | Action::SourceDelete = route.action {
             return self.change_source(request, route, &names, &query).await;
@@ -184,7 +185,7 @@ impl Admin {
             return source_plan::plan(core, request, route, &names, &query).await;
         }
         if let (Action::DraftPreview, [id]) = (route.action, &names[..]) {
-            return preview::with_draft(core, request, route, id).await;
+            return preview::with_draft(core, &self.services, request, route, id).await;
         }
         if route.action == Action::FleetDuplicates {
             return duplicates::retry(core, request, route).await;
@@ -205,8 +206,8 @@ impl Admin {
         let is_admin = who.reads_content();
         Ok(match route.action {
             Action::Health => reply::ok(&views::health(core)),
-            Action::Ready => views::ready(core).await,
-            Action::Metrics => views::metrics(core, &self.watch).await,
+            Action::Ready => views::ready(core, &self.services).await,
+            Action::Metrics => views::metrics(core, &self.services, &self.watch).await,
             Action::Access => views::access(core, who),
             Action::SignInLink => self.sign_in(sign_in::Kind::Link, request)?,
             Action::SignIn => self.sign_in(sign_in::Kind::Session, request)?,
@@ -216,14 +217,16 @@ impl Admin {
             Action::Backlog => reload::backlog(core, who).await?,
             Action::Status => status::show(self, who).await,
             Action::Wal => views::wal(core).await,
-            Action::DeadLetters => dlq::list(core, &query, is_admin).await?,
+            Action::DeadLetters => dlq::list(core, &self.services, &query, is_admin).await?,
             Action::DeadLetterCauses => dlq_causes::list(core, &query).await?,
-            Action::Waiting => waiting::list(core, &query, is_admin).await?,
-            Action::HookHistory => history::show(core, name(0), &query, who).await?,
+            Action::Waiting => waiting::list(core, &self.services, &query, is_admin).await?,
+            Action::HookHistory => {
+                history::show(core, &self.services, name(0), &query, who).await?
+            }
             Action::History => history::list(core, &query, is_admin).await?,
-            Action::Search => history::search(core, &query, who).await?,
-            Action::Events => history::list_events(core, &query, who).await?,
-            Action::HookPreview => preview::show(core, name(0), who).await?,
+            Action::Search => history::search(core, &self.services, &query, who).await?,
+            Action::Events => history::list_events(core, &self.services, &query, who).await?,
+            Action::HookPreview => preview::show(core, &self.services, name(0), who).await?,
             Action::Traffic => traffic::show(core, &self.traffic, &self.samples, who).await,
             Action::AllSources => sources::list_all(core, &query, is_admin).await?,
             Action::Providers => source_plan::providers(core),
@@ -244,11 +247,15 @@ impl Admin {
             Action::RateLimitList => rate_limits::list(core, &query).await?,
             Action::RateLimitShow => reply::ok(&rate_limits::entry(core, name(0))),
             Action::Audit => audit::list(core, &query, who).await?,
-            Action::ArchiveSearch => archive::list(core, &query).await?,
-            Action::ArchiveHook => archive::show(core, name(0), &query, who).await?,
-            Action::BackupShow => backups::show(core, query.flag("kept")?).await,
-            Action::FleetNodes => fleet::nodes::list(core, query.flag("backups")?).await,
-            Action::FleetSync => fleet::nodes::sync(core).await?,
+            Action::ArchiveSearch => archive::list(core, &self.services, &query).await?,
+            Action::ArchiveHook => {
+                archive::show(core, &self.services, name(0), &query, who).await?
+            }
+            Action::BackupShow => backups::show(core, &self.services, query.flag("kept")?).await,
+            Action::FleetNodes => {
+                fleet::nodes::list(core, &self.services, query.flag("backups")?).await
+            }
+            Action::FleetSync => fleet::nodes::sync(core, &self.services).await?,
             Action::Notifications => status::notifications::list(self),
             Action::OpenApi => reply::json_text(StatusCode::OK, OPENAPI.into()),
             Action::Purge
@@ -298,36 +305,64 @@ impl Admin {
             [] => serde_json::Map::new(),
             known => input::object(content_type, request.body(), known)?,
         };
-        let caller = Caller::of(request, core.host.random())?;
+        let caller = Caller::of(request, core.host().random())?;
         if self.is_changing.replace(true) {
             return Err(Refused::unavailable("busy"));
         }
         let _guard = ActionGuard(&self.is_changing);
         let name = names.first().copied().unwrap_or_default();
         match route.action {
-            Action::Cancel => cancel::cancel(core, &self.trail, &caller, &body).await,
-            Action::Purge => purge::purge(core, &self.trail, &caller, &body).await,
-            Action::Acknowledge => status::acknowledge(core, &self.trail, &caller, &body).await,
+            Action::Cancel => {
+                cancel::cancel(core, &self.services, &self.trail, &caller, &body).await
+            }
+            Action::Purge => purge::purge(core, &self.services, &self.trail, &caller, &body).await,
+            Action::Acknowledge => {
+                status::acknowledge(core, &self.services, &self.trail, &caller, &body).await
+            }
             Action::NotificationTest => {
                 status::notifications::send_test(self, &caller, &body).await
             }
-            Action::SourceTest => test_hook::send(core, &self.trail, &caller, names, &body).await,
-            Action::Erase => erase::erase(core, &self.trail, &caller, &body).await,
-            Action::ReplayStart => replays::start(core, &self.trail, &caller, &body).await,
-            Action::ReplayChange => replays::change(core, &self.trail, &caller, name, &body).await,
+            Action::SourceTest => {
+                test_hook::send(core, &self.services, &self.trail, &caller, names, &body).await
+            }
+            Action::Erase => erase::erase(core, &self.services, &self.trail, &caller, &body).await,
+            Action::ReplayStart => {
+                replays::start(core, &self.services, &self.trail, &caller, &body).await
+            }
+            Action::ReplayChange => {
+                replays::change(core, &self.services, &self.trail, &caller, name, &body).await
+            }
             Action::SinkChange => {
-                sources::change_sink(core, &self.trail, &caller, names, &body).await
+                sources::change_sink(core, &self.services, &self.trail, &caller, names, &body).await
             }
             Action::BackfillStart => self.start_backfill(&caller, names, &body).await,
             Action::RateLimitSet => {
-                rate_limits::change(core, &self.trail, &caller, name, Some(&body)).await
+                rate_limits::change(
+                    core,
+                    &self.services,
+                    &self.trail,
+                    &caller,
+                    name,
+                    Some(&body),
+                )
+                .await
             }
             Action::RateLimitDelete => {
-                rate_limits::change(core, &self.trail, &caller, name, None).await
+                rate_limits::change(core, &self.services, &self.trail, &caller, name, None).await
             }
-            Action::BackupStart => backups::start(core, &self.trail, &caller, &body).await,
+            Action::BackupStart => {
+                backups::start(core, &self.services, &self.trail, &caller, &body).await
+            }
             Action::FleetRescue | Action::FleetRetire | Action::FleetRejoin => {
-                fleet::nodes::change(core, &self.trail, &caller, route.action, &body).await
+                fleet::nodes::change(
+                    core,
+                    &self.services,
+                    &self.trail,
+                    &caller,
+                    route.action,
+                    &body,
+                )
+                .await
             }
             _ => Err(Refused::not_found()),
         }

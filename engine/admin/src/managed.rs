@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use ankusa_api as api;
 use ankusa_api::{SourceWarning, to_value};
+use ankusa_backup::Trigger;
 use ankusa_commit::rows::Batch;
 use ankusa_config::Config;
 use ankusa_config::managed::{InvalidSource, ManagedSource};
-use ankusa_cores::Trigger;
 use ankusa_fleet::managed::{self, Change, ChangeError};
 use ankusa_fleet::settings::pauses;
 use ankusa_health::lifecycle;
@@ -53,7 +53,7 @@ impl Admin {
             return Err(Refused::unavailable("starting"));
         }
         let timeout = async {
-            self.core.host.sleep(TIMEOUT).await;
+            self.core.host().sleep(TIMEOUT).await;
             Err(Refused::unavailable("store_unavailable"))
         };
         self.run_change(request, route, names, query)
@@ -70,7 +70,7 @@ impl Admin {
     ) -> Result<Reply, Refused> {
         let core = &self.core;
         let lock = Arc::clone(&self.sources_lock).lock_owned().await;
-        let config = Arc::clone(&core.config.borrow());
+        let config = core.config();
         check_writable(&config)?;
         let (name, mut settings) = read_body(request, route, names.get(1).copied())?;
         let tenant = names.first().copied().unwrap_or_default();
@@ -100,10 +100,12 @@ impl Admin {
             self.records_and_reply(request, &config, &change, effect, warnings)?;
         // The change runs in its own task, so that it completes if the client disconnects.
         let (done, result) = oneshot::channel();
-        let task_core = Rc::clone(core);
-        core.host.start(TaskClass::Dispatch, async move {
-            let _ = done.send(managed::apply(&task_core, change, settings, batch).await);
-            task_core.backups.request_early(Trigger::Admin);
+        let (task_core, services) = (Rc::clone(core), self.services.clone());
+        core.host().start(TaskClass::Dispatch, async move {
+            let _ = done.send(
+                managed::apply(&task_core, &services.membership, change, settings, batch).await,
+            );
+            services.backups.request_early(Trigger::Admin);
             drop(lock);
         });
         result
@@ -138,7 +140,7 @@ impl Admin {
             (Some(old), None) => ("source.delete", "deleted", StatusCode::NO_CONTENT, old),
             (None, None) => return Err(Refused::not_found()),
         };
-        let caller = Caller::of(request, core.host.random())?;
+        let caller = Caller::of(request, core.host().random())?;
         let summary = |source: &Arc<ManagedSource>| json!({ "revision": source.revision, "sinks": source.sink_names().collect::<Vec<_>>() });
         let audited = AuditedAction {
             action,
@@ -149,7 +151,7 @@ impl Admin {
         };
         let (home, mut view) = (audit::home(core)?, managed_view(config, source));
         let event = lifecycle::source_event(
-            &*core.host,
+            core.host(),
             config,
             &home.store.state(),
             verb,

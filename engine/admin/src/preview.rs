@@ -2,7 +2,6 @@
 //! settings or with unsaved ones.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_api as api;
@@ -23,15 +22,21 @@ use super::access::Principal;
 use super::gather::every_shard;
 use super::reply::{self, Refused, Reply};
 use super::routes::Route;
+use crate::Services;
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The response has a copy of the body for each sink, so their total size is limited.
 const BODIES_BYTES_MAX: usize = 16 << 20;
 
-pub(super) async fn show(core: &Rc<Core>, id: &str, who: &Principal) -> Result<Reply, Refused> {
-    let bytes = visible_request(core, id, who).await?;
-    let config = Arc::clone(&core.config.borrow());
-    Ok(history::off_core(core, move || {
+pub(super) async fn show(
+    core: &Rc<Core>,
+    services: &Services,
+    id: &str,
+    who: &Principal,
+) -> Result<Reply, Refused> {
+    let bytes = visible_request(core, services, id, who).await?;
+    let config = core.config();
+    Ok(history::off_core(core, &services.events, move || {
         respond(&config, &bytes).unwrap_or_else(Reply::from)
     })
     .await?)
@@ -40,36 +45,43 @@ pub(super) async fn show(core: &Rc<Core>, id: &str, who: &Principal) -> Result<R
 /// The body has the name and the settings of a managed source.
 pub(super) async fn with_draft(
     core: &Rc<Core>,
+    services: &Services,
     request: &Request<Bytes>,
     route: &Route,
     id: &str,
 ) -> Result<Reply, Refused> {
-    let bytes = visible_request(core, id, Principal::of(request)?).await?;
+    let bytes = visible_request(core, services, id, Principal::of(request)?).await?;
     let (name, mut settings) = super::managed::read_body(request, route, None)?;
-    let (config, tenant) = (
-        Arc::clone(&core.config.borrow()),
-        lossy(envelope::peek(&bytes).1),
-    );
+    let (config, tenant) = (core.config(), lossy(envelope::peek(&bytes).1));
     if let Some(stored) = config.managed.get(&tenant, &name) {
         stored.keep_secrets(&mut settings);
     }
     let (draft, _) = ManagedSource::read(&tenant, &name, 1, &settings)?;
     let draft = config.catalog().resolve_managed(draft.into());
-    Ok(history::off_core(core, move || {
+    Ok(history::off_core(core, &services.events, move || {
         evaluate(&config, &draft, &bytes).unwrap_or_else(Reply::from)
     })
     .await?)
 }
 
-async fn visible_request(core: &Rc<Core>, id: &str, who: &Principal) -> Result<Vec<u8>, Refused> {
+async fn visible_request(
+    core: &Rc<Core>,
+    services: &Services,
+    id: &str,
+    who: &Principal,
+) -> Result<Vec<u8>, Refused> {
     let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
     let is_visible = |bytes: &Vec<u8>| who.sees(&lossy(envelope::peek(bytes).1));
-    let bytes = request(core, id).await?;
+    let bytes = request(core, services, id).await?;
     bytes.filter(is_visible).ok_or_else(Refused::not_found)
 }
 
 /// The envelope of a stored or archived hook.
-async fn request(core: &Rc<Core>, id: HookId) -> Result<Option<Vec<u8>>, Refused> {
+async fn request(
+    core: &Rc<Core>,
+    services: &Services,
+    id: HookId,
+) -> Result<Option<Vec<u8>>, Refused> {
     let stored = every_shard(core, id, |_, shard, id| async move {
         let slot = shard.store.state().slot_of_id(id)?;
         let seq = shard.store.state().hook(slot)?.seq;
@@ -78,8 +90,8 @@ async fn request(core: &Rc<Core>, id: HookId) -> Result<Option<Vec<u8>>, Refused
     if let Some(envelope) = stored.await?.into_iter().flatten().next() {
         return Ok(Some(envelope));
     }
-    let deadline = core.node.system.deadline(ARCHIVE_TIMEOUT);
-    let archived = readers::read(core, ARCHIVE_TIMEOUT, move |store| {
+    let deadline = core.system().deadline(ARCHIVE_TIMEOUT);
+    let archived = readers::read(core, &services.events, ARCHIVE_TIMEOUT, move |store| {
         Ok(search::fetch(store, id, &deadline)?.map(|found| found.line.to_envelope()))
     });
     match archived.await {

@@ -20,6 +20,7 @@ use super::gather::every_shard;
 use super::input::{invalid, name_of};
 use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// How long one request works before it returns a cursor.
 pub(super) const WORK_US: u64 = 500_000;
@@ -30,6 +31,7 @@ const AUDITED_IDS_MAX: usize = 100;
 /// Purges or, in a dry run, counts the selected dead letters.
 pub(crate) async fn purge(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     body: &Map<String, Value>,
@@ -38,14 +40,14 @@ pub(crate) async fn purge(
     let cursors = cursors(body)?;
     check_known(core, &purge.filter.wanted).await?;
     let work = async {
-        let input = (purge.clone(), cursors, core.host.mono_us() + WORK_US);
+        let input = (purge.clone(), cursors, core.host().mono_us() + WORK_US);
         let shards = every_shard(
             core,
             input,
             |core, shard, (purge, cursors, end_us)| async move {
-                let finder = Finder::new(&core.config.borrow(), &shard.store);
+                let finder = Finder::new(&core.config(), &shard.store);
                 discard(
-                    &*core.host,
+                    core.host(),
                     &shard,
                     finder,
                     &purge,
@@ -69,7 +71,7 @@ pub(crate) async fn purge(
                 Effect::affecting(count(all))
             });
             trail
-                .run_described(core, caller, &audited, work, describe)
+                .run_described(core, services, caller, &audited, work, describe)
                 .await?
         }
     };

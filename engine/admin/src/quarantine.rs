@@ -71,7 +71,7 @@ async fn search(
 ) -> Result<Found, Refused> {
     let answers = try_every_shard(core, move |core, shard| async move {
         let rows = ankusa_quarantine::scan(
-            &*core.host,
+            core.host(),
             &shard,
             &selection,
             direction,
@@ -94,7 +94,7 @@ async fn search(
         });
         found.has_more |= found.rows.len() > limit;
         found.rows.truncate(limit);
-        core.host.yield_now().await;
+        core.host().yield_now().await;
     }
     Ok(found)
 }
@@ -129,7 +129,7 @@ pub(crate) async fn list(
         bytes: found.total.bytes,
     };
     let items = found.rows.iter().map(|(id, row)| view(*id, row));
-    Ok(reply::page(&*core.host, &page, items).await)
+    Ok(reply::page(core.host(), &page, items).await)
 }
 
 /// `GET /v1/quarantine/{id}`.
@@ -150,7 +150,7 @@ pub(crate) async fn show(
         .flatten()
         .find(|(view, _)| who.sees(&view.tenant));
     let (view, body) = found.ok_or_else(Refused::not_found)?;
-    let json = hooks::encode_with_body(&*core.host, &view, body).await;
+    let json = hooks::encode_with_body(core.host(), &view, body).await;
     Ok(reply::json_text(StatusCode::OK, json))
 }
 
@@ -206,7 +206,7 @@ impl Admin {
             return Err(Refused::unavailable("busy"));
         }
         let _guard = ActionGuard(&self.is_changing);
-        let caller = Caller::of(request, core.host.random())?;
+        let caller = Caller::of(request, core.host().random())?;
         let audited = AuditedAction {
             action: "quarantine.purge",
             tenant: selection.tenant.clone(),
@@ -218,7 +218,7 @@ impl Admin {
         let describe = |done: &QuarantinePurge| Effect::affecting(done.deleted);
         let done = self
             .trail
-            .run_described(core, &caller, &[audited], work, describe)
+            .run_described(core, &self.services, &caller, &[audited], work, describe)
             .await?;
         Ok(reply::ok(&done))
     }
@@ -231,7 +231,7 @@ async fn check_no_release(
     rows: Arc<Vec<(HookId, Vec<u8>)>>,
 ) -> Result<(), Refused> {
     let jobs = try_every_shard(core, move |core, shard| async move {
-        Ok(ankusa_quarantine::pending_release(&*core.host, &shard, &rows).await)
+        Ok(ankusa_quarantine::pending_release(core.host(), &shard, &rows).await)
     });
     let Some(id) = jobs.await?.into_iter().flatten().next() else {
         return Ok(());

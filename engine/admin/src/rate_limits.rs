@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::audit::{self, AuditedAction, Caller, Trail};
 use super::input::Query;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 const OVERRIDES_MAX: usize = 100_000;
 
@@ -21,12 +22,12 @@ pub(crate) async fn list(core: &Core, query: &Query<'_>) -> Result<Reply, Refuse
     let (limit, after) = (query.limit()?, query.name("cursor")?.unwrap_or_default());
     let names = core.rate_limits().tenants(&after, limit);
     let page = api::RateLimits {
-        default: core.config.borrow().rate_limits.default,
+        default: core.config().rate_limits.default,
         tenants: Vec::new(),
         next: names.last().filter(|_| names.len() == limit).cloned(),
     };
     let entries = names.iter().map(|name| entry(core, name));
-    let body = reply::fill(&*core.host, reply::encode(&page), "tenants", entries).await;
+    let body = reply::fill(core.host(), reply::encode(&page), "tenants", entries).await;
     Ok(reply::json_text(StatusCode::OK, body))
 }
 
@@ -46,6 +47,7 @@ pub(crate) fn entry(core: &Core, tenant: &str) -> api::RateLimit {
 /// Replaces a tenant's override with `body`, or deletes it if there is no body.
 pub(crate) async fn change(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     tenant: &str,
@@ -71,8 +73,8 @@ pub(crate) async fn change(
         before: Some(core.rate_limits().of_tenant(tenant).0.to_json()),
         after: limit.map_or(json!({}), RateLimit::to_json),
     };
-    let save = async { Ok(overrides::save(core, tenant, limit).await?) };
-    trail.run(core, caller, &audited, save).await?;
+    let save = async { Ok(overrides::save(core, &services.membership, tenant, limit).await?) };
+    trail.run(core, services, caller, &audited, save).await?;
     Ok(match limit {
         Some(_) => reply::ok(&entry(core, tenant)),
         None => reply::json_text(StatusCode::NO_CONTENT, String::new()),

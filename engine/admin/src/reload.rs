@@ -19,6 +19,7 @@ use super::access::Principal;
 use super::audit::{AuditedAction, Caller};
 use super::reply::{self, Refused, Reply};
 use super::{Admin, input};
+use crate::Services;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -30,8 +31,10 @@ impl Admin {
             let content_type = headers.get("content-type").map(|value| value.as_bytes());
             input::object(content_type, request.body(), &[])?;
         }
-        let caller = Caller::of(request, core.host.random())?;
-        let result = wait_for_reload(core).await.map_err(Refused::from);
+        let caller = Caller::of(request, core.host().random())?;
+        let result = wait_for_reload(core, &self.services)
+            .await
+            .map_err(Refused::from);
         // The audit record follows the reload, which must also work if the store takes no writes.
         if core.is_serving() {
             let audited = AuditedAction {
@@ -42,26 +45,28 @@ impl Admin {
                 after: json!({ "changed": result.as_ref().map_or(0, |r| r.changed.len()) }),
             };
             let done = std::future::ready(result.as_ref().map(drop).map_err(Refused::clone));
-            let _ = self.trail.run(core, &caller, &audited, done).await;
+            let _ = self
+                .trail
+                .run(core, &self.services, &caller, &audited, done)
+                .await;
         }
         Ok(reply::ok(&result?))
     }
 }
 
-async fn wait_for_reload(core: &Core) -> Outcome {
-    let queue = core.service::<requests::Requests>();
-    let result = queue.ok_or(ReloadError::NotServing)?.submit(&core.events)?;
+async fn wait_for_reload(core: &Core, services: &Services) -> Outcome {
+    let result = services.reloads.submit(&services.main_thread)?;
     let answered = async {
         loop {
             match result.try_recv() {
                 Ok(outcome) => return outcome,
                 Err(TryRecvError::Disconnected) => return Err(ReloadError::NotServing),
-                Err(TryRecvError::Empty) => core.host.sleep(POLL_INTERVAL).await,
+                Err(TryRecvError::Empty) => core.host().sleep(POLL_INTERVAL).await,
             }
         }
     };
     let timeout = async {
-        core.host.sleep(requests::TIMEOUT).await;
+        core.host().sleep(requests::TIMEOUT).await;
         Err(ReloadError::Timeout)
     };
     answered.or(timeout).await
@@ -90,7 +95,7 @@ pub(super) async fn backlog(core: &Rc<Core>, who: &Principal) -> Result<Reply, R
     );
     backlogs.retain(|backlog| who.sees(&backlog.tenant));
     quarantined.retain(|count| who.sees(&count.tenant));
-    let config = std::sync::Arc::clone(&core.config.borrow());
+    let config = core.config();
     let items = backlogs.into_iter().map(|backlog| SinkBacklog {
         configured: backlog.is_configured(&config),
         managed: backlog.is_managed(&config),
@@ -105,7 +110,7 @@ pub(super) async fn backlog(core: &Rc<Core>, who: &Principal) -> Result<Reply, R
         instance: config.node.name.clone(),
         ..Backlogs::default()
     };
-    let body = reply::fill(&*core.host, reply::encode(&page), "items", items).await;
-    let body = reply::fill(&*core.host, body, "quarantined", quarantined).await;
+    let body = reply::fill(core.host(), reply::encode(&page), "items", items).await;
+    let body = reply::fill(core.host(), body, "quarantined", quarantined).await;
     Ok(reply::json_text(StatusCode::OK, body))
 }

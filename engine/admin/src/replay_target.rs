@@ -25,7 +25,7 @@ pub(super) async fn check(
         selection.has_source(b.tenant.as_bytes(), b.source.as_bytes())
             && selection.has_sink(b.sink.as_bytes())
     });
-    decide(&core.config.borrow(), selection, &backlogs, role)
+    decide(&core.config(), selection, &backlogs, role)
 }
 
 fn decide(

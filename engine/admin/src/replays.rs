@@ -13,6 +13,7 @@ use ankusa_cores::shard::Shard;
 use ankusa_delivery::ReplayId;
 use ankusa_events::history::{self, HistoryError, Purpose};
 use ankusa_jobs::redrive::job::{self, Kind, Selection};
+use ankusa_jobs::redrive::runner::Environment;
 use ankusa_jobs::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
 use ankusa_net::types::{HeaderValue, StatusCode};
 use ankusa_operations::replayers;
@@ -26,6 +27,7 @@ use super::gather::{every_shard, try_every_shard};
 use super::input::{Query, invalid};
 use super::invalid::{check_period, invalid_because, out_of_range};
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 const PER_SECOND_DEFAULT: u16 = 200;
 pub(super) const PER_SECOND_MAX: u64 = 10_000;
@@ -106,6 +108,7 @@ async fn check_share(core: &Rc<Core>, who: &Principal) -> Result<(), Refused> {
 /// `POST /v1/replays`.
 pub(crate) async fn start(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     body: &Map<String, Value>,
@@ -120,20 +123,24 @@ pub(crate) async fn start(
             super::replay_target::check(core, &selection, caller.principal.role).await?;
         }
     } else if selection.kind == Kind::Events {
-        history::status(core).ok_or(HistoryError::Disabled)?;
+        history::status(&services.events).ok_or(HistoryError::Disabled)?;
         super::history::compile(core, selection.clone(), &caller.principal, Purpose::Resend)?;
-    } else if replayers::replayer(core, &audit::home(core)?, &selection).is_none() {
+    } else if services
+        .for_jobs()
+        .replayer(core, &audit::home(core)?, &selection)
+        .is_none()
+    {
         return Err(Refused::new(StatusCode::CONFLICT, "archive_disabled"));
     }
     if is_dry_run {
-        return dry_run(core, selection).await;
+        return dry_run(core, services, selection).await;
     }
     if caller.principal.is_limited() {
         check_share(core, &caller.principal).await?;
     }
-    let now_ms = core.host.wall_ms();
+    let now_ms = core.host().wall_ms();
     let part = Part {
-        id: (caller.job).unwrap_or_else(|| ReplayId::mint(now_ms, core.host.random())),
+        id: (caller.job).unwrap_or_else(|| ReplayId::mint(now_ms, core.host().random())),
         // IMPORTANT: the job starts paused, and runs only after every shard has stored it. A slow disk may
         // write a part after the request has timed out, and that part must not resend anything.
         state: ReplayState::Paused(Pause::Operator),
@@ -172,7 +179,7 @@ pub(crate) async fn start(
         }
         Ok(())
     };
-    trail.run(core, caller, &audited, work).await?;
+    trail.run(core, services, caller, &audited, work).await?;
     let jobs = jobs(core, &caller.principal).await?;
     let job = jobs.get(&part.id.0).ok_or_else(Refused::not_found)?;
     let mut reply = reply::json_with(StatusCode::CREATED, &job.view());
@@ -233,13 +240,24 @@ pub(super) fn audit_detail(selection: &Selection, mut detail: Value) -> Value {
     detail
 }
 
-async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused> {
+async fn dry_run(
+    core: &Rc<Core>,
+    services: &Services,
+    selection: Selection,
+) -> Result<Reply, Refused> {
     let kind = selection.kind.word();
-    let order_warning = super::replay_order::of_job(&core.config.borrow(), &selection);
+    let order_warning = super::replay_order::of_job(&core.config(), &selection);
+    let jobs = services.for_jobs();
     let counts = try_every_shard(core, move |core, shard| async move {
-        let share_us = SHARD_TIMEOUT.as_micros() as u64 / core.shards.borrow().len() as u64;
-        let count =
-            replayers::count(&core, &shard, selection, core.host.mono_us() + share_us).await;
+        let share_us = SHARD_TIMEOUT.as_micros() as u64 / core.shards().len() as u64;
+        let count = replayers::count(
+            &core,
+            &jobs,
+            &shard,
+            selection,
+            core.host().mono_us() + share_us,
+        )
+        .await;
         count.map_err(|e| Refused::unavailable("dry_run_failed").with("reason", e.to_string()))
     });
     let counts = counts.await?;
@@ -258,6 +276,7 @@ async fn dry_run(core: &Rc<Core>, selection: Selection) -> Result<Reply, Refused
 /// `PATCH /v1/replays/{id}`: sets `state`, `per_second` or both.
 pub(crate) async fn change(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     id: &str,
@@ -285,7 +304,7 @@ pub(crate) async fn change(
         after: Value::Object(body.clone()),
     };
     let work = update(core, id, to, per_second);
-    trail.run(core, caller, &audited, work).await?;
+    trail.run(core, services, caller, &audited, work).await?;
     show(core, &id.to_string(), &caller.principal).await
 }
 
@@ -297,7 +316,7 @@ async fn update(
     per_second: Option<u16>,
 ) -> Result<(), Refused> {
     let updated = try_every_shard(core, move |core, shard| async move {
-        update_part(&*core.host, &shard, id, state, per_second).await
+        update_part(core.host(), &shard, id, state, per_second).await
     });
     updated.await.map(drop)
 }
@@ -313,7 +332,7 @@ pub(super) async fn check_known(core: &Rc<Core>, wanted: &Wanted) -> Result<(), 
     };
     // A configured source that has not received a hook may be unknown to every shard.
     let is_configured = {
-        let config = core.config.borrow();
+        let config = core.config();
         let is_own = |tenant| wanted.tenant.as_ref().is_none_or(|own| own == tenant);
         let is = |name: &String| {
             config
@@ -389,7 +408,7 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
                 })
                 .collect()
         };
-        match shard.settled(&*core.host, SHARD_TIMEOUT).await {
+        match shard.settled(core.host(), SHARD_TIMEOUT).await {
             true => Ok(parts),
             false => Err(Refused::unavailable("store_unavailable")),
         }

@@ -16,7 +16,6 @@ use ankusa_cores::ingest::{
 use ankusa_delivery::End;
 use ankusa_fleet::Fleet;
 use ankusa_health::counts::{self, Counts, Scope, Sum};
-use ankusa_health::uptime;
 use ankusa_jobs::redrive::Wanted;
 use ankusa_jobs::scan::unfinished::{Scan, Unfinished};
 use ankusa_routing::yield_if_due;
@@ -32,6 +31,7 @@ use super::replays::parse_selection;
 use super::reply::{self, Refused, Reply};
 use super::status::findings;
 use super::{Admin, gaps};
+use crate::Services;
 
 const PERIOD_DEFAULT_MS: u64 = 24 * HOUR_MS;
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -54,7 +54,7 @@ pub(super) async fn show(
     who: &Principal,
 ) -> Result<Reply, Refused> {
     let core = &admin.core;
-    let host = &*core.host;
+    let host = core.host();
     // This can add gaps, which must end before the time of the report.
     let traffic = admin.traffic.report().await;
     let question = Question::parse(query, who, host.wall_ms())?;
@@ -62,10 +62,10 @@ pub(super) async fn show(
         return Err(Refused::unavailable("starting"));
     }
     // IMPORTANT: before the counts, so that a rescue that ends meanwhile is in one of them.
-    let of_nodes = findings::of_nodes(core, who, &question.scope).await;
+    let of_nodes = findings::of_nodes(core, &admin.services, who, &question.scope).await;
     let shards = every_shard(core, question.clone(), |core, shard, question| async move {
         let scan = Scan {
-            host: &*core.host,
+            host: core.host(),
             shard: &shard,
             wanted: &question.scope.wanted,
             end_ms: start_ms(question.scope.hours.end),
@@ -73,7 +73,7 @@ pub(super) async fn show(
         };
         // IMPORTANT: in this order, so that a hook that is deleted meanwhile is in one of them.
         let unfinished = scan.run().await;
-        let sum = counts::sum(&*core.host, &shard, &question.scope).await;
+        let sum = counts::sum(core.host(), &shard, &question.scope).await;
         ankusa_health::gaps::flush(&core);
         (unfinished, sum)
     });
@@ -84,7 +84,7 @@ pub(super) async fn show(
         sum.kept_from = sum.kept_from.max(shard.kept_from);
         sum.gaps.extend(shard.gaps);
         sum.older.add(&shard.older);
-        core.node.gaps.record().load(shard.record);
+        core.gaps().record().load(shard.record);
         for (kind, count) in shard.unverified {
             *sum.unverified.entry(kind).or_default() += count;
         }
@@ -98,19 +98,25 @@ pub(super) async fn show(
     }
     let of_sources = findings::of_sources(core, who, &question.scope, &sum).await?;
     let of_traffic = findings::of_traffic(&traffic, who, &sum);
-    sum.record = current_gaps(core);
+    sum.record = current_gaps(core, &admin.services);
     let node = gaps::Node {
-        id: ankusa_fleet::get(core).map(|fleet| &*fleet.id),
+        id: admin.services.membership.get().map(|fleet| &*fleet.id),
         ran_until_ms: question.now_ms,
         traffic: Some(&traffic),
     };
-    let mut report = question.answer(core, sum, node).await;
+    let mut report = question.answer(core, &admin.services, sum, node).await;
     report.unfinished = unfinished;
     findings::merge(
         &mut report.findings,
         [of_nodes, of_sources, of_traffic].concat(),
     );
-    report.judge(ankusa_fleet::shared(core).map_or(Coverage::Whole, |_| Coverage::OneNode));
+    report.judge(
+        admin
+            .services
+            .membership
+            .shared()
+            .map_or(Coverage::Whole, |_| Coverage::OneNode),
+    );
     let (hours, items) = (
         std::mem::take(&mut report.hours),
         std::mem::take(&mut report.items),
@@ -127,23 +133,24 @@ pub(super) fn daily_since_ms(now_ms: u64) -> u64 {
     start_ms(tally::hour_at(now_ms.saturating_sub(PERIOD_DEFAULT_MS)))
 }
 
-fn current_gaps(core: &Core) -> Record {
-    let config = core.config.borrow();
+fn current_gaps(core: &Core, services: &Services) -> Record {
+    let config = core.config();
     // The cores serve a moment before the node notes its start.
-    uptime::get(&core.node).inspect(|uptime| uptime.set_serving(&config));
-    let mut record = core.node.gaps.record();
-    ankusa_health::gaps::note_sources(&mut record, &config, core.host.wall_ms());
+    services.health.uptime().set_serving(&config);
+    let mut record = core.gaps().record();
+    ankusa_health::gaps::note_sources(&mut record, &config, core.host().wall_ms());
     record.clone()
 }
 
 /// The reports of the nodes that have left the fleet, or why one cannot be read.
 pub(super) async fn of_departed(
     core: &Core,
+    services: &Services,
     fleet: &Arc<Fleet>,
     query: &Query<'_>,
     who: &Principal,
 ) -> Result<Vec<(String, Result<Report, String>)>, Refused> {
-    let host = &*core.host;
+    let host = core.host();
     let question = Question::parse(query, who, host.wall_ms())?;
     let mut reports = Vec::new();
     let end_us = host.mono_us() + STORE_TIMEOUT.as_micros() as u64;
@@ -161,7 +168,7 @@ pub(super) async fn of_departed(
                     ran_until_ms,
                     traffic: None,
                 };
-                let mut report = question.answer(core, sum, node).await;
+                let mut report = question.answer(core, services, sum, node).await;
                 report.unfinished = Some(Unfinished::default());
                 // The history records a hand-over only when the node starts again.
                 for sink in report.items.iter_mut().flat_map(|item| &mut item.sinks) {
@@ -232,7 +239,13 @@ impl Question {
         })
     }
 
-    async fn answer(&self, core: &Core, sum: Sum, node: gaps::Node<'_>) -> Report {
+    async fn answer(
+        &self,
+        core: &Core,
+        services: &Services,
+        sum: Sum,
+        node: gaps::Node<'_>,
+    ) -> Report {
         let (hours, mut totals) = (&self.scope.hours, <[Counts; 2]>::default());
         sum.hours
             .values()
@@ -278,7 +291,7 @@ impl Question {
             hours: hourly.collect(),
             ..Report::default()
         };
-        gaps::add(core, &self.scope, &sum, node, &mut report).await;
+        gaps::add(core, services, &self.scope, &sum, node, &mut report).await;
         let period = format!("since={}&until={}", report.since, report.until);
         for ((name, sink), counts) in sum
             .rows
@@ -303,7 +316,7 @@ impl Question {
             };
             add_row(&mut item, sink, &counts, &period);
             report.items.push(item);
-            yield_if_due(&*core.host).await;
+            yield_if_due(core.host()).await;
         }
         report
     }

@@ -67,16 +67,14 @@ impl Admin {
             );
             return Err(Refused::unavailable("node_unavailable").with("reason", reason));
         }
-        let shared = ankusa_fleet::shared(&self.core);
+        let shared = self.services.membership.shared();
         let node = shared
             .filter(|_| scope.is_none())
             .map(|fleet| named_node.unwrap_or(fleet.id.clone()));
         let (continuing, items): (Vec<_>, Vec<_>) =
             report.missed.into_iter().partition(|own| own.continues);
         // The node may later join a fleet.
-        let lone_node = shared
-            .is_none()
-            .then(|| self.core.config.borrow().store_prefix());
+        let lone_node = shared.is_none().then(|| self.core.config().store_prefix());
         let cover = |listed: &ListedGaps| Cover {
             // The stamp excludes later gaps. The earlier start keeps a gap settled if a full list merges it.
             from_ms: match listed.stamp {
@@ -102,7 +100,9 @@ impl Admin {
         if !settlements.is_empty() {
             self.store_settlements(request, &settlements).await?;
             if shared.is_some() {
-                response["not_applied"] = peers::synchronize(&self.core).await.into();
+                response["not_applied"] = peers::synchronize(&self.core, &self.services.membership)
+                    .await
+                    .into();
             }
         }
         Ok(reply::ok(&response))
@@ -114,7 +114,7 @@ impl Admin {
         settlements: &[(SourceId, Settlement)],
     ) -> Result<(), Refused> {
         let core = &self.core;
-        let caller = Caller::of(request, core.host.random())?;
+        let caller = Caller::of(request, core.host().random())?;
         if self.is_changing.replace(true) {
             return Err(Refused::unavailable("busy"));
         }
@@ -122,7 +122,7 @@ impl Admin {
         let home = audit::home(core)?;
         let mut changes = settled::expire(
             &home.store.state(),
-            core.host.expiry_ms().saturating_sub(RETENTION_MS),
+            core.host().expiry_ms().saturating_sub(RETENTION_MS),
         );
         let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
         for (names, own) in settlements {
@@ -141,8 +141,12 @@ impl Admin {
             changes,
             expected: None,
         };
-        let commit = async |core| settings::commit(&core, proposal, Batch::default()).await;
-        let work = async { Ok(settings::detached(core, commit).await?) };
-        self.trail.run_all(core, &caller, &audited, work).await
+        let commit = async |core, membership| {
+            settings::commit(&core, &membership, proposal, Batch::default()).await
+        };
+        let work = async { Ok(settings::detached(core, &self.services.membership, commit).await?) };
+        self.trail
+            .run_all(core, &self.services, &caller, &audited, work)
+            .await
     }
 }

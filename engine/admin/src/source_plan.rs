@@ -1,7 +1,6 @@
 //! What a client needs to edit a managed source: the provider presets, and the effect of a change.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use ankusa_api::{Provider, ProviderParameter, Providers, SourceChange, SourcePlan};
 use ankusa_config::managed::{ManagedSource, form};
@@ -31,7 +30,7 @@ pub(super) fn providers(core: &Core) -> Reply {
     });
     reply::ok(&Providers {
         items: items.collect(),
-        writable: core.config.borrow().managed.is_writable,
+        writable: core.config().managed.is_writable,
         sink_keys: form::sink_keys(),
     })
 }
@@ -47,7 +46,7 @@ pub(super) async fn plan(
     if !core.is_serving() {
         return Err(Refused::unavailable("starting"));
     }
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     managed::check_writable(&config)?;
     let tenant = names.first().copied().unwrap_or_default();
     let (name, mut settings) = managed::read_body(request, route, names.get(1).copied())?;

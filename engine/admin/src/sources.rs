@@ -22,6 +22,7 @@ use serde_json::{Map, Value, json};
 use super::audit::{AuditedAction, Caller, Trail};
 use super::input::{Query, invalid};
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// The state of a sink on one or more shards.
 #[derive(Default)]
@@ -118,7 +119,7 @@ pub(crate) async fn list(
     query: &Query<'_>,
     is_admin: bool,
 ) -> Result<Reply, Refused> {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let (limit, cursor) = (query.limit()?, query.name("cursor")?);
     let mut managed = config
         .managed
@@ -135,7 +136,7 @@ pub(super) async fn list_all(
     query: &Query<'_>,
     is_admin: bool,
 ) -> Result<Reply, Refused> {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let (limit, tenant, cursor) = (query.limit()?, query.name("tenant")?, query.get("cursor"));
     let after = cursor.map_or(Some(("", "")), |cursor| cursor.split_once('/'));
     let (_, after) = after.ok_or_else(|| invalid("cursor"))?;
@@ -186,7 +187,7 @@ async fn page(
         items: Vec::new(),
         next,
     };
-    reply::page(&*core.host, &page, views).await
+    reply::page(core.host(), &page, views).await
 }
 
 /// A managed source as the admin API and lifecycle events show it, without secrets.
@@ -241,7 +242,7 @@ pub(super) async fn show(
 ) -> Result<Reply, Refused> {
     let reveals = query.flag("reveal")?;
     let source = find(core, tenant, source)?;
-    let (config, name) = (Arc::clone(&core.config.borrow()), &source.name);
+    let (config, name) = (core.config(), &source.name);
     let (revision, settings) = match source.managed() {
         Some(managed) => (Some(managed.revision), managed.redacted_settings()),
         None => (None, config.settings_below(&format!("sources.{name}."))),
@@ -305,6 +306,7 @@ pub(crate) async fn show_sink(
 /// `PATCH …/sinks/{name}` with `{"paused": bool}`, `{"retry_now": true}` or both.
 pub(crate) async fn change_sink(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     names: &[&str],
@@ -348,7 +350,7 @@ pub(crate) async fn change_sink(
     let task = move |core: Rc<Core>| -> LocalFuture<()> {
         let key = key.clone();
         Box::pin(async move {
-            for shard in core.shards.borrow().iter() {
+            for shard in core.shards().iter() {
                 let number = key.number(&shard.store.state());
                 if let Some(no) = number {
                     shard.dispatch.sink_state(no);
@@ -361,21 +363,28 @@ pub(crate) async fn change_sink(
     };
     let work = async {
         if let Some(paused) = paused.filter(|_| !is_locked) {
-            ankusa_fleet::settings::pauses::set(core, name, paused, sink.paused, is_by_tenant)
-                .await?;
+            ankusa_fleet::settings::pauses::set(
+                core,
+                &services.membership,
+                name,
+                paused,
+                sink.paused,
+                is_by_tenant,
+            )
+            .await?;
         }
         for answer in ask::every_core(core, ask::TIMEOUT, task).await {
             answer?;
         }
         Ok(())
     };
-    trail.run(core, caller, &audited, work).await?;
+    trail.run(core, services, caller, &audited, work).await?;
     Ok(reply::ok(&sink_view(core, &source, &sink).await?))
 }
 
 /// Refuses a managed sink whose broker has been removed from `egress.brokers`.
 fn check_egress(core: &Core, source: &resolved::Source, sink: &SinkConfig) -> Result<(), Refused> {
-    let config = core.config.borrow();
+    let config = core.config();
     let Some(address) = config.forbidden_broker(source, sink) else {
         return Ok(());
     };
@@ -385,7 +394,7 @@ fn check_egress(core: &Core, source: &resolved::Source, sink: &SinkConfig) -> Re
 }
 
 fn find(core: &Rc<Core>, tenant: &str, source: &str) -> Result<resolved::Source, Refused> {
-    let config = core.config.borrow();
+    let config = core.config();
     config.source(tenant, source).ok_or_else(|| Refused {
         code: "unknown_source",
         ..Refused::not_found()
@@ -444,13 +453,13 @@ pub(super) fn type_name(kind: &SinkKind) -> &'static str {
 
 fn load(core: &Rc<Core>, key: &SinkId) -> SinkLoad {
     let mut all = SinkLoad::default();
-    if let Some(direct) = &core.direct
+    if let Some(direct) = core.direct()
         && let Some(state) = direct.sink_state(&key.source, &key.sink)
     {
         all.in_flight = state.in_flight.into();
         all.last_failure = state.last_failure;
     }
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let Some(no) = key.number(&shard.store.state()) else {
             continue;
         };

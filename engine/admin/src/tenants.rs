@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use ankusa_api as api;
 use ankusa_api::Tenant;
@@ -40,7 +39,7 @@ pub(super) async fn list(
         return Err(Refused::unavailable("starting"));
     }
     let shards = every_shard(core, wanted.clone(), |core, shard, wanted| async move {
-        stored(&*core.host, &shard, &wanted).await
+        stored(core.host(), &shard, &wanted).await
     });
     let shards = shards.await?;
     let mut tenants = configured(core, &wanted).await;
@@ -49,7 +48,7 @@ pub(super) async fn list(
         sum.waiting += matches.waiting;
         sum.dead += matches.dead;
         sum.quarantined += matches.quarantined;
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     tenants.retain(|tenant, _| who.sees(tenant));
     let mut rest = tenants.range((Bound::Excluded(after), Bound::Unbounded));
@@ -66,12 +65,12 @@ pub(super) async fn list(
             .map(|last| last.tenant.clone()),
         total: tenants.len(),
     };
-    Ok(reply::page(&*core.host, &page, items).await)
+    Ok(reply::page(core.host(), &page, items).await)
 }
 
 /// The tenants with a matching source in the file or in the catalog of managed sources.
 async fn configured(core: &Core, wanted: &Wanted) -> Tenants {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let mut tenants = Tenants::new();
     for source in config.catalog().iter() {
         let id = source.id();
@@ -79,7 +78,7 @@ async fn configured(core: &Core, wanted: &Wanted) -> Tenants {
         if has_source(wanted, id.source.as_bytes()) && wanted.sink.as_ref().is_none_or(has_sink) {
             tenants.entry(id.tenant.into()).or_default().configured = true;
         }
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     tenants
 }

@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 use super::audit::{AuditedAction, Caller, Effect, Trail};
 use super::input::invalid;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
@@ -48,13 +49,14 @@ fn read_options(body: &Map<String, Value>) -> Result<Options, Refused> {
 
 pub(super) async fn send(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     names: &[&str],
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
     let [tenant, name] = [0, 1].map(|at| names.get(at).copied().unwrap_or_default());
-    let (options, config) = (read_options(body)?, Arc::clone(&core.config.borrow()));
+    let (options, config) = (read_options(body)?, core.config());
     let unknown = || Refused::new(StatusCode::NOT_FOUND, "unknown_source");
     let source = config.source(tenant, name).ok_or_else(unknown)?;
     let audited = AuditedAction {
@@ -72,10 +74,7 @@ pub(super) async fn send(
             let source = source.clone();
             move || drop(done.send(test_hook::prepare(&config, &source, &options, is_signed)))
         };
-        core.node
-            .system
-            .spawn("test-hook", prepare)
-            .map_err(failed)?;
+        core.system().spawn("test-hook", prepare).map_err(failed)?;
         let hook = result.await.map_err(failed)?;
         let hook =
             hook.map_err(|error| Refused::bad("cannot_sign").with("reason", error.to_string()))?;
@@ -83,7 +82,7 @@ pub(super) async fn send(
         let body = head.split_off(head.len() - hook.body_bytes);
         let request = (head.len() <= HEAD_BYTES_MAX).then(|| Request::of(head, body, hook.to));
         let request = request.flatten().ok_or_else(|| invalid("headers"))?;
-        let ingest = core.ingest.borrow().clone();
+        let ingest = core.ingest();
         let ingest = ingest.ok_or_else(|| Refused::unavailable("starting"))?;
         let received = ingest.test_hook(&config, &source, request, is_signed);
         let (response, id) = received.await.map_err(failed)?;
@@ -102,7 +101,7 @@ pub(super) async fn send(
         ..Effect::default()
     };
     let sent = trail
-        .run_described(core, caller, &[audited], work, describe)
+        .run_described(core, services, caller, &[audited], work, describe)
         .await?;
     Ok(reply::ok(&sent))
 }

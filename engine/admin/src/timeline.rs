@@ -17,7 +17,7 @@ use super::reply::{self, Refused, Reply};
 /// Records the activity of the sinks on every core that answers.
 pub(super) async fn collect(core: &Rc<Core>, monitor: &TrafficMonitor) {
     let answers = ask::every_core(core, ask::TIMEOUT, |core| {
-        let shards = core.shards.borrow().clone();
+        let shards = core.shards();
         Box::pin(async move {
             let mut samples = Vec::new();
             for shard in shards {
@@ -29,12 +29,12 @@ pub(super) async fn collect(core: &Rc<Core>, monitor: &TrafficMonitor) {
     let mut sinks = BTreeMap::<String, Minute>::new();
     for (name, sample) in answers.await.into_iter().flatten().flatten() {
         sinks.entry(name).or_default().include(&sample);
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     for (name, sample) in sinks {
-        let now_ms = core.host.wall_ms();
+        let now_ms = core.host().wall_ms();
         monitor.minutes.borrow_mut().record(now_ms, name, &sample);
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
 }
 
@@ -48,12 +48,12 @@ pub(super) async fn show(admin: &Admin, query: &Query<'_>) -> Result<Reply, Refu
     };
     traffic.report().await;
     collect(core, traffic).await;
-    let now_ms = core.host.wall_ms();
+    let now_ms = core.host().wall_ms();
     let kept = traffic.minutes.borrow().kept(admin.started_at_ms, now_ms);
     let mut minutes = Vec::new();
     for at in &kept {
         minutes.push(traffic.minutes.borrow().total(*at, names.parts()));
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     Ok(reply::ok(&Timeline {
         names,

@@ -29,7 +29,7 @@ impl Samples {
     pub(super) fn start(core: &Rc<Core>, monitor: Rc<TrafficMonitor>) -> Samples {
         let samples = Samples::default();
         let (own, task_core) = (Rc::clone(&samples.0), Rc::clone(core));
-        core.host.start(TaskClass::Dispatch, async move {
+        core.host().start(TaskClass::Dispatch, async move {
             while !task_core.is_stopping() {
                 let sample = sample(&task_core).await;
                 {
@@ -41,7 +41,7 @@ impl Samples {
                 }
                 timeline::collect(&task_core, &monitor).await;
                 task_core
-                    .host
+                    .host()
                     .sleep(Duration::from_millis(INTERVAL_MS))
                     .await;
             }
@@ -52,13 +52,13 @@ impl Samples {
 
 async fn sample(core: &Rc<Core>) -> TrafficSample {
     let acks = ask::every_core(core, ask::TIMEOUT, |core| {
-        Box::pin(std::future::ready(core.observer.acks.borrow().snapshot()))
+        Box::pin(std::future::ready(core.observer().acks.borrow().snapshot()))
     });
     let acks: Vec<_> = acks.await.into_iter().flatten().collect();
     let latency = status::latency(&recent::merge(&acks));
-    let counters = status::counters(core.observer.metrics.registry());
+    let counters = status::counters(core.registry());
     TrafficSample {
-        at: core.host.wall_ms(),
+        at: core.host().wall_ms(),
         accepted: counters.accepted,
         delivered: counters.delivered,
         refused: counters.rejected + counters.unavailable,
@@ -100,7 +100,7 @@ pub(super) async fn show(
             .cloned()
             .collect(),
     };
-    reply::page(&*core.host, &view, items).await
+    reply::page(core.host(), &view, items).await
 }
 
 /// Adds up the traffic of several nodes. The latency is that of the slowest node.

@@ -20,6 +20,7 @@ use ankusa_wal::{Disk, Host};
 use super::access::Principal;
 use super::fleet;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -27,7 +28,7 @@ const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn health(core: &Rc<Core>) -> api::Health {
     api::Health {
         status: "ok".into(),
-        instance: core.config.borrow().node.name.clone(),
+        instance: core.config().node.name.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
         roles: ["ingest", "dispatch", "admin"].map(String::from).into(),
     }
@@ -35,23 +36,23 @@ pub(crate) fn health(core: &Rc<Core>) -> api::Health {
 
 /// `GET /ready`: queries every core and reports the worst result. Unlike the public ingest port, this route
 /// includes the reason if it is known.
-pub(crate) async fn ready(core: &Rc<Core>) -> Reply {
-    let whole = readiness::for_response(core).await;
+pub(crate) async fn ready(core: &Rc<Core>, services: &Services) -> Reply {
+    let whole = readiness::for_response(core, &services.health).await;
     let cores = whole.cores.iter().enumerate();
     let cores = cores.map(|(core, state)| api::CoreState {
         core,
         store: state.as_ref().ok().map(|state| state.to_string()),
         error: state.as_ref().err().map(NoAnswer::to_string),
     });
-    let (intake, backups) = (core.intake.as_deref(), &core.backups);
+    let (intake, backups) = (core.intake().map(|intake| &**intake), &services.backups);
     let body = api::Ready {
         store: whole.store.into(),
         intake: intake.map(|intake| intake.word().into()),
         intake_reason: intake.and_then(Intake::reason),
         backup: backups
             .is_on()
-            .then(|| backups.word(core.host.wall_ms()).into()),
-        draining: core.ready.is_draining().then_some(true),
+            .then(|| backups.word(core.host().wall_ms()).into()),
+        draining: services.health.is_draining(core).then_some(true),
         cores: cores.collect(),
     };
     if whole.is_ready {
@@ -64,23 +65,27 @@ pub(crate) async fn ready(core: &Rc<Core>) -> Reply {
 }
 
 /// `GET /metrics`: renders in slices, so that other tasks can run in between.
-pub(crate) async fn metrics(core: &Rc<Core>, watch: &super::status::Watch) -> Reply {
+pub(crate) async fn metrics(
+    core: &Rc<Core>,
+    services: &Services,
+    watch: &super::status::Watch,
+) -> Reply {
     let mut out = String::with_capacity(64 * 1024);
-    let nodes = fleet::nodes::cached(core);
+    let nodes = fleet::nodes::cached(core, services);
     let has_fault = fleet::problems::has_settings_fault(&nodes);
-    let registry = core.observer.metrics.registry();
+    let registry = core.registry();
     registry.node_set_series(Metric::SettingsFault, 0, has_fault.into());
     let waited = ankusa_wal::disk::flush::sync_wait_time();
     registry.node_set_series(Metric::WalSyncWait, 0, waited.as_micros() as u64);
     let mut renderer = Renderer::new(Arc::clone(registry));
     while renderer.next_slice(&mut out) {
         // There are hundreds of slices, and each yield waits behind all ready deliveries.
-        if core.host.must_yield() {
-            core.host.yield_now().await;
+        if core.host().must_yield() {
+            core.host().yield_now().await;
         }
     }
     fleet::problems::write_metrics(&nodes, &mut out);
-    watch.scrape(core.host.mono_us(), &mut out);
+    watch.scrape(core.host().mono_us(), &mut out);
     reply::text(StatusCode::OK, CONTENT_TYPE, out)
 }
 
@@ -93,7 +98,7 @@ pub(crate) fn access(core: &Core, who: &Principal) -> Reply {
             "admin"
         }
         .into(),
-        token_required: core.config.borrow().admin.token.is_some(),
+        token_required: core.config().admin.token.is_some(),
         actor: who.actor.clone(),
         role: who.role.word().into(),
         tenants: who.tenants.clone(),
@@ -102,7 +107,7 @@ pub(crate) fn access(core: &Core, who: &Principal) -> Reply {
 
 /// `GET /v1/config`: the effective configuration. Secrets were redacted when it was loaded.
 pub(crate) fn config(core: &Rc<Core>, who: &Principal) -> Reply {
-    let mut view = core.config.borrow().to_json();
+    let mut view = core.config().to_json();
     if !who.reads_content() {
         for (path, setting) in view["keys"].as_object_mut().into_iter().flatten() {
             ankusa_config::redact_expressions(path, &mut setting["value"]);
@@ -116,10 +121,10 @@ pub(crate) fn config(core: &Rc<Core>, who: &Principal) -> Reply {
 pub(crate) async fn wal(core: &Rc<Core>) -> Reply {
     let answers = ask::every_core(core, CORE_TIMEOUT, |core| {
         Box::pin(async move {
-            let shards = core.shards.borrow();
+            let shards = core.shards();
             shards
                 .iter()
-                .map(|shard| shard_view(core.index, shard))
+                .map(|shard| shard_view(core.index(), shard))
                 .collect::<Vec<_>>()
         })
     })
@@ -148,14 +153,14 @@ pub(crate) async fn wal(core: &Rc<Core>) -> Reply {
         return reply;
     }
     reply::ok(&api::Wal {
-        instance: core.config.borrow().node.name.clone(),
+        instance: core.config().node.name.clone(),
         wal: api::WalTotals {
             next_seq: shards.iter().map(|shard| shard.next_seq).max(),
             hooks: shards.iter().map(|shard| shard.hooks).sum(),
             deliveries: shards.iter().map(|shard| shard.deliveries).sum(),
             disk_bytes: shards.iter().map(|shard| shard.disk_bytes).sum(),
         },
-        intake: core.intake.as_ref().map(|log| intake_view(log, &shards)),
+        intake: core.intake().map(|log| intake_view(log, &shards)),
         shards,
         unanswered,
     })

@@ -16,10 +16,12 @@ use ankusa_wal::{Disk, Host, Seq, SinkNo};
 
 use super::input::Query;
 use super::reply::{self, Refused, Reply};
+use crate::Services;
 
 /// Returns the oldest waiting deliveries. Sink responses are included only if `is_admin`.
 pub(crate) async fn list(
     core: &Rc<Core>,
+    services: &Services,
     query: &Query<'_>,
     is_admin: bool,
 ) -> Result<Reply, Refused> {
@@ -28,17 +30,17 @@ pub(crate) async fn list(
     let task = move |core: Rc<Core>| -> ankusa_wal::host::LocalFuture<Vec<WaitingDelivery>> {
         let wanted = wanted.clone();
         Box::pin(async move {
-            let shards = core.shards.borrow().clone();
+            let shards = core.shards();
             let mut all = Vec::new();
             for shard in shards {
-                let oldest = oldest(&*core.host, &shard, &wanted, limit).await;
+                let oldest = oldest(core.host(), &shard, &wanted, limit).await;
                 for (n, ((received_ms, _), one)) in oldest.into_iter().enumerate() {
                     if n % reply::SLICE_ITEMS == reply::SLICE_ITEMS - 1 {
-                        core.host.yield_now().await;
+                        core.host().yield_now().await;
                     }
-                    all.push(view(&*core.host, &shard, received_ms, &one));
+                    all.push(view(core.host(), &shard, received_ms, &one));
                 }
-                core.host.yield_now().await;
+                core.host().yield_now().await;
             }
             all
         })
@@ -51,17 +53,19 @@ pub(crate) async fn list(
             items.extend(shards.by_ref().take(limit.max(1)));
             items.sort_by_key(|item| item.received_at);
             items.truncate(limit);
-            core.host.yield_now().await;
+            core.host().yield_now().await;
         }
     }
     if query.flag("details")? {
         let page = items.iter().map(|item| (&item.id, &item.names));
-        for (index, details, last) in super::details::of_page(core, page, is_admin).await? {
+        for (index, details, last) in
+            super::details::of_page(core, services, page, is_admin).await?
+        {
             items[index].details = Some(details);
             items[index].last = Some(last);
         }
     }
-    Ok(reply::page(&*core.host, &api::Waiting::default(), items).await)
+    Ok(reply::page(core.host(), &api::Waiting::default(), items).await)
 }
 
 pub(super) fn view<D: Disk>(

@@ -179,7 +179,11 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         let release = {
             let system = parts.system.clone();
             let mesh = parts.mesh.clone();
-            move || call(&system, &mesh, id, move |core| core.pins.release(pin))
+            let pins = parts.pins.clone();
+            move || {
+                let pins = pins.clone();
+                call(&system, &mesh, id, move |core| pins.get(core).release(pin))
+            }
         };
         let end = ShardEnd {
             lsn: source.durable_lsn,
@@ -318,9 +322,9 @@ fn ask(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Result<Answer, RunEr
 
 fn request(parts: &Parts, shard: ShardId, last: Option<Lsn>) -> Receiver<Answer> {
     let (reply, answer) = sync_channel(1);
-    let before = parts.before_checkpoint;
+    let (pins, before) = (parts.pins.clone(), parts.before_checkpoint);
     call(&parts.system, &parts.mesh, shard, move |core| {
-        pins::ask(core, shard, last, before, reply)
+        pins::ask(core, shard, last, pins, before, reply)
     });
     answer
 }
@@ -334,7 +338,7 @@ fn receive<T>(parts: &Parts, shard: ShardId, answer: &Receiver<T>) -> Result<T, 
 fn pause_order(parts: &Parts) -> Result<Option<Token>, RunError> {
     let (reply, answer) = sync_channel(1);
     call(&parts.system, &parts.mesh, ShardId(0), move |core| {
-        let order = core.node.order().filter(|_| !planted!(OrderIgnoresBackups));
+        let order = core.order().filter(|_| !planted!(OrderIgnoresBackups));
         let _ = reply.try_send(order.filter(|own| own.is_in_use()).map(|own| own.pause()));
     });
     receive(parts, ShardId(0), &answer)

@@ -5,8 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use ankusa_cores::Trigger;
 use ankusa_runtime::{Rate, TokenBucket};
+
+use crate::Trigger;
 
 /// The wait after a request, so that one backup covers a burst of changes.
 const DELAY: Duration = Duration::from_millis(500);

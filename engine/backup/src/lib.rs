@@ -9,12 +9,14 @@
 
 mod copy;
 mod early;
+mod handle;
 pub mod last_run;
 mod location;
 pub mod log_trim;
 mod placement;
 pub mod stores;
 mod throttle;
+mod trim_limit;
 mod worker;
 
 pub(crate) mod pins;
@@ -28,12 +30,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ankusa_config::Config;
+use ankusa_cores::Message;
 use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_cores::{Backups, Message, Shared};
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_runtime::system::System;
 
+pub use handle::{
+    BackupRequest, Backups, Completed, Conflict, CopyMark, Coverage, LastRun, Shared, Trigger,
+};
 pub use last_run::RunInfo;
 pub use location::location;
 pub use pins::BeforeCheckpoint;
@@ -61,6 +66,7 @@ pub fn start(
     let key = stores::signing_key(config);
     let key = key.ok_or("backup.signing_key is not set")?;
     let config = Arc::new(config.clone());
+    let pins = ankusa_cores::PerCore::new(mesh.cores());
     let no_thread = |error| format!("cannot start a backup thread: {error}");
     let start = |role, secondary| -> Result<Backups, String> {
         let store = worker::open_store(system, &config, role).map_err(|error| error.to_string())?;
@@ -84,6 +90,7 @@ pub fn start(
             shared: Arc::clone(&shared),
             inbox,
             before_checkpoint,
+            pins: pins.clone(),
         })
         .map_err(no_thread)?;
         let requests = Some(requests);

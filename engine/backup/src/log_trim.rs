@@ -6,8 +6,8 @@ use std::error::Error;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ankusa_cores::Core;
 use ankusa_cores::log::BucketLog;
-use ankusa_cores::{Backups, Core, LastRun};
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_recovery::backup::{Manifest, catalog};
 use ankusa_ring::lock;
@@ -15,6 +15,7 @@ use ankusa_runtime::system::System;
 use ankusa_wal::planted;
 
 use crate::stores::Stores;
+use crate::{Backups, LastRun};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -72,7 +73,7 @@ pub fn run(system: &System, log: &BucketLog, backups: &Backups) {
 
 /// The warning of `status` while the log is not trimmed.
 pub fn problem(core: &Core) -> Option<Problem> {
-    let cause = core.intake.as_ref()?.adapter.bucket()?.trim_fault()?;
+    let cause = core.intake()?.adapter.bucket()?.trim_fault()?;
     Some(Problem::warning(
         Code::IntakeNotTrimmed,
         Subject::Node,

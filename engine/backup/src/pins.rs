@@ -2,13 +2,16 @@
 //!
 //! Runs on a shard core, in the maintenance task class.
 
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::mpsc::SyncSender;
 
-use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
+use ankusa_cores::{Core, PerCore};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::host::LocalFuture;
+use ankusa_wal::store::Pin;
 use ankusa_wal::{BackupSource, Lsn, ShardId, TaskClass};
 
 /// Writes into a shard what its backup must include beside the hooks.
@@ -30,15 +33,16 @@ pub(crate) fn ask(
     core: &Rc<Core>,
     shard: ShardId,
     last: Option<Lsn>,
+    pins: PerCore<Pins>,
     before: BeforeCheckpoint,
     answer: SyncSender<Answer>,
 ) {
-    let shards = core.shards.borrow();
+    let shards = core.shards();
     let Some(shard) = shards.iter().find(|s| s.id == shard).map(Rc::clone) else {
         let _ = answer.try_send(Answer::Failed("the shard is not open".into()));
         return;
     };
-    let (host, core) = (Rc::clone(&core.host), Rc::clone(core));
+    let (host, core) = (core.shared_host(), Rc::clone(core));
     host.start(TaskClass::Maintenance, async move {
         // A stopping core has done this before it closed the shard.
         if !core.is_stopping() {
@@ -60,7 +64,7 @@ pub(crate) fn ask(
                     if store.applied_lsn() == source.durable_lsn {
                         source.marks.next_seq = store.state().next_seq();
                     }
-                    Answer::Source(Box::new(source), core.pins.hold(pin))
+                    Answer::Source(Box::new(source), pins.get(&core).hold(pin))
                 }
                 Err(error) => Answer::Failed(error.to_string()),
             }
@@ -70,7 +74,28 @@ pub(crate) fn ask(
             && let std::sync::mpsc::TrySendError::Full(Answer::Source(_, no))
             | std::sync::mpsc::TrySendError::Disconnected(Answer::Source(_, no)) = back
         {
-            core.pins.release(no);
+            pins.get(&core).release(no);
         }
     });
+}
+
+/// Segments pinned by running backups.
+#[derive(Default)]
+pub(crate) struct Pins {
+    last_no: Cell<u64>,
+    held: RefCell<HashMap<u64, Pin>>,
+}
+
+impl Pins {
+    pub(crate) fn hold(&self, pin: Pin) -> u64 {
+        let no = self.last_no.get() + 1;
+        self.last_no.set(no);
+        self.held.borrow_mut().insert(no, pin);
+        no
+    }
+
+    /// Releases a pin, so that its segments can be reused.
+    pub(crate) fn release(&self, no: u64) {
+        self.held.borrow_mut().remove(&no);
+    }
 }

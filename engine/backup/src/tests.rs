@@ -2,9 +2,8 @@
 
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use ankusa_cores::BackupRequest;
-
 use super::*;
+use crate::BackupRequest;
 
 fn backups(max_age_ms: Option<u64>, require_fresh: bool) -> (Backups, Receiver<BackupRequest>) {
     let (requests, inbox) = sync_channel(REQUESTS_MAX);

@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ankusa_cores::Shared;
 use ankusa_recovery::backup::Meter;
 use ankusa_ring::lock;
 use ankusa_runtime::system::System;
 use ankusa_wal::relocate::Pace;
+
+use crate::Shared;
 
 /// How long a slow store may keep the WAL from reusing a shard's segments. Pauses for the rate limit
 /// do not count. The next run reuses the objects that were completed.

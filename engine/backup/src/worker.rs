@@ -8,8 +8,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use ankusa_config::Config;
+use ankusa_cores::Message;
 use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_cores::{BackupRequest, Completed, Conflict, Coverage, LastRun, Message, Shared};
 use ankusa_recovery::backup::{
     MANIFEST_FORMAT, Manifest, Owner, Prefix, SendError, Sent, SigningKey, hex,
 };
@@ -25,6 +25,7 @@ use super::early::EarlyBackups;
 use super::last_run::{self, RunInfo};
 use super::stores::{Role, SetupError, Store, names_of};
 use super::throttle::PIN_TIMEOUT;
+use crate::{BackupRequest, Completed, Conflict, Coverage, LastRun, Shared};
 
 /// The nice value of backup threads. The cores have 0.
 const NICE: i32 = 10;
@@ -45,6 +46,7 @@ pub(super) struct Parts {
     pub(super) registry: Arc<Registry>,
     pub(super) shared: Arc<Shared>,
     pub(super) inbox: Receiver<BackupRequest>,
+    pub(super) pins: ankusa_cores::PerCore<crate::pins::Pins>,
     pub(super) before_checkpoint: crate::BeforeCheckpoint,
 }
 

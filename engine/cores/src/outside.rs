@@ -10,7 +10,7 @@ use ankusa_config::descriptors::Shares;
 use ankusa_config::resolved::Source;
 use ankusa_delivery::sinks::{CoreSinks, FileWriters, SinkContext};
 use ankusa_net::client::{Client, ClientConfig, TlsClient};
-use ankusa_net::dns::ResolverThreads;
+use ankusa_net::dns::{Resolver, ResolverThreads};
 use ankusa_wal::Host;
 
 use crate::Core;
@@ -35,6 +35,16 @@ pub struct Outside {
 }
 
 impl Core {
+    /// The core's DNS cache, which survives a reload.
+    pub fn resolver(&self) -> &Resolver {
+        &self.resolver
+    }
+
+    /// The host's trusted certificates, if they could be loaded.
+    pub fn default_tls(&self) -> Option<&TlsClient> {
+        self.outside.tls.as_ref()
+    }
+
     /// Builds this core's sinks for a configuration.
     pub fn sinks(&self, config: &Config) -> Result<CoreSinks, String> {
         let config = Arc::new(config.clone());

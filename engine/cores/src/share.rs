@@ -17,7 +17,7 @@ use crate::shard::Shard;
 use crate::shard::dedupe_files::DedupeFiles;
 
 /// The limits that all cores share.
-pub struct NodeLimits {
+pub(crate) struct NodeLimits {
     pub budgets: Arc<Budgets>,
     dedupe_files: Arc<DedupeFiles>,
     rates: Arc<RateLimits>,
@@ -25,7 +25,7 @@ pub struct NodeLimits {
 }
 
 impl NodeLimits {
-    pub fn new(config: &Config, shards: usize) -> NodeLimits {
+    pub(crate) fn new(config: &Config, shards: usize) -> NodeLimits {
         let budgets = Budgets::new(shards);
         budgets
             .headroom
@@ -58,7 +58,7 @@ impl Schedulers {
 impl Core {
     /// The schedulers of the node.
     pub(crate) fn schedulers(&self) -> Schedulers {
-        Schedulers(self.port.cores().max(self.shards_of_node))
+        Schedulers(self.port.cores().max(self.shards_at_start().into()))
     }
 
     /// The sinks and delivery limits of a shard. They are the same for every shard.
@@ -85,7 +85,7 @@ impl Core {
     /// new or restored store it must follow the recovery, which can add some.
     pub fn share_order(&self) {
         let create = || {
-            let shards = usize::from(self.keeper.facts().shards);
+            let shards = usize::from(self.store.facts().shards);
             (shards > 1).then(|| Arc::new(NodeOrder::new(shards)))
         };
         for shard in self.shards.borrow().iter() {
@@ -108,4 +108,11 @@ impl Core {
             metrics: Rc::clone(&self.observer.metrics),
         }
     }
+}
+
+/// The limit on request bodies in memory: `queue.max_bytes` divided by `cores`, and at least one body.
+/// Pass 1 for servers that share the limit as a group. Fixed when the listener starts.
+pub fn body_bytes_held_max(config: &Config, cores: usize) -> u64 {
+    let share = config.queue.max_bytes / cores.max(1) as u64;
+    share.max(config.largest_body().0)
 }

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ankusa_commit::rows::RowError;
@@ -19,6 +18,7 @@ use ankusa_runtime::element_id;
 use ankusa_wal::state::{Holds, RowState};
 use ankusa_wal::{HookId, Host, Record, Seq};
 
+use crate::Events;
 use crate::archive::{self, ArchiveError, readers};
 use crate::history::{self, HistoryError};
 
@@ -49,9 +49,13 @@ pub struct Erased {
 }
 
 /// Erases `ids`, which must be sorted. The id of a request stands for all its elements.
-pub async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, EraseError> {
+pub async fn erase(
+    core: &Rc<Core>,
+    events: &Events,
+    ids: Arc<[HookId]>,
+) -> Result<Erased, EraseError> {
     let marked = Arc::clone(&ids);
-    let has_markers = match readers::read(core, TIMEOUT, move |store| {
+    let has_markers = match readers::read(core, events, TIMEOUT, move |store| {
         Ok(archive::erase::mark(store, &marked)?)
     })
     .await
@@ -60,13 +64,13 @@ pub async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, EraseE
         Err(ArchiveError::Disabled) => false,
         Err(error) => return Err(error.into()),
     };
-    core.node.archive_erasures.fetch_add(1, Ordering::SeqCst);
+    events.erased().note_archive_erasure();
     let stored = remove(core, Some(Arc::clone(&ids))).await?;
     let home = core.home().map_err(|_| RowError::Unavailable)?;
     for id in ids.iter() {
-        (home.dispatch.history().borrow_mut()).record_erasure(*id, core.host.wall_ms());
+        (home.dispatch.history().borrow_mut()).record_erasure(*id, core.host().wall_ms());
     }
-    match history::seal(core).await {
+    match history::seal(core, events).await {
         Ok(true) | Err(HistoryError::Disabled) => {}
         Ok(false) => return Err(EraseError::HistoryWrite),
         Err(error) => return Err(error.into()),
@@ -87,7 +91,7 @@ pub struct Debounced {
 /// The debounced deliveries that an erasure of the sorted `ids` would end.
 pub async fn debounced(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Vec<Debounced>, EraseError> {
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
+        let (ids, shards) = (Arc::clone(&ids), core.shards());
         Box::pin(async move {
             let mut found = Vec::new();
             for shard in shards {
@@ -95,7 +99,7 @@ pub async fn debounced(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Vec<Deboun
                 if sinks.is_empty() {
                     continue;
                 }
-                for (id, seq) in copies(&*core.host, &shard, Some(&ids[..])).await {
+                for (id, seq) in copies(core.host(), &shard, Some(&ids[..])).await {
                     let state = shard.store.state();
                     let rows = state
                         .slot_of_seq(seq)
@@ -131,11 +135,11 @@ pub async fn remove(
 ) -> Result<BTreeSet<HookId>, EraseError> {
     let end = ids.as_ref().map_or(End::HandedOver, |_| End::Erased);
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let (ids, shards) = (ids.clone(), core.shards.borrow().clone());
+        let (ids, shards) = (ids.clone(), core.shards());
         Box::pin(async move {
             let mut stored = Vec::new();
             for shard in shards {
-                let mut copies = copies(&*core.host, &shard, ids.as_deref()).await;
+                let mut copies = copies(core.host(), &shard, ids.as_deref()).await;
                 // A release adds elements until their request has left the quarantine.
                 let is_quarantined = |copy: &mut (HookId, Seq)| {
                     ids.is_some() && shard.store.state().quarantined(copy.0) == Some(copy.1)
@@ -144,7 +148,7 @@ pub async fn remove(
                 if !quarantined.is_empty() {
                     clear(&core, &shard, &quarantined, end).await?;
                     stored.extend(quarantined.into_iter().map(|(id, _)| id));
-                    copies = self::copies(&*core.host, &shard, ids.as_deref()).await;
+                    copies = self::copies(core.host(), &shard, ids.as_deref()).await;
                 }
                 // Also without copies, because an earlier attempt may not be durable yet.
                 for copies in copies.chunks(SLICE_HOOKS).chain([&[][..]]) {
@@ -219,7 +223,7 @@ async fn clear(
         shard.dispatch.unschedule(&due);
     }
     let is_durable = is_queued
-        && shard.settled(&*core.host, TIMEOUT).await
+        && shard.settled(core.host(), TIMEOUT).await
         && shard.store.stats().fences == fences;
     is_durable.then_some(()).ok_or(RowError::Unavailable)
 }

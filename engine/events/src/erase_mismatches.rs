@@ -39,8 +39,8 @@ pub async fn find(core: &Rc<Core>, erased: Arc<[HookId]>) -> Mismatches {
 }
 
 async fn of_core(core: &Core, erased: &[HookId]) -> Mismatches {
-    let (mut found, end_us) = (Mismatches::default(), core.host.mono_us() + SEARCH_US);
-    let shards = core.shards.borrow().clone();
+    let (mut found, end_us) = (Mismatches::default(), core.host().mono_us() + SEARCH_US);
+    let shards = core.shards();
     for shard in shards {
         let next = |from| {
             let state = shard.store.state();
@@ -50,7 +50,7 @@ async fn of_core(core: &Core, erased: &[HookId]) -> Mismatches {
         let mut from = 0;
         while let Some((after, hook)) = next(from) {
             from = after;
-            if found.ids.len() == NAMED_MAX || core.host.mono_us() > end_us {
+            if found.ids.len() == NAMED_MAX || core.host().mono_us() > end_us {
                 found.has_gap = true;
                 return found;
             }
@@ -69,7 +69,7 @@ async fn of_core(core: &Core, erased: &[HookId]) -> Mismatches {
                 Err(ReadError::NotFound(_)) => {}
                 Err(_) => found.has_gap = true,
             }
-            ankusa_routing::yield_if_due(&*core.host).await;
+            ankusa_routing::yield_if_due(core.host()).await;
         }
     }
     found

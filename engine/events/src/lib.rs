@@ -12,3 +12,78 @@ pub mod erase_mismatches;
 pub mod history;
 mod index;
 mod traces;
+
+use std::sync::Arc;
+
+use ankusa_runtime::erased::ErasedIds;
+
+use crate::archive::Archive;
+use crate::history::History;
+
+/// The handle of a node's archive and history. Clones share them.
+#[derive(Clone)]
+pub struct Events {
+    archive: Arc<Archive>,
+    history: Option<Arc<History>>,
+    erased: Arc<ErasedIds>,
+}
+
+impl Events {
+    /// Starts the threads of the archive and of the history, as far as they are configured.
+    pub fn start(
+        node: &ankusa_cores::NodeState,
+        config: &Arc<ankusa_config::Config>,
+        cores: usize,
+        shards: usize,
+        retention: &Arc<ankusa_runtime::retention::RetentionHold>,
+        registry: &Arc<ankusa_runtime::metrics::Registry>,
+    ) -> Result<Events, StartError> {
+        let erased = Arc::default();
+        let archive = Archive::start(node, config, cores, retention, &erased, registry)
+            .map_err(StartError::Archive)?;
+        let history = history::start(node, config, cores, shards, &archive, registry)
+            .map_err(StartError::History)?;
+        archive
+            .watch_volume(node, config, shards, history.clone(), registry)
+            .map_err(StartError::Volume)?;
+        Ok(Events {
+            archive: Arc::new(archive),
+            history,
+            erased,
+        })
+    }
+
+    /// The archive. Without `archive.store` it has no store and no threads.
+    pub fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    /// Whether `archive.store` is set.
+    pub fn has_archive(&self) -> bool {
+        self.archive.readers().is_some()
+    }
+
+    /// `None` if the history is not kept on disk.
+    pub fn history(&self) -> Option<&Arc<History>> {
+        self.history.as_ref()
+    }
+
+    /// The hooks that have been erased.
+    pub fn erased(&self) -> &Arc<ErasedIds> {
+        &self.erased
+    }
+}
+
+/// Which thread could not be started.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// One of the archive, or its store could not be opened.
+    #[error("cannot start the archive: {0}")]
+    Archive(std::io::Error),
+    /// One of the history.
+    #[error("cannot start the history threads: {0}")]
+    History(std::io::Error),
+    /// The one that watches the archive's volume.
+    #[error("cannot start a thread: {0}")]
+    Volume(std::io::Error),
+}

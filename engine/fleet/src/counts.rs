@@ -240,7 +240,7 @@ pub(super) fn save_own(fleet: &Fleet, backup: &Backup) {
     let (at_ms, shards) = (backup.manifest.began_at_ms, backup.manifest.shards.len());
     for index in 0..fleet.node.cores {
         let read = fleet.on_core_at(index, ask::TIMEOUT, move |core| {
-            let own = core.shards.borrow().clone().into_iter();
+            let own = core.shards().into_iter();
             let own = Vec::from_iter(
                 own.map(|shard| (shard.id.0, Saved::handed_over(&shard.store.state(), at_ms))),
             );

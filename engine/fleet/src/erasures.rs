@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ankusa_cores::ErasedIds;
 use ankusa_events::erase::{self, EraseError};
 use ankusa_ring::lock;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::objects::StoreError;
 use ankusa_runtime::system::Signal;
 use ankusa_wal::HookId;

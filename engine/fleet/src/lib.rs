@@ -7,7 +7,6 @@
 //! `engine/formats.md` describes the objects.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
-#![allow(missing_docs)]
 
 pub mod configuration;
 pub mod counts;
@@ -31,14 +30,14 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ankusa_backup::Backups;
 use ankusa_backup::stores::SetupError;
 use ankusa_config::Config;
 use ankusa_config::sharing::Sharing;
 use ankusa_cores::log::Intake;
 use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_cores::{Backups, Core, Message, NodeState};
+use ankusa_cores::{Core, Message, NodeState};
 use ankusa_events::history::Writers;
-use ankusa_health::uptime::{self, Uptime};
 use ankusa_ring::lock;
 use ankusa_runtime::mesh::Mesh;
 use ankusa_runtime::system::{Deadline, System};
@@ -78,6 +77,15 @@ pub struct NodeParts {
     pub headroom: Arc<ankusa_limits::budget::Headroom>,
     pub backups: Backups,
     pub intake: Option<Arc<Intake>>,
+    pub events: ankusa_events::Events,
+    pub health: ankusa_health::Health,
+    pub losses: ankusa_host_loss::Losses,
+    /// Keeps old hooks until the newest configuration is known.
+    pub retention: Arc<ankusa_runtime::retention::RetentionHold>,
+    /// Stops the node at the end of its retirement.
+    pub main_thread: std::sync::mpsc::Sender<ankusa_cores::Event>,
+    /// Replaces the sockets in a simulation.
+    pub network: Option<Box<dyn peers::Network>>,
 }
 
 /// The fleet state of a node that has backups, whether or not `fleet.shared` is set.
@@ -85,11 +93,12 @@ pub struct Fleet {
     /// This node's id.
     pub id: String,
     pub is_shared: bool,
+    /// Set before the first thread starts.
+    this: std::sync::OnceLock<std::sync::Weak<Fleet>>,
     system: System,
     /// A random id of this process.
     process: String,
     started_ms: u64,
-    uptime: Option<Arc<Uptime>>,
     gaps: Arc<ankusa_runtime::gaps::Gaps>,
     /// The store had no backup at the start, so this node may replace one with another ID.
     is_new: bool,
@@ -109,42 +118,48 @@ pub struct Fleet {
     requests: Pool,
 }
 
-/// The node's fleet state. `None` if it has no backups.
-pub fn get(core: &Core) -> Option<&Arc<Fleet>> {
-    core.service()
-}
+/// The handle of a node's [`Fleet`], which only a node with backups has.
+#[derive(Clone)]
+pub struct Membership(Option<Arc<Fleet>>);
 
-/// The node's fleet state if `fleet.shared` is set.
-pub fn shared(core: &Core) -> Option<&Arc<Fleet>> {
-    get(core).filter(|fleet| fleet.is_shared)
-}
+impl Membership {
+    /// The node's fleet state. `None` if it has no backups.
+    pub fn get(&self) -> Option<&Arc<Fleet>> {
+        self.0.as_ref()
+    }
 
-/// See `Fleet::is_leader`. A node without backups is its own leader.
-pub fn is_leader(core: &Core) -> bool {
-    get(core).is_none_or(|fleet| fleet.is_leader())
-}
+    /// The node's fleet state if `fleet.shared` is set.
+    pub fn shared(&self) -> Option<&Arc<Fleet>> {
+        self.get().filter(|fleet| fleet.is_shared)
+    }
 
-/// Whose objects in the archive this node searches. The first live node covers the absent.
-pub fn history_writers(core: &Core) -> Writers {
-    match shared(core).map(|fleet| (fleet.live_nodes(), fleet)) {
-        Some((live, fleet)) if live.first() == Some(&fleet.id) => {
-            Writers::AllExcept(live[1..].into())
+    /// Whether this node runs the jobs that only one node should run. A node without backups is its own leader.
+    pub fn is_leader(&self) -> bool {
+        self.get().is_none_or(|fleet| fleet.is_leader())
+    }
+
+    /// Whose objects in the archive this node searches. The first live node covers the absent.
+    pub fn history_writers(&self, core: &Core) -> Writers {
+        match self.shared().map(|fleet| (fleet.live_nodes(), fleet)) {
+            Some((live, fleet)) if live.first() == Some(&fleet.id) => {
+                Writers::AllExcept(live[1..].into())
+            }
+            _ => Writers::Only(core.config().store_prefix()),
         }
-        _ => Writers::Only(core.config.borrow().store_prefix()),
     }
 }
 
-/// Starts the threads and adds the fleet to `state`, if the node has backups. The threads are idle until
+/// Starts the threads, if the node has backups. The threads are idle until
 /// [`startup::pass`].
 pub fn start(
-    state: &mut NodeState,
+    state: &NodeState,
     config: &Arc<Config>,
     node: NodeParts,
-) -> Result<(), StartError> {
+) -> Result<Membership, StartError> {
     if !config.backup.enabled || !config.has_wal() {
-        return Ok(());
+        return Ok(Membership(None));
     }
-    let system = &state.system;
+    let system = state.system();
     let (place, is_shared) = (Place::open(system, config)?, config.sharing.is_shared);
     let (service, settings) = (is_shared || config.intake.is_some())
         .then(settings::Service::new)
@@ -152,25 +167,26 @@ pub fn start(
     let fleet = Arc::new(Fleet {
         id: place.node().into(),
         is_shared,
+        this: Default::default(),
         system: system.clone(),
         process: keys::random_id(),
         started_ms: system.wall_ms(),
-        gaps: Arc::clone(&state.gaps),
-        uptime: uptime::get(state).cloned(),
+        gaps: Arc::clone(state.gaps()),
         is_new: node.keeper.facts().backed_up_to.is_none(),
-        node,
         current: Mutex::new((Arc::clone(config), Arc::new(place))),
         settings: service,
         replacement_waits: Mutex::default(),
-        configuration: configuration::Service::new(Arc::clone(&state.retention)),
+        configuration: configuration::Service::new(Arc::clone(&node.retention)),
         registry: registry::Registry::default(),
-        erasures: erasures::Service::new(Arc::clone(&state.erased)),
+        erasures: erasures::Service::new(Arc::clone(node.events.erased())),
         rescues: rescue::Service::default(),
         peers: peers::Peers::new(config, system.now())?,
         startup: startup::Gate::new(config, system.wall_ms()),
         retirement: retire::Progress::default(),
         requests: Pool::start(system, "fleet-requests", 1, REQUESTS_MAX)?,
+        node,
     });
+    fleet.this.get_or_init(|| Arc::downgrade(&fleet));
     fleet.spawn("fleet-config", configuration::run)?;
     fleet.spawn("fleet-owner", owner::run)?;
     fleet.spawn("fleet-erasures", erasures::run)?;
@@ -182,8 +198,7 @@ pub fn start(
     if is_shared {
         fleet.spawn("fleet-heartbeat", registry::run)?;
     }
-    state.services.insert(fleet);
-    Ok(())
+    Ok(Membership(Some(fleet)))
 }
 
 impl Fleet {
@@ -202,6 +217,11 @@ impl Fleet {
         let view = self.registry.view();
         let mut lower = view.iter().take_while(|(id, _)| **id < self.id);
         !self.is_shared || !lower.any(|(_, node)| node.can_lead())
+    }
+
+    /// A handle that work on a core can keep.
+    fn membership(&self) -> Membership {
+        Membership(self.this.get().and_then(std::sync::Weak::upgrade))
     }
 
     fn config(&self) -> Arc<Config> {
@@ -262,7 +282,7 @@ impl Fleet {
         let message = Message::Call(Box::new(move |core: &Rc<Core>| {
             let work = work(Rc::clone(core));
             let task = async move { drop(reply.try_send(work.await)) };
-            core.host.start(TaskClass::Dispatch, task);
+            core.host().start(TaskClass::Dispatch, task);
         }));
         self.node.mesh.send_blocking(&self.system, index, message);
         (self.system.recv_timeout(&result, timeout)).map_err(|_| Timeout)

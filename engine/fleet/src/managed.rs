@@ -22,6 +22,7 @@ use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::{Host, SinkNo, State, TaskClass};
 use serde_json::{Value, json};
 
+use crate::Membership;
 use crate::settings::{self, Proposal, SettingsError, pauses};
 use crate::source_cipher::{SourceCipher, Unreadable};
 
@@ -96,6 +97,7 @@ pub fn validate(source: &Arc<ManagedSource>, config: &Config) -> Result<(), Inva
 /// Must not be dropped: the store would have a change that the catalog lacks.
 pub async fn apply(
     core: &Rc<Core>,
+    membership: &Membership,
     change: Change,
     settings: Value,
     batch: Batch,
@@ -106,11 +108,11 @@ pub async fn apply(
     let row = |new: &ManagedSource| json!({ "revision": new.revision, "settings": settings });
     let mut changes = vec![(key.clone(), change.new.as_deref().map(row))];
     if let Some(old) = &change.old {
-        let config = core.config.borrow();
+        let config = core.config();
         changes.extend(pauses::ended_by_source(&config, old, change.new.as_deref()));
     }
     let expected = Some((key, change.old.map(|old| old.revision)));
-    Ok(settings::commit(core, Proposal { changes, expected }, batch).await?)
+    Ok(settings::commit(core, membership, Proposal { changes, expected }, batch).await?)
 }
 
 /// Makes the numbers of the sources' sinks durable on every core.
@@ -134,11 +136,7 @@ pub(crate) async fn number_everywhere(
 
 /// Gives a source its metric series. Cores cache a label when they first see a sink, so this comes before.
 fn add_labels(core: &Core, source: &ManagedSource) {
-    (core.observer.metrics.registry()).add_managed(
-        source.tenant(),
-        source.name(),
-        source.sink_names(),
-    );
+    (core.registry()).add_managed(source.tenant(), source.name(), source.sink_names());
 }
 
 async fn number_new_sinks(
@@ -194,7 +192,7 @@ async fn free_sink_names(core: &Core, home: &Rc<Shard<NodeDisk>>) {
     home.free_sink_names(names.saturating_sub(SINK_NAMES_KEPT), kept)
         .await;
     let home = Rc::clone(home);
-    core.host.start(TaskClass::Maintenance, async move {
+    core.host().start(TaskClass::Maintenance, async move {
         home.reuse_sink_numbers().await
     });
 }
@@ -206,14 +204,15 @@ pub(crate) async fn activate(core: &Rc<Core>, changes: Vec<Change>) -> Result<()
     }
     for change in &changes {
         let key = key(&change.tenant, &change.name);
-        let config = core.config.borrow();
+        let config = core.config();
         // A source that arrives during the start has existed on another node.
         if core.is_serving()
             && change.new.is_some()
             && !config.has_source(&change.tenant, &change.name)
         {
-            let mut record = core.node.gaps.record();
-            if record.note_existence(key.clone(), core.host.wall_ms()) && !config.sharing.is_shared
+            let mut record = core.gaps().record();
+            if record.note_existence(key.clone(), core.host().wall_ms())
+                && !config.sharing.is_shared
             {
                 record.forget_test_events(ankusa_runtime::names::SourceId::new(
                     &change.tenant,
@@ -260,10 +259,10 @@ fn sink_numbers(shard: &Shard<NodeDisk>, source: &ManagedSource) -> Vec<SinkNo> 
 
 /// Makes this core's ingest and dispatch use the catalog's current revision of a source.
 fn refresh(core: &Core, change: &Change) {
-    if let Some(ingest) = core.ingest.borrow().as_ref() {
+    if let Some(ingest) = core.ingest() {
         ingest.sources().invalidate(&change.tenant, &change.name);
     }
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let revisions = change.old.iter().chain(&change.new);
         for sink in revisions.flat_map(|source| sink_numbers(shard, source)) {
             shard.dispatch.refresh(sink);
@@ -274,8 +273,8 @@ fn refresh(core: &Core, change: &Change) {
 
 /// Limits the lifetime of restored dedupe keys to the longest TTL of any source.
 fn set_ttl_limit(core: &Core) {
-    let longest = core.config.borrow().longest_ttl_seconds();
-    core.desk.set_ttl_max(longest.max(TTL_DEFAULT_S));
+    let longest = core.config().longest_ttl_seconds();
+    core.claims().set_ttl_max(longest.max(TTL_DEFAULT_S));
 }
 
 /// The source's undelivered deliveries on all cores, and how many of them are in flight.
@@ -285,7 +284,7 @@ pub async fn deliveries(
 ) -> Result<(u64, u64), NoAnswer> {
     let answers = ask::every_core(core, STEP_TIMEOUT, move |core| {
         let (mut waiting, mut in_flight) = (0, 0);
-        for shard in core.shards.borrow().iter() {
+        for shard in core.shards().iter() {
             for sink in sink_numbers(shard, &source) {
                 waiting += shard.store.state().sink_counts(sink).waiting;
                 in_flight += u64::from(shard.dispatch.sink_load(sink).1);
@@ -312,7 +311,7 @@ pub async fn removed_backlogs(
     let old_sinks = change.old.iter().flat_map(|old| old.sink_names());
     let removed: Vec<&str> = old_sinks.filter(|sink| !is_kept(sink)).collect();
     // The backlog of a hidden source belongs to the source of the file.
-    let is_hidden = !(core.config.borrow()).is_managed(&change.tenant, &change.name);
+    let is_hidden = !(core.config()).is_managed(&change.tenant, &change.name);
     if removed.is_empty() || is_hidden {
         return Ok(Vec::new());
     }
@@ -380,7 +379,7 @@ async fn load_and_rewrite(
         {
             tracing::error!(%error, "cannot change the encryption of the stored sources; keep the old key and restart the node");
         }
-        ankusa_routing::yield_if_due(&*core.host).await;
+        ankusa_routing::yield_if_due(core.host()).await;
     }
     Ok(())
 }
@@ -408,10 +407,10 @@ pub(crate) fn load_row(config: &Config, key: &[u8], row: &[u8]) {
 /// Fills the catalog on core 0, and waits for that on the other cores. Every core calls it after
 /// opening its shards and before it restores dedupe keys, replays the intake log or delivers.
 pub async fn load_at_startup(core: &Rc<Core>) -> Result<(), Unreadable> {
-    let config = Arc::clone(&core.config.borrow());
-    if core.index != 0 {
+    let config = core.config();
+    if core.index() != 0 {
         while !config.managed.is_loaded() {
-            core.host.sleep(STARTUP_POLL).await;
+            core.host().sleep(STARTUP_POLL).await;
         }
         return Ok(());
     }
@@ -421,7 +420,7 @@ pub async fn load_at_startup(core: &Rc<Core>) -> Result<(), Unreadable> {
     }
     for source in config.managed.all() {
         add_labels(core, &source);
-        ankusa_routing::yield_if_due(&*core.host).await;
+        ankusa_routing::yield_if_due(core.host()).await;
     }
     warn_of_hidden_sources(&config);
     // A core that is late still gets this message before any core's dedupe keys.
@@ -456,7 +455,7 @@ pub fn warn_of_hidden_sources(config: &Config) {
 /// Adds the managed sources to a core's table of sources, and keeps the sink names of all.
 pub fn attach(core: &Core, config: &Arc<Config>, sources: &SourceTable) {
     if let Ok(home) = core.home() {
-        let observer = Rc::clone(&core.observer);
+        let observer = Rc::clone(core.observer());
         let binding = CoreBinding { home, observer };
         sources
             .all

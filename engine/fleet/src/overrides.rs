@@ -6,6 +6,7 @@ use ankusa_commit::rows::{Batch, table};
 use ankusa_config::rate_limits::RateLimit;
 use ankusa_cores::Core;
 
+use crate::Membership;
 use crate::settings::{self, Proposal, SettingsError};
 
 /// Applies the stored overrides. Must run before any core accepts hooks.
@@ -28,6 +29,7 @@ pub fn load(core: &Core) {
 /// cancellation both steps continue, so the limits in effect always match the store.
 pub async fn save(
     core: &Rc<Core>,
+    membership: &Membership,
     tenant: &str,
     limit: Option<RateLimit>,
 ) -> Result<(), SettingsError> {
@@ -38,6 +40,8 @@ pub async fn save(
         )],
         expected: None,
     };
-    let commit = async |core| settings::commit(&core, proposal, Batch::default()).await;
-    settings::detached(core, commit).await
+    let commit = async |core, membership| {
+        settings::commit(&core, &membership, proposal, Batch::default()).await
+    };
+    settings::detached(core, membership, commit).await
 }

@@ -12,8 +12,9 @@ pub(super) fn run(fleet: &Fleet) {
     fleet.wait_until_serving();
     let mut answered = Vec::new();
     let is_ready = || {
-        let check = fleet.on_core(ANSWER_INTERVAL, |core| {
-            Box::pin(async move { readiness::whole(&core).await.is_ready })
+        let check = fleet.on_core(ANSWER_INTERVAL, {
+            let health = fleet.node.health.clone();
+            move |core| Box::pin(async move { readiness::whole(&core, &health).await.is_ready })
         });
         check.unwrap_or(false)
     };

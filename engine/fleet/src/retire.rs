@@ -114,11 +114,15 @@ pub fn begin(core: &Rc<Core>, fleet: &Arc<Fleet>, drain: Duration) {
         .has_successor
         .store(true, std::sync::atomic::Ordering::Relaxed);
     tracing::info!("retiring: /ready returns 503, and the node stops when it has drained");
-    let (host, core, fleet) = (&core.host, Rc::clone(core), Arc::clone(fleet));
+    let (host, core, fleet) = (core.host(), Rc::clone(core), Arc::clone(fleet));
     host.start(TaskClass::Dispatch, async move {
-        ask::every_core(&core, ask::TIMEOUT, |core| {
-            core.ready.begin_drain();
-            Box::pin(async {})
+        ask::every_core(&core, ask::TIMEOUT, {
+            let health = fleet.node.health.clone();
+            move |core| {
+                let health = health.clone();
+                health.begin_drain(&core);
+                Box::pin(async {})
+            }
         })
         .await;
         let end = fleet.system.now() + drain;
@@ -126,11 +130,11 @@ pub fn begin(core: &Rc<Core>, fleet: &Arc<Fleet>, drain: Duration) {
             let is_idle = Unfinished::of_core(&core).is_empty();
             match backlog::of_node(&core).await {
                 Ok(sinks) if is_idle && sinks.iter().all(|sink| sink.waiting == 0) => break,
-                _ => core.host.sleep(POLL_INTERVAL).await,
+                _ => core.host().sleep(POLL_INTERVAL).await,
             }
         }
         fleet.set_step(Step::Stopping);
-        let _ = core.events.send(Event::Signal(libc::SIGTERM));
+        let _ = fleet.node.main_thread.send(Event::Signal(libc::SIGTERM));
     });
 }
 

@@ -22,6 +22,7 @@ use super::registry::directory::Directory;
 use super::rescue::record::{BackupId, Stage};
 use super::settings::{self, Freshness};
 use super::{Fleet, retire, within};
+use crate::Membership;
 
 /// How long startup waits for an unavailable store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,21 +93,21 @@ impl Fleet {
 }
 
 /// Completes when the core may deliver and replay the intake log. Every core calls it.
-pub async fn pass(core: &Rc<Core>) {
-    let Some(fleet) = super::get(core) else {
+pub async fn pass(core: &Rc<Core>, membership: &Membership) {
+    let Some(fleet) = membership.get() else {
         return;
     };
-    if core.index == 0 {
-        lead(core, fleet).await;
+    if core.index() == 0 {
+        lead(core, membership, fleet).await;
         fleet.startup.is_passed.store(true, Ordering::SeqCst);
     }
     while !fleet.startup.is_passed.load(Ordering::SeqCst) {
-        core.host.sleep(POLL_INTERVAL).await;
+        core.host().sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn lead(core: &Rc<Core>, fleet: &Arc<Fleet>) {
-    let (host, facts) = (&*core.host, core.keeper.facts());
+async fn lead(core: &Rc<Core>, membership: &Membership, fleet: &Arc<Fleet>) {
+    let (host, facts) = (core.host(), core.store().facts());
     all_open(core).await;
     let freshness = match (&fleet.settings, core.home()) {
         (Some(_), Ok(home)) => settings::freshness(&home.store.state(), &facts, fleet.is_shared),
@@ -135,7 +136,7 @@ async fn lead(core: &Rc<Core>, fleet: &Arc<Fleet>) {
     };
     let cover = async {
         let may_have_gap = facts.origin != StoreOrigin::Existing || retire::is_marked(&config);
-        if core.intake.is_some() && (may_have_gap || fleet.is_shared) {
+        if core.intake().is_some() && (may_have_gap || fleet.is_shared) {
             let read = || fleet.off_core(host, STORE_TIMEOUT, |fleet| read_cover(&fleet.place()));
             let mut cover = read().await.ok().flatten();
             while cover.is_none() && fleet.startup.was_stopped_long {
@@ -150,7 +151,7 @@ async fn lead(core: &Rc<Core>, fleet: &Arc<Fleet>) {
     };
     let erasures = async {
         // Otherwise the store has every erasure already.
-        if fleet.is_shared || core.intake.is_some() || facts.origin == StoreOrigin::Restored {
+        if fleet.is_shared || core.intake().is_some() || facts.origin == StoreOrigin::Restored {
             let was_tried = || fleet.erasures.was_tried();
             let _ = within(host, STORE_TIMEOUT, until(host, was_tried)).await;
             fleet.erasures.report_late();
@@ -165,8 +166,8 @@ async fn lead(core: &Rc<Core>, fleet: &Arc<Fleet>) {
             "deliveries of managed sources are held until the settings log has been read"
         );
     }
-    if core.intake.is_none() {
-        end_retirement(core).await;
+    if core.intake().is_none() {
+        end_retirement(core, membership).await;
     }
 }
 
@@ -175,7 +176,7 @@ async fn lead(core: &Rc<Core>, fleet: &Arc<Fleet>) {
 /// retirement, it may also have lost the rescuer's copies, so the hooks stay.
 async fn remove_handed_over(core: &Rc<Core>, fleet: &Arc<Fleet>) {
     loop {
-        let read = fleet.off_core(&*core.host, STORE_TIMEOUT, |fleet| {
+        let read = fleet.off_core(core.host(), STORE_TIMEOUT, |fleet| {
             read_cover(&fleet.place())
         });
         match read.await {
@@ -192,7 +193,7 @@ async fn remove_handed_over(core: &Rc<Core>, fleet: &Arc<Fleet>) {
             },
             _ => fleet.set_waits_for(Some("this node was retired and cannot read that mark yet")),
         }
-        core.host.sleep(RETRY_DELAY).await;
+        core.host().sleep(RETRY_DELAY).await;
     }
     fleet.set_waits_for(None);
 }
@@ -207,12 +208,12 @@ async fn until(host: &dyn Host, is_done: impl Fn() -> bool) {
 pub async fn all_open(core: &Rc<Core>) {
     loop {
         let asked = ask::every_core(core, CORE_TIMEOUT, |core| {
-            Box::pin(async move { core.is_open.get() })
+            Box::pin(async move { core.is_open() })
         });
         if asked.await.iter().all(|open| *open == Ok(true)) {
             return;
         }
-        core.host.sleep(POLL_INTERVAL).await;
+        core.host().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -267,8 +268,10 @@ pub fn mark_if_handed_over(system: &System, config: &Config, restored: &Manifest
 }
 
 /// Adds what other nodes have taken over to the history of this node's id.
-pub fn with_cover(core: &Core, history: History) -> History {
-    let cover = super::get(core).map(|fleet| lock(&fleet.startup.cover).clone());
+pub fn with_cover(membership: &Membership, history: History) -> History {
+    let cover = membership
+        .get()
+        .map(|fleet| lock(&fleet.startup.cover).clone());
     cover.unwrap_or_default().add_to(history)
 }
 
@@ -282,19 +285,19 @@ pub fn with_cover_offline(config: &Config, history: History) -> History {
 
 /// Deletes the retirement of this node. Must complete before the node acknowledges a hook, because the
 /// object says that no hook of this id needs the intake log.
-pub async fn end_retirement(core: &Core) {
-    let Some(fleet) = super::get(core) else {
+pub async fn end_retirement(core: &Core, membership: &Membership) {
+    let Some(fleet) = membership.get() else {
         return;
     };
     if !lock(&fleet.startup.cover).is_retired && !retire::is_marked(&fleet.config()) {
         return;
     }
-    let end = || fleet.off_core(&*core.host, STORE_TIMEOUT, retire::end);
+    let end = || fleet.off_core(core.host(), STORE_TIMEOUT, retire::end);
     while !matches!(end().await, Ok(Ok(()))) {
         fleet.set_waits_for(Some(
             "this node was retired and cannot delete that mark yet",
         ));
-        core.host.sleep(RETRY_DELAY).await;
+        core.host().sleep(RETRY_DELAY).await;
     }
     fleet.set_waits_for(None);
     tracing::info!("this node was retired and is back in service");
@@ -318,19 +321,19 @@ pub(super) fn release_deliveries(fleet: &Fleet) {
 }
 
 fn release_on_core(core: &Rc<Core>) {
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let sinks: Vec<_> = (shard.store.state().names().iter())
             .map(|name| name.sink)
             .collect();
         sinks.into_iter().for_each(|no| shard.dispatch.refresh(no));
     }
     let own = Rc::clone(core);
-    core.host.start(TaskClass::Dispatch, async move {
+    core.host().start(TaskClass::Dispatch, async move {
         while !own.is_serving() {
-            own.host.sleep(RETRY_DELAY / 10).await;
+            own.host().sleep(RETRY_DELAY / 10).await;
         }
         // Recovery stored these hooks without sinks, because their source was unknown or outdated.
-        let config = Arc::clone(&own.config.borrow());
+        let config = own.config();
         let is_managed =
             |name: &ankusa_wal::SinkName| config.is_managed(&name.tenant, &name.source);
         revive::all(&own, is_managed).await;

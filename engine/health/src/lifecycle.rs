@@ -91,13 +91,13 @@ pub fn pending(config: &Config, state: &State) -> u64 {
 
 /// Starts the delivery task on core 0. A reload restarts it with the new sinks.
 pub fn start(core: &Rc<Core>) {
-    let (0, Ok(home)) = (core.index, core.home()) else {
+    let (0, Ok(home)) = (core.index(), core.home()) else {
         return;
     };
-    let (host, core) = (&core.host, Rc::clone(core));
+    let (host, core) = (core.host(), Rc::clone(core));
     host.start(TaskClass::Dispatch, async move {
         while !core.is_stopping() {
-            let config = Arc::clone(&core.config.borrow());
+            let config = core.config();
             let outbox = Outbox {
                 core: &core,
                 home: &home,
@@ -122,10 +122,10 @@ impl Outbox<'_> {
     /// Updates the gauge until the configuration is replaced or the node stops.
     async fn monitor(&self) {
         let core = self.core;
-        while !core.is_stopping() && Arc::ptr_eq(&self.config, &core.config.borrow()) {
+        while !core.is_stopping() && Arc::ptr_eq(&self.config, &core.config()) {
             let pending = pending(&self.config, &self.home.store.state());
-            core.observer.metrics.set(Metric::LifecyclePending, pending);
-            next_tick(&*core.host, POLL).await;
+            core.metrics().set(Metric::LifecyclePending, pending);
+            next_tick(core.host(), POLL).await;
         }
     }
 
@@ -135,7 +135,7 @@ impl Outbox<'_> {
     }
 
     async fn deliver_to(&self, sink: &str, plan: Plan) {
-        let host = &*self.core.host;
+        let host = self.core.host();
         loop {
             // The trail holds only durable events.
             let next = {

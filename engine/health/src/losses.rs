@@ -4,6 +4,8 @@ use ankusa_cores::Core;
 use ankusa_runtime::metrics::Metric;
 use serde::{Deserialize, Serialize};
 
+use crate::Health;
+
 /// How long after its last quarantined hook a node counts as still quarantining.
 const QUARANTINING_MS: u64 = 10 * 60 * 1000;
 
@@ -26,15 +28,10 @@ pub fn was_quarantining(newest_ms: Option<u64>, seen_ms: u64) -> bool {
 }
 
 /// Whether the restore of this store has probably lost hooks. Runs on any core.
-pub(crate) fn was_restore_lossy(core: &Core) -> bool {
+pub(crate) fn was_restore_lossy(core: &Core, health: &Health) -> bool {
     ankusa_wal::planted!(EveryRestoreIsLossy)
-        || core
-            .observer
-            .metrics
-            .registry()
-            .total(Metric::PossibleLoss, 0)
-            > 0
-        || core
-            .service::<QuarantineLoss>()
+        || core.registry().total(Metric::PossibleLoss, 0) > 0
+        || health
+            .quarantine_loss
             .is_some_and(|loss| was_quarantining(loss.newest_ms, loss.backup_ms))
 }

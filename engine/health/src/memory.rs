@@ -10,7 +10,7 @@ use std::time::Duration;
 use ankusa_config::Config;
 use ankusa_config::fit::{HOOK_BYTES, SINK_BYTES};
 use ankusa_config::memory::{self, MemoryLimit};
-use ankusa_cores::{Core, NodeState};
+use ankusa_cores::NodeState;
 use ankusa_limits::budget::{Amount, HOOKS_MIN, PAUSE_PERCENT, Resource};
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_ring::lock;
@@ -96,10 +96,18 @@ struct Watch {
     usage: Mutex<Usage>,
 }
 
+/// The handle of the thread that watches the memory. Without a known limit there is none.
+#[derive(Clone, Default)]
+pub struct MemoryWatch(Option<Arc<Watch>>);
+
 /// Starts the thread, if the memory limit is known.
-pub fn start(state: &mut NodeState, config: &Config, registry: &Arc<Registry>) -> io::Result<()> {
+pub fn start(
+    state: &NodeState,
+    config: &Config,
+    registry: &Arc<Registry>,
+) -> io::Result<MemoryWatch> {
     let Some(limit) = config.memory_limit() else {
-        return Ok(());
+        return Ok(MemoryWatch(None));
     };
     registry.node_set_series(Metric::MemoryLimit, 0, limit.bytes);
     memory::fit_allocator(limit);
@@ -107,12 +115,12 @@ pub fn start(state: &mut NodeState, config: &Config, registry: &Arc<Registry>) -
         limits: Mutex::new(Limits::of(config, limit)),
         usage: Mutex::default(),
     });
-    state.services.insert(Arc::clone(&watch));
-    let budget = state.limits.budgets.get(Resource::LiveHooks);
+    let handle = MemoryWatch(Some(Arc::clone(&watch)));
+    let budget = state.budgets().get(Resource::LiveHooks);
     let headroom = Arc::clone(state.headroom());
     let registry = Arc::clone(registry);
-    let system = state.system.clone();
-    state.system.spawn("memory", move || {
+    let system = state.system().clone();
+    state.system().spawn("memory", move || {
         let mut until_trim = 0u32;
         loop {
             let limits = *lock(&watch.limits);
@@ -141,25 +149,29 @@ pub fn start(state: &mut NodeState, config: &Config, registry: &Arc<Registry>) -
             }
             system.sleep(INTERVAL);
         }
-    })
+    })?;
+    Ok(handle)
 }
 
-/// Applies a reloaded `wal.max_live_hooks`.
-pub fn reload(state: &NodeState, config: &Config) {
-    let mut hooks = config.wal.max_live_hooks;
-    if let Some(watch) = state.services.get::<Arc<Watch>>() {
-        let mut limits = lock(&watch.limits);
-        *limits = Limits::of(config, limits.memory);
-        hooks = hooks.min(limits.capacity(*lock(&watch.usage)));
+impl MemoryWatch {
+    /// Applies a reloaded `wal.max_live_hooks`.
+    pub fn reload(&self, state: &NodeState, config: &Config) {
+        let mut hooks = config.wal.max_live_hooks;
+        if let Some(watch) = &self.0 {
+            let mut limits = lock(&watch.limits);
+            *limits = Limits::of(config, limits.memory);
+            hooks = hooks.min(limits.capacity(*lock(&watch.usage)));
+        }
+        let budget = state.budgets().get(Resource::LiveHooks);
+        budget.set_limit(Amount::new(hooks, u64::MAX));
     }
-    let budget = state.limits.budgets.get(Resource::LiveHooks);
-    budget.set_limit(Amount::new(hooks, u64::MAX));
-}
 
-pub fn problem(core: &Core) -> Option<Problem> {
-    let watch = core.service::<Arc<Watch>>()?;
-    let usage = *lock(&watch.usage);
-    lock(&watch.limits).problem(usage)
+    /// The warning that the node is close to its limit, or at it.
+    pub fn problem(&self) -> Option<Problem> {
+        let watch = self.0.as_ref()?;
+        let usage = *lock(&watch.usage);
+        lock(&watch.limits).problem(usage)
+    }
 }
 
 #[cfg(test)]

@@ -7,14 +7,17 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ankusa_cores::Core;
 use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_cores::ingest::Readiness;
 use ankusa_cores::shard::Shard;
-use ankusa_cores::{Core, Own};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::states::{LogState, StoreState};
 use ankusa_wal::Host;
 use ankusa_wal::host::LocalFuture;
+
+use crate::Health;
+use crate::ready_cache::Own;
 
 /// How long a result is cached.
 const CACHE_US: u64 = 1_000_000;
@@ -66,21 +69,25 @@ impl Checked {
 
 /// The timeout for a core's reply. It exceeds `wal.stall_ms`, so a core can report a slow disk itself.
 pub(super) fn timeout(core: &Core) -> Duration {
-    Duration::from_millis(core.config.borrow().wal.stall_ms) + ask::TIMEOUT
+    Duration::from_millis(core.config().wal.stall_ms) + ask::TIMEOUT
 }
 
 /// Checks every core, including this one. A core that does not reply in time counts as down.
-pub async fn whole(core: &Rc<Core>) -> Whole {
-    check(core, false).await.into_words()
+pub async fn whole(core: &Rc<Core>, health: &Health) -> Whole {
+    check(core, health, false).await.into_words()
 }
 
 /// The same for a response of `/ready`, on which a balancer may act.
-pub async fn for_response(core: &Rc<Core>) -> Whole {
-    check(core, true).await.into_words()
+pub async fn for_response(core: &Rc<Core>, health: &Health) -> Whole {
+    check(core, health, true).await.into_words()
 }
 
-pub async fn check(core: &Rc<Core>, is_response: bool) -> Checked {
-    let answers = ask::every_core(core, timeout(core), |core| Box::pin(own(core))).await;
+pub async fn check(core: &Rc<Core>, health: &Health, is_response: bool) -> Checked {
+    let answers = ask::every_core(core, timeout(core), {
+        let health = health.clone();
+        move |core| Box::pin(own(core, health.clone()))
+    })
+    .await;
     let serve = answers.iter().all(|a| a.as_ref().is_ok_and(|a| a.serves));
     let is_starting = answers.iter().flatten().any(|own| !own.serves);
     let cores: Vec<_> = answers.into_iter().map(|a| a.map(|a| a.store)).collect();
@@ -88,11 +95,11 @@ pub async fn check(core: &Rc<Core>, is_response: bool) -> Checked {
         .iter()
         .map(|own| *own.as_ref().unwrap_or(&StoreState::Down));
     let store = states.max().unwrap_or(StoreState::Down);
-    let is_running = serve && !core.ready.is_draining() && !core.is_stopping();
-    let is_in_service = is_running || core.ready.stays_ready.get();
-    let is_up = store == StoreState::Up && has_services(core);
+    let is_running = serve && !health.is_draining(core) && !core.is_stopping();
+    let is_in_service = is_running || health.stays_ready(core);
+    let is_up = store == StoreState::Up && has_services(core, health);
     if is_response && !(is_in_service && is_up) {
-        super::gaps::note_unready(core, !is_up && !is_starting);
+        super::gaps::note_unready(core, health, !is_up && !is_starting);
     }
     Checked {
         is_ready: is_in_service && is_up,
@@ -103,34 +110,34 @@ pub async fn check(core: &Rc<Core>, is_response: bool) -> Checked {
 }
 
 /// Whether nothing that this core knows would fail the check. It does not test the disk.
-pub(super) fn is_undisturbed(core: &Core) -> bool {
+pub(super) fn is_undisturbed(core: &Core, health: &Health) -> bool {
     let can_write =
         || core.home().is_ok_and(|home| home.commit.admit().is_ok()) && !is_recovering(core);
-    has_services(core) && (core.direct.is_some() || can_write())
+    has_services(core, health) && (core.direct().is_some() || can_write())
 }
 
-fn has_services(core: &Core) -> bool {
-    has_log(core) && core.backups.lets_serve(core.host.wall_ms())
+fn has_services(core: &Core, health: &Health) -> bool {
+    has_log(core) && health.backups.lets_serve(core.host().wall_ms())
 }
 
 fn is_recovering(core: &Core) -> bool {
-    let since_us = core.observer.since_failure_us(core.host.mono_us());
+    let since_us = core.since_failure_us();
     since_us.is_some_and(|us| us < FAILURE_US)
 }
 
 /// Whether the intake log, if there is one, admits hooks.
 fn has_log(core: &Core) -> bool {
-    (core.intake.as_ref()).is_none_or(|intake| intake.state() == LogState::Up)
+    (core.intake()).is_none_or(|intake| intake.state() == LogState::Up)
 }
 
 /// Asks the node, for the ingest port: anybody may reach it, so one question is open at a time, and
 /// meanwhile the last answer is given, unless it is of another time.
-pub fn ask(core: &Rc<Core>) -> LocalFuture<Readiness> {
-    let core = Rc::clone(core);
+pub fn ask(core: &Rc<Core>, health: &Health) -> LocalFuture<Readiness> {
+    let (core, health) = (Rc::clone(core), health.clone());
     Box::pin(async move {
-        let cache = &core.ready;
+        let cache = health.ready.get(&core);
         loop {
-            let now_us = core.host.mono_us();
+            let now_us = core.host().mono_us();
             let is_checking = cache.is_checking.get();
             let valid_us = match is_checking {
                 true => CACHE_US + timeout(&core).as_micros() as u64,
@@ -145,11 +152,15 @@ pub fn ask(core: &Rc<Core>) -> LocalFuture<Readiness> {
             if !is_checking {
                 break;
             }
-            core.host.sleep(Duration::from_millis(5)).await;
+            core.host().sleep(Duration::from_millis(5)).await;
         }
         let guard = CheckGuard::begin(&cache.is_checking);
-        let answer = answer(&core, &check_after_start(&core).await.into_words());
-        *cache.node.borrow_mut() = Some((core.host.mono_us(), answer.clone()));
+        let answer = answer(
+            &core,
+            &health,
+            &check_after_start(&core, &health).await.into_words(),
+        );
+        *cache.node.borrow_mut() = Some((core.host().mono_us(), answer.clone()));
         drop(guard);
         answer
     })
@@ -157,14 +168,14 @@ pub fn ask(core: &Rc<Core>) -> LocalFuture<Readiness> {
 
 /// The first core to start takes the requests that have waited on a kept socket. A 503 would make the balancer withhold
 /// hooks, so the response waits for the other cores.
-async fn check_after_start(core: &Rc<Core>) -> Checked {
-    let until_us = core.host.mono_us() + START_US;
+async fn check_after_start(core: &Rc<Core>, health: &Health) -> Checked {
+    let until_us = core.host().mono_us() + START_US;
     loop {
-        let checked = check(core, true).await;
-        if !checked.is_starting || core.host.mono_us() >= until_us {
+        let checked = check(core, health, true).await;
+        if !checked.is_starting || core.host().mono_us() >= until_us {
             return checked;
         }
-        core.host.sleep(Duration::from_millis(5)).await;
+        core.host().sleep(Duration::from_millis(5)).await;
     }
 }
 
@@ -185,17 +196,17 @@ impl Drop for CheckGuard<'_> {
 }
 
 /// Builds the response with the state of each component. The intake log and backups appear only if enabled.
-fn answer(core: &Core, whole: &Whole) -> Readiness {
-    let intake = core.intake.as_ref().map(|intake| intake.word());
-    let backups = &core.backups;
-    let backup = backups.is_on().then(|| backups.word(core.host.wall_ms()));
+fn answer(core: &Core, health: &Health, whole: &Whole) -> Readiness {
+    let intake = core.intake().map(|intake| intake.word());
+    let backups = &health.backups;
+    let backup = backups.is_on().then(|| backups.word(core.host().wall_ms()));
     let mut body = format!("{{\"store\":\"{}\"", whole.store);
     for (name, word) in [("intake", intake), ("backup", backup)] {
         if let Some(word) = word {
             body.push_str(&format!(",\"{name}\":\"{word}\""));
         }
     }
-    if core.ready.reports_drain() {
+    if health.reports_drain(core) {
         body.push_str(",\"draining\":true");
     }
     body.push('}');
@@ -206,26 +217,30 @@ fn answer(core: &Core, whole: &Whole) -> Readiness {
 }
 
 /// The cached or newly probed readiness of this core.
-async fn own(core: Rc<Core>) -> Own {
-    let now_us = core.host.mono_us();
-    if let Some((at_us, own)) = core.ready.own.get()
+async fn own(core: Rc<Core>, health: Health) -> Own {
+    let now_us = core.host().mono_us();
+    if let Some((at_us, own)) = health.ready.get(&core).own.get()
         && now_us.saturating_sub(at_us) < CACHE_US
         && (own.serves || !core.is_serving() || core.is_stopping())
     {
         return own;
     }
-    let store = probe(&core).await;
+    let store = probe(&core, &health).await;
     let own = Own {
         serves: core.is_serving() && !core.is_stopping(),
         store,
     };
-    core.ready.own.set(Some((core.host.mono_us(), own)));
+    health
+        .ready
+        .get(&core)
+        .own
+        .set(Some((core.host().mono_us(), own)));
     own
 }
 
 /// The state of the core's home shard. Without a WAL it is always `up`.
-async fn probe(core: &Rc<Core>) -> StoreState {
-    if core.direct.is_some() {
+async fn probe(core: &Rc<Core>, health: &Health) -> StoreState {
+    if core.direct().is_some() {
         return StoreState::Up;
     }
     let Ok(home) = core.home() else {
@@ -237,12 +252,13 @@ async fn probe(core: &Rc<Core>) -> StoreState {
         Err(_) => return StoreState::Down,
         Ok(()) => {}
     }
-    let within = Duration::from_millis(core.config.borrow().wal.stall_ms);
-    let period = core.host.steady_ms() / PROBE_PERIOD_MS;
-    let has_turn = period % core.port.cores() as u64 == core.index as u64
-        && core.ready.probed_in.replace(period) != period;
-    let was_up = core
+    let within = Duration::from_millis(core.config().wal.stall_ms);
+    let period = core.host().steady_ms() / PROBE_PERIOD_MS;
+    let has_turn = period % core.cores() as u64 == core.index() as u64
+        && health.ready.get(core).probed_in.replace(period) != period;
+    let was_up = health
         .ready
+        .get(core)
         .own
         .get()
         .is_some_and(|(_, own)| own.store == StoreState::Up);

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ankusa_config::Config;
-use ankusa_cores::NodeState;
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_ring::lock;
 use ankusa_runtime::advice::Advice;
@@ -168,10 +167,6 @@ pub struct Uptime {
     restart_hold: Option<Duration>,
 }
 
-pub fn get(node: &NodeState) -> Option<&Arc<Uptime>> {
-    node.services.get()
-}
-
 /// Records that the store was restored from a backup that began at `backup_ms`. The next start then reports the time
 /// since as a gap. A file that the directory has kept knows better when the node last served, and stays. Blocking.
 pub fn note_restore(data_dir: &Path, backup_ms: u64, last_seen_ms: LastSeen) -> io::Result<()> {
@@ -186,11 +181,12 @@ pub fn note_restore(data_dir: &Path, backup_ms: u64, last_seen_ms: LastSeen) -> 
 
 /// Gives the node its trusted time. Call it before anything can expire. `restart_hold` is set if requests wait on the socket of the previous process.
 pub fn start(
-    node: &mut NodeState,
+    system: &mut System,
+    gaps: &Arc<Gaps>,
     data_dir: &Path,
     restart_hold: Option<Duration>,
     last_seen_ms: LastSeen,
-) -> io::Result<()> {
+) -> io::Result<Arc<Uptime>> {
     let file = data_dir.join(FILE);
     let read: io::Result<Stored> =
         fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
@@ -198,7 +194,7 @@ pub fn start(
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(%error, "cannot read {}; it is replaced", file.display());
         }
-        Stored::first(node.system.wall_ms().max(last_seen_ms(data_dir)))
+        Stored::first(system.wall_ms().max(last_seen_ms(data_dir)))
     });
     let mut state = stored.state;
     let mut record = Record::default();
@@ -219,22 +215,23 @@ pub fn start(
     state.lacks_sources = state.served.is_some() && !record.knows_sources();
     {
         // The ingest port may already have refused requests.
-        let mut current = node.gaps.record();
+        let mut current = gaps.record();
         record.add_all(std::mem::take(&mut *current));
         *current = record;
     }
-    state.trusted.advance(0, node.system.wall_ms());
+    state.trusted.advance(0, system.wall_ms());
     let trusted_ms = Arc::new(AtomicU64::new(state.trusted.now_ms));
-    node.system.trusted = TrustedClock(Some(Arc::clone(&trusted_ms)));
+    system.trusted = TrustedClock(Some(Arc::clone(&trusted_ms)));
     let uptime = Arc::new(Uptime {
-        system: node.system.clone(),
+        system: system.clone(),
         state: Mutex::new(state),
-        gaps: Arc::clone(&node.gaps),
+        gaps: Arc::clone(gaps),
         file: Mutex::new(file),
         restart_hold,
     });
-    node.services.insert(Arc::clone(&uptime));
-    node.system.spawn("uptime", move || uptime.run(&trusted_ms))
+    let own = Arc::clone(&uptime);
+    system.spawn("uptime", move || own.run(&trusted_ms))?;
+    Ok(uptime)
 }
 
 /// Usually only the times at the start have changed. A disk writes one sector atomically, and a new file would

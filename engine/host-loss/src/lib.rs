@@ -10,6 +10,8 @@ pub mod recovery;
 pub mod restore;
 pub mod takeover;
 
+pub use recent_losses::Losses;
+
 /// How to keep the hooks of both a data directory and the backups, if the node must not write to those.
 pub const DRAIN_THEN_RESTORE: &str = "start the node with ANKUSA_WAL_TYPE=disk \
     ANKUSA_BACKUP_ENABLED=false ANKUSA_BACKUP_REQUIRE_FRESH=false ANKUSA_FLEET_SHARED=false in its \

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_backup::Backups;
 use ankusa_commit::dual::{BreakerState, HeadAsked};
 use ankusa_cores::log::{Intake, Phase};
 use ankusa_cores::{Core, ask};
@@ -43,15 +44,16 @@ const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 const IDENTITY_TRIES: u32 = 10;
 
 /// Starts the tasks.
-pub fn keep(core: &Rc<Core>, intake: &Arc<Intake>) {
+pub fn keep(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
     intake.log.will_ask();
-    let (host, polling) = (&core.host, (Rc::clone(core), Arc::clone(intake)));
+    let (host, polling) = (core.host(), (Rc::clone(core), Arc::clone(intake)));
+    let backups = backups.clone();
     host.start(TaskClass::Dispatch, async move {
-        poll_status(&polling.0, &polling.1).await
+        poll_status(&polling.0, &backups, &polling.1).await
     });
     let probing = (Rc::clone(core), Arc::clone(intake));
     host.start(TaskClass::Dispatch, async move {
-        probe(&probing.1, &*probing.0.host).await
+        probe(&probing.1, probing.0.host()).await
     });
     let querying = (Rc::clone(core), Arc::clone(intake));
     host.start(TaskClass::Dispatch, async move {
@@ -95,8 +97,8 @@ async fn probe(intake: &Intake, host: &dyn Host) {
 }
 
 /// Copies the adapter's state to the breaker and the gauges, and logs changes. Never waits for a broker.
-async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
-    let registry = Arc::clone(core.observer.metrics.registry());
+async fn poll_status(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
+    let registry = Arc::clone(core.registry());
     let mut last = None;
     let mut was_ready = true;
     let (mut logged_days, mut logged_unknown) = (None, 0);
@@ -104,7 +106,7 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
     let (mut peak_ms, mut peak_until_us) = (0, 0);
     loop {
         if let Some(log) = intake.adapter.bucket() {
-            log.set_config(&core.config.borrow());
+            log.set_config(&core.config());
         }
         let readiness = intake.adapter.log().ready();
         // Pass on only changes, so that a stale status cannot override a more recent confirmation.
@@ -123,7 +125,7 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
             Some(_) => {}
             None => logged_errors.clear(),
         }
-        let (throttle_ms, now_us) = (intake.adapter.take_throttle_ms(), core.host.mono_us());
+        let (throttle_ms, now_us) = (intake.adapter.take_throttle_ms(), core.host().mono_us());
         if throttle_ms > peak_ms || now_us >= peak_until_us {
             if peak_ms == 0 && throttle_ms > 0 {
                 tracing::warn!(
@@ -148,9 +150,9 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
         if is_ready
             && !was_ready
             && intake.adapter.bucket().is_some()
-            && core.backups.runs().2.error.is_some()
+            && backups.runs().2.error.is_some()
         {
-            core.backups.now();
+            backups.now();
         }
         was_ready = is_ready;
         registry.node_set(Metric::IntakeReady, u64::from(is_ready));
@@ -161,7 +163,7 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
         if let Some(ends_s) = intake.adapter.certificate_ends_s() {
             let end = u64::try_from(ends_s).unwrap_or(1);
             registry.node_set(Metric::IntakeCertificateEnd, end);
-            let left_s = ends_s - (core.host.wall_ms() / 1000) as i64;
+            let left_s = ends_s - (core.host().wall_ms() / 1000) as i64;
             let days = left_s.div_euclid(86_400);
             if left_s < CERTIFICATE_WARNING_S && logged_days != Some(days) {
                 logged_days = Some(days);
@@ -176,7 +178,7 @@ async fn poll_status(core: &Rc<Core>, intake: &Arc<Intake>) {
                 }
             }
         }
-        next_tick(&*core.host, POLL_INTERVAL).await;
+        next_tick(core.host(), POLL_INTERVAL).await;
     }
 }
 
@@ -184,7 +186,7 @@ async fn question(core: &Rc<Core>, intake: &Arc<Intake>) {
     let (mut round, mut lag) = (0, Lag::default());
     let mut unsure_rounds = 0;
     loop {
-        core.host.sleep(QUERY_INTERVAL).await;
+        core.host().sleep(QUERY_INTERVAL).await;
         // Until the node is serving, startup recovery queries the log.
         if intake.status.phase() != Phase::Serving {
             continue;
@@ -198,13 +200,13 @@ async fn question(core: &Rc<Core>, intake: &Arc<Intake>) {
             Ok(bounds) => {
                 intake.status.set_earliest(bounds.earliest);
                 intake.log.note_head(bounds.head, asked);
-                lag.note_head(bounds.head, epoch, core.host.mono_us() / 1000);
+                lag.note_head(bounds.head, epoch, core.host().mono_us() / 1000);
             }
             Err(error) => tracing::debug!(%error, "cannot read the offsets of the intake log"),
         }
         if let Some(below) = read_below(core).await {
-            let lag_ms = lag.of(below, core.host.mono_us() / 1000);
-            let registry = core.observer.metrics.registry();
+            let lag_ms = lag.of(below, core.host().mono_us() / 1000);
+            let registry = core.registry();
             registry.node_set(Metric::IntakeOffsetLag, lag_ms);
         }
         round += 1;
@@ -277,7 +279,7 @@ async fn stamp_identity(core: &Rc<Core>, intake: &Arc<Intake>) {
         return;
     };
     let log = String::from_utf8_lossy(&identity.log).into_owned();
-    if core.keeper.facts().intake_log.as_ref() == Some(&log) {
+    if core.store().facts().intake_log.as_ref() == Some(&log) {
         return;
     }
     let epoch = intake.log.epoch();
@@ -290,7 +292,7 @@ async fn stamp_identity(core: &Rc<Core>, intake: &Arc<Intake>) {
         log: Some(log),
         ..Stamp::default()
     };
-    if let Err(error) = core.keeper.stamp(stamp).await {
+    if let Err(error) = core.store().stamp(stamp).await {
         tracing::warn!(%error, "cannot store the new id of the intake log; will retry");
     }
 }
@@ -298,14 +300,14 @@ async fn stamp_identity(core: &Rc<Core>, intake: &Arc<Intake>) {
 /// Stores the first topic id reported by brokers that had none when the node started.
 async fn adopt_identity(core: &Core, found: Option<String>) {
     let is_known = |id: &Option<String>| id.as_deref().is_some_and(is_known_identity);
-    if !is_known(&found) || is_known(&core.keeper.facts().intake_log) {
+    if !is_known(&found) || is_known(&core.store().facts().intake_log) {
         return;
     }
     let stamp = Stamp {
         log: found,
         ..Stamp::default()
     };
-    if let Err(error) = core.keeper.stamp(stamp).await {
+    if let Err(error) = core.store().stamp(stamp).await {
         tracing::warn!(%error, "cannot store the id of the intake log; will retry");
     }
 }
@@ -314,7 +316,7 @@ async fn adopt_identity(core: &Core, found: Option<String>) {
 async fn read_below(core: &Rc<Core>) -> Option<u64> {
     let asked = ask::every_core(core, ask::TIMEOUT, |core| {
         Box::pin(async move {
-            let shards = core.shards.borrow();
+            let shards = core.shards();
             let below = shards.iter().map(|shard| {
                 let offset = shard.store.state().meta().offset.offset;
                 offset.map_or(0, |offset| offset.0 + 1)
@@ -444,7 +446,7 @@ fn handle_recreated_topic(core: &Rc<Core>, intake: &Arc<Intake>, identity: &str,
     let mut known = String::from_utf8_lossy(&current.log).into_owned();
     if !is_known_identity(&known) {
         // An id adopted while serving reaches the shards only at the next boot.
-        known = core.keeper.facts().intake_log.clone().unwrap_or_default();
+        known = core.store().facts().intake_log.clone().unwrap_or_default();
     }
     if !is_other_log(&known, identity) {
         return;

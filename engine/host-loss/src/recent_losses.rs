@@ -82,12 +82,12 @@ pub fn stored(state: &State) -> Vec<RecentLoss> {
         .unwrap_or_default()
 }
 
-pub fn of_core(core: &Core) -> Vec<RecentLoss> {
+pub fn of_core(core: &Core, losses: &Losses) -> Vec<RecentLoss> {
     let mut all = core
         .home()
         .map(|home| stored(&home.store.state()))
         .unwrap_or_default();
-    let registry = core.observer.metrics.registry();
+    let registry = core.registry();
     let [at, from] = [Metric::PossibleLoss, Metric::PossibleLossResendFrom]
         .map(|metric| registry.total(metric, 0) * 1000);
     if at > 0 {
@@ -97,9 +97,9 @@ pub fn of_core(core: &Core) -> Vec<RecentLoss> {
             ..RecentLoss::default()
         });
     }
-    if let Some(loss) = core.service::<QuarantineLoss>() {
+    if let Some(loss) = losses.quarantine {
         let is_likely = was_quarantining(loss.newest_ms, loss.backup_ms);
-        if is_likely || core.config.borrow().may_quarantine() {
+        if is_likely || core.config().may_quarantine() {
             all.push(RecentLoss {
                 only_quarantined: true,
                 is_likely,
@@ -109,9 +109,10 @@ pub fn of_core(core: &Core) -> Vec<RecentLoss> {
             });
         }
     }
-    let planned = core
-        .service::<RecentLoss>()
-        .map(|loss| match has_had_twin(core) {
+    let planned = losses
+        .planned
+        .as_ref()
+        .map(|loss| match has_had_twin(losses) {
             true => RecentLoss {
                 after_clean_stop: false,
                 from: loss.from.saturating_sub(MARGIN_MS),
@@ -119,16 +120,39 @@ pub fn of_core(core: &Core) -> Vec<RecentLoss> {
             },
             false => *loss,
         });
-    all.extend(
-        planned.filter(|loss| !loss.only_quarantined || core.config.borrow().may_quarantine()),
-    );
-    merge(all, core.host.wall_ms())
+    all.extend(planned.filter(|loss| !loss.only_quarantined || core.config().may_quarantine()));
+    merge(all, core.host().wall_ms())
+}
+
+/// What the start of this process has learned about hooks that were lost with a host.
+#[derive(Clone)]
+pub struct Losses {
+    planned: Option<RecentLoss>,
+    quarantine: Option<QuarantineLoss>,
+    was_empty: bool,
+    backups: ankusa_backup::Backups,
+}
+
+impl Losses {
+    /// `was_empty` tells whether this process has found its data directory empty.
+    pub fn new(
+        periods: &crate::lost_periods::LostPeriods,
+        was_empty: bool,
+        backups: ankusa_backup::Backups,
+    ) -> Losses {
+        Losses {
+            planned: periods.planned,
+            quarantine: periods.quarantine,
+            was_empty,
+            backups,
+        }
+    }
 }
 
 /// Whether another host has restored the same backup, and has run before this one. Its hooks are in no backup.
-fn has_had_twin(core: &Core) -> bool {
-    core.node.was_empty
-        && core
+fn has_had_twin(losses: &Losses) -> bool {
+    losses.was_empty
+        && losses
             .backups
             .shared
             .follows_own_incarnation
@@ -136,22 +160,21 @@ fn has_had_twin(core: &Core) -> bool {
 }
 
 /// Keeps the row current. A later round repeats a failed write.
-pub async fn store(core: Rc<Core>) {
-    let (0, Ok(home)) = (core.index, core.home()) else {
+pub async fn store(core: Rc<Core>, losses: Losses) {
+    let (0, Ok(home)) = (core.index(), core.home()) else {
         return;
     };
     while !core.is_stopping() {
-        let may_find_twin = core.node.was_empty
-            && core.service::<RecentLoss>().is_some()
-            && core.backups.runs().1 == 0;
-        let current = of_core(&core);
+        let may_find_twin =
+            losses.was_empty && losses.planned.as_ref().is_some() && losses.backups.runs().1 == 0;
+        let current = of_core(&core, &losses);
         let is_new = !current.is_empty() && current != stored(&home.store.state());
         if is_new {
             let mut batch = Batch::default();
             batch.put(table::DROPS, KEY, serde_json::json!(current).to_string());
             let _ = home.commit.write_rows(batch).await;
         }
-        core.host
+        core.host()
             .sleep(if may_find_twin {
                 FIRST_INTERVAL
             } else {

@@ -68,7 +68,7 @@ impl Backlog {
 pub fn of_core(core: &Core) -> Vec<Backlog> {
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     let mut found = Vec::new();
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let state = shard.store.state();
         for name in state.names().iter() {
             let counts = state.sink_counts(name.sink);

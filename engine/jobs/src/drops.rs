@@ -111,14 +111,14 @@ fn rows(state: &State) -> impl Iterator<Item = (Cause, Dropped)> {
 /// The drops of the last day in this core's shards.
 pub fn of_core(core: &Core) -> Vec<(Cause, Dropped)> {
     let mut all = kept_by(core);
-    all.retain(|(_, dropped)| dropped.is_recent(core.host.wall_ms()));
+    all.retain(|(_, dropped)| dropped.is_recent(core.host().wall_ms()));
     all
 }
 
 /// Like [`of_core`], with the older mismatches.
 pub fn kept_by(core: &Core) -> Vec<(Cause, Dropped)> {
     let mut all = Vec::new();
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         all.extend(rows(&shard.store.state()));
     }
     all
@@ -126,18 +126,18 @@ pub fn kept_by(core: &Core) -> Vec<(Cause, Dropped)> {
 
 /// Deletes the old rows of a core. A later round repeats a failed write.
 pub async fn maintain(core: Rc<Core>) {
-    let mut cleaned_ms = core.host.steady_ms();
+    let mut cleaned_ms = core.host().steady_ms();
     while !core.is_stopping() {
-        if core.host.steady_ms() >= cleaned_ms + CLEANING_INTERVAL_MS {
-            cleaned_ms = core.host.steady_ms();
-            let now_ms = core.host.expiry_ms();
-            let shards = core.shards.borrow().clone();
+        if core.host().steady_ms() >= cleaned_ms + CLEANING_INTERVAL_MS {
+            cleaned_ms = core.host().steady_ms();
+            let now_ms = core.host().expiry_ms();
+            let shards = core.shards();
             for shard in shards {
                 let batch = deletions(&shard.store.state(), now_ms);
                 let _ = write(&shard, batch).await;
             }
         }
-        core.host.sleep(POLL_INTERVAL).await;
+        core.host().sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -65,9 +65,8 @@ impl Reviver {
     pub fn of_core(core: &Rc<Core>) -> Reviver {
         let (own, current) = (Rc::clone(core), Rc::clone(core));
         let sources: Sources =
-            Rc::new(move |tenant, name| own.config.borrow().catalog().recovery_sinks(tenant, name));
-        Reviver::new(Rc::clone(&core.host) as Rc<dyn Host>, sources)
-            .with_filters(move || Arc::clone(&current.config.borrow()))
+            Rc::new(move |tenant, name| own.config().catalog().recovery_sinks(tenant, name));
+        Reviver::new(core.shared_host(), sources).with_filters(move || current.config())
     }
 
     /// The sinks that skip a hook, and whether its copy is archived for them. The original may have
@@ -134,7 +133,7 @@ impl Reviver {
 
 /// Resends a core's hooks that wait for one of the selected sources.
 pub async fn all(core: &Rc<Core>, is_selected: impl Fn(&SinkName) -> bool) {
-    let (reviver, shards) = (Reviver::of_core(core), core.shards.borrow().clone());
+    let (reviver, shards) = (Reviver::of_core(core), core.shards());
     for shard in shards {
         let state = || shard.store.state();
         let is_wanted = |name: &&SinkName| Reviver::is_waiting(name) && is_selected(name);
@@ -149,7 +148,7 @@ pub async fn all(core: &Rc<Core>, is_selected: impl Fn(&SinkName) -> bool) {
             .iter()
             .any(|sink| state().sink_counts(*sink).waiting > 0)
         {
-            core.host.sleep(Duration::from_millis(100)).await;
+            core.host().sleep(Duration::from_millis(100)).await;
         }
         let (mut cursor, mut hooks) = (DeadCursor::NEWEST, Vec::new());
         while !sinks.is_empty() {
@@ -161,7 +160,7 @@ pub async fn all(core: &Rc<Core>, is_selected: impl Fn(&SinkName) -> bool) {
             let rows = rows.into_iter().map(|row| state().row(row));
             let rows = rows.filter(|row| sinks.contains(&row.sink));
             hooks.extend(rows.filter_map(|row| Some((state().hook(row.slot)?.seq, row.sink))));
-            core.host.yield_now().await;
+            core.host().yield_now().await;
         }
         hooks.reverse();
         reviver.start(&shard, hooks);

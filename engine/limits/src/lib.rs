@@ -4,7 +4,6 @@
 //! Everything here runs on any thread, and does no I/O.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
-#![allow(missing_docs)]
 
 mod backoff;
 pub mod budget;

@@ -14,6 +14,7 @@ use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
 use ankusa_delivery::dispatch::LaneState;
 use ankusa_delivery::dispatch::retry::dead_code::CANCELLED;
+use ankusa_fleet::Membership;
 use ankusa_fleet::peers::{self, Message};
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Host, Record, Seq, SinkNo, TaskClass};
@@ -36,8 +37,8 @@ struct Queue {
 }
 
 /// The function to which a core's pipeline reports the original of a duplicate.
-pub fn listener(core: &Rc<Core>) -> Box<dyn Fn(HookId)> {
-    let core = Rc::clone(core);
+pub fn listener(core: &Rc<Core>, membership: &Membership) -> Box<dyn Fn(HookId)> {
+    let (core, membership) = (Rc::clone(core), membership.clone());
     let queue = Rc::new(Queue::default());
     Box::new(move |id| {
         if queue.ids.borrow().len() >= QUEUED_MAX {
@@ -45,9 +46,9 @@ pub fn listener(core: &Rc<Core>) -> Box<dyn Fn(HookId)> {
         }
         queue.ids.borrow_mut().insert(id);
         if !queue.is_draining.replace(true) {
-            core.host.start(
+            core.host().start(
                 TaskClass::Dispatch,
-                drain(Rc::clone(&core), Rc::clone(&queue)),
+                drain(Rc::clone(&core), membership.clone(), Rc::clone(&queue)),
             );
         }
     })
@@ -57,19 +58,19 @@ fn log_failure(error: impl std::fmt::Display) {
     ankusa_limits::log_limited!(warn, LOG_INTERVAL, %error, "the dead letters of a resent hook may not be retried");
 }
 
-async fn drain(core: Rc<Core>, queue: Rc<Queue>) {
+async fn drain(core: Rc<Core>, membership: Membership, queue: Rc<Queue>) {
     while !core.is_stopping() && !queue.ids.borrow().is_empty() {
         let ids = std::iter::from_fn(|| queue.ids.borrow_mut().pop_first());
         let ids: Arc<[HookId]> = ids.take(BATCH_MAX).collect();
         retry_here(&core, Arc::clone(&ids)).await;
-        retry_on_peers(&core, &ids).await;
-        core.host.sleep(BATCH_INTERVAL).await;
+        retry_on_peers(&core, &membership, &ids).await;
+        core.host().sleep(BATCH_INTERVAL).await;
     }
     queue.is_draining.set(false);
 }
 
-async fn retry_on_peers(core: &Core, ids: &[HookId]) {
-    let Some(fleet) = ankusa_fleet::shared(core) else {
+async fn retry_on_peers(core: &Core, membership: &Membership, ids: &[HookId]) {
+    let Some(fleet) = membership.shared() else {
         return;
     };
     let body = json!({ "ids": Vec::from_iter(ids.iter().map(HookId::to_string)) }).to_string();
@@ -100,14 +101,14 @@ pub async fn retry_here(core: &Rc<Core>, ids: Arc<[HookId]>) -> u64 {
     let counts = ask::every_core(core, TIMEOUT, move |core| {
         let ids = Arc::clone(&ids);
         Box::pin(async move {
-            let shards = core.shards.borrow().clone();
+            let shards = core.shards();
             let mut count = 0;
             for shard in shards
                 .iter()
                 .filter(|_| core.is_serving() && !core.is_stopping())
             {
                 for rows in dead_letters(shard, &ids).chunks(BATCH_MAX) {
-                    count += make_due(shard, rows, core.host.wall_ms()).await;
+                    count += make_due(shard, rows, core.host().wall_ms()).await;
                 }
             }
             count

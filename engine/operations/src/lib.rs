@@ -5,7 +5,6 @@
 //! A reload and `ankusa recover` block, and run on the main thread. The other operations are tasks on the cores.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
-#![allow(missing_docs)]
 
 pub mod backfill;
 pub mod duplicates;

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_cores::Core;
@@ -11,28 +12,69 @@ use ankusa_events::history::Resend;
 use ankusa_fleet::within;
 use ankusa_jobs::Tally;
 use ankusa_jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
-use ankusa_jobs::redrive::runner::Handles;
+use ankusa_jobs::redrive::runner::{Environment, Handles};
 use ankusa_jobs::redrive::{DeadLetters, Redirect, STEP_HOOKS_MAX};
 use ankusa_jobs::revive::{Reviver, Sources};
 use ankusa_quarantine::Release;
 use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_wal::Host;
 
-/// The implementation of a kind that keeps a cursor, or `None` if it is not configured.
-pub fn replayer(
-    core: &Rc<Core>,
-    shard: &Rc<Shard<NodeDisk>>,
-    selection: &Selection,
-) -> Option<Rc<dyn Replayer>> {
-    let (core, shard) = (Rc::clone(core), Rc::clone(shard));
-    match selection.kind {
-        Kind::Quarantine => Some(Rc::new(Release { core, shard })),
-        Kind::Archive => Some(Rc::new(Redrive::new(core, shard)?)),
-        Kind::Events => {
-            let writers = ankusa_fleet::history_writers(&core);
-            Some(Rc::new(Resend::new(core, shard, selection, writers)?))
+/// The services that the replay jobs of a node use.
+#[derive(Clone)]
+pub struct JobServices {
+    /// Has the hooks that are resent.
+    pub events: ankusa_events::Events,
+    /// Tells whose archive objects this node resends.
+    pub membership: ankusa_fleet::Membership,
+    /// Protects the copies that a job has stored.
+    pub backups: ankusa_backup::Backups,
+}
+
+impl Environment for JobServices {
+    fn replayer(
+        &self,
+        core: &Rc<Core>,
+        shard: &Rc<Shard<NodeDisk>>,
+        selection: &Selection,
+    ) -> Option<Rc<dyn Replayer>> {
+        let (core, shard, events) = (Rc::clone(core), Rc::clone(shard), self.events.clone());
+        match selection.kind {
+            Kind::Quarantine => {
+                let erased = Arc::clone(events.erased());
+                Some(Rc::new(Release {
+                    core,
+                    erased,
+                    shard,
+                }))
+            }
+            Kind::Archive => Some(Rc::new(Redrive::new(core, events, shard)?)),
+            Kind::Events => {
+                let writers = self.membership.history_writers(&core);
+                Some(Rc::new(Resend::new(
+                    core, events, shard, selection, writers,
+                )?))
+            }
+            Kind::Dlq => Some(Rc::new(Redirect::new(core, shard))),
         }
-        Kind::Dlq => Some(Rc::new(Redirect::new(core, shard))),
+    }
+
+    fn erased(&self) -> &Arc<ErasedIds> {
+        self.events.erased()
+    }
+
+    fn has_backups(&self) -> bool {
+        self.backups.is_on()
+    }
+
+    fn request_backup(&self) -> Vec<u64> {
+        let begun = self.backups.begun();
+        self.backups.request_early(ankusa_backup::Trigger::Admin);
+        begun
+    }
+
+    fn backup_outcome(&self, begun: &[u64]) -> Option<Result<(), String>> {
+        self.backups.outcome_since(begun)
     }
 }
 
@@ -51,18 +93,23 @@ pub struct Count {
 /// Counts what a job would move and skip in a shard, until the monotonic time `deadline_us`.
 pub async fn count(
     core: &Rc<Core>,
+    jobs: &JobServices,
     shard: &Rc<Shard<NodeDisk>>,
     selection: Selection,
     deadline_us: u64,
 ) -> Result<Count, Box<dyn Error>> {
-    let (host, kind, selection) = (&core.host, selection.kind, Rc::new(selection));
+    let (host, kind, selection) = (core.host(), selection.kind, Rc::new(selection));
     let started_at_ms = start_time(&shard.store.state(), kind, host.wall_ms());
     let replayer = match selection.stores_cursor() {
-        true => replayer(core, shard, &selection),
+        true => jobs.replayer(core, shard, &selection),
         false => {
-            let reviver = Reviver::new(Rc::clone(host) as Rc<dyn Host>, source_exists(core));
+            let reviver = Reviver::new(core.shared_host(), source_exists(core));
             let mut own = DeadLetters::new(Handles::of(shard), Some(reviver));
-            own.core = Some((Rc::clone(core), Rc::clone(shard)));
+            own.site = Some(ankusa_jobs::redrive::runner::Site {
+                core: Rc::clone(core),
+                shard: Rc::clone(shard),
+                environment: Rc::new(jobs.clone()),
+            });
             Some(Rc::new(own) as _)
         }
     };
@@ -90,7 +137,7 @@ pub async fn count(
         // Over a slow link, one step can take longer than the whole count may.
         let step = if kind.stores_copies() {
             let left = Duration::from_micros(archive_until_us.saturating_sub(host.mono_us()));
-            match within(&**host, left, step).await {
+            match within(host, left, step).await {
                 Ok(step) => step?,
                 Err(_) => break,
             }
@@ -110,6 +157,6 @@ pub async fn count(
 
 /// Tells whether a source is configured, without its sinks.
 fn source_exists(core: &Core) -> Sources {
-    let sources = core.ingest.borrow().as_ref().map(|ingest| ingest.sources());
+    let sources = core.sources();
     Rc::new(move |tenant, name| sources.as_ref()?.find(tenant, name).map(|_| Vec::new()))
 }

@@ -67,7 +67,7 @@ pub(super) async fn watch(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) 
             quarantine.set_by_source(scan(&core).await);
             pause += PAUSE_PER_ROW * quarantine.refresh().hooks as u32;
         }
-        core.host.sleep(pause).await;
+        core.host().sleep(pause).await;
     }
 }
 
@@ -81,7 +81,7 @@ fn hooks(usage: UsageBySource) -> Vec<Quarantined> {
 }
 
 async fn scan(core: &Core) -> UsageBySource {
-    let (shards, mut usage) = (core.shards.borrow().clone(), UsageBySource::new());
+    let (shards, mut usage) = (core.shards(), UsageBySource::new());
     for shard in shards {
         let mut cursor: Option<HookId> = None;
         loop {
@@ -102,7 +102,7 @@ async fn scan(core: &Core) -> UsageBySource {
             if cursor.is_none() {
                 break;
             }
-            core.host.yield_now().await;
+            core.host().yield_now().await;
         }
     }
     usage

@@ -22,6 +22,7 @@ use ankusa_jobs::redrive::job::Selection;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::gaps::{self, Gap};
 use ankusa_runtime::metrics::Metric;
+use ankusa_runtime::retention::RetentionHold;
 use ankusa_wal::host::next_tick;
 use ankusa_wal::{Disk, HookId, Host, State, TaskClass, planted};
 
@@ -36,31 +37,34 @@ const SLICE_ROWS: usize = 512;
 
 /// Creates the quarantine of a core and starts its background tasks. Returns `None` if the core has
 /// no shard.
-pub fn start(core: &Rc<Core>, limits: Arc<QuarantineLimits>) -> Option<Rc<Quarantine<NodeDisk>>> {
+pub fn start(
+    core: &Rc<Core>,
+    limits: Arc<QuarantineLimits>,
+    retention: Arc<RetentionHold>,
+) -> Option<Rc<Quarantine<NodeDisk>>> {
     let home = core.home().ok()?;
     let stores = core
-        .shards
-        .borrow()
+        .shards()
         .iter()
         .map(|shard| shard.store.clone())
         .collect();
     let owner = Rc::clone(core);
-    let config = Box::new(move || Arc::clone(&owner.config.borrow()));
+    let config = Box::new(move || owner.config());
     let quarantine = Quarantine::new(
-        Rc::clone(&core.host) as Rc<dyn Host>,
+        core.shared_host(),
         home.commit.clone(),
         home.log().cloned(),
         stores,
         config,
         limits,
     );
-    core.host.start(
+    core.host().start(
         TaskClass::Dispatch,
         publish_usage(Rc::clone(core), Rc::clone(&quarantine)),
     );
-    core.host
-        .start(TaskClass::Maintenance, expire(Rc::clone(core)));
-    core.host.start(
+    core.host()
+        .start(TaskClass::Maintenance, expire(Rc::clone(core), retention));
+    core.host().start(
         TaskClass::Dispatch,
         by_source::watch(Rc::clone(core), Rc::clone(&quarantine)),
     );
@@ -69,10 +73,10 @@ pub fn start(core: &Rc<Core>, limits: Arc<QuarantineLimits>) -> Option<Rc<Quaran
 
 async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
     loop {
-        let (usage, metrics) = (quarantine.refresh(), &core.observer.metrics);
+        let (usage, metrics) = (quarantine.refresh(), core.metrics());
         metrics.set(Metric::QuarantineHooks, usage.hooks);
         metrics.set(Metric::QuarantineBytes, usage.bytes);
-        next_tick(&*core.host, REFRESH_INTERVAL).await;
+        next_tick(core.host(), REFRESH_INTERVAL).await;
     }
 }
 
@@ -85,12 +89,12 @@ struct Expiry {
 }
 
 impl Expiry {
-    fn of(core: &Core) -> Expiry {
-        let config = core.config.borrow().quarantine;
+    fn of(core: &Core, retention: &RetentionHold) -> Expiry {
+        let config = core.config().quarantine;
         let until_ms = |key, own_days| {
-            let days = core.node.retention.days(key, own_days);
+            let days = retention.days(key, own_days);
             days.map_or(0, |days| {
-                core.host.expiry_ms().saturating_sub(days * DAY_MS)
+                core.host().expiry_ms().saturating_sub(days * DAY_MS)
             })
         };
         let others_ms = until_ms(QUARANTINE_RETENTION, config.retention_days);
@@ -107,15 +111,16 @@ impl Expiry {
 }
 
 /// Deletes the hooks whose retention has ended.
-async fn expire(core: Rc<Core>) {
+async fn expire(core: Rc<Core>, retention: Arc<RetentionHold>) {
     // By shard: the last hook that was examined. The oldest hooks may never expire, so each round continues there.
     let mut cursors = HashMap::new();
     while !core.is_stopping() {
-        let expiry = Expiry::of(&core);
-        let shards = core.shards.borrow().clone();
+        let expiry = Expiry::of(&core, &retention);
+        let shards = core.shards();
         for shard in shards {
             let cursor = cursors.entry(shard.id).or_default();
-            let (ids, dropped) = expired(&shard.store.state(), expiry, cursor, core.host.wall_ms());
+            let (ids, dropped) =
+                expired(&shard.store.state(), expiry, cursor, core.host().wall_ms());
             if drops::record(&shard, &dropped).await.is_err() {
                 continue;
             }
@@ -133,7 +138,7 @@ async fn expire(core: Rc<Core>) {
                 );
             }
         }
-        core.host.sleep(EXPIRY_INTERVAL).await;
+        core.host().sleep(EXPIRY_INTERVAL).await;
     }
 }
 
@@ -146,10 +151,9 @@ fn add_gaps(core: &Core, state: &State, expired: &[HookId]) {
     for entry in entries.filter(|entry| !entry.is_stray) {
         let gap = Gap::new(
             gaps::Cause::QuarantineExpired,
-            entry.received_at_ms..core.host.wall_ms(),
+            entry.received_at_ms..core.host().wall_ms(),
         );
-        core.node
-            .gaps
+        core.gaps()
             .record()
             .add(Some(entry.names().as_deref()), gap);
     }

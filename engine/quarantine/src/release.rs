@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ankusa_commit::rows::table;
 use ankusa_cores::Core;
@@ -13,6 +14,7 @@ use ankusa_jobs::redrive::job::{self, Kind, Page, Replayer, Step};
 use ankusa_jobs::redrive::{parts, split};
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::metrics::{IngestOutcome, Metric};
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{Envelope, HookId, Host, ReadError, Seq, SinkName, SinkNo};
@@ -60,6 +62,7 @@ pub async fn pending_release(
 /// Releases the quarantined hooks of one shard, oldest first.
 pub struct Release {
     pub core: Rc<Core>,
+    pub erased: Arc<ErasedIds>,
     pub shard: Rc<Shard<NodeDisk>>,
 }
 
@@ -80,7 +83,7 @@ impl Release {
         let is_end = ids.is_empty();
         ids.retain(|id| page.reaches(*id));
         // The time of the release must precede those of the deliveries.
-        let began_ms = self.core.host.wall_ms();
+        let began_ms = self.core.host().wall_ms();
         let is_selected = |sink: &SinkName| page.selection.has_source(&sink.tenant, &sink.source);
         let is_ordered = self.shard.dispatch.has_ordered(is_selected).await;
         let is_serial = is_ordered || ids.iter().any(|id| self.may_split(*id));
@@ -141,8 +144,7 @@ impl Release {
                 }
             }
             self.core
-                .observer
-                .metrics
+                .metrics()
                 .add(Metric::QuarantineReleased, step.moved);
         }
         match failure {
@@ -153,7 +155,7 @@ impl Release {
 
     async fn next_ids(&self, page: &Page, cursor: &[u8]) -> Vec<HookId> {
         let cursor = cursor.try_into().ok().map(HookId);
-        let (host, limit) = (&*self.core.host, page.limit.min(STEP_HOOKS));
+        let (host, limit) = (self.core.host(), page.limit.min(STEP_HOOKS));
         let found = scan(
             host,
             &self.shard,
@@ -199,21 +201,20 @@ impl Release {
             }
             NotReleased::Unverified
         })?;
-        if self.core.host.must_yield() {
-            self.core.host.yield_now().await;
+        if self.core.host().must_yield() {
+            self.core.host().yield_now().await;
         }
         // If only the intake log took an earlier attempt, the reconciler writes that copy.
         let is_carried =
             |shard: &Rc<Shard<_>>| shard.log().is_some_and(|log| log.halves(id).is_some());
-        if !dry_run && self.core.shards.borrow().iter().any(is_carried) {
+        if !dry_run && self.core.shards().iter().any(is_carried) {
             return Err(NotReleased::InProgress);
         }
         let envelope = Envelope::parse(&stored).map_err(|_| NotReleased::Unverified)?;
-        let ingest = self.core.ingest.borrow().clone();
+        let ingest = self.core.ingest();
         let ingest = ingest.ok_or(NotReleased::InProgress)?;
-        let is_erased = |element| {
-            self.core.node.erased.contains(element) || store.state().quarantined(id).is_none()
-        };
+        let is_erased =
+            |element| self.erased.contains(element) || store.state().quarantined(id).is_none();
         ingest.release(&envelope, dry_run, is_erased).await
     }
 

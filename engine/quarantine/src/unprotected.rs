@@ -10,10 +10,11 @@ use std::rc::Rc;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use ankusa_backup::{Backups, Coverage, Trigger};
 use ankusa_commit::rows::table;
 use ankusa_cores::ingest::Entry;
 use ankusa_cores::shard::Shard;
-use ankusa_cores::{Core, Coverage, Trigger, ask};
+use ankusa_cores::{Core, ask};
 use ankusa_ring::lock;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::{Disk, HookId, Host, Seq, State};
@@ -60,73 +61,78 @@ impl Scan {
 
 /// The quarantined hooks of this core that no backup includes. A shard with more than one slice of
 /// rows uses the result of its last scan.
-pub fn count(core: &Core) -> u64 {
+pub fn count(core: &Core, backups: &Backups) -> u64 {
     let of_shard = |shard: &Rc<Shard<_>>| {
         let state = shard.store.state();
         let hooks = state.table(table::QUARANTINE).len();
         let in_backup = if hooks <= SLICE_ROWS {
             let mut scan = Scan::default();
-            scan.advance(&state, &core.backups.coverage(shard.id));
+            scan.advance(&state, &backups.coverage(shard.id));
             scan.in_backup
         } else {
-            let counts = core.backups.shared.quarantined_in_backup.lock();
+            let counts = backups.shared.quarantined_in_backup.lock();
             let counts = counts.unwrap_or_else(PoisonError::into_inner);
             counts.get(&shard.id).copied().unwrap_or(0)
         };
         (hooks as u64).saturating_sub(in_backup)
     };
-    core.shards.borrow().iter().map(of_shard).sum()
+    core.shards().iter().map(of_shard).sum()
 }
 
 /// Counts for the whole node. Unlike the gauge, the result includes a backup that has just finished.
-pub async fn recount(core: &Rc<Core>) -> Option<u64> {
-    let counts = ask::every_core(core, RECOUNT_TIMEOUT, |core| {
-        Box::pin(async move {
-            let (shards, mut count) = (core.shards.borrow().clone(), 0);
-            for shard in shards {
-                let scan = scan(&core, &shard, &core.backups.coverage(shard.id)).await;
-                count += u64::from(scan.rows) - scan.in_backup;
-            }
-            count
-        })
+pub async fn recount(core: &Rc<Core>, backups: &Backups) -> Option<u64> {
+    let counts = ask::every_core(core, RECOUNT_TIMEOUT, {
+        let backups = backups.clone();
+        move |core| {
+            let backups = backups.clone();
+
+            Box::pin(async move {
+                let (shards, mut count) = (core.shards(), 0);
+                for shard in shards {
+                    let scan = scan(&core, &shard, &backups.coverage(shard.id)).await;
+                    count += u64::from(scan.rows) - scan.in_backup;
+                }
+                count
+            })
+        }
     });
     counts.await.into_iter().map(Result::ok).sum()
 }
 
 /// Scans a shard whenever its quarantine or its backups change. Runs until the core stops.
-pub async fn watch(core: Rc<Core>) {
+pub async fn watch(core: Rc<Core>, backups: Backups) {
     let (mut scanned, mut requested) = (HashMap::new(), HashMap::new());
     while !core.is_stopping() {
-        let (shards, mut pause) = (core.shards.borrow().clone(), REFRESH_INTERVAL);
+        let (shards, mut pause) = (core.shards(), REFRESH_INTERVAL);
         let mut has_changed = false;
         for shard in shards {
             let version = shard.store.state().table(table::QUARANTINE).version();
-            let inputs = (version, core.backups.coverage(shard.id));
+            let inputs = (version, backups.coverage(shard.id));
             if scanned.get(&shard.id) == Some(&inputs) {
                 continue;
             }
             let scan = scan(&core, &shard, &inputs.1).await;
-            lock(&core.backups.shared.quarantined_in_backup).insert(shard.id, scan.in_backup);
+            lock(&backups.shared.quarantined_in_backup).insert(shard.id, scan.in_backup);
             let newest = requested.entry(shard.id).or_insert(None);
             if scan.newest_unprotected > *newest {
                 *newest = scan.newest_unprotected;
-                core.backups.request_early(Trigger::Quarantine);
+                backups.request_early(Trigger::Quarantine);
             }
             scanned.insert(shard.id, inputs);
             (pause, has_changed) = (pause + PAUSE_PER_ROW * scan.rows, true);
         }
         if has_changed {
-            let metrics = &core.observer.metrics;
-            metrics.set_at(Metric::QuarantineNotBackedUp, 0, count(&core));
+            let metrics = core.metrics();
+            metrics.set_at(Metric::QuarantineNotBackedUp, 0, count(&core, &backups));
         }
-        core.host.sleep(pause).await;
+        core.host().sleep(pause).await;
     }
 }
 
 async fn scan<D: Disk>(core: &Core, shard: &Shard<D>, backups: &[Coverage]) -> Scan {
     let mut scan = Scan::default();
-    while core.backups.is_on() && scan.advance(&shard.store.state(), backups) {
-        core.host.yield_now().await;
+    while core.config().backup.enabled && scan.advance(&shard.store.state(), backups) {
+        core.host().yield_now().await;
     }
     scan
 }

@@ -44,7 +44,7 @@ impl Node<'_> {
         if serving > 0 {
             self.drain(serving);
         }
-        let began = self.state.system.now();
+        let began = self.state.system().now();
         let has_just_copied = self.is_socket_stored && drain.is_zero();
         if !has_just_copied && self.may_copy_ahead(serving) {
             self.fail_readiness();
@@ -52,7 +52,7 @@ impl Node<'_> {
         }
         match self.is_socket_stored {
             true => BACKUP_TIMEOUT,
-            false => self.state.system.until(began + BACKUP_TIMEOUT),
+            false => self.state.system().until(began + BACKUP_TIMEOUT),
         }
     }
 
@@ -67,7 +67,7 @@ impl Node<'_> {
              the signal again to stop now",
             COPY_TIMEOUT.as_secs()
         );
-        let end = self.state.system.now() + COPY_TIMEOUT;
+        let end = self.state.system().now() + COPY_TIMEOUT;
         let mut previous = None;
         while let Some(took) = self.copy_round(end)
             && is_another_round_useful(took, previous)
@@ -79,26 +79,32 @@ impl Node<'_> {
     /// Returns how long the round took, or `None` if no other may follow. An unfinished one continues beside the
     /// shutdown.
     fn copy_round(&mut self, end: Instant) -> Option<Duration> {
-        let began = self.state.system.now();
+        let began = self.state.system().now();
         let uncopied_bytes = self.uncopied_bytes();
-        let mut has_ended = self.backups.copy_ahead(&self.state.system);
+        let mut has_ended = self.services.backups.copy_ahead(self.state.system());
         self.serve_until(end, |node| {
-            let elapsed = node.state.system.now() - began;
+            let elapsed = node.state.system().now() - began;
             has_ended() || is_falling_behind(elapsed, node.uncopied_bytes() - uncopied_bytes)
         });
-        let may_continue = has_ended() && !self.is_interrupted() && self.state.system.now() < end;
-        may_continue.then(|| self.state.system.now() - began)
+        let may_continue = has_ended() && !self.is_interrupted() && self.state.system().now() < end;
+        may_continue.then(|| self.state.system().now() - began)
     }
 
     /// Only its changes have a meaning, because a backup omits finished segments.
     fn uncopied_bytes(&self) -> i64 {
         let appended = self.registry.total(Metric::StoreAppendedBytes, 0);
-        appended as i64 - self.backups.shared.copied_bytes.load(Ordering::Relaxed) as i64
+        appended as i64
+            - self
+                .services
+                .backups
+                .shared
+                .copied_bytes
+                .load(Ordering::Relaxed) as i64
     }
 
     fn fail_readiness(&self) {
         for core in 0..self.cores {
-            self.call(core, |core| core.ready.begin_drain());
+            self.call(core, |core| core.services.health.begin_drain(core));
         }
     }
 
@@ -114,14 +120,14 @@ impl Node<'_> {
                 .any(|(id, node)| *id != fleet.id && node.seems_to_serve())
         });
         self.state
-            .gaps
+            .gaps()
             .has_successor
             .fetch_or(has_successor, Ordering::Relaxed);
         let is_retiring = self.fleet().is_some_and(|fleet| fleet.is_retiring());
         let has_served = serving == self.cores;
         if self.is_socket_stored && drain_ms == 0 && has_served && !has_successor && !is_retiring {
             for core in 0..self.cores {
-                self.call(core, |core| core.ready.stays_ready.set(true));
+                self.call(core, |core| core.services.health.stay_ready(core));
             }
         }
         if drain_ms == 0 || self.is_interrupted() {
@@ -132,7 +138,7 @@ impl Node<'_> {
             "draining for {drain_ms} ms: /ready returns 503 and hooks are still accepted; send \
              the signal again to stop now"
         );
-        let end = self.state.system.now() + Duration::from_millis(drain_ms);
+        let end = self.state.system().now() + Duration::from_millis(drain_ms);
         self.serve_until(end, |_| false);
     }
 
@@ -143,7 +149,7 @@ impl Node<'_> {
     /// Returns when `is_done` is true, at `end`, or after an interruption.
     fn serve_until(&mut self, end: Instant, mut is_done: impl FnMut(&Self) -> bool) {
         while !is_done(self) {
-            let left = self.state.system.until(end);
+            let left = self.state.system().until(end);
             if left.is_zero() || self.is_interrupted() {
                 return;
             }

@@ -7,14 +7,15 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use ankusa_backup::{Backups, CopyMark};
 use ankusa_config::fit::FILE_TRANSFER_BYTES;
-use ankusa_cores::{Backups, CopyMark, Core};
 use ankusa_quarantine::unprotected;
 use ankusa_ring::lock;
 use ankusa_runtime::states::BackupState;
 use ankusa_runtime::system::System;
 
 use super::Node;
+use super::running::Running;
 
 /// How long the rate is measured without traffic, which may have slowed the copy.
 const MEASURING_TIME: Duration = Duration::from_secs(4);
@@ -51,7 +52,7 @@ impl Node<'_> {
         if !self.is_socket_stored || is_retiring || !is_log_whole {
             return None;
         }
-        let system = self.state.system.clone();
+        let system = self.state.system().clone();
         let (reply, answers) = channel();
         for core in 0..self.cores {
             let reply = reply.clone();
@@ -69,11 +70,11 @@ impl Node<'_> {
 }
 
 /// The size of a core's hooks. `None` if one is quarantined without a backup, or the log has not confirmed it.
-fn bytes_in_log(core: &Core) -> Option<u64> {
-    if unprotected::count(core) > 0 {
+fn bytes_in_log(core: &Running) -> Option<u64> {
+    if unprotected::count(core, &core.services.backups) > 0 {
         return None;
     }
-    let shards = core.shards.borrow();
+    let shards = core.shards();
     let of_shards = shards.iter().map(|shard| {
         let state = shard.store.state();
         let watermark = &state.meta().watermark;

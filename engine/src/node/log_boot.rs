@@ -22,6 +22,7 @@ use ankusa_runtime::metrics::Metric;
 use ankusa_wal::Host;
 
 use super::error::StartError;
+use super::running::Running;
 use crate::node::banner::{DualGuarantee, dual_line};
 
 /// Timeout for another core to open its shards or start its intake log client.
@@ -34,8 +35,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 ///
 /// # Cancel safety
 /// The future is dropped if the node is stopped before it serves. Records that were applied stay.
-pub(crate) async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), String> {
-    if core.index == 0 {
+pub(crate) async fn boot(core: &Rc<Running>, intake: &Arc<Intake>) -> Result<(), String> {
+    if core.index() == 0 {
         lead(core, intake)
             .await
             .map_err(|error| error.to_string())?;
@@ -45,22 +46,25 @@ pub(crate) async fn boot(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), St
 }
 
 /// Runs on core 0: checks that the node id is this store's, replays the log, and releases all cores.
-async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
-    refuse_foreign(core.facts.intake_node.as_deref(), &intake.node)?;
-    ankusa_host_loss::log_monitor::keep(core, intake);
+async fn lead(core: &Rc<Running>, intake: &Arc<Intake>) -> Result<(), StartError> {
+    refuse_foreign(core.facts_at_start().intake_node.as_deref(), &intake.node)?;
+    ankusa_host_loss::log_monitor::keep(core, &core.services.backups, intake);
     startup::all_open(core).await;
     if let Some(log) = intake.adapter.bucket() {
-        let facts = core.keeper.facts();
+        let facts = core.store().facts();
         retry_until_ok(core, intake, |_| {
             log.attach(&intake.log, facts.intake_log.as_deref(), facts.incarnation)
         })
         .await;
-        let (system, backups) = (core.node.system.clone(), core.backups.clone());
+        let (system, backups) = (core.system().clone(), core.services.backups.clone());
         log.spawn(move |log| ankusa_backup::log_trim::run(&system, log, &backups));
     }
     // A log in a bucket has one partition.
     let is_bucket = intake.adapter.bucket().is_some();
-    let mut stored = core.facts.intake_partition.filter(|_| !is_bucket);
+    let mut stored = core
+        .facts_at_start()
+        .intake_partition
+        .filter(|_| !is_bucket);
     if stored.is_some() {
         let topic = retry_until_ok(core, intake, |log| log.verify(intake.topic.expected)).await;
         stored = topic.existing_partition(stored);
@@ -72,38 +76,50 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
     intake.adapter.log().watch(partition);
     start_publishers(core, intake, partition).await?;
     intake.status.set_partition(partition);
-    let (config, facts) = (Arc::clone(&core.config.borrow()), core.keeper.facts());
-    let prefix = PrefixClient::start(&core.node.system).map_err(StartError::Thread)?;
+    let (config, facts) = (core.config(), core.store().facts());
+    let prefix = PrefixClient::start(core.system()).map_err(StartError::Thread)?;
     if is_bucket {
         // Lists the log during the survey. The recovery then only checks that the head has not moved.
         drop(intake.adapter.log().bounds(partition));
     }
-    let survey = prefix.survey(&*core.host, &config).await;
+    let survey = prefix.survey(core.host(), &config).await;
     if let Some(reason) = survey.supersedes(&facts) {
-        takeover::stop_acking(core, intake, reason, survey.shares_log(&facts)).await;
+        takeover::stop_acking(
+            core,
+            &core.services.backups,
+            intake,
+            reason,
+            survey.shares_log(&facts),
+        )
+        .await;
     }
     // IMPORTANT: nobody would look for the hooks of an ID that only the brokers know.
     if facts.intake_log.is_none() && !is_bucket {
-        let current = || Arc::clone(&core.config.borrow());
-        while let Err(error) = prefix.register(&*core.host, current()).await {
+        let current = || core.config();
+        while let Err(error) = prefix.register(core.host(), current()).await {
             waits(intake, &format!("cannot register the new node ID: {error}"));
-            core.host.sleep(probe(core)).await;
+            core.host().sleep(probe(core)).await;
         }
     }
     // Until the takeover tasks start, only the replay may advance the offsets.
     intake.log.overlap.limit_offset(Some(0));
-    let mut history = startup::with_cover(core, survey.history(&config, &facts));
+    let mut history =
+        startup::with_cover(&core.services.membership, survey.history(&config, &facts));
     if survey.may_defer_search(&facts) {
         defer_search(core, intake, &prefix, partition).await;
         history.is_new_node = true;
     }
-    let began_us = core.host.mono_us();
+    let began_us = core.host().mono_us();
+    let owners = core.process.owners.clone();
     let summary = match at_boot(
         core,
+        core.services.events.erased(),
         intake,
-        &core.keeper,
+        core.store(),
         history,
-        super::open::open_additional_shard,
+        Arc::new(move |core, facts, id| {
+            super::open::open_additional_shard(owners.of(core), facts, id)
+        }),
     )
     .await
     {
@@ -114,11 +130,11 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
         }
         Err(refusal) => return Err(StartError::Message(intake.topic.way_on(&refusal))),
     };
-    let us = core.host.mono_us().saturating_sub(began_us);
-    let registry = core.observer.metrics.registry();
+    let us = core.host().mono_us().saturating_sub(began_us);
+    let registry = core.registry();
     registry.node_observe(Metric::IntakeReplayDuration, 0, us);
     tracing::info!("recovered: {summary}");
-    same_partition(core.keeper.facts().intake_partition, partition)?;
+    same_partition(core.store().facts().intake_partition, partition)?;
     let warnings = warnings(intake).await;
     let position = match config
         .intake
@@ -132,21 +148,30 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
                 .head
         }
     };
-    startup::end_retirement(core).await;
-    takeover::start(core, intake, prefix, &survey, position);
-    log_reset::start(core, intake);
+    startup::end_retirement(core, &core.services.membership).await;
+    takeover::start(
+        core,
+        core.services.events.erased(),
+        &core.services.backups,
+        intake,
+        prefix,
+        &survey,
+        position,
+    );
+    log_reset::start(core, &core.services.backups, intake);
     intake.status.set_boot_reason(None);
     intake.log.set_verified(true);
     intake.log.set_serving();
     intake.status.set_phase(Phase::Serving);
-    let guarantee = guarantee(&core.config.borrow(), intake);
+    let guarantee = guarantee(&core.config(), intake);
     match warnings.is_empty() {
         true => tracing::info!("{guarantee}"),
         false => tracing::warn!("{guarantee}; topic warnings: {}", warnings.join("; ")),
     }
-    for to in 0..core.port.cores() {
-        let call = |there: &Rc<Core>| there.may_serve.set();
-        core.port.send(to, Message::Call(Box::new(call)));
+    for to in 0..core.cores() {
+        let owners = core.process.owners.clone();
+        let call = move |there: &Rc<Core>| owners.of(there).may_serve.set();
+        core.port().send(to, Message::Call(Box::new(call)));
     }
     Ok(())
 }
@@ -154,19 +179,19 @@ async fn lead(core: &Rc<Core>, intake: &Arc<Intake>) -> Result<(), StartError> {
 /// Makes a joining node read its partition once it serves. A backup store that was emptied or rolled back has
 /// forgotten IDs, so only the log can show that an ID is new.
 async fn defer_search(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     intake: &Arc<Intake>,
     prefix: &PrefixClient,
     partition: u32,
 ) {
     let bounds = retry_until_ok(core, intake, |log| log.bounds(partition)).await;
-    let current = || Arc::clone(&core.config.borrow());
+    let current = || core.config();
     while let Err(error) = prefix
-        .defer_search(&*core.host, current(), bounds.earliest)
+        .defer_search(core.host(), current(), bounds.earliest)
         .await
     {
         waits(intake, &format!("cannot register the new node ID: {error}"));
-        core.host.sleep(probe(core)).await;
+        core.host().sleep(probe(core)).await;
     }
     tracing::info!("the node joins with a new ID, so intake.new_node applies to this start only");
 }
@@ -206,7 +231,7 @@ async fn warnings(intake: &Intake) -> Vec<String> {
 
 /// Repeats a request to the log until it succeeds.
 async fn retry_until_ok<T>(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     intake: &Intake,
     request: impl Fn(&dyn IntakeLog) -> Asked<T>,
 ) -> T {
@@ -215,12 +240,12 @@ async fn retry_until_ok<T>(
             Ok(answer) => return answer,
             Err(error) => waits(intake, &intake.topic.what_to_do(&error)),
         }
-        core.host.sleep(probe(core)).await;
+        core.host().sleep(probe(core)).await;
     }
 }
 
-fn probe(core: &Rc<Core>) -> Duration {
-    let config = core.config.borrow();
+fn probe(core: &Rc<Running>) -> Duration {
+    let config = core.config();
     Duration::from_millis(config.intake.as_ref().map_or(1_000, |i| i.probe_ms))
 }
 
@@ -232,13 +257,13 @@ pub(crate) fn waits(intake: &Intake, why: &str) {
 }
 
 async fn start_publishers(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     intake: &Arc<Intake>,
     partition: u32,
 ) -> Result<(), StartError> {
-    let intake = Arc::clone(intake);
+    let (intake, owners) = (Arc::clone(intake), core.process.owners.clone());
     let opened = ask::every_core(core, TIMEOUT, move |core| {
-        let intake = Arc::clone(&intake);
+        let (core, intake) = (owners.of(&core), Arc::clone(&intake));
         Box::pin(async move { start_publisher(&core, &intake, partition).await })
     });
     for (index, opened) in opened.await.into_iter().enumerate() {
@@ -247,13 +272,15 @@ async fn start_publishers(
     Ok(())
 }
 
-async fn start_publisher(core: &Rc<Core>, intake: &Intake, partition: u32) -> Result<(), AskError> {
-    let Some(publisher) = core.way.borrow().clone() else {
-        return Ok(());
-    };
-    let number = core.index as u16;
+async fn start_publisher(
+    core: &Rc<Running>,
+    intake: &Intake,
+    partition: u32,
+) -> Result<(), AskError> {
+    let number = core.index() as u16;
     let ask = || intake.adapter.publisher(number, partition, &intake.node);
-    publisher.open(retry_while_busy(&*core.host, ask).await?);
+    core.publisher
+        .open(retry_while_busy(core.host(), ask).await?);
     Ok(())
 }
 
@@ -281,19 +308,19 @@ fn needs_operator(refusal: &Refusal) -> bool {
 
 /// Reports the refusal periodically until the node is stopped. Never returns.
 async fn stay_unready(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     intake: &Arc<Intake>,
     refusal: &Refusal,
     why: &str,
 ) -> Result<(), StartError> {
-    let why = core.config.borrow().in_commands(why);
+    let why = core.config().in_commands(why);
     intake
         .status
         .set_obstacle(Obstacle::of(refusal), Some(why.clone()));
     intake.status.set_phase(Phase::Refused);
     loop {
         tracing::error!("not ready, operator action required: {why}");
-        core.host.sleep(LOG_INTERVAL).await;
+        core.host().sleep(LOG_INTERVAL).await;
     }
 }
 

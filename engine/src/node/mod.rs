@@ -19,6 +19,7 @@ mod reload;
 mod restore;
 mod retire;
 pub(crate) mod run_core;
+pub(crate) mod running;
 mod sample;
 mod signals;
 #[cfg(test)]
@@ -40,9 +41,8 @@ use ankusa_config::{Config, Cores, LogFormat, LogLevel, cpus, descriptors};
 use ankusa_cores::ingest::StartupRefusals;
 use ankusa_cores::log::{Intake, Phase};
 use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_cores::{Backups, Event, Message, NodeState, Outside, ReloadNo};
+use ankusa_cores::{Event, Message, NodeState, Outside, ReloadNo};
 use ankusa_delivery::sinks::FileWriters;
-use ankusa_events::archive::Archive;
 use ankusa_events::history;
 use ankusa_fleet_dedupe::{Fleet, FleetError};
 use ankusa_health::uptime;
@@ -190,37 +190,34 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         );
     }
     let registry = new_registry(&config, cores);
-    let mut state = NodeState::new(
-        System::REAL,
-        &config,
-        if config.has_wal() { shards } else { cores },
-    );
-    state.was_empty = was_empty;
-    state.gaps = gaps;
-    state.services.insert(refusals);
-    state.hashing = ankusa_runtime::hasher::choose_method();
-    uptime::start(
-        &mut state,
+    let mut system = System::REAL;
+    let hashing = ankusa_runtime::hasher::choose_method();
+    let uptime = uptime::start(
+        &mut system,
+        &gaps,
         &config.node.data_dir,
         port.restart_hold,
         history::last_seal_ms,
     )
     .map_err(|error| format!("cannot start the uptime thread: {error}"))?;
-    ankusa_health::memory::start(&mut state, &config, &registry)
+    let state = NodeState::new(
+        system,
+        &config,
+        if config.has_wal() { shards } else { cores },
+        gaps,
+    );
+    let memory = ankusa_health::memory::start(&state, &config, &registry)
         .map_err(|error| format!("cannot start the thread that watches the memory: {error}"))?;
-    let admin_tls = certificate::watch_optional("admin.tls", config.sharing.admin_tls.as_ref());
-    if let Some(identity) = admin_tls.map_err(|error| format!("admin.tls: {error}"))? {
-        state.services.insert(identity);
-    }
-    if let Some(renewal) = certificate.as_ref().and_then(|c| c.renewal.as_ref()) {
-        state.services.insert(renewal.problem.clone());
-        state.services.insert(Arc::clone(&renewal.control));
-    }
+    let admin_tls = certificate::watch_optional("admin.tls", config.sharing.admin_tls.as_ref())
+        .map_err(|error| format!("admin.tls: {error}"))?;
+    let renewal = certificate.as_ref().and_then(|own| own.renewal.as_ref());
+    let certificate_problem = renewal.map(|renewal| renewal.problem.clone());
+    let acme = renewal.map(|renewal| Arc::clone(&renewal.control));
     if let Some(certificate) = certificate {
         let watched = certificate.watch(
             "http.tls",
             Some(Arc::clone(&registry)),
-            uptime::get(&state).cloned(),
+            Some(Arc::clone(&uptime)),
         );
         watched.map_err(|error| format!("cannot start the certificate reload thread: {error}"))?;
     }
@@ -236,6 +233,7 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         files: FileWriters::default(),
         sinks: Arc::new(ankusa_delivery::sinks::Registry::on(&spared)),
     };
+    let mut pull = None;
     if let Some(settings) = config.pull_port() {
         let open = || {
             let identity = certificate::watch_optional("pull.tls", settings.tls.as_ref())?;
@@ -243,10 +241,10 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         };
         let port = cpus::within(&spared, open)
             .map_err(|error| format!("cannot open the pull port {}: {error}", settings.address))?;
-        state.services.insert(port);
+        pull = Some(port);
     }
     // This is the last step that can fail, because an exit without `stop_dedupe` counts as a crash.
-    let start_fleet = || start_dedupe(&state.system, &config, &home, &registry);
+    let start_fleet = || start_dedupe(state.system(), &config, &home, &registry);
     let fleet = cpus::within(&spared, start_fleet)
         .map_err(|error| format!("cannot start fleet dedupe: {error}"))?;
     // Under a CPU quota the host is shared, and every node would pin itself to the same first CPUs.
@@ -255,7 +253,6 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         && executor::pinning_warning()
             .inspect(|warning| tracing::warn!("{warning}"))
             .is_none();
-    state.backend = backend;
     registry.node_add_series(Metric::IoBackend, backend as usize, 1);
     let data_dir = config.node.data_dir.clone();
     let exit = assemble::run(Resources {
@@ -276,6 +273,18 @@ fn start_and_run(mut config: Config, log: &Log) -> Result<Exit, Box<dyn std::err
         health_body,
         dedupe: fleet.clone(),
         log: Some(log),
+        owners: running::Owners::new(cores),
+        backend,
+        hashing,
+        was_empty,
+        uptime,
+        memory,
+        startup_refusals: Some(refusals),
+        admin_tls,
+        acme,
+        certificate_problem,
+        pull,
+        network: None,
     });
     if let Some(fleet) = fleet {
         lost_periods::stop_dedupe(fleet, &data_dir);
@@ -322,35 +331,34 @@ struct Node<'a> {
     is_socket_stored: bool,
     registry: Arc<Registry>,
     beats: Beats,
-    backups: Backups,
-    archive: Archive,
+    services: ankusa_admin::Services,
+    owners: running::Owners,
+    acme: Option<Arc<acme::Control>>,
     intake: Option<Arc<Intake>>,
     dedupe: Option<Fleet>,
     watchdog: Watchdog,
     log: Option<&'a Log>,
     state: Arc<NodeState>,
-    reloads: Requests,
     status: String,
 }
 
 impl Node<'_> {
     fn fleet(&self) -> Option<&Arc<ankusa_fleet::Fleet>> {
-        self.state.services.get()
+        self.services.membership.get()
     }
 
     fn pull(&self) -> Option<&Arc<pull::Port>> {
-        self.state.services.get()
+        self.services.pull.as_ref()
     }
 
     fn acme(&self) -> Option<&Arc<acme::Control>> {
-        self.state.services.get()
+        self.acme.as_ref()
     }
 
     fn run(mut self) -> Exit {
         self.acme().inspect(|acme| acme.start(self.fleet()));
         for core in 0..self.cores {
-            let archive = self.archive.clone();
-            self.call(core, move |core| archive.attach(core));
+            self.call(core, |core| core.services.events.attach(core));
         }
         let mut serving = 0;
         let mut addresses: (Option<SocketAddr>, Option<SocketAddr>) = (None, None);
@@ -380,7 +388,7 @@ impl Node<'_> {
                     return fail(&format!("core {core} stopped: {}", why.unwrap_or_default()));
                 }
                 Event::Signal(signal) if signals::stops(signal) => {
-                    self.reloads.close();
+                    self.services.reloads.close();
                     let backup_timeout = self.prepare_stop(serving);
                     return self.stop(backup_timeout);
                 }
@@ -400,18 +408,19 @@ impl Node<'_> {
             for core in 0..self.cores {
                 let port = Arc::clone(port);
                 self.call(core, |core| {
-                    core.host.start(
+                    core.host().start(
                         ankusa_wal::TaskClass::Dispatch,
-                        pull::watch(Rc::clone(core), port),
+                        pull::watch(Rc::clone(core), core.services.clone(), port),
                     );
                 });
             }
         }
         if let Some(ingest) = addresses.0 {
             let listening = banner::listening_line(&self.config, ingest, addresses.1);
-            self.status = format!("{listening}, using {}", self.state.backend.name());
+            self.status = format!("{listening}, using {}", self.services.backend.name());
             tracing::info!("{}", self.status);
-            if self.state.backend == Backend::IoUring && !ankusa_wal::disk::rings::are_cooperative()
+            if self.services.backend == Backend::IoUring
+                && !ankusa_wal::disk::rings::are_cooperative()
             {
                 tracing::warn!(
                     "this kernel interrupts a core for every packet, which lowers throughput; upgrade to Linux 5.19 or newer"
@@ -424,12 +433,12 @@ impl Node<'_> {
             }
         }
         FlagFile::NewNode.take(&self.config.node.data_dir);
-        self.reloads.open();
+        self.services.reloads.open();
         systemd::ready(&self.status);
-        uptime::get(&self.state).inspect(|uptime| uptime.set_serving(&self.config));
-        self.backups.begin();
+        self.services.health.uptime().set_serving(&self.config);
+        self.services.backups.begin();
         self.fleet().inspect(|fleet| fleet.set_serving());
-        uptime::get(&self.state).inspect(|uptime| uptime.save());
+        self.services.health.uptime().save();
         for line in self.removed_backlogs(None) {
             tracing::warn!("{line}");
         }
@@ -447,7 +456,7 @@ impl Node<'_> {
                 // timeout.
                 systemd::extend_timeout(self.watchdog.tick() * 4);
             }
-            if self.state.system.simulator().is_none() {
+            if self.state.system().simulator().is_none() {
                 process::sample(&self.registry);
             }
             match self.receive(Duration::MAX) {
@@ -462,15 +471,19 @@ impl Node<'_> {
     fn receive(&mut self, timeout: Duration) -> Result<Event, RecvTimeoutError> {
         self.watchdog.ping_if_due(&self.beats);
         let timeout = timeout.min(self.watchdog.tick());
-        self.state.system.recv_timeout(&self.inbox, timeout)
+        self.state.system().recv_timeout(&self.inbox, timeout)
     }
 
-    fn call(&self, core: usize, call: impl FnOnce(&Rc<ankusa_cores::Core>) + Send + 'static) {
-        self.send(core, || Message::Call(Box::new(call)));
+    fn call(&self, core: usize, call: impl FnOnce(&Rc<running::Running>) + Send + 'static) {
+        let owners = self.owners.clone();
+        self.send(core, || {
+            Message::Call(Box::new(move |core| call(&owners.of(core))))
+        });
     }
 
     fn send(&self, core: usize, message: impl FnOnce() -> Message) {
-        self.mesh.send_blocking(&self.state.system, core, message());
+        self.mesh
+            .send_blocking(self.state.system(), core, message());
     }
 
     fn stop(mut self, backup_timeout: Duration) -> Exit {
@@ -482,13 +495,13 @@ impl Node<'_> {
         for core in 0..self.cores {
             self.send(core, || Message::Stop);
         }
-        let deadline = self.state.system.now()
+        let deadline = self.state.system().now()
             + Duration::from_millis(self.config.node.shutdown_ms)
             + SHUTDOWN_MARGIN;
         let mut left = self.cores;
         let (mut exit, mut is_interrupted) = (Exit::Ok, false);
         while left > 0 {
-            let wait = self.state.system.until(deadline);
+            let wait = self.state.system().until(deadline);
             match self.held.pop_front().map_or_else(|| self.receive(wait), Ok) {
                 Ok(Event::Stopped { core, why }) => {
                     left -= 1;
@@ -512,7 +525,7 @@ impl Node<'_> {
             dedupe.abandon_claims();
         }
         self.last_backup(backup_timeout);
-        uptime::get(&self.state).inspect(|uptime| uptime.save());
+        self.services.health.uptime().save();
         self.fleet()
             .inspect(|fleet| ankusa_fleet::registry::stop(fleet));
         match self
@@ -531,14 +544,14 @@ impl Node<'_> {
     /// A backup takes over the prefix, which would supersede a node that is serving.
     fn may_back_up(&self) -> bool {
         let is_serving = |intake: &Arc<Intake>| intake.status.phase() == Phase::Serving;
-        self.backups.is_on() && self.intake.iter().all(is_serving)
+        self.services.backups.is_on() && self.intake.iter().all(is_serving)
     }
 
     /// Closes the history and takes the final backup. The shards are closed, but their cores still answer
     /// the backup's requests.
     fn last_backup(&mut self, timeout: Duration) {
         let close_history = || {
-            if let Some(history) = self.state.services.get::<Arc<history::History>>() {
+            if let Some(history) = self.services.events.history() {
                 history::close(history);
             }
         };
@@ -549,8 +562,8 @@ impl Node<'_> {
         let early_end = self.early_end(timeout);
         let gives_up = |store: &_, began| early_end.as_ref()?.given_up_bytes(store, began);
         let (watchdog, beats) = (&mut self.watchdog, &self.beats);
-        if !self.backups.last_on(
-            &self.state.system,
+        if !self.services.backups.last_on(
+            self.state.system(),
             timeout,
             close_history,
             || watchdog.ping_if_due(beats),

@@ -3,11 +3,9 @@
 //! Runs on a shard core at startup. An additional shard that a replay needs is opened later.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_config::Config;
-use ankusa_cores::Core;
 use ankusa_cores::shard::{self, Shard, ShardParts};
 use ankusa_delivery::history::History;
 use ankusa_delivery::sinks::CoreSinks;
@@ -18,17 +16,18 @@ use ankusa_wal::state::HOOKS_ADMITTED_MAX;
 use ankusa_wal::{Host, OpenError, ShardId, StoreConfig, mutations};
 
 use super::error::StartError;
+use super::running::Running;
 
 /// Opens the shards whose number, modulo the number of cores, is this core's. The first is the home shard,
 /// which takes new hooks. The others only drain.
 pub(super) async fn open_shards(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     facts: &StoreFacts,
     sinks: &Rc<CoreSinks>,
 ) -> Result<Vec<String>, StartError> {
-    let cores = core.port.cores();
+    let cores = core.cores();
     let mut lines = Vec::new();
-    for number in (core.index..usize::from(facts.shards)).step_by(cores.max(1)) {
+    for number in (core.index()..usize::from(facts.shards)).step_by(cores.max(1)) {
         lines.push(open_shard(core, facts, sinks, ShardId(number as u16)).await?);
     }
     Ok(lines)
@@ -36,31 +35,31 @@ pub(super) async fn open_shards(
 
 /// Opens an additional shard on this core, after those opened at startup.
 pub(super) fn open_additional_shard(
-    core: Rc<Core>,
+    core: Rc<Running>,
     facts: StoreFacts,
     id: ShardId,
 ) -> LocalFuture<Result<(), String>> {
     Box::pin(async move {
-        let config = Arc::clone(&core.config.borrow());
+        let config = core.config();
         let sinks = Rc::new(core.sinks_of(&config, &config.catalog().in_file)?);
         let line = open_shard(&core, &facts, &sinks, id).await;
         let line = line.map_err(|error| error.to_string())?;
-        tracing::info!(core = core.index, "{line}");
+        tracing::info!(core = core.index(), "{line}");
         Ok(())
     })
 }
 
 /// Opens a shard and returns a log line that describes it.
 async fn open_shard(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     facts: &StoreFacts,
     sinks: &Rc<CoreSinks>,
     id: ShardId,
 ) -> Result<String, StartError> {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let dir = shard_dir(&config.node.data_dir, id);
     let begun = Instant::now();
-    let disk = NodeDisk::of_shard(&core.node.system, &core.host, &dir).map_err(|source| {
+    let disk = NodeDisk::of_shard(core.system(), &core.shared_host(), &dir).map_err(|source| {
         StartError::ShardDir {
             shard: id,
             dir: dir.clone(),
@@ -68,10 +67,10 @@ async fn open_shard(
         }
     })?;
     let log = core.log.borrow().clone();
-    let (sinks, deliveries) = core.deliveries(&config, sinks, core.shards.borrow().is_empty());
+    let (sinks, deliveries) = core.deliveries(&config, sinks, core.shards().is_empty());
     let shard = Shard::open(ShardParts {
         disk,
-        host: Rc::clone(&core.host) as Rc<dyn Host>,
+        host: core.shared_host(),
         store: StoreConfig {
             // The node's budget enforces `wal.max_live_hooks`, which a reload can raise.
             max_live_hooks: HOOKS_ADMITTED_MAX.into(),
@@ -81,7 +80,7 @@ async fn open_shard(
         group: shard::group_limits(&config),
         deliveries,
         sinks,
-        observer: Rc::clone(&core.observer),
+        observer: Rc::clone(core.observer()),
         log,
     })
     .await
@@ -91,13 +90,12 @@ async fn open_shard(
         advice: advice(&error, &config, id),
         source: Box::new(error),
     })?;
-    shard.commit.set_upgrade(core.keeper.format_upgrade());
-    if disk::has_volatile_cache(&core.node.system, facts) {
+    shard.commit.set_upgrade(core.store().format_upgrade());
+    if disk::has_volatile_cache(core.system(), facts) {
         shard.commit.serialize_small_groups();
     }
     if core
-        .intake
-        .as_ref()
+        .intake()
         .is_some_and(|intake| intake.adapter.bucket().is_some())
     {
         shard.commit.space_small_groups();
@@ -109,7 +107,7 @@ async fn open_shard(
     shard
         .dispatch
         .history()
-        .replace(History::new(history_bytes as usize, core.host.wall_ms()));
+        .replace(History::new(history_bytes as usize, core.host().wall_ms()));
     let (report, took_ms) = (&shard.report, begun.elapsed().as_millis());
     let mut line = format!(
         "shard {id}: opened in {took_ms} ms, {} stored hooks",
@@ -128,10 +126,10 @@ async fn open_shard(
         );
     }
     core.share_limits(&shard);
-    shard.dispatch.set_hasher(core.hasher.clone());
+    shard.dispatch.set_hasher(core.hasher());
     let shard = Rc::new(shard);
-    ankusa_events::history::attach(core, &shard);
-    core.shards.borrow_mut().push(shard);
+    ankusa_events::history::attach(core, &core.services.events, &shard);
+    core.add_shard(shard);
     Ok(line)
 }
 
@@ -163,43 +161,43 @@ fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
 /// Streams the unexpired dedupe rows of this core's shards to the cores that own their keys. Damaged or
 /// missing rows are logged and skipped: they can cause a duplicate, but never lose a hook. Any other I/O
 /// error fails the startup.
-pub(super) async fn restore_claims(core: &Rc<Core>) -> Result<(), StartError> {
-    let now_s = core.host.steady_ms() / 1000;
-    let shards = core.shards.borrow().clone();
+pub(super) async fn restore_claims(core: &Rc<Running>) -> Result<(), StartError> {
+    let now_s = core.host().steady_ms() / 1000;
+    let shards = core.shards();
     for shard in shards {
         let pause = || {
             mutations::point("boot.claims_slice");
             backpressure(core)
         };
-        let restored = shard.restore_claims(&core.desk, now_s, pause).await;
+        let restored = shard.restore_claims(core.claims(), now_s, pause).await;
         restored.map_err(|error| StartError::DedupeKeys(shard.id, Box::new(error)))?;
     }
     Ok(())
 }
 
 /// Announces that this core has sent all its dedupe rows, and waits until every core has.
-pub(super) async fn all_claims(core: &Rc<Core>) {
+pub(super) async fn all_claims(core: &Rc<Running>) {
     core.share_order();
-    let now_s = core.host.steady_ms() / 1000;
-    let shards = core.shards.borrow().clone();
+    let now_s = core.host().steady_ms() / 1000;
+    let shards = core.shards();
     for shard in shards {
-        shard.restore_deferred(&core.desk, now_s);
+        shard.restore_deferred(core.claims(), now_s);
         // No core may mint an ID before this, and the wait below ensures that.
         shard.dispatch.observe_stored_ids().await;
     }
     // IMPORTANT: call this after the recovery, which also restores keys. All rows must precede this message.
-    core.desk.rows_done();
-    core.desk.wait_for_all_rows().await;
+    core.claims().rows_done();
+    core.claims().wait_for_all_rows().await;
 }
 
 /// Applies backpressure: waits until the other cores have room for more keys, then yields if due.
-async fn backpressure(core: &Rc<Core>) {
-    while core.port.held_back() > 0 || core.desk.must_pause_restore() {
-        core.port.flush();
-        core.host.sleep(Duration::from_millis(1)).await;
+async fn backpressure(core: &Rc<Running>) {
+    while core.port().held_back() > 0 || core.claims().must_pause_restore() {
+        core.port().flush();
+        core.host().sleep(Duration::from_millis(1)).await;
     }
-    if core.host.must_yield() {
-        core.host.yield_now().await;
+    if core.host().must_yield() {
+        core.host().yield_now().await;
     }
 }
 

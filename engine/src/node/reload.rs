@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ankusa_config::{Config, Env, Origin};
 use ankusa_cores::{Event, ReloadNo, Round};
-use ankusa_events::history::History;
 use ankusa_fleet::settings::pauses;
 use ankusa_operations::reload::requests::{Outcome, ReloadError, Report};
 use ankusa_operations::reload::{self, Next, trials};
@@ -27,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl Node<'_> {
     /// Reloads the configuration and answers the waiting requests.
     pub(super) fn reload(&mut self) {
-        let requests = self.reloads.take();
+        let requests = self.services.reloads.take();
         systemd::reloading();
         let old = Arc::clone(&self.config);
         let outcome = self.apply_file();
@@ -50,7 +49,7 @@ impl Node<'_> {
             let _ = request.try_send(outcome.clone());
         }
         // The simulated nodes share one heap.
-        if self.state.system.simulator().is_none() {
+        if self.state.system().simulator().is_none() {
             self.release_memory(old);
         }
     }
@@ -65,7 +64,7 @@ impl Node<'_> {
     }
 
     fn apply_file(&mut self) -> Outcome {
-        let env = match self.state.system.simulator() {
+        let env = match self.state.system().simulator() {
             Some(_) => Env::default(),
             None => Env::process(),
         };
@@ -75,13 +74,15 @@ impl Node<'_> {
             mut warnings,
         } = reload::read(&self.config, self.body_bytes_held_max, &env)
             .map_err(|error| ReloadError::Refused(error.to_string()))?;
-        let trials = trials::start(&self.state.system, &self.config, &mut config);
+        let trials = trials::start(self.state.system(), &self.config, &mut config);
         let old = Arc::clone(&self.config);
         self.apply(config)?;
         self.trials = trials;
         if self.config.has_wal() {
             let old = Arc::clone(&old);
-            self.call(0, move |core| pauses::follow_file(core, Some(&old)));
+            self.call(0, move |core| {
+                pauses::follow_file(core, &core.services.membership, Some(&old))
+            });
         }
         // This also waits until every core has applied the configuration.
         warnings.extend(self.removed_backlogs(Some(&old)));
@@ -127,8 +128,8 @@ impl Node<'_> {
 
     /// The wait also ends if another reload or a stop is requested.
     fn wait_while(&mut self, timeout: Duration, holds: impl Fn(&mut Self) -> bool) {
-        let end = self.state.system.now() + timeout;
-        while holds(self) && self.held.is_empty() && self.state.system.now() < end {
+        let end = self.state.system().now() + timeout;
+        while holds(self) && self.held.is_empty() && self.state.system().now() < end {
             let event = self.receive(POLL_INTERVAL);
             self.held.extend(event);
         }
@@ -156,9 +157,9 @@ impl Node<'_> {
         self.trials.retain(|key, _| !passed.contains(key));
         // The operator may revoke the old key at once, so the log cannot wait for its next poll.
         self.ask_cores(|core| {
-            let log = core.intake.as_ref().and_then(|own| own.adapter.bucket());
-            if let Some(log) = log.filter(|_| core.index == 0) {
-                log.set_config(&core.config.borrow());
+            let log = core.intake().and_then(|own| own.adapter.bucket());
+            if let Some(log) = log.filter(|_| core.index() == 0) {
+                log.set_config(&core.config());
             }
         });
         tracing::info!("new credentials are in use for {}", passed.join(", "));
@@ -176,12 +177,12 @@ impl Node<'_> {
             self.call(core, move |core| {
                 core.prepared.expect(number);
                 let core = Rc::clone(core);
-                let host = Rc::clone(&core.host);
+                let host = core.shared_host();
                 host.start(TaskClass::Dispatch, async move {
                     let made = reload::prepare(&core, &config).await;
                     let result = made.map(|made| core.prepared.put(number, made));
                     core.tell(Event::Prepared {
-                        core: core.index,
+                        core: core.index(),
                         reload: number,
                         result,
                     });
@@ -197,19 +198,19 @@ impl Node<'_> {
         for core in 0..self.cores {
             self.call(core, move |core| {
                 if let Some(prepared) = core.prepared.take(number) {
-                    reload::take(core, prepared);
+                    core.apply(prepared);
                 }
             });
         }
         self.log
             .inspect(|log| log.set_level(level(config.log.level)));
         self.acme().inspect(|acme| acme.retry());
-        ankusa_health::memory::reload(&self.state, &config);
-        self.backups.reload(&config);
+        self.services.health.memory().reload(&self.state, &config);
+        self.services.backups.reload(&config);
         self.pull().inspect(|port| port.reload(&config));
         self.fleet().inspect(|fleet| fleet.reload(&config));
-        self.archive.reload(&self.config, &config);
-        if let Some(history) = self.state.services.get::<Arc<History>>() {
+        self.services.events.archive().reload(&self.config, &config);
+        if let Some(history) = self.services.events.history() {
             history.reload(&config);
         }
         self.config = config;
@@ -217,14 +218,14 @@ impl Node<'_> {
     }
 
     fn all_prepared(&mut self, number: ReloadNo) -> Result<(), ReloadError> {
-        let end = self.state.system.now() + PREPARE_TIMEOUT;
+        let end = self.state.system().now() + PREPARE_TIMEOUT;
         let mut round = Round::new(number, self.cores);
         while round.left() > 0 {
             self.watchdog.ping_if_due(&self.beats);
-            let wait = end.saturating_duration_since(self.state.system.now());
+            let wait = end.saturating_duration_since(self.state.system().now());
             match self
                 .state
-                .system
+                .system()
                 .recv_timeout(&self.inbox, wait.min(self.watchdog.tick()))
             {
                 Ok(Event::Prepared {

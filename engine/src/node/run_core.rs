@@ -1,39 +1,26 @@
 //! Runs one core: opens its shards, starts its services and listener, and stops them.
 
-use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use ankusa_admin::Admin;
-use ankusa_commit::claims::{ClaimRouter, ClaimStore};
+use ankusa_admin::{Admin, Services};
+use ankusa_commit::claims::ClaimStore;
 use ankusa_commit::dual::{CoreLog, CoreLogParts};
 use ankusa_config::Config;
 use ankusa_config::descriptors::Shares;
-use ankusa_cores::ask::Asks;
 use ankusa_cores::ingest::{Acceptor, DirectDelivery, Ingest, IngestParts};
-use ankusa_cores::log::{Intake, LazyPublisher, LogMetrics};
-use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_cores::shard::{CoreObserver, SWEEP};
-use ankusa_cores::{
-    Backups, Core, Direct, Event, Flag, Message, NodeState, Outside, Pins, Place, ReadyCache,
-    body_bytes_held_max,
-};
+use ankusa_cores::log::{Intake, LogMetrics};
+use ankusa_cores::shard::SWEEP;
+use ankusa_cores::{Control, Core, CoreParts, Event, Flag, Message, body_bytes_held_max};
 use ankusa_fleet::{managed, settings, startup};
 use ankusa_fleet_dedupe::{Fleet, FleetClient};
 use ankusa_health::{lifecycle, readiness};
-use ankusa_net::dns::Resolver;
 use ankusa_net::server::{Limits, Server};
 use ankusa_operations::reload;
 use ankusa_recovery::boot::may_deliver;
-use ankusa_runtime::executor::CoreHost;
-use ankusa_runtime::hasher::Hasher;
-use ankusa_runtime::mesh::{Mesh, Port};
-use ankusa_runtime::metrics::Registry;
-use ankusa_wal::data_dir::StoreFacts;
 use ankusa_wal::host::next_tick;
 use ankusa_wal::{Host, TaskClass, mutations};
 use futures_lite::FutureExt;
@@ -42,34 +29,23 @@ use super::beats::Beats;
 use super::error::StartError;
 use super::open::{all_claims, open_shards, restore_claims};
 use super::port::{self, IngestPort};
+use super::running::{Process, Running};
 use super::stop::shut_down;
 
 /// The inputs with which a core starts.
 pub(crate) struct Start {
     /// The core's number.
     pub index: usize,
-    /// The configuration.
-    pub config: Arc<Config>,
-    /// The store's node-wide metadata.
-    pub facts: StoreFacts,
-    /// Reads and changes the store's current metadata.
-    pub home: HomeKeeper,
-    /// The inboxes of all cores.
-    pub mesh: Mesh<Message>,
-    /// The channel to the main thread.
-    pub events: Sender<Event>,
-    /// The node's metrics.
-    pub registry: Arc<Registry>,
+    /// What the core is made from.
+    pub parts: CoreParts,
+    /// The handles of the services.
+    pub services: Services,
+    /// What the cores share to start and stop.
+    pub process: Arc<Process>,
     /// The body of `GET /health`.
     pub health_body: &'static str,
-    /// Node-wide resources for outgoing connections and file sinks.
-    pub outside: Outside,
     /// The table in which the core records its heartbeats.
     pub beats: Beats,
-    /// The node's intake log, in `dual` mode.
-    pub intake: Option<Arc<Intake>>,
-    /// The node's backups.
-    pub backups: Backups,
 }
 
 /// The ingest port, and the quarantine limits that the cores share. A simulated node has no port.
@@ -87,14 +63,9 @@ impl Listener {
 }
 
 /// Runs a core from boot to shutdown. Its outcome goes to the main thread as events.
-pub(super) async fn run_on(
-    start: Start,
-    node: Arc<NodeState>,
-    listener: Listener,
-    fleet: Option<Fleet>,
-) {
-    let (index, events) = (start.index, start.events.clone());
-    let event = match live(start, node, listener, fleet).await {
+pub(super) async fn run_on(start: Start, listener: Listener, fleet: Option<Fleet>) {
+    let (index, events) = (start.index, start.services.main_thread.clone());
+    let event = match live(start, listener, fleet).await {
         Ok(why) => Event::Stopped { core: index, why },
         Err(error) => Event::Failed {
             core: index,
@@ -110,20 +81,27 @@ pub(super) async fn run_on(
 /// Runs the core until shutdown. Returns the faults of an unclean shutdown, or `Err` if startup fails.
 async fn live(
     start: Start,
-    node: Arc<NodeState>,
     listener: Listener,
     fleet: Option<Fleet>,
 ) -> Result<Option<String>, StartError> {
-    let (core, stop) = open(&start, node).await?;
+    let (core, stop) = open(&start).await?;
     let is_socket_stored = listener.port.as_ref().is_some_and(|port| port.is_stored);
     let fleet = fleet.map(|fleet| {
-        let host = Rc::clone(&core.host) as Rc<dyn Host>;
-        let client = FleetClient::start(fleet, host, Rc::clone(&core.observer.metrics));
-        core.desk.join_fleet(Rc::clone(&client) as _);
+        let host = core.shared_host();
+        let client = FleetClient::start(fleet, host, Rc::clone(core.metrics()));
+        core.claims().join_fleet(Rc::clone(&client) as _);
         client
     });
-    let admin = match core.index {
-        0 if listener.port.is_some() => Some(Admin::start(&core).map_err(StartError::Message)?),
+    let admin = match core.index() {
+        0 if listener.port.is_some() => Some(
+            Admin::start(
+                &core,
+                &core.services,
+                core.process.admin_tls.clone(),
+                Rc::clone(&core.admin),
+            )
+            .map_err(StartError::Message)?,
+        ),
         _ => None,
     };
     let stopped = async {
@@ -131,14 +109,14 @@ async fn live(
         false
     };
     let passed = async {
-        startup::pass(&core).await;
+        startup::pass(&core, &core.services.membership).await;
         true
     };
     if !passed.or(stopped).await {
         return Ok(shut_down(&core, None, is_socket_stored).await);
     }
-    if let Some(intake) = core.intake.clone() {
-        if may_deliver(&core.keeper.node_state(), &intake.node) {
+    if let Some(intake) = core.intake().cloned() {
+        if may_deliver(&core.store().node_state(), &intake.node) {
             start_dispatch(&core);
         }
         let stopped = async {
@@ -152,7 +130,11 @@ async fn live(
         all_claims(&core).await;
     }
     let server = begin(&core, start, listener, admin).await?;
-    core.ready.draining.wait().or(stop.wait()).await;
+    core.services
+        .health
+        .until_drain(&core)
+        .or(stop.wait())
+        .await;
     server.iter().for_each(Server::disable_keep_alive);
     stop.wait().await;
     let faults = shut_down(&core, server, is_socket_stored).await;
@@ -162,79 +144,12 @@ async fn live(
     Ok(faults)
 }
 
-fn claim_router(config: &Config, index: usize, port: &Rc<Port<Message>>) -> ClaimRouter {
-    let for_claims = Rc::clone(port);
-    let for_keys = Rc::clone(port);
-    let router = ClaimRouter::new(
-        index as u16,
-        port.cores(),
-        (config.dedupe.max_keys as usize).div_ceil(port.cores()),
-        config.http.limits.request_deadline_ms * 1000,
-        Box::new(move |to, message| for_claims.send(to, Message::Claim(message))),
-    );
-    router.with_send_keys(Box::new(move |to, block| {
-        let receive = move |there: &Rc<Core>| {
-            let now_s = (there.host.steady_ms() / 1000) as u32;
-            there.desk.receive_keys(block.keys(), now_s);
-        };
-        for_keys.send(to, Message::Call(Box::new(receive)));
-    }))
-}
-
 /// Creates the core's state, opens its shards and restores their dedupe keys. Without an intake log, also
 /// waits for the keys of all other cores.
-async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>), StartError> {
-    let config = Arc::clone(&start.config);
-    let host = CoreHost::on(&node.system);
-    let port = Rc::new(Port::new(start.mesh.clone(), start.index));
-    let observer =
-        CoreObserver::new(&start.registry, start.index, &config).map_err(StartError::Message)?;
-    let desk = Rc::new(claim_router(&config, start.index, &port));
-    let hasher = node
-        .hashing
-        .map(|method| Hasher::new(method, Rc::clone(&host) as _));
-    let direct = (!config.has_wal()).then(|| {
-        let host = Rc::clone(&host) as Rc<dyn Host>;
-        let budgets = &node.limits.budgets;
-        let metrics = Rc::clone(&observer.metrics);
-        Rc::new(Direct::new(host, hasher.clone(), metrics, budgets))
-    });
-    let core = Rc::new(Core {
-        index: start.index,
-        host: Rc::clone(&host),
-        hasher,
-        config: RefCell::new(Arc::clone(&config)),
-        port,
-        desk,
-        shards: RefCell::default(),
-        shards_of_node: usize::from(start.facts.shards),
-        facts: start.facts.clone(),
-        keeper: start.home.clone(),
-        intake: start.intake.clone(),
-        log: RefCell::new(None),
-        way: RefCell::new(None),
-        is_open: Cell::new(false),
-        may_serve: Flag::default(),
-        observer,
-        ingest: RefCell::new(None),
-        ready: ReadyCache::default(),
-        events: start.events.clone(),
-        resolver: Resolver::new(start.outside.resolver.clone()),
-        outside: start.outside.clone(),
-        backups: start.backups.clone(),
-        pins: Pins::default(),
-        archive: RefCell::new(None),
-        archive_error: RefCell::default(),
-        prepared: Place::default(),
-        asks: Asks::default(),
-        admin: RefCell::new(None),
-        direct,
-        node,
-        recovering: RefCell::default(),
-        server: RefCell::new(None),
-        is_serving: Cell::new(false),
-        stopping: Cell::new(false),
-    });
+async fn open(start: &Start) -> Result<(Rc<Running>, Rc<Flag>), StartError> {
+    let control = Control::new(start.index, start.parts.clone()).map_err(StartError::Message)?;
+    let core = Running::new(control, start.services.clone(), Arc::clone(&start.process));
+    let (config, host) = (core.config(), core.shared_host());
     let stop = Rc::new(Flag::default());
     host.start(
         TaskClass::Ingest,
@@ -245,70 +160,69 @@ async fn open(start: &Start, node: Arc<NodeState>) -> Result<(Rc<Core>, Rc<Flag>
         sweep(Rc::clone(&core), start.beats.clone()),
     );
 
-    if let Some(intake) = &core.intake {
+    if let Some(intake) = core.intake() {
         create_publisher(&core, intake);
-        if let Some(log) = intake.adapter.bucket().filter(|_| core.index == 0) {
+        if let Some(log) = intake.adapter.bucket().filter(|_| core.index() == 0) {
             log.check_ahead();
         }
     }
     let sinks = core.sinks_of(&config, &config.catalog().in_file);
     let sinks = Rc::new(sinks.map_err(StartError::Message)?);
-    let lines = match &core.direct {
+    let lines = match core.direct() {
         Some(direct) => {
             direct.configure(&config, core.deliveries(&config, &sinks, true));
             Vec::new()
         }
-        None => open_shards(&core, &start.facts, &sinks).await?,
+        None => open_shards(&core, &start.parts.facts, &sinks).await?,
     };
     mutations::point("boot.opened");
-    let watch = ankusa_quarantine::unprotected::watch(Rc::clone(&core));
+    let watch =
+        ankusa_quarantine::unprotected::watch(Rc::clone(&core), core.services.backups.clone());
     host.start(TaskClass::Dispatch, watch);
     (managed::load_at_startup(&core).await)
         .map_err(|error| StartError::Message(error.to_string()))?;
-    if core.index == 0 {
+    if core.index() == 0 {
         ankusa_fleet::overrides::load(&core);
-        ankusa_events::history::traces(&core).inspect(|traces| traces.start(&core));
+        ankusa_events::history::traces(&core.services.events).inspect(|traces| traces.start(&core));
     }
     restore_claims(&core).await?;
     mutations::point("boot.claims_restored");
-    let _ = start.events.send(Event::Opened {
+    let _ = start.services.main_thread.send(Event::Opened {
         core: start.index,
         lines,
     });
-    if core.intake.is_none() {
+    if core.intake().is_none() {
         all_claims(&core).await;
     }
-    core.is_open.set(true);
+    core.set_open();
     Ok((core, stop))
 }
 
 /// Creates the core's client of the intake log. Its publisher is started once the partition is known.
-fn create_publisher(core: &Rc<Core>, intake: &Arc<Intake>) {
-    let publisher = Rc::new(LazyPublisher::default());
+fn create_publisher(core: &Rc<Running>, intake: &Arc<Intake>) {
     let log = CoreLog::new(CoreLogParts {
         node: Arc::clone(&intake.log),
-        core: core.index,
-        publisher: Rc::clone(&publisher) as Rc<dyn ankusa_intake::Publisher>,
-        host: Rc::clone(&core.host) as Rc<dyn Host>,
-        claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
-        observer: Rc::new(LogMetrics(Rc::clone(&core.observer.metrics))),
+        core: core.index(),
+        publisher: Rc::clone(&core.publisher) as Rc<dyn ankusa_intake::Publisher>,
+        host: core.shared_host(),
+        claims: Rc::clone(core.claims()) as Rc<dyn ClaimStore>,
+        observer: Rc::new(LogMetrics(Rc::clone(core.metrics()))),
     });
     log.start();
-    *core.way.borrow_mut() = Some(publisher);
     *core.log.borrow_mut() = Some(log);
 }
 
 /// Starts deliveries on every shard. Has no effect on shards that already deliver.
-fn start_dispatch(core: &Core) {
+fn start_dispatch(core: &Running) {
     core.share_order();
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         shard.dispatch.start();
     }
 }
 
 /// Starts accepting and delivering hooks.
 async fn begin(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     start: Start,
     listener: Listener,
     admin: Option<SocketAddr>,
@@ -316,42 +230,42 @@ async fn begin(
     let start = Rc::new(start);
     let (serving, with) = (Rc::clone(core), Rc::clone(&start));
     let server = core
-        .host
+        .host()
         .within(TaskClass::Ingest, async move {
             serve(&serving, &with, listener).await
         })
         .await
         .ok_or(StartError::IngestTask)??;
     start_dispatch(core);
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let jobs = ankusa_jobs::redrive::runner::supervise(
             Rc::clone(core),
             Rc::clone(shard),
-            ankusa_operations::replayers::replayer,
+            Rc::new(core.services.for_jobs()),
         );
-        core.host.start(TaskClass::Dispatch, jobs);
+        core.host().start(TaskClass::Dispatch, jobs);
     }
     lifecycle::start(core);
-    ankusa_health::gaps::start(core);
-    ankusa_operations::erasure::bytes::start(core);
-    core.host.start(
+    ankusa_health::gaps::start(core, &core.services.health);
+    ankusa_operations::erasure::bytes::start(core, &core.services.erasures);
+    core.host().start(
         TaskClass::Dispatch,
-        ankusa_host_loss::recent_losses::store(Rc::clone(core)),
+        ankusa_host_loss::recent_losses::store(Rc::clone(core), core.services.losses.clone()),
     );
-    core.host.start(
+    core.host().start(
         TaskClass::Dispatch,
         ankusa_jobs::drops::maintain(Rc::clone(core)),
     );
-    if core.index == 0 && core.direct.is_none() {
-        settings::pauses::follow_file(core, None);
+    if core.index() == 0 && core.direct().is_none() {
+        settings::pauses::follow_file(core, &core.services.membership, None);
     }
     mutations::point("boot.listening");
-    core.is_serving.set(true);
-    core.node.busy_cores.fetch_add(1, Ordering::SeqCst);
-    let _ = start.events.send(Event::Serving {
+    core.set_serving();
+    core.process.busy_cores.fetch_add(1, Ordering::SeqCst);
+    let _ = start.services.main_thread.send(Event::Serving {
         core: start.index,
         ingest: (server.as_ref()).map_or(
-            (start.config.http.ip, start.config.http.port).into(),
+            (start.parts.config.http.ip, start.parts.config.http.port).into(),
             Server::local_addr,
         ),
         admin,
@@ -360,13 +274,13 @@ async fn begin(
 }
 
 async fn serve(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     start: &Start,
     listener: Listener,
 ) -> Result<Option<Server>, StartError> {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let home = || core.home().map_err(StartError::Message);
-    let commit = match &core.direct {
+    let commit = match core.direct() {
         Some(direct) => Acceptor::Sinks(Rc::clone(direct) as Rc<dyn DirectDelivery>),
         None => Acceptor::Wal(home()?.commit.clone()),
     };
@@ -374,73 +288,80 @@ async fn serve(
     for source in config.managed.all() {
         managed::number_sinks(&*home()?, &source)?;
     }
-    ankusa_health::counts::upkeep::start(core);
+    ankusa_health::counts::upkeep::start(core, &core.services.health);
     // IMPORTANT: a hook may be acknowledged only when the numbers of its sinks are durable. Each group takes
     // only some of the queued records, so without this flush a hook could overtake them.
     while let Acceptor::Wal(commit) = &commit
         && !commit.flush(Duration::from_secs(5)).await
     {
         tracing::warn!(
-            core = core.index,
+            core = core.index(),
             "still waiting for new sink names to be written to the WAL; check the disk"
         );
     }
     mutations::point("boot.sinks_numbered");
-    let port = Rc::clone(&core.port);
-    let ready_core = Rc::clone(core);
+    let port = Rc::clone(core.port());
+    let (ready_core, health) = (Rc::<Core>::clone(core), core.services.health.clone());
     let home = core.home();
     let home = home.as_ref().ok();
-    let metrics = &core.observer.metrics;
+    let metrics = core.metrics();
     let parts = IngestParts {
-        host: Rc::clone(&core.host) as Rc<dyn Host>,
+        host: core.shared_host(),
         sources: Rc::new(sources),
-        claims: Rc::clone(&core.desk) as Rc<dyn ClaimStore>,
+        claims: Rc::clone(core.claims()) as Rc<dyn ClaimStore>,
         commit,
-        core: core.index as u8,
-        hash_key: start.facts.hash_key.0,
-        limits: reload::ingest_limits(&config),
-        observer: Rc::clone(&core.observer) as Rc<dyn ankusa_cores::ingest::Observer>,
+        core: core.index() as u8,
+        hash_key: start.parts.facts.hash_key.0,
+        limits: ankusa_cores::ingest::IngestLimits::of(&config),
+        observer: Rc::clone(core.observer()) as Rc<dyn ankusa_cores::ingest::Observer>,
         health_body: start.health_body,
-        ready: Box::new(move || readiness::ask(&ready_core)),
+        ready: Box::new(move || readiness::ask(&ready_core, &health)),
         congested: Box::new(move || port.held_back() > 0),
         services: ankusa_cores::ingest::Services {
-            quarantine: ankusa_quarantine::start(core, Arc::clone(&listener.quarantine)),
+            quarantine: ankusa_quarantine::start(
+                core,
+                Arc::clone(&listener.quarantine),
+                Arc::clone(&core.process.retention),
+            ),
             route_log: home.map(|home| home.route_log(Rc::clone(metrics))),
             hashed_keys: home.map(|home| home.dispatch.hashed_keys()),
-            hasher: core.hasher.clone(),
+            hasher: core.hasher(),
             body_scans: home.map(|home| Rc::clone(&home.body_scans)),
             throttle: home.map(|home| Rc::clone(home.dispatch.throttle())),
             replier: home.map(|home| Rc::new(home.dispatch.clone()) as _),
-            on_duplicate: home.map(|_| ankusa_operations::duplicates::listener(core)),
+            on_duplicate: home
+                .map(|_| ankusa_operations::duplicates::listener(core, &core.services.membership)),
             arrivals: home.and_then(|home| home.arrivals()),
             metrics: Some(Rc::clone(metrics)),
             limiter: Some(core.limiter()),
-            order: core.node.order().cloned(),
-            recent_urls: Arc::clone(&core.node.recent_urls),
+            order: core.order().cloned(),
+            recent_urls: Arc::clone(&core.process.recent_urls),
             batch_memory: ankusa_routing::BatchMemory::new(
-                config.queue.max_bytes / core.port.cores() as u64,
+                config.queue.max_bytes / core.cores() as u64,
             ),
-            batch_room: home.map(|_| ankusa_cores::ingest::Room {
-                shared: Arc::clone(&core.node.limits.large_batches),
-                log: core.intake.as_ref().map(|intake| Arc::clone(&intake.log)),
-            }),
+            batch_room: home.map(|_| core.batch_room()),
+            startup_refusals: core
+                .process
+                .startup_refusals
+                .clone()
+                .filter(|_| core.index() == 0),
             request_deadline: Duration::from_millis(config.http.limits.request_deadline_ms),
-            gaps: ankusa_cores::ingest::CoreGaps::of(&core.node.gaps),
+            gaps: ankusa_cores::ingest::CoreGaps::of(core.gaps()),
         },
     };
     let ingest = Rc::new(Ingest::new(parts));
-    if let Some(refusals) = ankusa_health::gaps::startup_refusals(core) {
+    if let Some(refusals) = &ingest.services.startup_refusals {
         while ingest.record_startup_refusals(refusals) {
-            ankusa_routing::yield_if_due(&*core.host).await;
+            ankusa_routing::yield_if_due(core.host()).await;
         }
     }
-    let limits = http_limits(&config, core.outside.shares, core.port.cores());
+    let limits = http_limits(&config, core.file_shares(), core.cores());
     let server = listener
         .port
         .map(|port| port.serve(Rc::clone(&ingest), limits))
         .transpose()?;
     *core.server.borrow_mut() = server.as_ref().map(Server::gauges);
-    *core.ingest.borrow_mut() = Some(ingest);
+    core.set_ingest(ingest);
     Ok(server)
 }
 
@@ -451,14 +372,14 @@ fn http_limits(config: &Config, shares: Shares, cores: usize) -> Limits {
     }
 }
 
-async fn receive(core: Rc<Core>, stop: Rc<Flag>) {
+async fn receive(core: Rc<Running>, stop: Rc<Flag>) {
     let mut batch = Vec::new();
     loop {
-        core.port.receive(&mut batch).await;
-        let now_s = (core.host.steady_ms() / 1000) as u32;
+        core.port().receive(&mut batch).await;
+        let now_s = (core.host().steady_ms() / 1000) as u32;
         for message in batch.drain(..) {
             match message {
-                Message::Claim(message) => core.desk.receive(message, now_s),
+                Message::Claim(message) => core.claims().receive(message, now_s),
                 Message::Call(call) => call(&core),
                 Message::Stop => stop.set(),
             }
@@ -467,13 +388,13 @@ async fn receive(core: Rc<Core>, stop: Rc<Flag>) {
     }
 }
 
-async fn sweep(core: Rc<Core>, beats: Beats) {
+async fn sweep(core: Rc<Running>, beats: Beats) {
     loop {
-        next_tick(&*core.host, SWEEP).await;
-        beats.beat(core.index);
-        let now_s = (core.host.steady_ms() / 1000) as u32;
-        core.desk.sweep(now_s, core.host.mono_us());
-        core.port.flush();
+        next_tick(core.host(), SWEEP).await;
+        beats.beat(core.index());
+        let now_s = (core.host().steady_ms() / 1000) as u32;
+        core.claims().sweep(now_s, core.host().mono_us());
+        core.port().flush();
         super::sample::sample(&core, core.server.borrow().as_deref());
     }
 }

@@ -1,25 +1,26 @@
 //! Copies the current state of a core into its gauges, once per sweep.
 
-use ankusa_cores::Core;
 use ankusa_cores::shard::{Shard, store_config};
 use ankusa_delivery::dispatch::SinkGauges;
 use ankusa_net::server::Gauges;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::{Disk, Host, ShardId};
 
+use super::running::Running;
+
 /// Writes the gauges of the core.
-pub(super) fn sample(core: &Core, server: Option<&Gauges>) {
-    let observer = &core.observer;
+pub(super) fn sample(core: &Running, server: Option<&Gauges>) {
+    let observer = &core.observer();
     let m = &observer.metrics;
     let mut sums = Sums::default();
     let mut deliveries = ankusa_delivery::dispatch::Gauges::default();
     let mut sinks = SinkGauges::default();
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         sums.add(shard);
         shard.commit.report_space();
         deliveries.add(&shard.dispatch.gauges());
         // Dispatch caches labels, and those of managed sinks do not exist before that.
-        if core.config.borrow().managed.is_loaded() {
+        if core.config().managed.is_loaded() {
             sinks.add(&shard.dispatch, &shard.store.state());
         }
     }
@@ -32,7 +33,7 @@ pub(super) fn sample(core: &Core, server: Option<&Gauges>) {
     m.set(Metric::StoreOldestLiveSeq, sums.oldest_live.unwrap_or(0));
     m.set(Metric::StoreDiskBytes, sums.disk_bytes);
     m.set(Metric::StoreFreeBytes, sums.free_bytes);
-    let store = store_config(&core.config.borrow(), &core.facts, ShardId(0), 1);
+    let store = store_config(&core.config(), core.facts_at_start(), ShardId(0), 1);
     m.set(Metric::StoreMinFreeBytes, store.min_free_bytes);
     m.set(Metric::StoreSlots, sums.slots);
     m.set(Metric::StoreSlotsSpare, sums.slots_spare);
@@ -45,12 +46,12 @@ pub(super) fn sample(core: &Core, server: Option<&Gauges>) {
     m.set(Metric::CommitQueue, sums.queue);
     m.set(Metric::CommitQueueBytes, sums.queue_bytes);
     m.set(Metric::CoreQueueDepth, sums.queue);
-    let (keys, _, evicted, _) = core.desk.counts();
+    let (keys, _, evicted, _) = core.claims().counts();
     m.set(Metric::DedupeKeys, keys as u64);
     m.set(Metric::DedupeEvicted, evicted);
     observer
         .dedupe_window
-        .sample(&core.desk, &core.config.borrow(), core.host.wall_ms(), m);
+        .sample(core.claims(), &core.config(), core.host().wall_ms(), m);
     if let Some(server) = server {
         m.set(Metric::CoreConnections, server.connections_open.get());
         m.set(Metric::IngestBodyBytes, server.body_bytes_held.get());
@@ -63,7 +64,7 @@ pub(super) fn sample(core: &Core, server: Option<&Gauges>) {
     }
     let dropped = ankusa_runtime::logging::dropped_count();
     m.registry().node_set(Metric::LogLinesDropped, dropped);
-    let (now_us, busy_us) = (core.host.mono_us(), core.host.busy().as_micros() as u64);
+    let (now_us, busy_us) = (core.host().mono_us(), core.host().busy().as_micros() as u64);
     observer.acks.borrow_mut().advance(now_us);
     if observer.stalls.beat(now_us) {
         m.inc(Metric::CoreStalls);

@@ -8,8 +8,9 @@ use std::sync::mpsc::{Receiver, Sender};
 use ankusa_config::{Config, descriptors};
 use ankusa_cores::log::Intake;
 use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_cores::{Event, Message, Network, NodeState, Outside};
+use ankusa_cores::{Event, Message, NodeState, Outside};
 use ankusa_delivery::sinks::{Endpoints, FileWriters};
+use ankusa_fleet::peers::Network;
 use ankusa_health::uptime;
 use ankusa_host_loss::lost_periods;
 use ankusa_net::dns::ResolverThreads;
@@ -28,6 +29,7 @@ pub(crate) struct Machine<N> {
     pub(crate) is_socket_stored: bool,
     pub(crate) intake: Option<Arc<Intake>>,
     pub(crate) resolver: ResolverThreads,
+    pub(crate) owners: super::running::Owners,
     pub(crate) mesh: Mesh<Message>,
     pub(crate) events: (Sender<Event>, Receiver<Event>),
 }
@@ -63,30 +65,23 @@ pub(crate) fn serve(
         files: FileWriters::default(),
         sinks: ankusa_delivery::sinks::Registry::with_endpoints(Box::new(machine.network)).into(),
     };
-    let (mut state, config) = (NodeState::new(system, &config, shards), Arc::new(config));
-    state.was_empty = was_empty;
+    let (mut system, config, gaps) = (system, Arc::new(config), Arc::default());
     let data_dir = &config.node.data_dir;
-    if let Err(error) = uptime::start(
-        &mut state,
+    let uptime = match uptime::start(
+        &mut system,
+        &gaps,
         data_dir,
         None,
         ankusa_events::history::last_seal_ms,
     ) {
-        return fail(&error.to_string());
-    }
+        Ok(uptime) => uptime,
+        Err(error) => return fail(&error.to_string()),
+    };
     // The simulated host has its own trusted time.
-    state.system.trusted = Default::default();
-    // The limits are so low that batches fill, and that some bodies exceed them.
-    state.hashing = Some(ankusa_sha256::Method::portable(512, 1024));
-    state.network = Some(Box::new(machine.network));
-    if let Some(port) = ankusa_admin::pull::Port::simulated(
-        &config,
-        &outside,
-        &state.system,
-        Box::new(machine.network),
-    ) {
-        state.services.insert(port);
-    }
+    system.trusted = Default::default();
+    let pull =
+        ankusa_admin::pull::Port::simulated(&config, &outside, &system, Box::new(machine.network));
+    let state = NodeState::new(system, &config, shards, gaps);
     let exit = assemble::run(Resources {
         state,
         outside,
@@ -104,6 +99,19 @@ pub(crate) fn serve(
         health_body: "",
         dedupe: dedupe.clone(),
         log: None,
+        owners: machine.owners,
+        backend: Default::default(),
+        // The limits are so low that batches fill, and that some bodies exceed them.
+        hashing: Some(ankusa_sha256::Method::portable(512, 1024)),
+        was_empty,
+        uptime,
+        memory: Default::default(),
+        startup_refusals: None,
+        admin_tls: None,
+        acme: None,
+        certificate_problem: None,
+        pull,
+        network: Some(Box::new(machine.network)),
     });
     if let Some(dedupe) = dedupe {
         lost_periods::stop_dedupe(dedupe, data_dir);

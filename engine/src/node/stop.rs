@@ -10,13 +10,13 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_cores::Core;
 use ankusa_events::{archive, history};
-use ankusa_health::uptime;
 use ankusa_host_loss::{log_monitor, takeover};
 use ankusa_net::server::Server;
 use ankusa_wal::Host;
 use futures_lite::FutureExt;
+
+use super::running::Running;
 
 /// How long an idle connection may take to send one more request, whose response then ends it. Closing
 /// it at once would fail a request in transit.
@@ -43,16 +43,16 @@ const MARKS_TIMEOUT: Duration = Duration::from_secs(2);
 const ADMIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Returns when `is_done` does, or after `timeout`.
-async fn wait_until(core: &Core, timeout: Duration, mut is_done: impl FnMut() -> bool) {
-    let end_us = core.host.mono_us() + timeout.as_micros() as u64;
-    while !is_done() && core.host.mono_us() < end_us {
-        core.host.sleep(POLL_INTERVAL).await;
+async fn wait_until(core: &Running, timeout: Duration, mut is_done: impl FnMut() -> bool) {
+    let end_us = core.host().mono_us() + timeout.as_micros() as u64;
+    while !is_done() && core.host().mono_us() < end_us {
+        core.host().sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Stops delivering, and waits for the running deliveries and for the connections that may be reused.
-async fn prepare_restart(core: &Core, server: Option<&Server>, left: impl Fn() -> Duration) {
-    let shards = core.shards.borrow().clone();
+async fn prepare_restart(core: &Running, server: Option<&Server>, left: impl Fn() -> Duration) {
+    let shards = core.shards();
     for shard in &shards {
         shard.dispatch.begin_stop();
     }
@@ -62,7 +62,7 @@ async fn prepare_restart(core: &Core, server: Option<&Server>, left: impl Fn() -
     if let Some(server) = server {
         server
             .drain_pools(LAST_REQUEST_WAIT)
-            .or(core.host.sleep(left()))
+            .or(core.host().sleep(left()))
             .await;
     }
 }
@@ -70,19 +70,24 @@ async fn prepare_restart(core: &Core, server: Option<&Server>, left: impl Fn() -
 /// Accepts hooks until the running deliveries have ended, then finishes the requests and closes the shards.
 /// `server` is `None` if the node has not served yet. Returns the faults of an unclean shutdown.
 pub(super) async fn shut_down(
-    core: &Rc<Core>,
+    core: &Rc<Running>,
     server: Option<Server>,
     is_socket_stored: bool,
 ) -> Option<String> {
-    let grace = Duration::from_millis(core.config.borrow().node.shutdown_ms);
-    core.ready.begin_drain();
-    let shards = core.shards.borrow().clone();
-    let began_us = core.host.mono_us();
+    let grace = Duration::from_millis(core.config().node.shutdown_ms);
+    core.services.health.begin_drain(core);
+    let shards = core.shards();
+    let began_us = core.host().mono_us();
     let left = || {
-        let taken_us = core.host.mono_us().saturating_sub(began_us);
+        let taken_us = core.host().mono_us().saturating_sub(began_us);
         grace.saturating_sub(Duration::from_micros(taken_us))
     };
-    let is_retiring = || ankusa_fleet::get(core).is_some_and(|fleet| fleet.is_retiring());
+    let is_retiring = || {
+        core.services
+            .membership
+            .get()
+            .is_some_and(|fleet| fleet.is_retiring())
+    };
     let is_socket_kept = is_socket_stored && !is_retiring();
     let mut last_work = Vec::new();
     if core.is_serving() {
@@ -93,15 +98,15 @@ pub(super) async fn shut_down(
             let have_ended = || last_work.iter_mut().all(|work| work.have_attempts_ended());
             wait_until(core, left(), have_ended).await;
         }
-        let busy = &core.node.busy_cores;
+        let busy = &core.process.busy_cores;
         assert!(busy.fetch_sub(1, Ordering::SeqCst) > 0, "the core served");
         wait_until(core, left(), || busy.load(Ordering::SeqCst) == 0).await;
     }
     core.begin_stop();
-    uptime::get(&core.node).inspect(|uptime| uptime.set_stopped());
+    core.services.health.uptime().set_stopped();
     // A probe can still arrive on an open connection, and a 503 would make the balancer withhold hooks.
-    if !core.ready.stays_ready.get()
-        && let Some(ingest) = core.ingest.borrow().as_ref()
+    if !core.services.health.stays_ready(core)
+        && let Some(ingest) = core.ingest()
     {
         ingest.close();
     }
@@ -141,7 +146,7 @@ pub(super) async fn shut_down(
             true
         };
         let late = async {
-            core.host.sleep(left().max(DRAIN_TIMEOUT)).await;
+            core.host().sleep(left().max(DRAIN_TIMEOUT)).await;
             false
         };
         if !drained.or(late).await {
@@ -151,10 +156,10 @@ pub(super) async fn shut_down(
             ));
         }
     }
-    archive::wait_until_flushed(core).await;
-    if let Some(intake) = core.intake.as_ref().filter(|_| core.is_serving()) {
-        log_monitor::ask_head(intake, &*core.host).await;
-        takeover::wait_until_read(intake, &*core.host).await;
+    archive::wait_until_flushed(core, &core.services.events).await;
+    if let Some(intake) = core.intake().filter(|_| core.is_serving()) {
+        log_monitor::ask_head(intake, core.host()).await;
+        takeover::wait_until_read(intake, core.host()).await;
     }
     for shard in shards {
         if core.log.borrow().is_some() && !shard.commit.settle_marks(MARKS_TIMEOUT).await {
@@ -168,7 +173,7 @@ pub(super) async fn shut_down(
             faults.push(format!("shard {}: {error}", shard.id));
         }
     }
-    history::send_batches(core);
+    history::send_batches(core, &core.services.events);
     if let Some(log) = core.log.borrow_mut().take() {
         log.stop();
     }

@@ -5,19 +5,19 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 
 use ankusa_commit::rows::table;
 use ankusa_config::Config;
-use ankusa_cores::Core;
 use ankusa_jobs::backlog::{self, Backlog};
 use ankusa_operations::reload::data_dir;
 use ankusa_quarantine::by_source::{self, Quarantined};
 use ankusa_wal::TaskClass;
 
 use super::Node;
+use super::running::Running;
 
 impl Node<'_> {
     /// Warnings for the backlogs of sinks, and the quarantined hooks of sources, that are not
     /// configured. With `old`, only for those that this earlier configuration had.
     pub(super) fn removed_backlogs(&mut self, old: Option<&Config>) -> Vec<String> {
-        let parts = self.ask_cores(backlog::of_core);
+        let parts = self.ask_cores(|core| backlog::of_core(core));
         let Some((parts, mut quarantined)) = parts.and_then(|p| Some((p, self.quarantined()?)))
         else {
             return vec!["a core did not report its backlog in time; run `ankusa status`".into()];
@@ -41,7 +41,7 @@ impl Node<'_> {
             self.call(core, move |core| {
                 let counts = by_source::of_core(Rc::clone(core));
                 let answer = async move { drop(sender.send(counts.await)) };
-                core.host.start(TaskClass::Dispatch, answer);
+                core.host().start(TaskClass::Dispatch, answer);
             });
         }
         drop(sender);
@@ -118,7 +118,7 @@ impl Node<'_> {
     /// Runs `question` on every core, after the calls already sent. `None` if a core is too slow.
     pub(super) fn ask_cores<T: Send + 'static>(
         &mut self,
-        question: fn(&Core) -> T,
+        question: fn(&Running) -> T,
     ) -> Option<Vec<T>> {
         let (sender, receiver) = channel();
         for core in 0..self.cores {
@@ -131,13 +131,13 @@ impl Node<'_> {
 
     /// Waits for one answer from each core.
     fn collect_answers<T>(&mut self, receiver: &Receiver<T>) -> Option<Vec<T>> {
-        let (end, mut answers) = (self.state.system.now() + backlog::TIMEOUT, Vec::new());
+        let (end, mut answers) = (self.state.system().now() + backlog::TIMEOUT, Vec::new());
         while answers.len() < self.cores {
             self.watchdog.ping_if_due(&self.beats);
-            let left = end.checked_duration_since(self.state.system.now())?;
+            let left = end.checked_duration_since(self.state.system().now())?;
             match self
                 .state
-                .system
+                .system()
                 .recv_timeout(receiver, left.min(self.watchdog.tick()))
             {
                 Ok(answer) => answers.push(answer),
@@ -150,10 +150,10 @@ impl Node<'_> {
 }
 
 /// The waiting deliveries, dead letters and quarantined hooks of a core.
-fn count_undelivered(core: &Core) -> [u64; 3] {
+fn count_undelivered(core: &Running) -> [u64; 3] {
     let backlogs = backlog::of_core(core);
     let sum = |count: fn(&Backlog) -> u64| backlogs.iter().map(count).sum();
-    let shards = core.shards.borrow();
+    let shards = core.shards();
     let quarantined = shards
         .iter()
         .map(|shard| shard.store.state().table(table::QUARANTINE).len() as u64);
@@ -161,14 +161,14 @@ fn count_undelivered(core: &Core) -> [u64; 3] {
 }
 
 /// Those of the dead letters of a core that are mismatches.
-fn count_mismatches(core: &Core) -> u64 {
+fn count_mismatches(core: &Running) -> u64 {
     let of_shard = |state: &ankusa_wal::State| -> u64 {
         let sinks = state.names().iter();
         sinks
             .map(|name| state.sink_counts(name.sink).mismatches)
             .sum()
     };
-    let shards = core.shards.borrow();
+    let shards = core.shards();
     shards
         .iter()
         .map(|shard| of_shard(&shard.store.state()))

@@ -8,6 +8,7 @@ use super::consumers::BEHAVIORS;
 use super::process::Process;
 use super::setup::{DISCARD_AFTER_MS, File, PUBLISH_TIMEOUT_MS, REDIS_TIMEOUT_MS};
 use super::{RESCUE_AFTER_MS, World};
+use crate::node::running::Running;
 
 const ROUNDS: usize = 7;
 /// Long enough for a rescue to begin and end.
@@ -55,8 +56,13 @@ impl World {
             return;
         }
         (0..self.setup.nodes).for_each(|at| self.start(at, self.any_file()));
-        let has_backup =
-            |process: &&Rc<Process>| process.cores.borrow()[0].backups.newest().is_some();
+        let has_backup = |process: &&Rc<Process>| {
+            process.cores.borrow()[0]
+                .services
+                .backups
+                .newest()
+                .is_some()
+        };
         if !self
             .until(10_000, || {
                 self.serving().iter().filter(has_backup).count() == self.setup.nodes
@@ -71,9 +77,8 @@ impl World {
                 .await
                 .unwrap();
             // A node that the others have not listed yet reads the change from the settings log.
-            let has_source = |core: &Rc<ankusa_cores::Core>| {
-                core.config
-                    .borrow()
+            let has_source = |core: &Rc<Running>| {
+                core.config()
                     .managed
                     .get(source.tenant, source.name)
                     .is_some()

@@ -35,7 +35,8 @@ impl World {
                 .borrow_mut()
                 .push(previous_ms - MARGIN_MS..now_ms + MARGIN_MS);
         }
-        let answer = readiness::ask(&process.cores.borrow()[0]);
+        let core = process.cores.borrow()[0].clone();
+        let answer = readiness::ask(&core, &core.services.health);
         let poll = async {
             if !answer.await.ready {
                 world().count("unready");
@@ -48,7 +49,7 @@ impl World {
 impl Process {
     /// Whether each `unready` gap of this running process lies within a fault of its own disk or log.
     pub(super) fn was_unready_only_in_faults(&self) -> bool {
-        let record = self.cores.borrow()[0].node.gaps.record().clone();
+        let record = self.cores.borrow()[0].gaps().record().clone();
         let mut gaps = record.of_node().filter(|gap| gap.cause == Cause::Unready);
         gaps.all(|gap| subtract(gap.period(), self.faults.borrow().clone()).is_empty())
     }

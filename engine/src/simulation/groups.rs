@@ -155,7 +155,7 @@ impl World {
             let serving = world.serving();
             serving
                 .iter()
-                .filter(|p| p.cores.borrow()[0].backups.newest().is_some())
+                .filter(|p| p.cores.borrow()[0].services.backups.newest().is_some())
                 .count()
                 == configs.len()
         });
@@ -297,7 +297,7 @@ fn a_large_batch_that_was_refused_between_its_windows_is_no_duplicate() {
         let (world, consumers) = World::with_nodes(1, &resolver, &configs);
         let process = Rc::clone(&world.serving()[0]);
         let core = Rc::clone(&process.cores.borrow()[0]);
-        let shard = core.shards.borrow()[0].clone();
+        let shard = core.shards()[0].clone();
         let status = Rc::new(Cell::new(None));
         let request = provider::post_bytes(&core, "app", body.clone());
         let answered = Rc::clone(&status);
@@ -344,7 +344,7 @@ fn a_large_batch_arrives_as_its_elements_after_a_fault_between_its_windows() {
                 .spawn(async { super::world().send_until_accepted(body).await });
             let hooks = || {
                 let core = Rc::clone(&world.serving()[0].cores.borrow()[0]);
-                let shard = core.shards.borrow()[0].clone();
+                let shard = core.shards()[0].clone();
                 shard.store.state().counts().hooks
             };
             world.run_until("the first elements", || hooks() >= stored);
@@ -381,7 +381,7 @@ fn a_quiet_group_overtakes_a_backlog_after_each_fault() {
                 world.run_until("the whole backlog", || {
                     world.serving().iter().any(|process| {
                         let core = Rc::clone(&process.cores.borrow()[0]);
-                        let shard = core.shards.borrow()[0].clone();
+                        let shard = core.shards()[0].clone();
                         shard.store.state().counts().hooks > NOISY
                     })
                 });

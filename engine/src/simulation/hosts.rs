@@ -196,12 +196,15 @@ impl World {
         self.processes.borrow_mut().push(Rc::clone(&process));
         self.hosts[at].process.replace(Some(process));
         let system = System::simulated(Arc::new(handle));
+        let owners = crate::node::running::Owners::new(file.cores);
         for core in 0..file.cores {
+            let owners = owners.clone();
             let add =
-                move |core: &Rc<Core>| handle.process().cores.borrow_mut().push(Rc::clone(core));
+                move |core: &Rc<Core>| handle.process().cores.borrow_mut().push(owners.of(core));
             mesh.send_blocking(&system, core, Message::Call(Box::new(add)));
         }
         let machine = Machine {
+            owners,
             system: system.clone(),
             network: handle,
             is_socket_stored: handle.0.is_multiple_of(2),

@@ -4,7 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use ankusa_admin::Admin;
-use ankusa_cores::Network;
+use ankusa_fleet::peers::Network;
 use ankusa_net::client::CallError;
 use ankusa_net::web::WebService;
 use ankusa_wal::host::LocalFuture;
@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::process::{Handle, Process};
 use super::world;
+use crate::node::running::Running;
 
 impl Network for Handle {
     fn call(
@@ -50,12 +51,12 @@ impl Process {
         if request.headers().contains_key("x-amz-target") {
             return self.respond_to_pull(request).await;
         }
-        let is_admin_core = |core: &&Rc<ankusa_cores::Core>| core.index == 0 && core.is_open.get();
+        let is_admin_core = |core: &&Rc<Running>| core.index() == 0 && core.is_open();
         let core = self.cores.borrow().iter().find(is_admin_core).cloned()?;
         let admin = Rc::clone(
             self.admin
                 .borrow_mut()
-                .get_or_insert_with(|| Admin::new(&core)),
+                .get_or_insert_with(|| Admin::new(&core, &core.services)),
         );
         self.call(async move {
             let (head, body) = admin.call(request).await.into_parts();

@@ -17,6 +17,7 @@ use super::setup::{File, SKEWS_MS, Setup, http_sink};
 use super::stored::Stage;
 use super::tests::{on_executor, setting};
 use super::{World, provider, world};
+use crate::node::running::Running;
 
 pub(super) const SINK: &str = "in-order";
 const GROUPS: u64 = 3;
@@ -133,7 +134,7 @@ impl Site {
         let world = &self.world;
         world.start_with(0, file, self.config.clone());
         world.run_until("a backup", || {
-            let has_backup = |core: &Rc<ankusa_cores::Core>| core.backups.runs().2.number.is_some();
+            let has_backup = |core: &Rc<Running>| core.services.backups.runs().2.number.is_some();
             world
                 .serving()
                 .first()
@@ -316,7 +317,7 @@ fn shards_that_the_recovery_adds_keep_the_order() {
         world.lose(0);
         site.boot_with(small);
         let core = Rc::clone(&world.serving()[0].cores.borrow()[0]);
-        assert!(core.facts.shards < core.keeper.facts().shards);
+        assert!(core.shards_at_start() < core.store().facts().shards);
         drop(core);
         site.finish(90, &format!("seed {seed}"));
     });

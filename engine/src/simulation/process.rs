@@ -12,7 +12,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use ankusa_admin::Admin;
-use ankusa_cores::{Core, Event};
+use ankusa_cores::Event;
 use ankusa_fleet_dedupe::SimulatedRedis;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::disk::SimulatedDisk;
@@ -27,6 +27,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 use super::setup::File;
 use super::world;
+use crate::node::running::Running;
 
 const STACK_BYTES: usize = 2 << 20;
 
@@ -60,7 +61,7 @@ pub(super) struct Process {
     /// When it was first seen to serve.
     pub(super) served_ms: Cell<Option<u64>>,
     pub(super) events: Sender<Event>,
-    pub(super) cores: RefCell<Vec<Rc<Core>>>,
+    pub(super) cores: RefCell<Vec<Rc<Running>>>,
     pub(super) admin: RefCell<Option<Rc<Admin>>>,
     pub(super) is_dead: Cell<bool>,
     pub(super) ended_ms: Cell<Option<u64>>,
@@ -116,15 +117,7 @@ impl Process {
         }
         self.tasks.world().kill(&self.tasks);
         self.admin.take();
-        // These refer to their core, which a real process never frees.
-        for core in self.cores.take() {
-            drop((
-                core.ingest.take(),
-                core.shards.take(),
-                core.recovering.take(),
-            ));
-            drop((core.log.take(), core.way.take()));
-        }
+        self.cores.take();
     }
 
     /// Runs `work` as a task of this process. Returns `None` if the process ends first.

@@ -33,21 +33,21 @@ pub(super) fn post_bytes(
 ) -> impl Future<Output = ankusa_net::server::Response> + use<> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes());
     let signature = hex::encode(hmac::sign(&key, &body));
-    let now_s = core.host.wall_ms() / 1000;
+    let now_s = core.host().wall_ms() / 1000;
     let with_time = [format!("{now_s}.").as_bytes(), &body].concat();
     let for_stripe = hex::encode(hmac::sign(&key, &with_time));
     let head = format!(
         "POST {}/{source} HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\
          stripe-signature: t={now_s},v1={for_stripe}\r\n\
          x-request: {}\r\nx-hub-signature-256: sha256={signature}\r\n\r\n",
-        core.config.borrow().http.prefix,
+        core.config().http.prefix,
         body.len(),
         &signature[..16],
     );
     let request =
         ankusa_net::server::Request::of(head.into(), body.into(), ([127, 0, 0, 1], 40_000).into())
             .unwrap();
-    let ingest = core.ingest.borrow().clone().unwrap();
+    let ingest = core.ingest().unwrap();
     async move {
         match ingest.on_head(&request.head()) {
             HeadDecision::Body { admitted, .. } => ingest.handle(request, admitted).await,

@@ -1,8 +1,6 @@
 //! The calls of a pull consumer.
 
-use std::sync::Arc;
-
-use ankusa_admin::pull::{self, Port};
+use ankusa_admin::pull::{self};
 use ankusa_delivery::sinks::pull::signed;
 use ankusa_wal::Host;
 use base64::prelude::*;
@@ -24,7 +22,7 @@ impl Process {
         &self,
         request: http::Request<Bytes>,
     ) -> Option<http::Response<Bytes>> {
-        let port = Arc::clone(self.cores.borrow().first()?.service::<Arc<Port>>()?);
+        let port = self.cores.borrow().first()?.services.pull.clone()?;
         self.call(async move { pull::respond(&port, Some(request)).await })
             .await
     }

@@ -46,7 +46,7 @@ fn remaining(settings: &str) -> usize {
         assert_eq!([signed(0), signed(1)], [202, 502]);
         let head = "POST /webhooks/app HTTP/1.1\r\nhost: node\r\ncontent-length: 1\r\n\r\n";
         let stray = Request::of(head.into(), "x".into(), ([127, 0, 0, 1], 1).into()).unwrap();
-        let ingest = core.ingest.borrow().clone().unwrap();
+        let ingest = core.ingest().unwrap();
         let HeadDecision::Body { admitted, .. } = ingest.on_head(&stray.head()) else {
             panic!("the stray request is refused");
         };

@@ -94,7 +94,7 @@ impl World {
             return;
         }
         let last_backup = || {
-            let (_, ended, last) = winner.cores.borrow().first()?.backups.runs();
+            let (_, ended, last) = winner.cores.borrow().first()?.services.backups.runs();
             (ended > 0).then_some(last)
         };
         self.until(NOTICE_MS, || {

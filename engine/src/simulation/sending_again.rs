@@ -52,7 +52,11 @@ impl Site {
         let process = world.hosts[at].process().unwrap();
         world.run_until("a backup", || {
             world.serving().iter().any(|own| Rc::ptr_eq(own, &process))
-                && process.cores.borrow()[0].backups.newest().is_some()
+                && process.cores.borrow()[0]
+                    .services
+                    .backups
+                    .newest()
+                    .is_some()
         });
     }
 

@@ -50,12 +50,7 @@ impl World {
             self.back_up().await;
         }
         self.are_backups_slow.set(true);
-        let data_dir = process.cores.borrow()[0]
-            .config
-            .borrow()
-            .node
-            .data_dir
-            .clone();
+        let data_dir = process.cores.borrow()[0].config().node.data_dir.clone();
         let free_bytes = FREE_SEGMENTS * SEGMENT_BYTES * process.shards().len() as u64;
         process
             .device

@@ -53,7 +53,7 @@ impl Process {
         self.cores
             .borrow()
             .iter()
-            .flat_map(|core| core.shards.borrow().clone())
+            .flat_map(|core| core.shards())
             .collect()
     }
 
@@ -109,7 +109,7 @@ impl Process {
     /// Whether a core is releasing this hook from quarantine.
     pub(super) fn is_releasing(&self, id: HookId) -> bool {
         self.cores.borrow().iter().any(|core| {
-            let ingest = core.ingest.borrow();
+            let ingest = core.ingest();
             let quarantine = ingest
                 .as_ref()
                 .and_then(|ingest| ingest.services.quarantine.as_ref());

@@ -8,7 +8,6 @@ pub(super) mod rules;
 pub(super) mod sign_in;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use ankusa_net::types::{Request, StatusCode};
 use ankusa_net::web::LocalUser;
@@ -87,8 +86,8 @@ pub(super) fn forbidden(reason: impl Into<String>) -> Refused {
 impl Admin {
     /// Authenticates a request that is not from another node, and adds its [`Principal`].
     pub(super) async fn identify(&self, request: &mut Request<Bytes>) -> Result<(), Refused> {
-        let config = Arc::clone(&self.core.config.borrow());
-        let now_ms = self.core.host.steady_ms();
+        let config = self.core.config();
+        let now_ms = self.core.host().steady_ms();
         self.tickets.borrow_mut().resolve(request, now_ms);
         if let Some(&LocalUser(user)) = request.extensions().get() {
             let standing = self.local_users.standing(user);

@@ -58,7 +58,7 @@ impl Issuer {
             self.key_set(&oidc.jwt.keys),
             core.provider_fetch(config, true),
         );
-        let claims = bearer_claims(&oidc.jwt, token, &keys, &fetch, &*core.host as &dyn Host).await;
+        let claims = bearer_claims(&oidc.jwt, token, &keys, &fetch, core.host() as &dyn Host).await;
         self.has_failed.set(keys.has_failed());
         let reason = match claims {
             Some(Ok(claims)) => return principal(oidc, &claims),

@@ -132,8 +132,8 @@ impl Admin {
             let reason = "a link needs a credential, and a session needs the token of a link";
             return Err(Refused::bad("wrong_token_type").with("reason", reason));
         }
-        let config = self.core.config.borrow();
-        let now_ms = self.core.host.steady_ms();
+        let config = self.core.config();
+        let now_ms = self.core.host().steady_ms();
         let token = self.tickets.borrow_mut().issue(kind, request, now_ms)?;
         Ok(reply::ok(&api::SignIn {
             token,

@@ -37,7 +37,7 @@ struct Call<'a> {
 pub(super) async fn respond(admin: &Admin, mut request: Request<Bytes>) -> Result<Reply, Refused> {
     let identified = admin.identify(&mut request).await;
     let request = &request;
-    let config = Arc::clone(&admin.core.config.borrow());
+    let config = admin.core.config();
     let wants_native = request
         .headers()
         .get("x-ankusa-api")

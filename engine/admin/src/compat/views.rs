@@ -37,7 +37,7 @@ impl Call<'_> {
         if probe == "health" {
             return self.health().await;
         }
-        let ready = views::ready(&self.admin.core).await;
+        let ready = views::ready(&self.admin.core, &self.admin.services).await;
         Ok(reply::json_with(
             ready.status(),
             &json!({ "store": json_of::<Ready>(ready).await.store }),
@@ -114,7 +114,7 @@ impl Call<'_> {
                     tenant: Some(tenant),
                     ..Entries::default()
                 });
-                let list = reply::fill(&*self.admin.core.host, list, "entries", entries).await;
+                let list = reply::fill(self.admin.core.host(), list, "entries", entries).await;
                 return Ok(reply::json_text(StatusCode::OK, list));
             }
         }

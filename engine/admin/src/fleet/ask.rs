@@ -186,7 +186,7 @@ impl Asker<'_> {
             let list = |fleet: &Fleet| drop(fleet.registry.refresh(fleet, false));
             let _ = self
                 .fleet
-                .off_core(&*self.admin.core.host, LIST_TIMEOUT, list)
+                .off_core(self.admin.core.host(), LIST_TIMEOUT, list)
                 .await;
         }
         self.knows_peers = self.fleet.registry.has_listed();
@@ -210,21 +210,16 @@ impl Asker<'_> {
     /// The nodes that have left the fleet, and of whose history a search may lack a part.
     fn departed(&self, search: &Question) -> Vec<String> {
         let core = &self.admin.core;
-        let retention_ms = core
-            .config
-            .borrow()
-            .history
-            .retention_days
-            .saturating_mul(DAY_MS);
+        let retention_ms = core.config().history.retention_days.saturating_mul(DAY_MS);
         let since = search
             .query
             .get("since")
             .and_then(|text| time_ms(&text.as_str().into()));
         let since_ms = since
             .unwrap_or(0)
-            .max(core.host.wall_ms().saturating_sub(retention_ms));
+            .max(core.host().wall_ms().saturating_sub(retention_ms));
         // A clean stop copies the rest of the history to the archive.
-        let has_archive = core.config.borrow().archive.enabled;
+        let has_archive = core.config().archive.enabled;
         if has_archive && !crate::history::needs_history(&search.query_text()) {
             return Vec::new();
         }

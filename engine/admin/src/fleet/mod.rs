@@ -36,6 +36,7 @@ use super::access::rules;
 use super::input::{self, Query, invalid};
 use super::reply::{self, Refused, Reply};
 use super::routes::{self, Action, Route};
+use crate::Services;
 
 /// With the value `fleet`, this header is like `scope=fleet`, but routes and releases that have no
 /// such scope ignore it.
@@ -89,7 +90,7 @@ impl Admin {
         let request = completed.as_ref().unwrap_or(request);
         let (query, shared) = (
             request.uri().query().unwrap_or_default(),
-            ankusa_fleet::shared(&self.core),
+            self.services.membership.shared(),
         );
         let is_scope = |(key, _): (_, _)| key == "scope" || key == "node";
         if shared.is_none() && !form_urlencoded::parse(query.as_bytes()).any(is_scope) {
@@ -105,7 +106,7 @@ impl Admin {
             body: request.body().clone(),
             job: None,
         };
-        let own_id = self.core.config.borrow().store_prefix();
+        let own_id = self.core.config().store_prefix();
         let is_own = |scope: &Scope| !matches!(scope, Scope::Node(id) if *id != own_id);
         let Some(fleet) = shared else {
             return match is_own(&scope) {
@@ -150,7 +151,7 @@ impl Admin {
                 return asker.here(route, &names, &question).await;
             }
             Action::ReplayStart => {
-                let host = &self.core.host;
+                let host = self.core.host();
                 question.job = Some(ReplayId::mint(host.wall_ms(), host.random()));
             }
             // The settings log takes a pause to the other nodes.
@@ -232,7 +233,7 @@ impl Asker<'_> {
         if !(is_pause || is_setting) || !reply.status().is_success() {
             return Ok(reply);
         }
-        let not_applied = peers::synchronize(core).await;
+        let not_applied = peers::synchronize(core, &self.admin.services.membership).await;
         let (mut head, body) = ask::into_parts(reply).await;
         if let Ok(names) = HeaderValue::from_str(&not_applied.join(", "))
             && !not_applied.is_empty()
@@ -252,7 +253,7 @@ impl Asker<'_> {
     /// Refuses to delete a source for which another node has waiting deliveries, or may have.
     async fn check_no_deliveries(&self, names: &[&str]) -> Result<(), Refused> {
         let [tenant, source] = [0, 1].map(|at| names.get(at).copied().unwrap_or_default());
-        let config = std::sync::Arc::clone(&self.admin.core.config.borrow());
+        let config = self.admin.core.config();
         if !config.is_managed(tenant, source) {
             return Ok(());
         }
@@ -279,8 +280,11 @@ impl Asker<'_> {
     }
 }
 
-fn with_backups(core: &ankusa_cores::Core) -> Result<&std::sync::Arc<Fleet>, Refused> {
-    ankusa_fleet::get(core).ok_or_else(|| Refused::new(StatusCode::CONFLICT, "backup_disabled"))
+fn with_backups(services: &Services) -> Result<&std::sync::Arc<Fleet>, Refused> {
+    services
+        .membership
+        .get()
+        .ok_or_else(|| Refused::new(StatusCode::CONFLICT, "backup_disabled"))
 }
 
 impl From<SettingsError> for Refused {

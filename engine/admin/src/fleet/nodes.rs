@@ -19,6 +19,7 @@ use ankusa_wal::Host;
 use serde_json::{Map, Value};
 
 use super::with_backups;
+use crate::Services;
 use crate::audit::{AuditedAction, Caller, Trail};
 use crate::input::invalid;
 use crate::reply::{self, Refused, Reply};
@@ -29,11 +30,11 @@ const DRAIN_MS_DEFAULT: u64 = 60_000;
 const DRAIN_MS_MAX: u64 = 86_400_000;
 
 /// `GET /v1/fleet/nodes`. With `backups`, also searches the store for nodes without a heartbeat.
-pub(crate) async fn list(core: &Rc<Core>, backups: bool) -> Reply {
-    let Some(fleet) = ankusa_fleet::get(core) else {
-        return reply::ok(&cached(core));
+pub(crate) async fn list(core: &Rc<Core>, services: &Services, backups: bool) -> Reply {
+    let Some(fleet) = services.membership.get() else {
+        return reply::ok(&cached(core, services));
     };
-    let read = fleet.off_core(&*core.host, STORE_TIMEOUT, move |fleet| {
+    let read = fleet.off_core(core.host(), STORE_TIMEOUT, move |fleet| {
         let listed = fleet.registry.refresh(fleet, true);
         let mut error = listed.err().map(|error| error.to_string());
         if backups && error.is_none() {
@@ -61,11 +62,13 @@ pub(crate) async fn list(core: &Rc<Core>, backups: bool) -> Reply {
 }
 
 /// The nodes as of the last heartbeat. Sends no request.
-pub(crate) fn cached(core: &Core) -> Nodes {
-    ankusa_fleet::get(core)
+pub(crate) fn cached(core: &Core, services: &Services) -> Nodes {
+    services
+        .membership
+        .get()
         .map(|fleet| view(core, fleet, None))
         .unwrap_or_else(|| {
-            let node = core.config.borrow().store_prefix();
+            let node = core.config().store_prefix();
             let own = FleetNode {
                 id: node.clone(),
                 state: PeerState::Live.into(),
@@ -74,7 +77,7 @@ pub(crate) fn cached(core: &Core) -> Nodes {
             };
             Nodes {
                 node,
-                now: core.host.wall_ms(),
+                now: core.host().wall_ms(),
                 items: vec![own],
                 ..Nodes::default()
             }
@@ -85,7 +88,7 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
     let mut nodes = View::clone(&fleet.registry.view());
     let node = nodes.entry(fleet.id.clone()).or_default();
     node.heartbeat = own.or(node.heartbeat.take());
-    let retention_ms = core.intake.as_ref().and_then(|i| i.adapter.retention_ms());
+    let retention_ms = core.intake().and_then(|i| i.adapter.retention_ms());
     let is_live = |node: &&Node| node.state() == PeerState::Live;
     let live: Vec<_> = nodes
         .values()
@@ -97,7 +100,8 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
         let mut item = item(id, node, retention_ms);
         let reported = node.heartbeat.iter().flat_map(|beat| &beat.losses);
         let in_backup = node.rescue.iter().flat_map(|record| &record.earlier_losses);
-        item.losses = recent_losses::merge(reported.chain(in_backup).copied(), core.host.wall_ms());
+        item.losses =
+            recent_losses::merge(reported.chain(in_backup).copied(), core.host().wall_ms());
         if *id == fleet.id && item.state != PeerState::Retired {
             (item.state, item.silent_ms) = (PeerState::Live.into(), None);
         }
@@ -131,11 +135,11 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
     Nodes {
         node: fleet.id.clone(),
         shared: fleet.is_shared,
-        now: core.host.wall_ms(),
+        now: core.host().wall_ms(),
         items: items.collect(),
         error: fleet.registry.error(),
         erasures_error: fleet.erasures.error(),
-        settings: settings(fleet, &core.config.borrow()),
+        settings: settings(fleet, &core.config()),
         retirement: None,
     }
 }
@@ -235,8 +239,8 @@ fn settings(fleet: &Fleet, config: &Config) -> Option<SettingsLog> {
 }
 
 /// `POST /v1/fleet/sync`.
-pub(crate) async fn sync(core: &Rc<Core>) -> Result<Reply, Refused> {
-    let fleet = with_backups(core)?;
+pub(crate) async fn sync(core: &Rc<Core>, services: &Services) -> Result<Reply, Refused> {
+    let fleet = with_backups(services)?;
     fleet.registry.wake();
     fleet
         .settings
@@ -244,7 +248,7 @@ pub(crate) async fn sync(core: &Rc<Core>) -> Result<Reply, Refused> {
         .ok_or_else(no_log)?
         .sync(core)
         .await?;
-    Ok(reply::ok(&settings(fleet, &core.config.borrow())))
+    Ok(reply::ok(&settings(fleet, &core.config())))
 }
 
 fn no_log() -> Refused {
@@ -257,12 +261,13 @@ fn no_log() -> Refused {
 /// `POST /v1/fleet/rescues`, `/v1/fleet/retire` and `/v1/fleet/rejoin`.
 pub(crate) async fn change(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     action: Action,
     body: &Map<String, Value>,
 ) -> Result<Reply, Refused> {
-    let (fleet, host) = (with_backups(core)?, &*core.host);
+    let (fleet, host) = (with_backups(services)?, core.host());
     let id = match body.get("node").map(Value::as_str) {
         Some(Some(id)) if ankusa_fleet::is_node_id(id) => id.to_owned(),
         None if action != Action::FleetRescue => fleet.id.clone(),
@@ -321,16 +326,19 @@ pub(crate) async fn change(
         }
         Ok(())
     };
-    trail.run(core, caller, &audited, work).await?;
+    trail.run(core, services, caller, &audited, work).await?;
     if retires_itself {
         retire::begin(core, fleet, Duration::from_millis(drain_ms));
     }
-    Ok(reply::json_with(StatusCode::ACCEPTED, &cached(core)))
+    Ok(reply::json_with(
+        StatusCode::ACCEPTED,
+        &cached(core, services),
+    ))
 }
 
 /// Refuses to stop a node whose retirement could not complete.
 async fn check_peer(core: &Core, fleet: &std::sync::Arc<Fleet>) -> Result<(), Refused> {
-    let read = fleet.off_core(&*core.host, STORE_TIMEOUT, |fleet| {
+    let read = fleet.off_core(core.host(), STORE_TIMEOUT, |fleet| {
         fleet
             .registry
             .refresh(fleet, false)

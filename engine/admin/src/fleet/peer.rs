@@ -28,13 +28,13 @@ pub(crate) async fn respond(admin: &Admin, request: &Request<Bytes>) -> Option<R
         body: request.body(),
     };
     let unauthorized = Refused::new(StatusCode::UNAUTHORIZED, "unauthorized");
-    let fleet = ankusa_fleet::shared(&admin.core);
+    let fleet = admin.services.membership.shared();
     let Some((fleet, (claim, is_new))) =
         fleet.and_then(|f| Some((f, f.authenticate(header, message)?)))
     else {
         return Some(unauthorized.into());
     };
-    let has_token = admin.core.config.borrow().admin.token.is_some();
+    let has_token = admin.core.config().admin.token.is_some();
     let reply = match (
         decode(&claim, has_token).filter(|_| is_new),
         fleet.is_serving(),

@@ -51,18 +51,18 @@ impl Asker<'_> {
     /// Adds to the status of a fleet the gaps that no running node knows: those of departed nodes, and shared silences.
     pub(super) async fn add_gaps(&self, view: &mut Value) -> Option<()> {
         let core = &self.admin.core;
-        let since_ms = report::daily_since_ms(core.host.wall_ms());
+        let since_ms = report::daily_since_ms(core.host().wall_ms());
         let last_day = Scope {
             hours: hour_at(since_ms)..u32::MAX,
             wanted: Default::default(),
         };
         let has_departed = !ankusa_fleet::counts::departed(self.fleet, &last_day).is_empty();
-        let was_silent = core.node.gaps.record().has_since(Cause::Silence, since_ms);
+        let was_silent = core.gaps().record().has_since(Cause::Silence, since_ms);
         if !(has_departed || was_silent) || !view["scope"]["unanswered"][0].is_null() {
             return None;
         }
         let read = self.admin.read_report(self.request, "scope=fleet");
-        let (_, report) = ankusa_fleet::within(&*core.host, STATUS_TIMEOUT, read)
+        let (_, report) = ankusa_fleet::within(core.host(), STATUS_TIMEOUT, read)
             .await
             .ok()?
             .ok()?;
@@ -99,8 +99,14 @@ impl Asker<'_> {
         let request = question.to_request(self.request);
         let request = rules::confine(&request, route, &[])?;
         let query = Query::parse(request.uri().query().unwrap_or_default(), route.query)?;
-        let departed =
-            report::of_departed(&self.admin.core, self.fleet, &query, self.principal).await?;
+        let departed = report::of_departed(
+            &self.admin.core,
+            &self.admin.services,
+            self.fleet,
+            &query,
+            self.principal,
+        )
+        .await?;
         nodes.retain(|id| departed.iter().all(|(other, _)| other != id));
         let mut answers = self
             .ask(nodes.into_iter().map(|id| (id, question.clone())))

@@ -16,6 +16,7 @@ use ankusa_wal::HookId;
 use serde_json::Map;
 
 use super::search::stored_key;
+use crate::Services;
 use crate::access::Principal;
 use crate::input::{Query, invalid};
 use crate::invalid::invalid_because;
@@ -57,7 +58,7 @@ async fn unindexed_sources(core: &Core, selection: &Selection, who: &Principal) 
     let Some((name, _)) = &selection.field else {
         return found;
     };
-    let config = std::sync::Arc::clone(&core.config.borrow());
+    let config = core.config();
     for source in config.catalog().iter() {
         let id = source.id();
         if who.sees(id.tenant) && has_field(&source, selection, name) == Some(false) {
@@ -66,7 +67,7 @@ async fn unindexed_sources(core: &Core, selection: &Selection, who: &Principal) 
         if found.len() == UNINDEXED_MAX {
             break;
         }
-        ankusa_routing::yield_if_due(&*core.host).await;
+        ankusa_routing::yield_if_due(core.host()).await;
     }
     found
 }
@@ -79,7 +80,7 @@ pub(crate) fn compile(
     purpose: Purpose,
 ) -> Result<Search, Refused> {
     if let Some((name, _)) = &selection.field {
-        let config = core.config.borrow();
+        let config = core.config();
         let is_indexed = |source| has_field(&source, &selection, name) == Some(true);
         if !config.catalog().iter().any(is_indexed) {
             return Err(invalid_because(
@@ -117,18 +118,24 @@ pub(crate) fn needs_history(query: &str) -> bool {
 }
 
 /// Where a search reads unless its request says otherwise.
-pub(crate) fn usual_reach(core: &Core, selection: &Selection, purpose: Purpose) -> Reach {
+pub(crate) fn usual_reach(
+    core: &Core,
+    services: &Services,
+    selection: &Selection,
+    purpose: Purpose,
+) -> Reach {
     // A replay of the archive sends the hooks of all nodes, so an erasure covers them too. The archive does not
     // have their current state, and the nodes of a fleet divide it among themselves.
-    let is_alone = ankusa_fleet::shared(core).is_none();
+    let is_alone = services.membership.shared().is_none();
     match purpose == Purpose::Erase && is_alone && selection.state.is_none() {
         true => Reach::WithArchive(Writers::ALL),
-        false => Reach::WithArchive(ankusa_fleet::history_writers(core)),
+        false => Reach::WithArchive(services.membership.history_writers(core)),
     }
 }
 
 pub(crate) async fn events(
     core: &Rc<Core>,
+    services: &Services,
     query: &Query<'_>,
     who: &Principal,
 ) -> Result<Reply, Refused> {
@@ -142,7 +149,7 @@ pub(crate) async fn events(
     let selection = selection(query)?;
     let is_archived = query.flag("archived")?;
     let reach = match query.get("archived") {
-        None => usual_reach(core, &selection, purpose),
+        None => usual_reach(core, services, &selection, purpose),
         Some(_) if is_archived => Reach::Archive,
         Some(_) => Reach::Node,
     };
@@ -154,19 +161,21 @@ pub(crate) async fn events(
         .get("cursor")
         .map(|text| HookId::parse(text).ok_or_else(|| invalid("cursor")));
     let (cursor, limit) = (cursor.transpose()?, query.limit()?);
-    if !core.is_open.get() {
+    if !core.is_open() {
         // Hooks of a shard that is not open would be listed as unknown.
         return Err(Refused::unavailable("starting"));
     }
     let kept_since = match is_archived {
         true => None,
         false => Some(
-            history::status(core)
+            history::status(&services.events)
                 .ok_or(HistoryError::Disabled)?
                 .since_ms,
         ),
     };
-    let page = search.find(core, cursor, limit, TIME_LIMIT).await?;
+    let page = search
+        .find(core, &services.events, cursor, limit, TIME_LIMIT)
+        .await?;
     let view = Events {
         items: Vec::new(),
         next: page.next.map(|id| id.to_string()),
@@ -187,7 +196,7 @@ pub(crate) async fn events(
         kept_since,
         departed: Vec::new(),
     };
-    Ok(reply::page(&*core.host, &view, page.rows.into_iter().map(event)).await)
+    Ok(reply::page(core.host(), &view, page.rows.into_iter().map(event)).await)
 }
 
 fn event(row: Row) -> Event {

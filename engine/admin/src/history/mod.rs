@@ -15,6 +15,8 @@ use ankusa_net::types::StatusCode;
 use ankusa_wal::state::SINKS_PER_HOOK_MAX;
 use ankusa_wal::{HookId, Host};
 
+use crate::Services;
+
 pub(super) use self::events::{compile, events as list_events, needs_history, usual_reach};
 pub(super) use search::search;
 
@@ -42,13 +44,14 @@ const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// responses only to a caller who may read its content.
 pub(super) async fn show(
     core: &Rc<Core>,
+    services: &Services,
     id: &str,
     query: &Query<'_>,
     who: &Principal,
 ) -> Result<Reply, Refused> {
     let id = HookId::parse(id).ok_or_else(Refused::not_found)?;
     let with_body = query.flag("body")?;
-    let (mut view, body) = lookup(core, id, with_body, who).await?;
+    let (mut view, body) = lookup(core, services, id, with_body, who).await?;
     let mut archived_body = None;
     let may_be_archived = !matches!(view.state.as_str(), "erased" | "refused");
     if may_be_archived
@@ -56,7 +59,7 @@ pub(super) async fn show(
         && view.method.is_none()
         && (with_body || view.size.is_none())
     {
-        match archive::by_id(core, id, with_body).await {
+        match archive::by_id(core, services, id, with_body).await {
             Ok(Some(mut archived)) => {
                 archived_body = archived.body_base64.take();
                 view.add_archived(id, archived);
@@ -79,7 +82,7 @@ pub(super) async fn show(
         };
         return Ok(reply::ok(&unknown));
     }
-    let mut text = hooks::encode_with_body(&*core.host, &view, body).await;
+    let mut text = hooks::encode_with_body(core.host(), &view, body).await;
     // A body can be large and needs no escapes, so it bypasses the encoder.
     if let Some(body) = archived_body {
         text.pop();
@@ -99,7 +102,7 @@ pub(super) async fn list(
         core,
         (query.wanted()?, limit),
         |core, shard, (wanted, limit)| async move {
-            events(&*core.host, &shard, &wanted, limit, |_| true).await
+            events(core.host(), &shard, &wanted, limit, |_| true).await
         },
     );
     let mut newest = Vec::new();
@@ -107,26 +110,29 @@ pub(super) async fn list(
         newest.extend(more);
         newest.sort_by_key(|event| Reverse(event.order()));
         newest.truncate(limit);
-        core.host.yield_now().await;
+        core.host().yield_now().await;
     }
     let items = newest.into_iter().map(|event| redact(event, is_admin));
     let page = History {
         items: Vec::new(),
         history_since: complete_since(core).await?,
     };
-    Ok(reply::page(&*core.host, &page, items).await)
+    Ok(reply::page(core.host(), &page, items).await)
 }
 
 /// Everything that the shards know about a hook, and its body if requested and stored.
 async fn lookup(
     core: &Rc<Core>,
+    services: &Services,
     id: HookId,
     with_body: bool,
     who: &Principal,
 ) -> Result<(HookHistory, Option<Vec<u8>>), Refused> {
     // The disk first: later events are then in the store or in memory.
     let search = compile(core, Selection::of_ids([id].into()), who, Purpose::Lookup)?;
-    let mut found = search.find(core, None, 1, TIME_LIMIT).await?;
+    let mut found = search
+        .find(core, &services.events, None, 1, TIME_LIMIT)
+        .await?;
     if found.has_erased_id {
         return Ok((HookHistory::of_erased(id), None));
     }
@@ -135,7 +141,7 @@ async fn lookup(
         (id, with_body),
         |core, shard, (id, with_body)| async move {
             // The store first: a hook that leaves it meanwhile is in the history by then.
-            let stored = match hooks::find(&*core.host, &shard, id, with_body).await {
+            let stored = match hooks::find(core.host(), &shard, id, with_body).await {
                 Some((hook, body)) => Some((HookHistory::of_stored(id, hook), body)),
                 None => quarantine::find(&shard, id, with_body)
                     .await
@@ -144,7 +150,7 @@ async fn lookup(
             let any = Wanted::default();
             (
                 stored,
-                events(&*core.host, &shard, &any, SINKS_PER_HOOK_MAX, |entry| {
+                events(core.host(), &shard, &any, SINKS_PER_HOOK_MAX, |entry| {
                     entry.event.id == id
                 })
                 .await,
@@ -192,7 +198,7 @@ async fn lookup(
         .map(|event| redact(event, who.reads_content()))
         .collect();
     view.history_since = complete_since(core).await?;
-    view.kept_since = history::status(core).map(|status| status.since_ms);
+    view.kept_since = history::status(&services.events).map(|status| status.since_ms);
     Ok((view, body))
 }
 

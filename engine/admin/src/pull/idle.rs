@@ -18,18 +18,19 @@ use ankusa_routing::yield_if_due;
 use ankusa_wal::{Disk, Host, SinkNo};
 
 use super::Port;
+use crate::Services;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The hooks that one scan discards.
 const SCAN_ROWS_MAX: usize = 4096;
 
 /// Runs until the core stops.
-pub(super) async fn watch(core: Rc<Core>, port: Arc<Port>) {
-    let (host, mut logged) = (&*core.host, BTreeSet::new());
+pub(super) async fn watch(core: Rc<Core>, services: Services, port: Arc<Port>) {
+    let (host, mut logged) = (core.host(), BTreeSet::new());
     // Each check of the other nodes allows one scan.
     let mut used_checks = BTreeMap::new();
     while !core.is_stopping() {
-        let (config, shards) = (port.config(), core.shards.borrow().clone());
+        let (config, shards) = (port.config(), core.shards());
         for queue in port.queues.all() {
             for shard in &shards {
                 let Some(sink) = count(shard, &queue) else {
@@ -59,8 +60,8 @@ pub(super) async fn watch(core: Rc<Core>, port: Arc<Port>) {
             }
             yield_if_due(host).await;
         }
-        if core.index == 0 {
-            let warnings = super::warnings(&core);
+        if core.index() == 0 {
+            let warnings = super::warnings(&services);
             let key = |warning: &Problem| (warning.code, warning.subject.clone());
             for new in warnings.iter().filter(|own| !logged.contains(&key(own))) {
                 tracing::warn!(code = new.code.word(), "{} {}", new.message, new.advice);
@@ -117,9 +118,9 @@ impl<D: Disk> Pass<'_, D> {
             source: Some(name.source.clone()),
             sink: Some(name.sink.clone()),
         };
-        let oldest = waiting::oldest(&*core.host, self.shard, &wanted, SCAN_ROWS_MAX).await;
+        let oldest = waiting::oldest(core.host(), self.shard, &wanted, SCAN_ROWS_MAX).await;
         let before_ms = core
-            .host
+            .host()
             .expiry_ms()
             .saturating_sub(self.age.as_millis() as u64);
         let expired = Vec::from_iter(oldest.range(..(before_ms, 0)).map(|(_, row)| row.seq));
@@ -146,11 +147,11 @@ impl<D: Disk> Pass<'_, D> {
             hooks: hooks as u64,
             from_ms: times_ms().min().unwrap_or(0),
             until_ms: times_ms().max().unwrap_or(before_ms),
-            at_ms: core.host.wall_ms(),
+            at_ms: core.host().wall_ms(),
         };
         let row = [(Cause::Discarded(self.queue.name.clone()), dropped)].into();
         while drops::record(self.shard, &row).await.is_err() && !core.is_stopping() {
-            core.host.sleep(Duration::from_secs(1)).await;
+            core.host().sleep(Duration::from_secs(1)).await;
         }
     }
 }

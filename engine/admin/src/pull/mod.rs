@@ -33,6 +33,7 @@ use ankusa_ring::lock;
 use self::peers::Peers;
 use self::shards::Shards;
 use self::transport::Transport;
+use crate::Services;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -58,8 +59,8 @@ pub struct Port {
 }
 
 /// Does a core's work for the port, until the core stops.
-pub async fn watch(core: Rc<Core>, port: Arc<Port>) {
-    let idle = idle::watch(Rc::clone(&core), Arc::clone(&port));
+pub async fn watch(core: Rc<Core>, services: Services, port: Arc<Port>) {
+    let idle = idle::watch(Rc::clone(&core), services.clone(), Arc::clone(&port));
     futures_lite::future::or(port.shards.serve(&core), idle).await;
 }
 

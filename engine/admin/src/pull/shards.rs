@@ -52,15 +52,10 @@ impl Shards {
     /// Handles the requests for the shards of a core, until it is dropped.
     pub(super) async fn serve(&self, core: &Core) {
         let (sender, mut requests) = mpsc::channel::<Request>(REQUESTS_MAX);
-        lock(&self.0).extend(
-            core.shards
-                .borrow()
-                .iter()
-                .map(|shard| (shard.id, sender.clone())),
-        );
+        lock(&self.0).extend(core.shards().iter().map(|shard| (shard.id, sender.clone())));
         futures_util::stream::poll_fn(|cx| requests.poll_recv(cx))
             .for_each_concurrent(REQUESTS_MAX, |(queue, request, reply)| async move {
-                yield_if_due(&*core.host).await;
+                yield_if_due(core.host()).await;
                 let result = settle(core, &queue, &request).await;
                 let _ = reply.send(result.unwrap_or_else(|| request.without_message()));
             })
@@ -75,8 +70,7 @@ async fn settle(
     request: &Settlement,
 ) -> Option<Result<(), LeaseError>> {
     let shard = core
-        .shards
-        .borrow()
+        .shards()
         .iter()
         .find(|shard| shard.id == request.receipt.shard)
         .cloned()?;

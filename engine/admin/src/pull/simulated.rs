@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use ankusa_config::Config;
-use ankusa_cores::{Network, Outside};
+use ankusa_cores::Outside;
+use ankusa_fleet::peers::Network;
 use ankusa_runtime::system::System;
 use ankusa_wal::TaskClass;
 use bytes::Bytes;

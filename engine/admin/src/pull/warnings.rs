@@ -1,22 +1,21 @@
 //! The conditions of pull queues that need an operator.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ankusa_cores::Core;
 use ankusa_delivery::sinks::pull::{Queue, idle_time};
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_ring::lock;
 use ankusa_runtime::advice::Advice;
 
 use super::Port;
+use crate::Services;
 
 /// Busy consumers can reach the limit on leases for a moment.
 const BLOCKED_TIME: Duration = Duration::from_secs(2);
 const START_CONSUMER: &str = "Start the consumer, or remove the sink if it is no longer needed.";
 
-pub(crate) fn warnings(core: &Core) -> Vec<Problem> {
-    let Some(port) = core.service::<Arc<Port>>() else {
+pub(crate) fn warnings(services: &Services) -> Vec<Problem> {
+    let Some(port) = &services.pull else {
         return Vec::new();
     };
     let (now, mut all) = (port.queues.clock.now(), port.peers.warnings());

@@ -13,6 +13,7 @@ use ankusa_problems::is_in_name;
 use ankusa_wal::Host;
 use serde_json::{Map, Value, json};
 
+use crate::Services;
 use crate::audit::{AuditedAction, Caller, Trail};
 use crate::input::invalid;
 use crate::invalid::invalid_because;
@@ -42,6 +43,7 @@ pub(super) fn stored(core: &Core) -> BTreeMap<String, u64> {
 /// `POST /v1/status/acknowledgements`.
 pub(crate) async fn acknowledge(
     core: &Rc<Core>,
+    services: &Services,
     trail: &Trail,
     caller: &Caller,
     body: &Map<String, Value>,
@@ -54,7 +56,7 @@ pub(crate) async fn acknowledge(
     let for_ms = for_ms
         .filter(|ms| *ms <= DURATION_MS_MAX)
         .ok_or_else(|| invalid("for_ms"))?;
-    let now_ms = core.host.wall_ms();
+    let now_ms = core.host().wall_ms();
     let until = (for_ms > 0).then_some(now_ms + for_ms);
     let others = stored(core).into_iter().filter(|(other, _)| other != id);
     // An acknowledgement of the code alone would otherwise still cover the problem.
@@ -84,9 +86,11 @@ pub(crate) async fn acknowledge(
         before: None,
         after: json!({ "until": until }),
     };
-    let commit = async |core| settings::commit(&core, proposal, Batch::default()).await;
-    let work = async { Ok(settings::detached(core, commit).await?) };
-    trail.run(core, caller, &audited, work).await?;
+    let commit = async |core, membership| {
+        settings::commit(&core, &membership, proposal, Batch::default()).await
+    };
+    let work = async { Ok(settings::detached(core, &services.membership, commit).await?) };
+    trail.run(core, services, caller, &audited, work).await?;
     Ok(reply::ok(&Acknowledgement {
         id: id.into(),
         until,

@@ -1,21 +1,23 @@
 //! Reports an archive that competes with the WAL for the data volume.
 
 use ankusa_config::Config;
-use ankusa_cores::Core;
-use ankusa_events::archive::{Archive, DAY_MS, VolumeUsage};
+use ankusa_events::archive::{DAY_MS, VolumeUsage};
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::text::{size, time};
+
+use crate::Services;
 
 const MORE_SPACE: &str = "Move archive.store to another volume or a bucket, enlarge the volume, or lower archive.retention_days, which deletes older bodies.";
 /// Deleting a smaller archive would not help.
 const REPORTED_BYTES_MIN: u64 = 1 << 20;
 
-pub(super) fn usage(core: &Core) -> Option<VolumeUsage> {
-    core.service::<Archive>()?.volume_usage()
+pub(super) fn usage(services: &Services) -> Option<VolumeUsage> {
+    services.events.archive().volume_usage()
 }
 
-pub(super) fn problems(core: &Core, config: &Config, now_ms: u64) -> Vec<Problem> {
-    let both = usage(core).map(|usage| [filling(usage, config), evicted(usage, config, now_ms)]);
+pub(super) fn problems(services: &Services, config: &Config, now_ms: u64) -> Vec<Problem> {
+    let both =
+        usage(services).map(|usage| [filling(usage, config), evicted(usage, config, now_ms)]);
     both.into_iter().flatten().flatten().collect()
 }
 

@@ -14,7 +14,7 @@ use super::sinks::SinkRow;
 pub(super) async fn tenants(core: &Core, active: &[(SinkId, SinkRow)]) -> Vec<TenantAtQuota> {
     let (mut seen, mut full) = (BTreeSet::new(), Vec::new());
     for (SinkId { tenant, .. }, _) in active {
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
         if !seen.insert(tenant) {
             continue;
         }
@@ -38,7 +38,7 @@ pub(super) async fn tenants(core: &Core, active: &[(SinkId, SinkRow)]) -> Vec<Te
 /// The id and error of each running job whose last step failed on this core.
 pub(super) fn replays(core: &Core) -> Vec<(String, String)> {
     let mut blocked = Vec::new();
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let state = shard.store.state();
         for (_, part) in parts(&state).filter(|(_, part)| part.state == ReplayState::Running) {
             blocked

@@ -7,7 +7,7 @@ use ankusa_api::Status;
 use ankusa_config::sharing::{NODE_DEDUPE, NODE_DEDUPE_STEP};
 use ankusa_health::traffic::Report;
 use ankusa_jobs::drops::{self, Cause, Dropped};
-use ankusa_problems::{CertificateProblem, Code, Listed, Problem, Set, Subject};
+use ankusa_problems::{Code, Listed, Problem, Set, Subject};
 use ankusa_quarantine::by_source::Quarantined;
 use ankusa_ring::lock;
 use ankusa_routing::yield_if_due;
@@ -36,17 +36,14 @@ pub(super) struct Inputs {
 }
 
 pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Listed> {
-    let (core, host, now_ms) = (&admin.core, &*admin.core.host, view.now);
-    let (config, registry) = (
-        Arc::clone(&core.config.borrow()),
-        core.observer.metrics.registry(),
-    );
-    let nodes = crate::fleet::nodes::cached(core);
+    let (core, host, now_ms) = (&admin.core, admin.core.host(), view.now);
+    let (config, registry) = (core.config(), core.registry());
+    let nodes = crate::fleet::nodes::cached(core, &admin.services);
     let mut acknowledged = acknowledged::stored(core);
     acknowledged.retain(|_, until_ms| *until_ms > now_ms);
     let mut set = Set::new(view.tenants.clone(), acknowledged);
 
-    let acme = core.node.services.get::<CertificateProblem>();
+    let acme = admin.services.certificate_problem.as_ref();
     set.extend(acme.and_then(|problem| lock(&problem.0).clone()));
     set.extend(problems::find(
         view,
@@ -56,7 +53,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         },
         capacity::nearest_limit(
             &config,
-            ankusa_health::memory::problem(core).is_some(),
+            admin.services.health.memory().problem().is_some(),
             |metric| registry.total(metric, 0),
         ),
         |metric| match metric {
@@ -66,25 +63,39 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
         },
     ));
     set.extend(restart::problem(view, &config));
-    set.extend(ankusa_health::uptime::get(&core.node).and_then(|uptime| uptime.clock_problem()));
+    set.extend(admin.services.health.uptime().clock_problem());
     set.extend(host_loss::problems(view));
     set.extend(ankusa_backup::log_trim::problem(core));
-    set.extend(ankusa_operations::erasure::bytes::problem(core));
+    set.extend(ankusa_operations::erasure::bytes::problem(
+        core,
+        &admin.services.erasures,
+    ));
     set.extend(admin.issuer.problem(&config));
     set.extend(super::credentials::problems(&config, now_ms));
-    let fleet_state = ankusa_fleet::get(core).map(Arc::as_ref);
+    let fleet_state = admin.services.membership.get().map(Arc::as_ref);
     set.extend(super::guessable_keys::problem(&config, fleet_state));
-    set.extend(history::problems(core));
-    set.extend(loss::problems(core, &nodes));
+    set.extend(history::problems(&admin.services));
+    set.extend(loss::problems(core, &admin.services, &nodes));
     set.extend(fleet::problem(registry, now_ms));
     set.extend(fleet::lapsed_leases(registry, &config));
     // If memory limits the backlog, raising `wal.max_live_hooks` is no remedy.
-    set.extend(ankusa_health::memory::problem(core).or_else(|| capacity::backlog(view, &config)));
-    set.extend(super::archive::problems(core, &config, now_ms));
-    set.extend(capacity::history(view, history::peak_bytes(core), &config));
+    set.extend(
+        admin
+            .services
+            .health
+            .memory()
+            .problem()
+            .or_else(|| capacity::backlog(view, &config)),
+    );
+    set.extend(super::archive::problems(&admin.services, &config, now_ms));
+    set.extend(capacity::history(
+        view,
+        history::peak_bytes(&admin.services),
+        &config,
+    ));
     set.extend(capacity::dedupe(inputs.evicted, &config, now_ms));
     set.extend(
-        risk::placement(core)
+        risk::placement(&admin.services)
             .problems(&config)
             .into_iter()
             .map(|(_, problem)| problem),
@@ -137,27 +148,31 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(super::near_misses::problems(core, &config, now_ms).await);
     report_many(host, &mut set, traffic::problems(&inputs.traffic)).await;
     report_many(host, &mut set, inputs.of_cores).await;
-    report_many(host, &mut set, crate::pull::warnings(core)).await;
+    report_many(host, &mut set, crate::pull::warnings(&admin.services)).await;
     for worker in admin.backfills.workers() {
         set.extend(backfill::problems(&worker, host));
     }
 
     set.extend(crate::fleet::problems::find(&nodes));
-    if let Some(fleet) = ankusa_fleet::get(core) {
+    if let Some(fleet) = admin.services.membership.get() {
         set.extend(crate::fleet::problems::last_node(fleet));
         set.extend(fleet.configuration.problems());
         set.extend(ankusa_fleet::owner::problem(fleet));
     }
     set.extend(
-        core.intake
-            .as_deref()
+        core.intake()
+            .map(|intake| &**intake)
             .and_then(super::intake::missing_replicas),
     );
     // Last, because it leaves out the gaps that other problems show.
     let of_gaps = super::missed::problems(admin, view, &inputs.traffic, &set).await;
     report_many(host, &mut set, of_gaps).await;
     let mut all = set.into_sorted();
-    if let Some(intake) = core.intake.as_deref().filter(|_| view.tenants.is_none()) {
+    if let Some(intake) = core
+        .intake()
+        .map(|intake| &**intake)
+        .filter(|_| view.tenants.is_none())
+    {
         super::intake::explain(intake, &mut all);
     }
     super::credentials::advise(&config, &mut all);
@@ -171,7 +186,7 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     }
     ankusa_problems::causes::link(
         &mut all,
-        &super::circumstances::of(core, &config, view).await,
+        &super::circumstances::of(core, &admin.services, &config, view).await,
     );
     all
 }

@@ -11,18 +11,27 @@ use ankusa_problems::Subject;
 use ankusa_problems::causes::Circumstances;
 use ankusa_routing::yield_if_due;
 
-pub(super) async fn of(core: &Core, config: &Config, view: &Status) -> Circumstances {
+use crate::Services;
+
+pub(super) async fn of(
+    core: &Core,
+    services: &Services,
+    config: &Config,
+    view: &Status,
+) -> Circumstances {
     let mut servers_down = BTreeMap::new();
     for sink in &view.sinks {
         servers_down
             .extend(server_down(config, sink).map(|server| (Subject::sink(sink.names()), server)));
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     let kind = |key| config.store(key).as_ref().map(discriminant);
     Circumstances {
         has_bucket_log: config.has_bucket_log(),
         has_one_store: kind("archive.store") == kind("backup.store"),
-        is_peer_behind: ankusa_fleet::shared(core)
+        is_peer_behind: services
+            .membership
+            .shared()
             .is_some_and(|fleet| configuration::is_peer_behind(fleet)),
         servers_down,
     }

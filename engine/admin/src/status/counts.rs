@@ -8,7 +8,7 @@ use ankusa_runtime::names::SinkId;
 /// The differences in this core's shards.
 pub(super) fn problems(core: &Core) -> Vec<Problem> {
     let mut found = Vec::new();
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         for ((name, sink), count) in shard.differences.borrow().iter() {
             let (tenant, source) = name.split_once('/').unwrap_or_default();
             let names = SinkId::new(tenant, source, sink.as_str());

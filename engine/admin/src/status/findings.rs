@@ -4,11 +4,11 @@
 
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use ankusa_api::{Finding, FleetNode, Nodes, Verdict};
+use ankusa_backup::Conflict;
 use ankusa_cores::ingest::{DUPLICATES, REFUSED};
-use ankusa_cores::{Conflict, Core, ask};
+use ankusa_cores::{Core, ask};
 use ankusa_fleet::Fleet;
 use ankusa_health::counts::{Scope, Sum};
 use ankusa_host_loss::lost_periods::MARGIN_MS;
@@ -23,6 +23,7 @@ use ankusa_wal::Host;
 use ankusa_wal::state::tally::{HOUR_MS, WAITING};
 
 use super::{CORE_TIMEOUT, PROBLEMS_MAX, loss, mismatches, quarantine, traffic};
+use crate::Services;
 use crate::access::Principal;
 use crate::fleet::{nodes, problems};
 use crate::reply::Refused;
@@ -32,11 +33,16 @@ fn period_ms(scope: &Scope) -> Range<u64> {
 }
 
 /// The findings about this node and the others for the period of `scope`.
-pub(crate) async fn of_nodes(core: &Core, who: &Principal, scope: &Scope) -> Vec<Finding> {
+pub(crate) async fn of_nodes(
+    core: &Core,
+    services: &Services,
+    who: &Principal,
+    scope: &Scope,
+) -> Vec<Finding> {
     let period = period_ms(scope);
-    let mut found = Vec::from_iter(search_store(core).await);
-    let nodes = nodes::cached(core);
-    for (loss, problem) in loss::all(core, &nodes) {
+    let mut found = Vec::from_iter(search_store(core, services).await);
+    let nodes = nodes::cached(core, services);
+    for (loss, problem) in loss::all(core, services, &nodes) {
         let is_unlikely = loss.after_clean_stop || (loss.only_quarantined && !loss.is_likely);
         found.push((
             if is_unlikely {
@@ -49,7 +55,7 @@ pub(crate) async fn of_nodes(core: &Core, who: &Principal, scope: &Scope) -> Vec
     }
     found.extend(problems::others(&nodes).filter_map(of_rescue));
     found.extend(of_peers(&nodes));
-    found.extend(of_backups(core));
+    found.extend(of_backups(services));
     found.extend(of_takeover(core));
     found.retain(|(_, problem)| {
         problem
@@ -61,18 +67,24 @@ pub(crate) async fn of_nodes(core: &Core, who: &Principal, scope: &Scope) -> Vec
         .into_iter()
         .filter_map(|(verdict, problem)| view(who, &nodes.node, verdict, problem))
         .chain(
-            of_configuration(core, who, &nodes.node).filter(|_| period.end > core.host.wall_ms()),
+            of_configuration(core, services, who, &nodes.node)
+                .filter(|_| period.end > core.host().wall_ms()),
         )
         .collect()
 }
 
 /// While the file lacks a source or sink, the node cannot tell whether that is intended.
-fn of_configuration(core: &Core, who: &Principal, own_id: &str) -> Option<Finding> {
-    let missing = lock(&core.node.gaps.missing).clone();
+fn of_configuration(
+    core: &Core,
+    services: &Services,
+    who: &Principal,
+    own_id: &str,
+) -> Option<Finding> {
+    let missing = lock(&core.gaps().missing).clone();
     if missing.sources.is_empty() && missing.sinks_of.is_empty() {
         return None;
     }
-    let mut problems = ankusa_fleet::get(core)?.configuration.problems();
+    let mut problems = services.membership.get()?.configuration.problems();
     let problem = problems.find(|own| own.code.effect() != Effect::Harmless)?;
     Some(Finding {
         verdict: Verdict::Delivered,
@@ -133,11 +145,11 @@ fn view(who: &Principal, own_id: &str, verdict: Verdict, problem: Problem) -> Op
 }
 
 /// Updates the list of nodes without a heartbeat. If the store does not answer, an earlier list is used.
-async fn search_store(core: &Core) -> Option<(Verdict, Problem)> {
-    let fleet = ankusa_fleet::get(core)?;
+async fn search_store(core: &Core, services: &Services) -> Option<(Verdict, Problem)> {
+    let fleet = services.membership.get()?;
     if fleet.is_search_current() != Some(true) {
         let search = |fleet: &Fleet| drop(fleet.registry.search(fleet));
-        let _ = fleet.off_core(&*core.host, CORE_TIMEOUT, search).await;
+        let _ = fleet.off_core(core.host(), CORE_TIMEOUT, search).await;
     }
     let problem = Problem::warning(
         Code::BackupFailed,
@@ -217,7 +229,7 @@ fn of_peers(nodes: &Nodes) -> impl Iterator<Item = (Verdict, Problem)> {
 }
 
 fn of_takeover(core: &Core) -> Option<(Verdict, Problem)> {
-    core.intake.as_ref()?.log.overlap.is_superseded().then(|| {
+    core.intake()?.log.overlap.is_superseded().then(|| {
         let problem = Problem::error(
             Code::IntakeUnavailable,
             Subject::Node,
@@ -266,8 +278,8 @@ pub(crate) fn of_traffic(
 }
 
 /// The backups of this node's ID that hold hooks which its store lacks.
-fn of_backups(core: &Core) -> impl Iterator<Item = (Verdict, Problem)> {
-    let stores = std::iter::once(&core.backups).chain(core.backups.secondary());
+fn of_backups(services: &Services) -> impl Iterator<Item = (Verdict, Problem)> {
+    let stores = std::iter::once(&services.backups).chain(services.backups.secondary());
     stores.filter_map(|store| {
         let (.., last) = store.runs();
         let verdict = match last.conflict? {
@@ -305,7 +317,7 @@ pub(crate) async fn of_sources(
     for answer in answers.await {
         stored.extend(answer?);
     }
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let mut found = Vec::new();
     for (cause, dropped) in drops::sum(stored) {
         if let Cause::Mismatched(names, digest) = &cause

@@ -56,7 +56,7 @@ pub(super) fn of_source(
 
 /// The groups of the sinks in this core's shards.
 pub(super) fn of_core(core: &Core) -> Vec<GroupStatus> {
-    let shards = core.shards.borrow();
+    let shards = core.shards();
     Vec::from_iter(shards.iter().flat_map(|own| own.dispatch.group_status()))
 }
 

@@ -1,27 +1,27 @@
 //! Reports the history on disk, and the deletion of old archive objects.
 
 use ankusa_api::HistoryStatus;
-use ankusa_cores::Core;
-use ankusa_events::archive::Archive;
 use ankusa_events::history;
 use ankusa_problems::{Code, Problem, Subject};
 
-pub(super) fn view(core: &Core) -> Option<HistoryStatus> {
-    history::status(core).map(|status| HistoryStatus {
+use crate::Services;
+
+pub(super) fn view(services: &Services) -> Option<HistoryStatus> {
+    history::status(&services.events).map(|status| HistoryStatus {
         disk_bytes: status.disk_bytes,
         kept_since: status.since_ms,
     })
 }
 
-pub(super) fn peak_bytes(core: &Core) -> u64 {
-    history::status(core).map_or(0, |status| status.peak_bytes)
+pub(super) fn peak_bytes(services: &Services) -> u64 {
+    history::status(&services.events).map_or(0, |status| status.peak_bytes)
 }
 
-pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
-    let status = history::status(core).unwrap_or_default();
+pub(super) fn problems(services: &Services) -> impl Iterator<Item = Problem> + use<> {
+    let status = history::status(&services.events).unwrap_or_default();
     let found = [
         (
-            history::traces(core).and_then(|traces| traces.error()),
+            history::traces(&services.events).and_then(|traces| traces.error()),
             Code::TracesFailing,
             "Traces are not exported",
             "Check the collector and the OTEL_EXPORTER_OTLP variables. Hooks are not affected.",
@@ -33,7 +33,7 @@ pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
             "Free disk space outside the data directory, or check its permissions. Hooks are still accepted and delivered.",
         ),
         (
-            history::indexes(core)
+            history::indexes(&services.events)
                 .iter()
                 .find_map(|index| index.error()),
             Code::IndexFailing,
@@ -47,7 +47,7 @@ pub(super) fn problems(core: &Core) -> impl Iterator<Item = Problem> + use<> {
             "Check that archive.store is reachable and writable. The node keeps retrying.",
         ),
         (
-            (core.service::<Archive>()).and_then(|archive| archive.retention_error.get()),
+            services.events.archive().retention_error.get(),
             Code::ArchiveRetentionFailing,
             "Old objects are not deleted from the archive",
             "Check that the node may list and delete objects in archive.store. The node keeps retrying.",

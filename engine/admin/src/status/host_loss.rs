@@ -10,6 +10,7 @@ use ankusa_problems::{Code, Problem, Subject};
 use ankusa_quarantine::unprotected;
 
 use super::CORE_TIMEOUT;
+use crate::Services;
 
 /// The findings of the cores that responded.
 #[derive(Default)]
@@ -19,14 +20,18 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) async fn gather(core: &Rc<Core>) -> Report {
-        let answers = ask::every_core(core, CORE_TIMEOUT, |core| {
-            Box::pin(async move {
-                let shards = core.shards.borrow();
-                let jobs = shards.iter().flat_map(|s| restored::jobs(&s.store.state()));
-                let ids: Vec<_> = jobs.map(|id| id.to_string()).collect();
-                (unprotected::count(&core), ids)
-            })
+    pub(super) async fn gather(core: &Rc<Core>, services: &Services) -> Report {
+        let answers = ask::every_core(core, CORE_TIMEOUT, {
+            let services = services.clone();
+            move |core| {
+                let services = services.clone();
+                Box::pin(async move {
+                    let shards = core.shards();
+                    let jobs = shards.iter().flat_map(|s| restored::jobs(&s.store.state()));
+                    let ids: Vec<_> = jobs.map(|id| id.to_string()).collect();
+                    (unprotected::count(&core, &services.backups), ids)
+                })
+            }
         });
         let mut report = Report::default();
         for (not_backed_up, ids) in answers.await.into_iter().flatten() {

@@ -8,17 +8,22 @@ use ankusa_runtime::advice::Advice;
 use ankusa_runtime::states::PeerState;
 use ankusa_runtime::text::time;
 
+use crate::Services;
 use crate::fleet::problems::{LIKELY_LOSS, others};
 
 /// A planned replacement is no problem; only the report mentions it.
-pub(super) fn problems(core: &Core, nodes: &Nodes) -> impl Iterator<Item = Problem> {
-    let found = all(core, nodes).into_iter();
+pub(super) fn problems(
+    core: &Core,
+    services: &Services,
+    nodes: &Nodes,
+) -> impl Iterator<Item = Problem> {
+    let found = all(core, services, nodes).into_iter();
     found.filter_map(|(loss, problem)| (!loss.after_clean_stop).then_some(problem))
 }
 
 /// The recent losses of this node, and of the nodes that no longer report their own.
-pub(super) fn all(core: &Core, nodes: &Nodes) -> Vec<(RecentLoss, Problem)> {
-    let own = recent_losses::of_core(core);
+pub(super) fn all(core: &Core, services: &Services, nodes: &Nodes) -> Vec<(RecentLoss, Problem)> {
+    let own = recent_losses::of_core(core, &services.losses);
     let mut found = Vec::from_iter(
         own.iter()
             .map(|loss| (*loss, problem(loss, &nodes.node, true))),

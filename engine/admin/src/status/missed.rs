@@ -34,31 +34,25 @@ pub(super) async fn problems(
     others: &Set,
 ) -> Vec<Problem> {
     let core = &admin.core;
-    let config = core.config.borrow().clone();
+    let config = core.config();
     let times = Times::of(admin, view);
-    let record = core.node.gaps.record().clone();
+    let record = core.gaps().record().clone();
     let last_day = report::daily_since_ms(view.now)..u64::MAX;
     let node = gaps::Node {
-        id: ankusa_fleet::get(core).map(|fleet| &*fleet.id),
+        id: admin.services.membership.get().map(|fleet| &*fleet.id),
         ran_until_ms: view.now,
         traffic: Some(traffic),
     };
-    let intended = |path: &str| {
-        Some(
-            core.ingest
-                .borrow()
-                .as_ref()?
-                .sources()
-                .intended(path.as_bytes()),
-        )
-    };
+    let intended = |path: &str| Some(core.ingest()?.sources().intended(path.as_bytes()));
     let shown = Shown::by(others.iter(), intended);
     // A tenant sees no problem of the node, so it gets all gaps by source.
     let sees_node = view.tenants.is_none();
     let mut affected = Vec::new();
     let mut of_node = Vec::new();
     let mut quiet = Vec::new();
-    for (rule, expect_every_ms) in gaps::sources(core, node, &record, &last_day).await {
+    for (rule, expect_every_ms) in
+        gaps::sources(core, &admin.services, node, &record, &last_day).await
+    {
         // Any client can choose the name of a source that does not exist.
         let mut notified = Vec::new();
         if sees_node && config.has_source(&rule.names.tenant, &rule.names.source) {
@@ -93,7 +87,7 @@ pub(super) async fn problems(
                 .map(|own| warnings::of_source(own, last_day.start)),
         );
         affected.push((rule.names.full_name(), notified));
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     let mut found = outages(admin, view, &affected).await;
     // Without a WAL, there is no daily check.
@@ -118,7 +112,7 @@ async fn outages(
     let mut all = Vec::new();
     for (_, periods) in affected {
         all = join([all, periods.clone()].concat(), DISTANCE_MS);
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     let mut found = Vec::new();
     for outage in all.iter().filter(|own| view.now < own.end + WARNING_MS) {
@@ -127,7 +121,7 @@ async fn outages(
             if periods.iter().any(|own| outage.contains(&own.start)) {
                 names.push(name.as_str());
             }
-            yield_if_due(&*core.host).await;
+            yield_if_due(core.host()).await;
         }
         found.push(problem(outage, &names));
     }
@@ -147,7 +141,7 @@ impl Times {
         if view.ready {
             admin.watch.ready_ms.set(view.now);
         }
-        let config = admin.core.config.borrow();
+        let config = admin.core.config();
         Times {
             started_ms: view.started_at,
             ready_ms: admin.watch.ready_ms.get().max(view.started_at),

@@ -44,13 +44,13 @@ pub(super) use acknowledged::acknowledge;
 pub(super) use watch::Watch;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_api::{AckLatency, BackupStatus, Counters, IntakeStatus, Status, StoreStatus};
+use ankusa_backup::Backups;
 use ankusa_config::WalType;
 use ankusa_cores::log::Intake;
-use ankusa_cores::{Backups, Core, ask};
+use ankusa_cores::{Core, ask};
 use ankusa_delivery::dispatch::GroupStatus;
 use ankusa_health::readiness;
 use ankusa_jobs::drops as stored_drops;
@@ -65,6 +65,7 @@ use hdrhistogram::Histogram;
 use super::Admin;
 use super::access::Principal;
 use super::reply::{self, Reply};
+use crate::Services;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most problems, and the most tenants at their quota, in a response.
@@ -106,15 +107,17 @@ pub(super) async fn show(admin: &Admin, who: &Principal) -> Reply {
 /// What `who` may see: the status without its health, all problems, and the backlog of each tenant.
 async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantCounts) {
     let core = &admin.core;
-    let reports = ask::every_core(core, CORE_TIMEOUT, |core| {
+    let services = admin.services.clone();
+    let reports = ask::every_core(core, CORE_TIMEOUT, move |core| {
+        let services = services.clone();
         Box::pin(async move {
-            let acks = core.observer.acks.borrow().snapshot();
-            let archive_error = core.archive_error.borrow().get();
+            let acks = core.observer().acks.borrow().snapshot();
+            let archive_error = services.events.archive().upload_error(&core);
             CoreReport {
                 hooks: stored_hooks(&core),
                 acks,
                 archive_error,
-                evicted: core.desk.oldest_and_evicted().1,
+                evicted: core.claims().oldest_and_evicted().1,
                 active: sinks::active(&core).await,
                 replays: blocked::replays(&core),
                 groups: groups::of_core(&core),
@@ -125,9 +128,9 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         })
     });
     let (ready, reports, host_loss, mut traffic) = futures_util::future::join4(
-        readiness::check(core, false),
+        readiness::check(core, &admin.services.health, false),
         reports,
-        host_loss::Report::gather(core),
+        host_loss::Report::gather(core, &admin.services),
         admin.traffic.report(),
     )
     .await;
@@ -137,10 +140,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     if !who.sees_owner(None) {
         traffic.unserved = Default::default();
     }
-    let prefix = format!(
-        "{}/",
-        core.config.borrow().http.prefix.trim_end_matches('/')
-    );
+    let prefix = format!("{}/", core.config().http.prefix.trim_end_matches('/'));
     traffic.unknown_paths.retain(|unknown| {
         let below = unknown.path.strip_prefix(&prefix);
         who.sees_owner(below.and_then(|below| below.split('/').next()))
@@ -172,17 +172,17 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
     inputs.of_cores.extend(groups::of_sinks(sink_groups));
     active.retain(|(name, _)| who.sees(&name.tenant));
     inputs.quarantined = by_source::sum(quarantined);
-    let config = Arc::clone(&core.config.borrow());
-    let registry = core.observer.metrics.registry();
+    let config = core.config();
+    let registry = core.registry();
     let gauge = |metric| registry.total(metric, 0);
 
     let mut queue = sinks::totals(&active);
     queue.quarantined = gauge(Metric::QuarantineHooks);
     queue.oldest_age_ms = gauge(Metric::OldestUndeliveredAge);
-    let backlogs = sinks::by_tenant(&*core.host, &active).await;
+    let backlogs = sinks::by_tenant(core.host(), &active).await;
     let tenants_at_quota = blocked::tenants(core, &active).await;
     let (sinks_total, sinks) =
-        sinks::views(&*core.host, &config, active, queue.oldest_age_ms, who).await;
+        sinks::views(core.host(), &config, active, queue.oldest_age_ms, who).await;
     let store = (config.wal.kind != WalType::None).then(|| StoreStatus {
         state: ready.store.into(),
         // The gauge lags by one sweep, but includes a core that does not answer.
@@ -190,10 +190,10 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         disk_bytes: gauge(Metric::StoreDiskBytes),
         free_bytes: gauge(Metric::StoreFreeBytes),
         min_free_bytes: gauge(Metric::StoreMinFreeBytes),
-        archive_bytes: archive::usage(core).map(|usage| usage.archive_bytes),
+        archive_bytes: archive::usage(&admin.services).map(|usage| usage.archive_bytes),
     });
-    let now_ms = core.host.wall_ms();
-    let placement = risk::placement(core);
+    let now_ms = core.host().wall_ms();
+    let placement = risk::placement(&admin.services);
     let (mode, promise) = risk::promise(&config, &placement);
     let pending = &config.runtime.pending_restart;
     let mut view = Status {
@@ -201,7 +201,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         version: env!("CARGO_PKG_VERSION").into(),
         tenants: who.tenants.clone(),
         mode: mode.into(),
-        io_backend: core.node.backend.name().into(),
+        io_backend: admin.services.backend.name().into(),
         build_notice: ankusa_runtime::build::notice().map(Into::into),
         now: now_ms,
         started_at: admin.started_at_ms,
@@ -213,9 +213,13 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         refusals: traffic::view(&inputs.traffic),
         ack_latency: latency(&recent::merge(&acks)),
         store,
-        intake: core.intake.as_deref().map(intake),
-        backup: core.backups.is_on().then(|| backup(core, now_ms)),
-        history: history::view(core),
+        intake: core.intake().map(|intake| &**intake).map(intake),
+        backup: admin
+            .services
+            .backups
+            .is_on()
+            .then(|| backup(core, &admin.services, now_ms)),
+        history: history::view(&admin.services),
         has_archive: config.archive.store.is_some(),
         queue,
         tenants_at_quota,
@@ -240,7 +244,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
 
 fn stored_hooks(core: &Core) -> u64 {
     let mut hooks = 0;
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         hooks += shard.store.state().counts().hooks;
     }
     hooks
@@ -311,8 +315,8 @@ fn intake(intake: &Intake) -> IntakeStatus {
 }
 
 /// The newest backup in any store, and the error of a store whose last run failed.
-fn backup(core: &Core, now_ms: u64) -> BackupStatus {
-    let backups = &core.backups;
+fn backup(core: &Core, services: &Services, now_ms: u64) -> BackupStatus {
+    let backups = &services.backups;
     let stores = || std::iter::once(backups).chain(backups.secondary());
     let newest_ms = stores()
         .filter_map(Backups::newest)
@@ -323,6 +327,6 @@ fn backup(core: &Core, now_ms: u64) -> BackupStatus {
         state: backups.state(now_ms).into(),
         age_ms: newest_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
         error: failure.map(|(_, text)| text),
-        delay: stores().find_map(|store| slow_backup::delay(&store.shared, &core.node.system)),
+        delay: stores().find_map(|store| slow_backup::delay(&store.shared, core.system())),
     }
 }

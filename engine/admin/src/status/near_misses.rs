@@ -42,7 +42,7 @@ pub(super) async fn problems(core: &Rc<Core>, config: &Config, now_ms: u64) -> V
                 test_hooks: counts.test_hooks(),
             });
         }
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     if candidates.is_empty() || !config.has_wal() {
         return Vec::new();
@@ -63,7 +63,7 @@ pub(super) async fn problems(core: &Rc<Core>, config: &Config, now_ms: u64) -> V
 
 /// For each candidate, the hooks and duplicates that the shards of this core have counted.
 async fn accepted_hooks(core: Rc<Core>, candidates: Arc<[Candidate]>) -> Vec<u64> {
-    let shards = core.shards.borrow().clone();
+    let shards = core.shards();
     let mut accepted = Vec::new();
     for Candidate { names, .. } in &*candidates {
         let of_shards = shards.iter().map(|shard| {
@@ -75,7 +75,7 @@ async fn accepted_hooks(core: Rc<Core>, candidates: Arc<[Candidate]>) -> Vec<u64
             )
         });
         accepted.push(of_shards.sum());
-        yield_if_due(&*core.host).await;
+        yield_if_due(core.host()).await;
     }
     accepted
 }

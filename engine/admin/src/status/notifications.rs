@@ -14,39 +14,44 @@ use ankusa_wal::host::LocalFuture;
 use futures_util::StreamExt;
 use serde_json::{Map, Value, json};
 
-use crate::Admin;
 use crate::audit::{AuditedAction, Caller};
 use crate::input::invalid;
 use crate::reply::{self, Refused, Reply};
+use crate::{Admin, Services};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn signature(core: &Core, sink: &str) -> Option<String> {
-    let config = core.config.borrow();
+fn signature(core: &Core, services: &Services, sink: &str) -> Option<String> {
+    let config = core.config();
     let index = config
         .lifecycle
         .source
         .sinks
         .iter()
         .position(|own| own.name == sink)?;
-    Some(ankusa_fleet::shared(core)?.sign_settings(&config, &format!("lifecycle.sinks[{index}].")))
+    Some(
+        services
+            .membership
+            .shared()?
+            .sign_settings(&config, &format!("lifecycle.sinks[{index}].")),
+    )
 }
 
 pub(crate) fn list(admin: &Admin) -> Reply {
-    let config = admin.core.config.borrow();
+    let config = admin.core.config();
     let items = Vec::from_iter(subscribed(&config).map(|sink| NotifiedSink {
         sink: sink.into(),
-        signature: signature(&admin.core, sink),
+        signature: signature(&admin.core, &admin.services, sink),
         problems: admin.watch.notifier.shared(sink),
     }));
     reply::ok(&Notifications { items })
 }
 
 /// The notifications of the live nodes that configure `sink` as this one does.
-pub(super) fn of_peers(core: Rc<Core>, sink: String) -> LocalFuture<OfPeers> {
+pub(super) fn of_peers(core: Rc<Core>, services: Services, sink: String) -> LocalFuture<OfPeers> {
     Box::pin(async move {
-        let (core, own) = (&*core, &signature(&core, &sink));
-        let Some(fleet) = ankusa_fleet::shared(core) else {
+        let (core, own) = (&*core, &signature(&core, &services, &sink));
+        let Some(fleet) = services.membership.shared() else {
             return OfPeers::new();
         };
         let message = peers::Message {
@@ -90,7 +95,7 @@ pub(crate) async fn send_test(
         .map(|name| name.as_str().ok_or_else(|| invalid("sink")))
         .transpose()?;
     let core = &admin.core;
-    if !subscribed(&core.config.borrow()).any(|sink| only.is_none_or(|name| name == sink)) {
+    if !subscribed(&core.config()).any(|sink| only.is_none_or(|name| name == sink)) {
         let reason = "lifecycle.sinks has no such sink whose events match io.ankusa.problem.*";
         return Err(
             Refused::new(StatusCode::CONFLICT, "no_notification_sink").with("reason", reason)
@@ -109,7 +114,7 @@ pub(crate) async fn send_test(
             acknowledged_until: None,
         },
     );
-    let notice = super::watch::notice(&core.config.borrow().node.name, listed);
+    let notice = super::watch::notice(&core.config().node.name, listed);
     let audited = AuditedAction {
         action: "notification.test",
         tenant: None,
@@ -118,7 +123,10 @@ pub(crate) async fn send_test(
         after: json!({ "sink": only }),
     };
     let work = async { Ok(test::send(core, &id, &notice.data, only).await) };
-    let outcomes = admin.trail.run(core, caller, &audited, work).await?;
+    let outcomes = admin
+        .trail
+        .run(core, &admin.services, caller, &audited, work)
+        .await?;
     let items = outcomes.into_iter().map(|(sink, outcome)| {
         let (result, error) = match outcome {
             Outcome::Delivered => ("delivered", None),

@@ -1,16 +1,15 @@
 //! What a 2xx response guarantees, and what the loss of this host would lose.
 
-use std::sync::{Arc, OnceLock};
-
 use ankusa_api::Status;
 use ankusa_backup::Placement;
 use ankusa_config::{Config, IntakeType, WalType};
-use ankusa_cores::Core;
 use ankusa_cores::log::Obstacle;
 use ankusa_runtime::states::{BackupState, Mode};
 
-pub(super) fn placement(core: &Core) -> Placement {
-    core.service::<Arc<OnceLock<Placement>>>()
+use crate::Services;
+
+pub(super) fn placement(services: &Services) -> Placement {
+    Some(&services.placement)
         .and_then(|found| found.get().cloned())
         .unwrap_or_default()
 }

@@ -38,10 +38,10 @@ pub(super) struct SinkRow {
 /// The sinks of this core's shards that are paused, have failed or have unfinished deliveries.
 /// Without a WAL, all sinks.
 pub(super) async fn active(core: &Core) -> Vec<(SinkId, SinkRow)> {
-    let shards = core.shards.borrow().clone();
+    let shards = core.shards();
     let mut rows = Vec::new();
-    if let Some(direct) = &core.direct {
-        let config = std::sync::Arc::clone(&core.config.borrow());
+    if let Some(direct) = core.direct() {
+        let config = core.config();
         for source in &config.sources {
             rows.extend(source.sinks.iter().filter_map(|sink| {
                 let (state, mut row) = (
@@ -52,7 +52,7 @@ pub(super) async fn active(core: &Core) -> Vec<(SinkId, SinkRow)> {
                 row.load.last_failure = state.last_failure;
                 Some((SinkId::owned(&source.tenant, &source.name, &sink.name), row))
             }));
-            yield_if_due(&*core.host).await;
+            yield_if_due(core.host()).await;
         }
     }
     for shard in shards {
@@ -65,7 +65,7 @@ pub(super) async fn active(core: &Core) -> Vec<(SinkId, SinkRow)> {
             .collect();
         for sink in sinks {
             rows.extend(active_row(&shard, sink));
-            yield_if_due(&*core.host).await;
+            yield_if_due(core.host()).await;
         }
     }
     rows

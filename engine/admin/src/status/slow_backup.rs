@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ankusa_cores::Shared;
+use ankusa_backup::Shared;
 use ankusa_ring::lock;
 use ankusa_runtime::system::System;
 use ankusa_runtime::text::size;

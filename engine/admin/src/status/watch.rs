@@ -34,13 +34,16 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) fn start(admin: &Rc<Admin>) {
-        admin
-            .watch
-            .notifier
-            .start(&admin.core, super::notifications::of_peers);
+        let services = admin.services.clone();
+        admin.watch.notifier.start(
+            &admin.core,
+            Box::new(move |core, sink| {
+                super::notifications::of_peers(core, services.clone(), sink)
+            }),
+        );
         admin
             .core
-            .host
+            .host()
             .start(TaskClass::Dispatch, run(Rc::clone(admin)));
     }
 
@@ -68,24 +71,20 @@ async fn run(admin: Rc<Admin>) {
     let viewer = Principal::unlimited("system", Role::Viewer);
     let mut current = Notices::new();
     loop {
-        let interval_ms = core.config.borrow().lifecycle.problem_delay_ms / 4;
-        core.host
+        let interval_ms = core.config().lifecycle.problem_delay_ms / 4;
+        core.host()
             .sleep(Duration::from_millis(
                 interval_ms.clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX),
             ))
             .await;
-        if core.is_stopping() || core.ready.is_draining() {
+        if core.is_stopping() || admin.services.health.is_draining(core) {
             return;
         }
         let is_scraped = watch
             .scraped_us
             .get()
-            .is_some_and(|at_us| core.host.mono_us() < at_us + SCRAPE_AGE_US_MAX);
-        if !is_scraped
-            && notifications::subscribed(&core.config.borrow())
-                .next()
-                .is_none()
-        {
+            .is_some_and(|at_us| core.host().mono_us() < at_us + SCRAPE_AGE_US_MAX);
+        if !is_scraped && notifications::subscribed(&core.config()).next().is_none() {
             watch.metrics.take();
             continue;
         }
@@ -104,7 +103,7 @@ async fn run(admin: Rc<Admin>) {
             if listed.problem.code != Code::NotificationFailing {
                 current.insert(listed.problem.id(), notice(&status.instance, listed));
             }
-            ankusa_routing::yield_if_due(&*core.host).await;
+            ankusa_routing::yield_if_due(core.host()).await;
         }
         watch.notifier.observe(core, &current);
     }

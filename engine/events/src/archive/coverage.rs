@@ -22,7 +22,8 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{ALWAYS, HOUR_MS, Listing};
 use super::object::fingerprint;
-use super::{Archive, readers};
+use super::readers;
+use crate::Events;
 
 const FILE: &str = "archived.json";
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -158,8 +159,8 @@ struct File {
 
 impl File {
     fn of(core: &Core) -> File {
-        let config = core.config.borrow();
-        let facts = core.keeper.facts();
+        let config = core.config();
+        let facts = core.store().facts();
         File {
             path: config.node.data_dir.join(FILE),
             owner: format!(
@@ -177,21 +178,19 @@ impl File {
     }
 }
 
-fn of(core: &Core) -> Arc<Coverage> {
-    let index = core
-        .service::<Archive>()
-        .and_then(|archive| archive.index.as_ref());
+fn of(events: &Events) -> Arc<Coverage> {
+    let index = events.archive().index.as_ref();
     index
         .map(|index| Arc::clone(&index.coverage))
         .unwrap_or_default()
 }
 
 /// Restores the archived seqs of a core's shards, and then saves them periodically.
-pub(super) async fn maintain(core: Rc<Core>) {
+pub(super) async fn maintain(core: Rc<Core>, events: Events) {
     for failures in 0.. {
-        let coverage = of(&core);
+        let coverage = of(&events);
         let file = File::of(&core);
-        if readers::read(&core, LIST_TIMEOUT, move |store| {
+        if readers::read(&core, &events, LIST_TIMEOUT, move |store| {
             Ok(coverage.load(store, &file)?)
         })
         .await
@@ -199,32 +198,32 @@ pub(super) async fn maintain(core: Rc<Core>) {
         {
             break;
         }
-        core.host
+        core.host()
             .sleep(SAVE_INTERVAL.min(Duration::from_millis(50) * failures))
             .await;
     }
-    for shard in core.shards.borrow().iter() {
-        let runs = lock(&of(&core).known).runs.get(&shard.id.0).cloned();
+    for shard in core.shards().iter() {
+        let runs = lock(&of(&events).known).runs.get(&shard.id.0).cloned();
         shard
             .archived
             .borrow_mut()
             .restore(runs.unwrap_or_default());
     }
     loop {
-        core.host.sleep(SAVE_INTERVAL).await;
-        save(&core).await;
+        core.host().sleep(SAVE_INTERVAL).await;
+        save(&core, &events).await;
     }
 }
 
 /// Saves the archived seqs of a core's shards, if they have changed. A small backlog is not worth it.
-pub(super) async fn save(core: &Core) {
-    let coverage = of(core);
+pub(super) async fn save(core: &Core, events: &Events) {
+    let coverage = of(events);
     let mut changed = BTreeMap::new();
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let mut state = shard.store.state_mut();
         let oldest = state
             .oldest_live()
-            .filter(|_| state.live_hooks() >= core.node.system.size(HOOKS_PER_LISTING));
+            .filter(|_| state.live_hooks() >= core.system().size(HOOKS_PER_LISTING));
         let runs = oldest.map_or(Vec::new(), |seq| shard.archived.borrow().stored(seq));
         if lock(&coverage.known)
             .runs
@@ -237,7 +236,7 @@ pub(super) async fn save(core: &Core) {
     }
     let file = File::of(core);
     if !changed.is_empty()
-        && let Err(error) = readers::read(core, SAVE_TIMEOUT, move |_| {
+        && let Err(error) = readers::read(core, events, SAVE_TIMEOUT, move |_| {
             Ok(coverage.save(file, changed)?)
         })
         .await
@@ -247,14 +246,10 @@ pub(super) async fn save(core: &Core) {
 }
 
 /// The time from which [`is_intact`] costs less than reading the stored hooks.
-pub(crate) fn verifiable_since_ms(core: &Core) -> Option<u64> {
-    let listings = core
-        .observer
-        .metrics
-        .registry()
-        .total(Metric::StoreHooks, 0)
-        / core.node.system.size(HOOKS_PER_LISTING);
-    let coverage = of(core);
+pub(crate) fn verifiable_since_ms(core: &Core, events: &Events) -> Option<u64> {
+    let listings =
+        core.registry().total(Metric::StoreHooks, 0) / core.system().size(HOOKS_PER_LISTING);
+    let coverage = of(events);
     let known = lock(&coverage.known);
     // Hours before the oldest stored hook need no listing.
     let oldest_ms = known.runs.values().flatten().map(|run| run.oldest_ms).min();
@@ -266,9 +261,9 @@ pub(crate) fn verifiable_since_ms(core: &Core) -> Option<u64> {
 }
 
 /// Whether the archive still has all objects that this node has written for the hooks since `since_ms`.
-pub(crate) async fn is_intact(core: &Core, since_ms: u64) -> bool {
-    let coverage = of(core);
-    let verified = readers::read(core, LIST_TIMEOUT, move |store| {
+pub(crate) async fn is_intact(core: &Core, events: &Events, since_ms: u64) -> bool {
+    let coverage = of(events);
+    let verified = readers::read(core, events, LIST_TIMEOUT, move |store| {
         Ok(coverage.verify(store, since_ms / HOUR_MS)?)
     });
     verified.await.unwrap_or(false)

@@ -1,9 +1,7 @@
 //! Marks archived hooks as erased, so that every reader skips them, and then removes their content from the objects.
 
 use std::io;
-use std::sync::atomic::Ordering;
 
-use ankusa_cores::Core;
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::element_id::ErasedSet;
@@ -15,14 +13,15 @@ use super::blank::{self, Blanked};
 use super::layout::{self, Entry, HOUR_MS};
 use super::read_ahead::Objects;
 use super::readers::Pacer;
+use crate::Events;
 use crate::index::Index;
 
 /// An object of up to this size is read with one request.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
 /// Changes with each erasure on this node. A reader of the archive compares it before and after a page.
-pub(crate) fn count(core: &Core) -> u64 {
-    core.node.archive_erasures.load(Ordering::SeqCst)
+pub(crate) fn count(events: &Events) -> u64 {
+    events.erased().archive_erasures()
 }
 
 /// Durably stores a marker for each hook, whether or not it has been archived yet. Blocking.

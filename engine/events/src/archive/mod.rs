@@ -23,6 +23,7 @@ pub mod readers;
 mod redrive;
 pub(crate) mod retention;
 pub mod search;
+mod shared_store;
 #[cfg(test)]
 pub(super) mod tests;
 mod uploader;
@@ -35,7 +36,7 @@ use std::sync::{Arc, Mutex};
 
 use ankusa_bucket::Traffic;
 use ankusa_config::Config;
-use ankusa_cores::{ArchiveReaders, LastUploadError, NodeState, SharedStore};
+use ankusa_cores::NodeState;
 use ankusa_runtime::metrics::Registry;
 
 use self::encoder::Queue;
@@ -50,6 +51,7 @@ pub use layout::{ALWAYS, DAY_MS, HOUR_MS, Listing, Period};
 pub use line::Text;
 pub use redrive::Redrive;
 pub(crate) use redrive::{PAGE_BYTES, Target, has_unarchived, period_of};
+pub use shared_store::{ArchiveReaders, LastUploadError, SharedStore};
 pub use volume::VolumeUsage;
 
 /// The archive cannot be read.
@@ -89,13 +91,15 @@ pub struct Archive {
 
 impl Archive {
     /// Starts the threads. Sends no request, so a store that is down does not delay startup.
-    pub fn start(
+    pub(crate) fn start(
         node: &NodeState,
         config: &Arc<Config>,
         cores: usize,
+        retention: &Arc<ankusa_runtime::retention::RetentionHold>,
+        erased: &Arc<ankusa_runtime::erased::ErasedIds>,
         registry: &Arc<Registry>,
     ) -> io::Result<Archive> {
-        let system = &node.system;
+        let system = node.system();
         let settings = &config.archive;
         if settings.store.is_none() {
             return Ok(Archive::default());
@@ -107,7 +111,7 @@ impl Archive {
         let store = SharedStore::new(store.into());
         let retention_error = LastUploadError::default();
         if let days @ 1.. = settings.retention_days {
-            let hold = Arc::clone(&node.retention);
+            let hold = Arc::clone(retention);
             let node = (!config.sharing.is_shared).then(|| config.store_prefix());
             retention::start(
                 system,
@@ -125,8 +129,14 @@ impl Archive {
         }
         let mut writers = Vec::new();
         while writers.len() < cores {
-            let uploaders =
-                Uploaders::start(node, &config.store_prefix(), &store, &index, registry)?;
+            let uploaders = Uploaders::start(
+                node,
+                erased,
+                &config.store_prefix(),
+                &store,
+                &index,
+                registry,
+            )?;
             let encoders = (0..GROUP_CORES.min(cores - writers.len())).map(|_| {
                 let uploaders = uploaders.clone();
                 let output = Box::new(move |object, receipts| uploaders.send(object, receipts));
@@ -148,6 +158,16 @@ impl Archive {
             retention_error,
             volume: Arc::default(),
         })
+    }
+
+    /// The threads that read the archive. `None` without `archive.store`.
+    pub fn readers(&self) -> Option<&ArchiveReaders> {
+        self.readers.as_ref()
+    }
+
+    /// Why the last upload of a core has failed, if it has.
+    pub fn upload_error(&self, core: &ankusa_cores::Core) -> Option<String> {
+        self.writers.get(core.index())?.last_error().get()
     }
 
     pub fn store(&self) -> Option<Arc<SharedStore>> {

@@ -4,13 +4,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ankusa_cores::{ArchiveReaders, Core, SharedStore};
+use ankusa_cores::Core;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::system::System;
 use ankusa_runtime::{Pool, PoolError};
 use ankusa_wal::Host;
 
 use super::ArchiveError;
+use crate::Events;
+use crate::archive::{ArchiveReaders, SharedStore};
 
 const THREADS: usize = 4;
 const QUEUED_MAX: usize = 32;
@@ -52,15 +54,12 @@ pub(crate) fn start(
 /// May be dropped. Work that has not started is then skipped.
 pub async fn read<T: Send + 'static>(
     core: &Core,
+    events: &Events,
     timeout: Duration,
     work: impl FnOnce(&dyn BackupStore) -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, ArchiveError> {
-    let readers = core
-        .archive
-        .borrow()
-        .clone()
-        .ok_or(ArchiveError::Disabled)?;
-    read_on(&readers, &*core.host, timeout, work).await
+    let readers = events.archive().readers().ok_or(ArchiveError::Disabled)?;
+    read_on(readers, core.host(), timeout, work).await
 }
 
 /// Like [`read`], on the threads of another store.

@@ -29,6 +29,7 @@ use super::read_ahead::{Objects, job_bytes};
 use super::readers::read;
 use super::walk::{Next, Position, Walk};
 use super::{ArchiveError, erase};
+use crate::Events;
 
 /// The size limit of a page. A larger hook gets a page of its own.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
@@ -56,6 +57,7 @@ pub(crate) enum Waiting {
 /// The state of one job between its steps.
 pub struct Redrive {
     core: Rc<Core>,
+    events: Events,
     target: Target,
     walk: RefCell<Option<Walk>>,
     objects: Arc<Objects>,
@@ -64,6 +66,7 @@ pub struct Redrive {
 /// Stores hooks again, for the current sinks of their source.
 pub(crate) struct Target {
     core: Rc<Core>,
+    events: Events,
     shard: Rc<Shard<NodeDisk>>,
     /// The sinks of the last page.
     sinks: RefCell<BTreeSet<SinkNo>>,
@@ -77,12 +80,13 @@ impl Replayer for Redrive {
 
 impl Redrive {
     /// Returns `None` if the node has no archive store.
-    pub fn new(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>) -> Option<Redrive> {
-        let has_store = core.config.borrow().archive.store.is_some();
-        let objects = Objects::new(job_bytes(&core.config.borrow()));
+    pub fn new(core: Rc<Core>, events: Events, shard: Rc<Shard<NodeDisk>>) -> Option<Redrive> {
+        let has_store = core.config().archive.store.is_some();
+        let objects = Objects::new(job_bytes(&core.config()));
         has_store.then(|| Redrive {
+            events: events.clone(),
             objects,
-            target: Target::new(Rc::clone(&core), shard),
+            target: Target::new(Rc::clone(&core), events.clone(), shard),
             core,
             walk: RefCell::default(),
         })
@@ -103,10 +107,10 @@ impl Redrive {
         // If the last step was not committed, the walk is ahead of the cursor.
         let walk = self.walk.take().filter(|walk| walk.position == position);
         let (selection, limit) = (Selection::clone(&page.selection), page.limit);
-        let (erasures, system) = (erase::count(&self.core), self.core.node.system.clone());
+        let (erasures, system) = (erase::count(&self.events), self.core.system().clone());
         let objects = Arc::clone(&self.objects);
-        let lines_bytes = job_bytes(&self.core.config.borrow()) as usize / 2;
-        let (walk, (hooks, is_end)) = read(&self.core, TIMEOUT, move |store| {
+        let lines_bytes = job_bytes(&self.core.config()) as usize / 2;
+        let (walk, (hooks, is_end)) = read(&self.core, &self.events, TIMEOUT, move |store| {
             let new = || Walk::new(system, store, period, position, lines_bytes);
             let mut walk = walk.map_or_else(new, Ok)?;
             walk.whole = Some(objects);
@@ -115,7 +119,7 @@ impl Redrive {
             Ok((walk, page))
         })
         .await?;
-        if erasures != erase::count(&self.core) {
+        if erasures != erase::count(&self.events) {
             // The page may contain a hook that has just been erased, so it is read again.
             return Ok(Step {
                 cursor: page.cursor,
@@ -136,8 +140,8 @@ impl Redrive {
     /// Returns false while other nodes may still have open objects of the period, and an error while
     /// this node has pending hooks of it.
     async fn is_archived(&self, period: &Period) -> Result<bool, Box<dyn Error>> {
-        let roll_ms = self.core.config.borrow().archive.roll_ms;
-        if self.core.host.wall_ms() <= period.end() + roll_ms + roll_ms / 4 {
+        let roll_ms = self.core.config().archive.roll_ms;
+        if self.core.host().wall_ms() <= period.end() + roll_ms + roll_ms / 4 {
             return Ok(false);
         }
         match has_unarchived(&self.core, period).await? {
@@ -155,9 +159,9 @@ pub(crate) async fn has_unarchived(
     let (first, last) = (*period.start(), *period.end());
     let has_pending = move |core: Rc<Core>| -> LocalFuture<bool> {
         Box::pin(async move {
-            let (shards, mut found) = (core.shards.borrow().clone(), false);
+            let (shards, mut found) = (core.shards(), false);
             for shard in shards {
-                each_held(&shard.store, &*core.host, |hook| {
+                each_held(&shard.store, core.host(), |hook| {
                     found |= (first..=last).contains(&received_ms(&hook.id.0));
                 })
                 .await;
@@ -174,8 +178,9 @@ pub(crate) async fn has_unarchived(
 }
 
 impl Target {
-    pub(crate) fn new(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>) -> Target {
+    pub(crate) fn new(core: Rc<Core>, events: Events, shard: Rc<Shard<NodeDisk>>) -> Target {
         Target {
+            events: events.clone(),
             core,
             shard,
             sinks: RefCell::default(),
@@ -230,7 +235,7 @@ impl Target {
             self.check_quotas(&hooks)?;
         }
         self.sinks.borrow_mut().clear();
-        let finder = Finder::new(&self.core.config.borrow(), &self.shard.store);
+        let finder = Finder::new(&self.core.config(), &self.shard.store);
         for mut hook in hooks {
             if mismatch::is_marked(&hook) && !page.selection.names_mismatch(envelope::peek(&hook).0)
             {
@@ -241,7 +246,7 @@ impl Target {
             ankusa_jobs::redrive::apply_filters(&self.core, &self.shard, &mut hook, &mut sinks)
                 .await;
             let others = finder
-                .without_deciders(&*self.core.host, &hook, &sinks)
+                .without_deciders(self.core.host(), &hook, &sinks)
                 .await;
             if others != sinks {
                 step.decisions.found += 1;
@@ -279,13 +284,13 @@ impl Target {
         let Some(replay) = page.replay.filter(|_| is_whole) else {
             return Ok(false);
         };
-        let mut splitter = Splitter::new(&self.core, &self.shard, replay);
+        let mut splitter = Splitter::new(&self.core, self.events.erased(), &self.shard, replay);
         // The earlier hooks of the page go first.
         splitter
             .write(std::mem::take(&mut step.batch), step)
             .await?;
         let hour = received_ms(&envelope::peek(hook).0.0) / HOUR_MS;
-        match read(&self.core, TIMEOUT, move |store| {
+        match read(&self.core, &self.events, TIMEOUT, move |store| {
             Ok(Listing::markers(store, hour)?)
         })
         .await
@@ -306,7 +311,7 @@ impl Target {
             tracing::warn!(%id, "a replay skips a hook that is larger than wal.segment_bytes");
             return Vec::new();
         }
-        let (ingest, state) = (self.core.ingest.borrow(), self.shard.store.state());
+        let (ingest, state) = (self.core.ingest(), self.shard.store.state());
         let source = ingest
             .as_ref()
             .and_then(|ingest| ingest.sources().find(tenant, source));

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ankusa_cores::{LastUploadError, SharedStore};
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_runtime::system::System;
 
 use super::layout::{self, ALWAYS, DAY_MS, Entry, HISTORY_PREFIX, HOUR_MS, Listing};
+use crate::archive::{LastUploadError, SharedStore};
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
 /// The interval after a failure, so that its problem ends soon after a repair.

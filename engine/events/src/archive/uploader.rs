@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
-use ankusa_cores::{ErasedIds, LastUploadError, NodeState, SharedStore};
+use ankusa_cores::NodeState;
 use ankusa_limits::Backoff;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::metrics::{Metric, Registry};
 use ankusa_runtime::spawn_workers;
 use ankusa_runtime::system::{Signal, System};
@@ -15,6 +16,7 @@ use ankusa_runtime::system::{Signal, System};
 use super::encoder::Object;
 use super::feeder::Receipt;
 use super::layout;
+use crate::archive::{LastUploadError, SharedStore};
 use crate::index::Index;
 
 const THREADS: usize = 2;
@@ -50,6 +52,7 @@ struct Upload {
 impl Uploaders {
     pub(super) fn start(
         state: &NodeState,
+        erased: &Arc<ankusa_runtime::erased::ErasedIds>,
         node: &str,
         store: &Arc<SharedStore>,
         index: &Arc<Index>,
@@ -57,24 +60,24 @@ impl Uploaders {
     ) -> io::Result<Uploaders> {
         let (uploads, queue) = mpsc::channel();
         let handle = Uploaders {
-            system: state.system.clone(),
+            system: state.system().clone(),
             uploads,
             slots: Arc::default(),
             last_error: LastUploadError::default(),
         };
         let uploader = Uploader {
-            system: state.system.clone(),
+            system: state.system().clone(),
             node: node.to_owned(),
             store: Arc::clone(store),
             index: Arc::clone(index),
             registry: Arc::clone(registry),
-            erased: Arc::clone(&state.erased),
+            erased: Arc::clone(erased),
             slots: Arc::clone(&handle.slots),
             last_error: handle.last_error.clone(),
         };
         let work = move |upload: Upload| uploader.upload(upload);
         let workers = std::iter::repeat_n(work, THREADS);
-        spawn_workers(&state.system, "archive-upload", queue, workers)?;
+        spawn_workers(state.system(), "archive-upload", queue, workers)?;
         Ok(handle)
     }
 

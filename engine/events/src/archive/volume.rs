@@ -56,7 +56,7 @@ impl Archive {
         ) else {
             return Ok(());
         };
-        let system = &state.system;
+        let system = state.system();
         // The free space of the real disk must not affect a seed.
         if system.simulator().is_some() {
             return Ok(());

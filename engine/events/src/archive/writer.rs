@@ -9,12 +9,12 @@ mod tests;
 
 use std::sync::Arc;
 
-use ankusa_cores::LastUploadError;
 use ankusa_limits::budget::Headroom;
 
 use super::encoder::Queue;
 use super::feeder::{Batch, Outlet};
 use super::uploader::Uploaders;
+use crate::archive::LastUploadError;
 
 /// How many cores share a queue limit and their uploaders.
 pub(super) const GROUP_CORES: usize = 4;

@@ -14,6 +14,7 @@ use ankusa_wal::{HookId, Host};
 
 use super::search::Purpose;
 use super::{HistoryError, off_core};
+use crate::Events;
 use crate::archive::batch;
 use crate::archive::read_ahead::ReadAhead;
 use crate::archive::readers::{self, Pacer};
@@ -37,6 +38,7 @@ pub(super) struct Mapped<T> {
 /// read until `deadline`, and not at all without one.
 pub(super) async fn map<T: Send + 'static>(
     core: &Rc<Core>,
+    events: &Events,
     mut ids: Vec<HookId>,
     purpose: Purpose,
     deadline: Option<&Deadline>,
@@ -53,7 +55,7 @@ pub(super) async fn map<T: Send + 'static>(
         damaged: 0,
     };
     if !stored.is_empty() {
-        let work = off_core(core, move || {
+        let work = off_core(core, events, move || {
             let mut pacer = Pacer::new();
             let each = |(id, envelope)| {
                 pacer.pause();
@@ -68,11 +70,11 @@ pub(super) async fn map<T: Send + 'static>(
         .copied()
         .filter(|id| !mapped.results.contains_key(id))
         .collect();
-    let reads_archive = !missing.is_empty() && core.archive.borrow().is_some();
+    let reads_archive = !missing.is_empty() && events.has_archive();
     let Some(deadline) = deadline.filter(|_| reads_archive).cloned() else {
         return Ok(mapped);
     };
-    let archived = readers::read(core, TIMEOUT, move |store| {
+    let archived = readers::read(core, events, TIMEOUT, move |store| {
         let mut results = Vec::new();
         let each = |line: &crate::archive::line::Line<'_>| {
             results.push((line.id, map(line.id, line.to_envelope())))
@@ -97,9 +99,9 @@ async fn stored(
     ids: Arc<[HookId]>,
     with_quarantine: bool,
 ) -> Result<(Vec<(HookId, Vec<u8>)>, usize), HistoryError> {
-    let bytes_max = COPY_BYTES / usize::from(core.facts.shards).max(1);
+    let bytes_max = COPY_BYTES / usize::from(core.shards_at_start()).max(1);
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
+        let (ids, shards) = (Arc::clone(&ids), core.shards());
         Box::pin(async move {
             let (mut found, mut bytes) = (Vec::new(), 0);
             for (done, id) in ids.iter().enumerate() {
@@ -118,8 +120,8 @@ async fn stored(
                     {
                         bytes += envelope.len();
                         found.push((*id, envelope.to_vec()));
-                        if found.len() % SLICE_HOOKS == 0 || core.host.must_yield() {
-                            core.host.yield_now().await;
+                        if found.len() % SLICE_HOOKS == 0 || core.host().must_yield() {
+                            core.host().yield_now().await;
                         }
                     }
                 }

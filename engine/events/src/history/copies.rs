@@ -7,7 +7,6 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 use std::{fs, io};
 
-use ankusa_cores::SharedStore;
 use ankusa_recovery::backup::folder::read_small;
 use ankusa_recovery::objects::{BackupStore, LocalStore};
 use ankusa_ring::lock;
@@ -19,7 +18,7 @@ use super::{Shared, seal};
 use crate::archive::layout::{self, ALWAYS, DAY_MS, Entry, HISTORY_PREFIX, HOUR_MS};
 use crate::archive::object::Container;
 use crate::archive::readers::Pacer;
-use crate::archive::{ArchiveError, retention};
+use crate::archive::{ArchiveError, SharedStore, retention};
 use crate::index::Extractor;
 
 /// This file holds the time of the last seal that is in the archive.

@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_cores::shard::Shard;
-use ankusa_cores::{ArchiveReaders, Core, NodeState, SharedStore, ask};
+use ankusa_cores::{Core, NodeState, ask};
 use ankusa_delivery::history::{Feed, Spares};
 use ankusa_limits::budget::Headroom;
 use ankusa_recovery::objects::LocalStore;
@@ -60,8 +60,9 @@ use self::encode::Named;
 use self::encoders::Encoders;
 use self::reader::Reader;
 use self::writer::{Limits, Message, Writer};
+use crate::Events;
 use crate::archive::readers::{self, read_on};
-use crate::archive::{Archive, ArchiveError};
+use crate::archive::{Archive, ArchiveError, ArchiveReaders, SharedStore};
 use crate::index::Index;
 use crate::traces::Exporter;
 
@@ -161,7 +162,7 @@ pub fn start(
     archive: &Archive,
     registry: &Arc<Registry>,
 ) -> io::Result<Option<Arc<History>>> {
-    let system = &state.system;
+    let system = state.system();
     let bytes_max = config.history_max_disk_bytes();
     if bytes_max == 0 {
         return Ok(None);
@@ -211,24 +212,20 @@ pub fn last_seal_ms(data_dir: &std::path::Path) -> u64 {
     newest.map_or(0, |entry| entry.sealed().0)
 }
 
-fn of(core: &Core) -> Option<&Arc<History>> {
-    core.service()
-}
-
 /// `None` if traces are not exported.
-pub fn traces(core: &Core) -> Option<&Arc<Exporter>> {
-    of(core)?.shared.traces.as_ref()
+pub fn traces(events: &Events) -> Option<&Arc<Exporter>> {
+    events.history()?.shared.traces.as_ref()
 }
 
 /// Makes a shard send its events to the writer.
-pub fn attach(core: &Core, shard: &Rc<Shard<NodeDisk>>) {
-    let Some(history) = of(core).cloned() else {
+pub fn attach(core: &Core, events: &Events, shard: &Rc<Shard<NodeDisk>>) {
+    let Some(history) = events.history().cloned() else {
         return;
     };
     shard.dispatch.history().borrow_mut().feed = Some(Feed::default());
-    let (host, shard) = (Rc::clone(&core.host), Rc::clone(shard));
-    let registry = Arc::clone(core.observer.metrics.registry());
-    core.host.start(TaskClass::Dispatch, async move {
+    let (host, shard) = (core.shared_host(), Rc::clone(shard));
+    let registry = Arc::clone(core.registry());
+    core.host().start(TaskClass::Dispatch, async move {
         loop {
             host.sleep(SEND_INTERVAL).await;
             history.send(&shard, &registry);
@@ -240,10 +237,12 @@ pub fn attach(core: &Core, shard: &Rc<Shard<NodeDisk>>) {
 }
 
 /// Hands the batches of a core's shards to the writer.
-pub fn send_batches(core: &Core) {
-    let Some(history) = of(core) else { return };
-    for shard in core.shards.borrow().iter() {
-        history.send(shard, core.observer.metrics.registry());
+pub fn send_batches(core: &Core, events: &Events) {
+    let Some(history) = events.history() else {
+        return;
+    };
+    for shard in core.shards().iter() {
+        history.send(shard, core.registry());
     }
 }
 
@@ -267,37 +266,45 @@ pub fn close(history: &History) {
 }
 
 /// `None` if the history is not kept on disk.
-pub fn status(core: &Core) -> Option<Status> {
-    Some(lock(&of(core)?.shared.status).clone())
+pub fn status(events: &Events) -> Option<Status> {
+    Some(lock(&events.history()?.shared.status).clone())
 }
 
 /// The indexes of the history and of the archive, as far as the node has them.
-pub fn indexes(core: &Core) -> Vec<Arc<Index>> {
-    let local = of(core).and_then(|history| history.shared.index.clone());
-    let archive = core
-        .service::<Archive>()
-        .and_then(|archive| archive.index.clone());
+pub fn indexes(events: &Events) -> Vec<Arc<Index>> {
+    let local = events
+        .history()
+        .and_then(|history| history.shared.index.clone());
+    let archive = events.archive().index.clone();
     local.into_iter().chain(archive).collect()
 }
 
 /// Waits until the writer has the events of every core, so that a query sees them.
-pub(crate) async fn flush(core: &Rc<Core>) -> Result<(), HistoryError> {
-    wait_for_writer(core, Message::Flush).await.map(drop)
+pub(crate) async fn flush(core: &Rc<Core>, events: &Events) -> Result<(), HistoryError> {
+    wait_for_writer(core, events, Message::Flush)
+        .await
+        .map(drop)
 }
 
 /// Like [`flush`], and seals the open file. Returns whether its events are durable.
-pub(crate) async fn seal(core: &Rc<Core>) -> Result<bool, HistoryError> {
-    wait_for_writer(core, Message::Seal).await
+pub(crate) async fn seal(core: &Rc<Core>, events: &Events) -> Result<bool, HistoryError> {
+    wait_for_writer(core, events, Message::Seal).await
 }
 
 async fn wait_for_writer(
     core: &Rc<Core>,
+    events: &Events,
     message: fn(writer::Done) -> Message,
 ) -> Result<bool, HistoryError> {
-    let history = of(core).ok_or(HistoryError::Disabled)?;
-    let sent = ask::every_core(core, FLUSH_TIMEOUT, |core| {
-        send_batches(&core);
-        Box::pin(async {})
+    let history = events.history().ok_or(HistoryError::Disabled)?;
+    let sent = ask::every_core(core, FLUSH_TIMEOUT, {
+        let events = events.clone();
+        move |core| {
+            let events = events.clone();
+
+            send_batches(&core, &events);
+            Box::pin(async {})
+        }
     });
     sent.await.into_iter().collect::<Result<(), _>>()?;
     // The message counts as queued, so that queries cannot pile up behind a stalled disk.
@@ -309,7 +316,7 @@ async fn wait_for_writer(
         let _ = done.send(is_stored);
     })));
     let timeout = async {
-        core.host.sleep(FLUSH_TIMEOUT).await;
+        core.host().sleep(FLUSH_TIMEOUT).await;
         None
     };
     let result = async { result.await.ok() }.or(timeout).await;
@@ -349,12 +356,15 @@ impl Writers {
 /// Gives `work` a reader that knows the node's erasures and uses its caches.
 fn with_node_state<T, W: FnOnce(&mut Reader<'_>) -> T + Send>(
     core: &Core,
+    events: &Events,
     work: W,
 ) -> impl FnOnce(Reader<'_>) -> T + Send + use<T, W> {
-    let erased = Arc::clone(&core.node.erased);
-    let periods = of(core).map(|history| Arc::clone(&history.shared.frame_periods));
-    let indexes = indexes(core);
-    let system = core.node.system.clone();
+    let erased = Arc::clone(events.erased());
+    let periods = events
+        .history()
+        .map(|history| Arc::clone(&history.shared.frame_periods));
+    let indexes = indexes(events);
+    let system = core.system().clone();
     move |mut reader: Reader<'_>| {
         reader.system = system;
         (reader.recorded, reader.frame_periods) = (erased.all(), periods.unwrap_or_default());
@@ -366,15 +376,16 @@ fn with_node_state<T, W: FnOnce(&mut Reader<'_>) -> T + Send>(
 /// Like [`read`], for the disk and the objects of `writers` in the archive together.
 async fn read_both<T: Send + 'static>(
     core: &Core,
+    events: &Events,
     writers: Writers,
     work: impl FnOnce(&mut Reader<'_>) -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, HistoryError> {
     let (history, work) = (
-        of(core).ok_or(HistoryError::Disabled)?,
-        with_node_state(core, work),
+        events.history().ok_or(HistoryError::Disabled)?,
+        with_node_state(core, events, work),
     );
     let (local, open) = (history.readers.store.get(), history.open_blocks());
-    let read = readers::read(core, READ_TIMEOUT, move |archive| {
+    let read = readers::read(core, events, READ_TIMEOUT, move |archive| {
         let mut reader = Reader::local(&*local, open);
         (reader.archive, reader.writers) = (Some(archive), writers);
         work(reader)
@@ -385,19 +396,20 @@ async fn read_both<T: Send + 'static>(
 /// Runs `work` on a reader thread and waits for its result.
 async fn read<T: Send + 'static>(
     core: &Core,
+    events: &Events,
     place: Place,
     work: impl FnOnce(&mut Reader<'_>) -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, HistoryError> {
-    let work = with_node_state(core, work);
+    let work = with_node_state(core, events, work);
     if place == Place::Archive {
-        let read = readers::read(core, READ_TIMEOUT, move |store| {
+        let read = readers::read(core, events, READ_TIMEOUT, move |store| {
             work(Reader::archived(store))
         });
         return Ok(read.await?);
     }
-    let history = of(core).ok_or(HistoryError::Disabled)?;
+    let history = events.history().ok_or(HistoryError::Disabled)?;
     let open = history.open_blocks();
-    let read = read_on(&history.readers, &*core.host, READ_TIMEOUT, move |store| {
+    let read = read_on(&history.readers, core.host(), READ_TIMEOUT, move |store| {
         work(Reader::local(store, open))
     });
     read.await.map_err(|error| match error {
@@ -411,10 +423,11 @@ async fn read<T: Send + 'static>(
 /// Runs work that needs no file on a reader thread of the history or, without one, on a new thread.
 pub async fn off_core<T: Send + 'static>(
     core: &Core,
+    events: &Events,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, HistoryError> {
-    match of(core) {
-        Some(_) => read(core, Place::Local, |_| Ok(work())).await,
+    match events.history() {
+        Some(_) => read(core, events, Place::Local, |_| Ok(work())).await,
         None => on_new_thread(core, work).await,
     }
 }
@@ -426,8 +439,7 @@ async fn on_new_thread<T: Send + 'static>(
 ) -> Result<T, HistoryError> {
     let (done, result) = oneshot::channel();
     let started = core
-        .node
-        .system
+        .system()
         .spawn("history-read", move || drop(done.send(work())));
     started.map_err(|_| HistoryError::Busy)?;
     result.await.map_err(|_| HistoryError::Busy)

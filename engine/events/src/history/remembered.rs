@@ -31,7 +31,7 @@ pub(super) async fn list(
         let filter = Arc::clone(&filter);
         Box::pin(async move {
             let mut found = key_holders(&core, &filter).await;
-            let shards = core.shards.borrow().clone();
+            let shards = core.shards();
             let wanted = filter.selection.wanted();
             let matches = |entry: &Entry<'_>| match &filter.key {
                 Some(key) => has_part(entry.key, key.as_bytes()),
@@ -40,7 +40,7 @@ pub(super) async fn list(
                     .has_hook(entry.event.id, time(entry.event.id)),
             };
             for shard in shards {
-                let events = events(&*core.host, &shard, &wanted, EVENTS_MAX, matches).await;
+                let events = events(core.host(), &shard, &wanted, EVENTS_MAX, matches).await;
                 found.extend(events.into_iter().map(|event| Trace {
                     tenant: event.tenant,
                     source: event.source,
@@ -69,17 +69,17 @@ async fn key_holders(core: &Core, filter: &ContentFilter) -> Vec<Trace> {
         .iter()
         .map(|source| SourceId::owned(source.id().tenant, source.id().source))
         .chain(named.map(|(tenant, source)| SourceId::owned(tenant, source)));
-    let now_s = (core.host.steady_ms() / 1000) as u32;
-    let secret = &core.facts.hash_key.0;
+    let now_s = (core.host().steady_ms() / 1000) as u32;
+    let secret = &core.hash_key();
     let mut found = Vec::new();
     for SourceId { tenant, source } in sources {
-        ankusa_routing::yield_if_due(&*core.host).await;
+        ankusa_routing::yield_if_due(core.host()).await;
         if !selection.has_source(tenant.as_bytes(), source.as_bytes()) {
             continue;
         }
         let hash = dedupe_hash(secret, tenant.as_bytes(), source.as_bytes(), key.as_bytes());
         // A hook with a query has a longer key, of which the search finds this one as a part.
-        let holder = (core.desk.holder(KeyHash(hash), now_s))
+        let holder = (core.claims().holder(KeyHash(hash), now_s))
             .filter(|id| !ankusa_runtime::element_id::is_alias(*id));
         found.extend(holder.map(|id| Trace {
             tenant: Some(tenant),

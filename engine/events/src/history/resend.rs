@@ -27,6 +27,7 @@ use super::resend_stream::{BODIES_BYTES_MAX, READ_TIME, Stream, objects_for};
 use super::resend_window::Window;
 use super::search::{Purpose, Reach, Row, Search};
 use super::times::{first_id, time};
+use crate::Events;
 use crate::archive::layout::Period;
 use crate::archive::read_ahead::Objects;
 use crate::archive::{PAGE_BYTES, Target, period_of};
@@ -40,6 +41,7 @@ const ORDER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The state of one job between its steps.
 pub struct Resend {
     core: Rc<Core>,
+    events: Events,
     search: Search,
     target: Target,
     shard: Rc<Shard<NodeDisk>>,
@@ -90,15 +92,17 @@ impl Resend {
     /// Returns `None` if the history is not kept on disk, or `where` does not compile.
     pub fn new(
         core: Rc<Core>,
+        events: Events,
         shard: Rc<Shard<NodeDisk>>,
         selection: &Selection,
         writers: Writers,
     ) -> Option<Resend> {
-        super::status(&core)?;
+        super::status(&events)?;
         let search = Search::new(selection.clone(), None, Purpose::Resend).ok()?;
         Some(Resend {
+            events: events.clone(),
             search: search.with_reach(Reach::WithArchive(writers)),
-            target: Target::new(Rc::clone(&core), Rc::clone(&shard)),
+            target: Target::new(Rc::clone(&core), events.clone(), Rc::clone(&shard)),
             shard,
             window: Cell::default(),
             is_ordered: Cell::default(),
@@ -118,7 +122,7 @@ impl Resend {
         limit: usize,
     ) -> Result<Rows, Box<dyn Error>> {
         let found = search
-            .find(&self.core, Some(before), limit, READ_TIME)
+            .find(&self.core, &self.events, Some(before), limit, READ_TIME)
             .await?;
         if let Some(error) = found.archive_error {
             return Err(error.into());
@@ -248,12 +252,12 @@ impl Resend {
     }
 
     async fn wait_for(&self, id: HookId) -> Result<(), WaitsForCopy> {
-        let deadline = self.core.node.system.deadline(ORDER_TIMEOUT);
+        let deadline = self.core.system().deadline(ORDER_TIMEOUT);
         while self.is_waiting(id) {
             if deadline.has_passed() {
                 return Err(WaitsForCopy(id));
             }
-            self.core.host.sleep(ORDER_POLL_INTERVAL).await;
+            self.core.host().sleep(ORDER_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -262,7 +266,13 @@ impl Resend {
         if !page.dry_run {
             self.target.check_room()?;
         }
-        let mut stream = Stream::resume(&self.core, self.stream.take(), &self.objects, &page);
+        let mut stream = Stream::resume(
+            &self.core,
+            &self.events,
+            self.stream.take(),
+            &self.objects,
+            &page,
+        );
         let (wanted, limit) = (&page.selection, page.limit.clamp(1, STEP_HOOKS));
         let (last, is_oldest_first) = match page.cursor.split_first_chunk() {
             Some((id, rest)) => (Some(HookId(*id)), !rest.is_empty()),
@@ -318,14 +328,17 @@ impl Resend {
             }
         }
         // No shard may begin with its dead letters before the others have reported their older ones.
-        let order = self
-            .core
-            .node
-            .order()
-            .filter(|_| is_ordered && !dead.is_empty());
+        let order = self.core.order().filter(|_| is_ordered && !dead.is_empty());
         let pause = order.map(|order| order.pause());
         let dead = Arc::from(dead);
-        retry(&self.core, Arc::clone(&dead), &page, &mut step).await?;
+        retry(
+            &self.core,
+            &self.events,
+            Arc::clone(&dead),
+            &page,
+            &mut step,
+        )
+        .await?;
         drop(pause);
         if step.moved > 0 && !page.dry_run && self.shard.dispatch.replays().is_some() {
             until_started(&self.core, dead).await;

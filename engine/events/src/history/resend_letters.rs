@@ -17,6 +17,7 @@ use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::{Delivery, DeliveryState, HookId, Host, Record, Seq, SinkNo};
 
 use super::HistoryError;
+use crate::Events;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a step waits for the attempts at its dead letters to start.
@@ -37,6 +38,7 @@ struct Retried {
 /// Makes the dead letters of `ids` due, in every shard, and counts their hooks in `step`. A dry run only counts.
 pub(super) async fn retry(
     core: &Rc<Core>,
+    events: &Events,
     ids: Arc<[HookId]>,
     page: &Page,
     step: &mut Step,
@@ -48,32 +50,37 @@ pub(super) async fn retry(
     let selection = Arc::new(Selection::clone(&page.selection));
     let replay = page.replay;
     let handling = page.decisions();
-    let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
-        let (ids, selection) = (Arc::clone(&ids), Arc::clone(&selection));
-        let shards = core.shards.borrow().clone();
-        Box::pin(async move {
-            let mut done = Retried::default();
-            for shard in shards {
-                let mut letters = dead_letters(&shard, &ids, &selection);
-                done.selected.extend(letters.iter().map(|(id, ..)| id));
-                let mut finder = Finder::new(&core.config.borrow(), &shard.store);
-                finder
-                    .retain(&mut letters, handling, |&(_, seq, sink)| (seq, sink))
-                    .await;
-                done.decisions += finder.tally;
-                done.admitted.extend(letters.iter().map(|(id, ..)| id));
-                if let Some(replay) = replay {
-                    done.moved.extend(
-                        Splitter::new(&core, &shard, replay)
-                            .replace_among(&mut letters)
-                            .await,
-                    );
-                    make_due(&*core.host, &shard, &mut letters, replay).await;
+    let answers = ask::every_core(core, CORE_TIMEOUT, {
+        let events = events.clone();
+        move |core| {
+            let events = events.clone();
+
+            let (ids, selection) = (Arc::clone(&ids), Arc::clone(&selection));
+            let shards = core.shards();
+            Box::pin(async move {
+                let mut done = Retried::default();
+                for shard in shards {
+                    let mut letters = dead_letters(&shard, &ids, &selection);
+                    done.selected.extend(letters.iter().map(|(id, ..)| id));
+                    let mut finder = Finder::new(&core.config(), &shard.store);
+                    finder
+                        .retain(&mut letters, handling, |&(_, seq, sink)| (seq, sink))
+                        .await;
+                    done.decisions += finder.tally;
+                    done.admitted.extend(letters.iter().map(|(id, ..)| id));
+                    if let Some(replay) = replay {
+                        done.moved.extend(
+                            Splitter::new(&core, events.erased(), &shard, replay)
+                                .replace_among(&mut letters)
+                                .await,
+                        );
+                        make_due(core.host(), &shard, &mut letters, replay).await;
+                    }
+                    done.moved.extend(letters.into_iter().map(|(id, ..)| id));
                 }
-                done.moved.extend(letters.into_iter().map(|(id, ..)| id));
-            }
-            done
-        })
+                done
+            })
+        }
     });
     let mut moved = HashSet::new();
     let mut left_out = HashSet::new();
@@ -94,12 +101,12 @@ pub(super) async fn retry(
 /// A core that does not answer only ends the wait. The retries are scheduled, so repeating the step would send them twice.
 pub(super) async fn until_started(core: &Rc<Core>, ids: Arc<[HookId]>) {
     ask::every_core(core, CORE_TIMEOUT, move |core| {
-        let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
+        let (ids, shards) = (Arc::clone(&ids), core.shards());
         Box::pin(async move {
-            let deadline = core.node.system.deadline(START_TIMEOUT);
+            let deadline = core.system().deadline(START_TIMEOUT);
             loop {
                 // The dispatcher needs a turn to queue the rows.
-                core.host.sleep(START_POLL_INTERVAL).await;
+                core.host().sleep(START_POLL_INTERVAL).await;
                 if deadline.has_passed() || !shards.iter().any(|shard| has_unstarted(shard, &ids)) {
                     return;
                 }

@@ -16,6 +16,7 @@ use ankusa_wal::HookId;
 
 use super::search::{Purpose, Row};
 use super::{HistoryError, bodies};
+use crate::Events;
 use crate::archive::read_ahead::{Objects, ReadAhead, job_bytes};
 use crate::archive::{PAGE_BYTES, erase, has_unarchived, period_of, readers};
 
@@ -38,12 +39,13 @@ pub(super) fn objects_for(core: &Core, wanted: &Selection) -> Arc<Objects> {
     Objects::new(if is_sparse {
         0
     } else {
-        job_bytes(&core.config.borrow())
+        job_bytes(&core.config())
     })
 }
 
 pub(super) struct Stream {
     core: Rc<Core>,
+    events: Events,
     pub(super) archive: Arc<ReadAhead>,
     /// The limit on the bodies, and on the rows.
     bytes_max: u64,
@@ -68,12 +70,13 @@ impl Stream {
     /// Continues `before` as far as it is still valid for this step.
     pub(super) fn resume(
         core: &Rc<Core>,
+        events: &Events,
         before: Option<Stream>,
         objects: &Arc<Objects>,
         page: &Page,
     ) -> Stream {
         let valid = before.filter(|own| !own.has_new_erasure());
-        let mut stream = valid.unwrap_or_else(|| Stream::new(core, objects));
+        let mut stream = valid.unwrap_or_else(|| Stream::new(core, events, objects));
         // If the last step was not committed, the rows are ahead of the cursor.
         let last_step = stream.last_step.take();
         let follows_step = last_step.is_some();
@@ -89,13 +92,14 @@ impl Stream {
         stream
     }
 
-    fn new(core: &Rc<Core>, objects: &Arc<Objects>) -> Stream {
-        let bytes = job_bytes(&core.config.borrow());
+    fn new(core: &Rc<Core>, events: &Events, objects: &Arc<Objects>) -> Stream {
+        let bytes = job_bytes(&core.config());
         Stream {
+            events: events.clone(),
             core: Rc::clone(core),
-            archive: ReadAhead::new(&core.node.system, objects),
+            archive: ReadAhead::new(core.system(), objects),
             bytes_max: (bytes / 8).clamp(PAGE_BYTES as u64, BODIES_BYTES_MAX),
-            erasures: erase::count(core),
+            erasures: erase::count(events),
             is_archived: false,
             last_step: None,
             step_hooks: 0,
@@ -108,7 +112,7 @@ impl Stream {
     }
 
     pub(super) fn has_new_erasure(&self) -> bool {
-        self.erasures != erase::count(&self.core)
+        self.erasures != erase::count(&self.events)
     }
 
     /// Prepares a search, and returns its limit.
@@ -152,10 +156,11 @@ impl Stream {
             ids.reverse();
         }
         while !ids.is_empty() {
-            let deadline = self.core.node.system.deadline(READ_TIME);
+            let deadline = self.core.system().deadline(READ_TIME);
             let archive = Some(Arc::clone(&self.archive));
             let read = bodies::map(
                 &self.core,
+                &self.events,
                 ids.clone(),
                 Purpose::Resend,
                 Some(&deadline),
@@ -193,12 +198,12 @@ impl Stream {
             .outdated_hours(rows.iter().map(|row| row.trace.id))
         {
             let archive = Arc::clone(&self.archive);
-            readers::read(&self.core, MARKERS_TIMEOUT, move |store| {
+            readers::read(&self.core, &self.events, MARKERS_TIMEOUT, move |store| {
                 Ok(archive.refresh_markers(store, hour)?)
             })
             .await?;
         }
-        let recorded = self.core.node.erased.all();
+        let recorded = self.events.erased().all();
         rows.retain(|row| {
             !self.archive.is_erased(row.trace.id) && !element_id::covers(&recorded, row.trace.id)
         });
@@ -206,7 +211,7 @@ impl Stream {
     }
 
     pub(super) fn end_step(&mut self, cursor: &[u8]) {
-        self.last_step = Some((cursor.into(), self.core.node.system.deadline(IDLE_MAX)));
+        self.last_step = Some((cursor.into(), self.core.system().deadline(IDLE_MAX)));
     }
 }
 

@@ -131,11 +131,11 @@ pub(super) async fn resolve(
     }
     let ids: Arc<[HookId]> = traces.iter().map(|trace| trace.id).collect();
     let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
-        let (ids, shards) = (Arc::clone(&ids), core.shards.borrow().clone());
+        let (ids, shards) = (Arc::clone(&ids), core.shards());
         Box::pin(async move {
             let mut found = Vec::new();
             for shard in shards {
-                found.extend(live(&*core.host, &shard, &ids, flushed_ms).await);
+                found.extend(live(core.host(), &shard, &ids, flushed_ms).await);
             }
             found
         })
@@ -154,7 +154,7 @@ pub(super) async fn resolve(
         let live = all.remove(&trace.id).unwrap_or_default();
         rows.push(Row::new(trace, live));
         if rows.len() % SLICE_HOOKS == 0 {
-            core.host.yield_now().await;
+            core.host().yield_now().await;
         }
     }
     Ok(rows)

@@ -24,9 +24,10 @@ use super::stored::{self, Stored};
 use super::times::{first_id, time};
 use super::trace::Trace;
 use super::{HistoryError, Place, Writers, bodies, flush, read, read_both, remembered};
+use crate::Events;
+use crate::archive::coverage;
 use crate::archive::layout::{DAY_MS, Period};
 use crate::archive::read_ahead::ReadAhead;
-use crate::archive::{Archive, coverage};
 
 pub use super::row::{PRECEDENCE, Row};
 
@@ -212,15 +213,16 @@ impl Search {
     pub async fn find(
         &self,
         core: &Rc<Core>,
+        events: &Events,
         before: Option<HookId>,
         limit: usize,
         time_limit: Duration,
     ) -> Result<Page, HistoryError> {
-        let mut page = self.page(core, before, limit, time_limit).await?;
+        let mut page = self.page(core, events, before, limit, time_limit).await?;
         let is_unknown = page.rows.is_empty() && !page.has_erased_id;
-        if self.purpose == Purpose::Lookup && is_unknown && core.archive.borrow().is_some() {
+        if self.purpose == Purpose::Lookup && is_unknown && events.has_archive() {
             let archived = self.clone().with_reach(Reach::Archive);
-            match archived.page(core, before, limit, time_limit).await {
+            match archived.page(core, events, before, limit, time_limit).await {
                 Ok(more) => {
                     page.rows = more.rows;
                     page.next = page.next.max(more.next);
@@ -232,15 +234,19 @@ impl Search {
                 Err(error) => page.archive_error = Some(error),
             }
         }
-        if let Some(search) = self.of_unknown_outcomes(core, page.next) {
-            page.add_unknown(search.page(core, before, ROUND_HOOKS, time_limit).await?);
+        if let Some(search) = self.of_unknown_outcomes(events, page.next) {
+            page.add_unknown(
+                search
+                    .page(core, events, before, ROUND_HOOKS, time_limit)
+                    .await?,
+            );
         }
         debug_assert!(page.rows.is_sorted_by(|a, b| a.trace.id > b.trace.id));
         Ok(page)
     }
 
     /// Finds the hooks down to `last` that a search misses because their outcome is not recorded.
-    fn of_unknown_outcomes(&self, core: &Core, last: Option<HookId>) -> Option<Search> {
+    fn of_unknown_outcomes(&self, events: &Events, last: Option<HookId>) -> Option<Search> {
         let selects_sink = self.purpose == Purpose::Erase && self.selection.sink.is_some();
         let mut selection = self.selection.with_unknown_outcome(selects_sink)?;
         selection.since = selection.since.max(last.map(time));
@@ -248,7 +254,7 @@ impl Search {
             // The report counts the deliveries that the history has lost in a crash, so their list must name them.
             // For a rare outcome, this second pass would take far longer than the search.
             let is_of_report = self.selection.outcome.as_deref() == Some("delivered");
-            let history = super::status(core).filter(|_| is_of_report)?;
+            let history = super::status(events).filter(|_| is_of_report)?;
             selection.since = selection.since.max(Some(history.since_ms));
         }
         Some(Search {
@@ -260,38 +266,41 @@ impl Search {
     async fn page(
         &self,
         core: &Rc<Core>,
+        events: &Events,
         before: Option<HookId>,
         limit: usize,
         time_limit: Duration,
     ) -> Result<Page, HistoryError> {
-        let indexed_from = self.indexed_from(core);
+        let indexed_from = self.indexed_from(core, events);
         if !self.purpose.changes_hooks() && limit <= LOOKUP_HOOKS_MAX {
             return self
-                .read_page(core, before, limit, time_limit, indexed_from)
+                .read_page(core, events, before, limit, time_limit, indexed_from)
                 .await;
         }
         // IMPORTANT: a resend or an erasure must not depend on objects that someone may have deleted. They are
         // checked afterwards, which also covers a deletion during the search.
         if let Some(first) = indexed_from
-            && let Some(since_ms) = coverage::verifiable_since_ms(core)
+            && let Some(since_ms) = coverage::verifiable_since_ms(core, events)
         {
             let first = first.max(first_id(since_ms));
             let page = self
-                .read_page(core, before, limit, time_limit, Some(first))
+                .read_page(core, events, before, limit, time_limit, Some(first))
                 .await?;
             if page.damaged == 0
                 && page.archive_error.is_none()
-                && coverage::is_intact(core, time(first)).await
+                && coverage::is_intact(core, events, time(first)).await
             {
                 return Ok(page);
             }
         }
-        self.read_page(core, before, limit, time_limit, None).await
+        self.read_page(core, events, before, limit, time_limit, None)
+            .await
     }
 
     async fn read_page(
         &self,
         core: &Rc<Core>,
+        events: &Events,
         before: Option<HookId>,
         limit: usize,
         time_limit: Duration,
@@ -300,10 +309,12 @@ impl Search {
         let filter = self.filter(core);
         let mut page = Page::default();
         // IMPORTANT: the store first. A hook that has left it is in the history or the archive by then.
-        let stored = self.stored(core, before, indexed_from, FIRST_PASS).await?;
-        let flushed_ms = core.host.wall_ms();
+        let stored = self
+            .stored(core, events, before, indexed_from, FIRST_PASS)
+            .await?;
+        let flushed_ms = core.host().wall_ms();
         if !matches!(self.reach, Reach::Archive)
-            && let Err(error) = flush(core).await
+            && let Err(error) = flush(core, events).await
         {
             self.tolerate(error, &mut page)?;
         }
@@ -315,16 +326,26 @@ impl Search {
             before,
             // A search that finds enough early should not pay for a full round.
             count: limit,
-            deadline: core.node.system.deadline(time_limit),
+            deadline: core.system().deadline(time_limit),
         };
         loop {
-            let mut found = self.candidates(core, &round, &mut page).await?;
+            let mut found = self.candidates(core, events, &round, &mut page).await?;
             let has_archive = page.archive_error.is_none();
             if !has_archive && indexed_from.take().is_some() {
-                round.stored = self.stored(core, round.before, None, FIRST_PASS).await?;
+                round.stored = self
+                    .stored(core, events, round.before, None, FIRST_PASS)
+                    .await?;
                 continue;
             }
-            decide(core, &round.filter, &mut found, time_limit, has_archive).await?;
+            decide(
+                core,
+                events,
+                &round.filter,
+                &mut found,
+                time_limit,
+                has_archive,
+            )
+            .await?;
             (page.next, page.damaged) = (found.next, page.damaged.max(found.damaged));
             page.other_writers.append(&mut found.other_writers);
             page.has_erased_id |= found.has_erased_id;
@@ -340,7 +361,7 @@ impl Search {
             (round.before, round.count) = (page.next, (round.count * 4).min(ROUND_HOOKS));
             if page.next == round.stored.floor {
                 round.stored = self
-                    .stored(core, page.next, indexed_from, LATER_PASS)
+                    .stored(core, events, page.next, indexed_from, LATER_PASS)
                     .await?;
             }
         }
@@ -360,7 +381,7 @@ impl Search {
             selection: Arc::clone(&self.selection),
             conditions: Arc::clone(&self.conditions),
             key: self.key.clone(),
-            config: Arc::clone(&core.config.borrow()),
+            config: core.config(),
             key_plans: Default::default(),
         })
     }
@@ -370,7 +391,7 @@ impl Search {
     }
 
     /// The id from which a page leaves it to the index of the archive to find stored hooks.
-    fn indexed_from(&self, core: &Core) -> Option<HookId> {
+    fn indexed_from(&self, core: &Core, events: &Events) -> Option<HookId> {
         let s = &self.selection;
         let reads_archive =
             self.purpose == Purpose::Lookup || matches!(self.reach, Reach::WithArchive(_));
@@ -378,11 +399,11 @@ impl Search {
         if !self.is_by_value() || !reads_archive || selects_deliveries {
             return None;
         }
-        let expired_ms = match core.config.borrow().archive.retention_days {
+        let expired_ms = match core.config().archive.retention_days {
             0 => 0,
-            days => core.host.wall_ms().saturating_sub(days * DAY_MS),
+            days => core.host().wall_ms().saturating_sub(days * DAY_MS),
         };
-        let volume = core.service::<Archive>()?.volume_usage();
+        let volume = events.archive().volume_usage();
         let evicted_ms = volume.and_then(|usage| usage.evicted_until_ms);
         Some(first_id(expired_ms.max(evicted_ms.unwrap_or(0)) + 1))
     }
@@ -401,6 +422,7 @@ impl Search {
     async fn stored(
         &self,
         core: &Rc<Core>,
+        events: &Events,
         before: Option<HookId>,
         indexed_from: Option<HookId>,
         count: Size<usize>,
@@ -425,7 +447,7 @@ impl Search {
             .await?;
         }
         if self.is_by_value() && (1..=ROUND_HOOKS).contains(&stored.hooks.len()) {
-            drop_mismatches(core, self.clone(), &mut stored).await?;
+            drop_mismatches(core, events, self.clone(), &mut stored).await?;
         }
         stored.add(remembered);
         Ok(Arc::new(stored))
@@ -435,12 +457,12 @@ impl Search {
     async fn candidates(
         &self,
         core: &Core,
+        events: &Events,
         round: &Round,
         page: &mut Page,
     ) -> Result<Candidates, HistoryError> {
-        let reads_archive = core.archive.borrow().is_some()
-            && page.archive_error.is_none()
-            && !round.selects_only_stored();
+        let reads_archive =
+            events.has_archive() && page.archive_error.is_none() && !round.selects_only_stored();
         let run = |round: Round| {
             let ahead = self.ahead.clone();
             move |reader: &mut Reader<'_>| {
@@ -449,10 +471,10 @@ impl Search {
             }
         };
         if matches!(self.reach, Reach::Archive) {
-            return read(core, Place::Archive, run(round.clone())).await;
+            return read(core, events, Place::Archive, run(round.clone())).await;
         }
         if reads_archive && let Reach::WithArchive(writers) = &self.reach {
-            match read_both(core, writers.clone(), run(round.clone())).await {
+            match read_both(core, events, writers.clone(), run(round.clone())).await {
                 Ok(found) => return Ok(found),
                 Err(error) => page.archive_error = Some(error),
             }
@@ -460,14 +482,14 @@ impl Search {
         let mut round = round.clone();
         if page.archive_error.is_some() {
             // The archive may have used up the time.
-            round.deadline = core.node.system.deadline(FALLBACK_TIME);
+            round.deadline = core.system().deadline(FALLBACK_TIME);
         }
-        match read(core, Place::Local, run(round.clone())).await {
+        match read(core, events, Place::Local, run(round.clone())).await {
             Ok(found) => return Ok(found),
             Err(error) => self.tolerate(error, page)?,
         }
         // Without files, a round only sorts the candidates of the cores.
-        let work = super::with_node_state(core, run(round));
+        let work = super::with_node_state(core, events, run(round));
         Ok(super::on_new_thread(core, move || work(Reader::empty())).await??)
     }
 
@@ -550,6 +572,7 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
 /// of the archive.
 async fn drop_mismatches(
     core: &Rc<Core>,
+    events: &Events,
     mut search: Search,
     stored: &mut Stored,
 ) -> Result<(), HistoryError> {
@@ -561,7 +584,7 @@ async fn drop_mismatches(
     let by_value = search.filter(core);
     let verdict = move |id, envelope: Vec<u8>| by_value.by_request(&mut Trace::new(id), &envelope);
     let ids = stored.hooks.iter().map(|(id, _)| *id).collect();
-    let read = bodies::map(core, ids, Purpose::List, None, None, verdict).await?;
+    let read = bodies::map(core, events, ids, Purpose::List, None, None, verdict).await?;
     let may_match = |id: &HookId| !matches!(read.results.get(id), Some(Ok(false)));
     stored.hooks.retain(|(id, _)| may_match(id));
     Ok(())
@@ -572,6 +595,7 @@ async fn drop_mismatches(
 /// It has a time limit of its own, so that it does not undo a scan that has used up the page's.
 async fn decide(
     core: &Rc<Core>,
+    events: &Events,
     filter: &Arc<ContentFilter>,
     found: &mut Candidates,
     time_limit: Duration,
@@ -590,9 +614,18 @@ async fn decide(
     if ids.is_empty() {
         return Ok(());
     }
-    let deadline = core.node.system.deadline(time_limit);
+    let deadline = core.system().deadline(time_limit);
     let deadline = has_archive.then_some(&deadline);
-    let mut mapped = bodies::map(core, ids.clone(), Purpose::List, deadline, None, examine).await?;
+    let mut mapped = bodies::map(
+        core,
+        events,
+        ids.clone(),
+        Purpose::List,
+        deadline,
+        None,
+        examine,
+    )
+    .await?;
     found.damaged += mapped.damaged;
     if let Some(unread) = ids.get(mapped.done) {
         found.hooks.retain(|hook| hook.trace.id > *unread);

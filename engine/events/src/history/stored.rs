@@ -76,10 +76,10 @@ pub(super) async fn list(
     indexed_from: Option<HookId>,
     count: Size<usize>,
 ) -> Result<Stored, HistoryError> {
-    let (system, shards) = (&core.node.system, usize::from(core.facts.shards).max(1));
+    let (system, shards) = (core.system(), usize::from(core.shards_at_start()).max(1));
     let count = (system.size(count) / shards).max(system.size(CORE_HOOKS_MIN));
     let answers = ask::every_core(core, TIMEOUT, move |core| {
-        let (selection, shards) = (Arc::clone(&selection), core.shards.borrow().clone());
+        let (selection, shards) = (Arc::clone(&selection), core.shards());
         Box::pin(async move {
             let mut found = Stored::default();
             for shard in shards {
@@ -95,9 +95,9 @@ pub(super) async fn list(
                     if found.hooks.len() > 2 * count {
                         found.keep_newest(count);
                     }
-                    core.host.yield_now().await;
+                    core.host().yield_now().await;
                 }
-                yield_if_due(&*core.host).await;
+                yield_if_due(core.host()).await;
             }
             found.keep_newest(count);
             found

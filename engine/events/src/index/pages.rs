@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
-use ankusa_cores::SharedStore;
 use ankusa_recovery::backup::folder::WriteFile;
 
+use crate::archive::SharedStore;
 use crate::archive::object::fingerprint;
 
 /// Each page but the last has this size, with its checksum.

@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
-use ankusa_cores::SharedStore;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::names::SourceId;
 use ankusa_runtime::system::{Size, System};
@@ -14,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::pages::{PageWriter, PagedFile, damaged};
 use super::postings::{self, BLOCK_POSTINGS, Posting};
 use super::terms::{KEY_TERMS_START, TERMS_END, Term, object_id};
-use crate::archive::layout;
 use crate::archive::readers::Pacer;
+use crate::archive::{SharedStore, layout};
 
 /// The directory of the tables, with the version of their format.
 pub(super) const DIR: &str = ".index-v1";

@@ -95,15 +95,15 @@ impl Exporter {
     /// Starts the task that sends the spans.
     pub fn start(self: &Arc<Self>, core: &Rc<Core>) {
         // The operator has chosen the collector, which is usually nearby and has no TLS.
-        let mut rules = core.config.borrow().egress.clone();
+        let mut rules = core.config().egress.clone();
         rules.allow_http = true;
         rules.allow_private = true;
         let (outbound, exporter, host) = (
             core.outbound(rules, None),
             Arc::clone(self),
-            Rc::clone(&core.host),
+            core.shared_host(),
         );
-        core.host.start(TaskClass::Dispatch, async move {
+        core.host().start(TaskClass::Dispatch, async move {
             let [head, tail] = spans::frame(&exporter.config.resource).map(Bytes::from);
             loop {
                 let next = exporter

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use ankusa_config::Config;
 use ankusa_config::snapshot::Snapshot;
-use ankusa_cores::{Hold, RetentionHold};
 use ankusa_limits::Backoff;
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_recovery::backup::owner;
@@ -22,6 +21,7 @@ use ankusa_runtime::FlagFile;
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::gaps::Missing;
 use ankusa_runtime::objects::StoreError;
+use ankusa_runtime::retention::{Hold, RetentionHold};
 use ankusa_runtime::system::Signal;
 
 use self::record::{OBJECT, RELEASE, Record, is_shared};

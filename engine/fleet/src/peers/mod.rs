@@ -26,6 +26,7 @@ use super::keys::{Keys, random_id};
 use super::place::Place;
 use super::registry::Heartbeat;
 use super::{Fleet, within};
+use crate::Membership;
 
 pub const HEADER: &str = "x-ankusa-peer";
 /// The limit on concurrent requests for one admin request.
@@ -173,7 +174,7 @@ impl Peer {
                 response => Ok(response),
             }
         };
-        (within(&*core.host, timeout, calls).await).map_err(|_| PeerError::Timeout)?
+        (within(core.host(), timeout, calls).await).map_err(|_| PeerError::Timeout)?
     }
 
     async fn resolve(&self, core: &Core) -> Result<(String, Rc<Destination>), PeerError> {
@@ -181,13 +182,13 @@ impl Peer {
         let (host, ip) = match &url.host {
             UrlHost::Ip(ip) => (ip.to_string(), *ip),
             UrlHost::Name(name) => {
-                let found = core.resolver.resolve(name).await.ok();
+                let found = core.resolver().resolve(name).await.ok();
                 // An admin port listens on IPv4 unless it is configured otherwise.
                 let ip = found.and_then(|ips| ips.iter().copied().min_by_key(|ip| ip.is_ipv6()));
                 (name.clone(), ip.ok_or(PeerError::Dns)?)
             }
         };
-        let server_name = core.config.borrow().sharing.admin_server_name.clone();
+        let server_name = core.config().sharing.admin_server_name.clone();
         let destination = Destination {
             scheme: if url.https {
                 Scheme::Https
@@ -241,10 +242,10 @@ impl Peer {
         *request.method_mut() = message.method.parse().map_err(|_| PeerError::Url)?;
         *request.uri_mut() = message.target.parse().map_err(|_| PeerError::Url)?;
         *request.headers_mut() = headers;
-        let response = match &core.node.network {
+        let response = match &fleet.node.network {
             Some(network) => network.call(request).await?,
             None => {
-                let tls = peers.tls.clone().or_else(|| core.outside.tls.clone());
+                let tls = peers.tls.clone().or_else(|| core.default_tls().cloned());
                 call(tls, destination, request, timeout).await?
             }
         };
@@ -292,8 +293,8 @@ async fn call(
 }
 
 /// Makes the peers read the settings log and the heartbeats now. Returns those that did not confirm.
-pub async fn synchronize(core: &Core) -> Vec<String> {
-    let Some(fleet) = super::get(core) else {
+pub async fn synchronize(core: &Core, membership: &Membership) -> Vec<String> {
+    let Some(fleet) = membership.get() else {
         return Vec::new();
     };
     let message = Message {
@@ -316,8 +317,8 @@ pub async fn synchronize(core: &Core) -> Vec<String> {
 }
 
 /// Whether the node `id` serves at `url`.
-pub(super) async fn answers(core: &Core, id: &str, url: &str) -> bool {
-    let Some(fleet) = super::get(core) else {
+pub(super) async fn answers(core: &Core, membership: &Membership, id: &str, url: &str) -> bool {
+    let Some(fleet) = membership.get() else {
         return false;
     };
     let (id, url) = (id.into(), url.into());
@@ -329,4 +330,13 @@ pub(super) async fn answers(core: &Core, id: &str, url: &str) -> bool {
     .call(core, fleet, (false, None), HEALTH_CHECK, SYNC_TIMEOUT)
     .await;
     answer.is_ok_and(|(status, _)| status.is_success())
+}
+
+/// The outgoing connections of a simulated node.
+pub trait Network: Send + Sync {
+    /// Sends a request to the admin port of another node.
+    fn call(
+        &self,
+        request: Request<Bytes>,
+    ) -> ankusa_wal::host::LocalFuture<Result<Response<Bytes>, CallError>>;
 }

@@ -42,8 +42,9 @@ pub(crate) fn run(fleet: &Fleet) {
         }
         let result = round(fleet, is_due, is_new);
         if result.is_ok() && std::mem::take(&mut is_new) {
+            let membership = fleet.membership();
             let _ = fleet.on_core(Duration::ZERO, move |core| {
-                Box::pin(async move { drop(peers::synchronize(&core).await) })
+                Box::pin(async move { drop(peers::synchronize(&core, &membership).await) })
             });
         }
         if result.is_ok() && is_due && fleet.place().keys.has_several() && fleet.is_leader() {
@@ -173,27 +174,33 @@ impl Fleet {
 fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
     // Read first, so that the counts include it.
     let backup = fleet.node.backups.newest();
-    let counts = fleet.on_core(backlog::TIMEOUT, |core| {
-        Box::pin(async move {
-            let (sinks, registry) = (
-                backlog::of_node(&core).await,
-                core.observer.metrics.registry(),
-            );
-            let quarantined = registry.total(Metric::QuarantineHooks, 0);
-            let not_backed_up = match registry.total(Metric::QuarantineNotBackedUp, 0) {
-                gauge if gauge == 0 || core.intake.is_some() => 0,
-                gauge => unprotected::recount(&core).await.unwrap_or(gauge),
-            };
-            let recent = lock(&core.node.recent_sources).clone();
-            Some((
-                sinks.ok()?,
-                quarantined,
-                not_backed_up,
-                Unfinished::of_core(&core),
-                recent_losses::of_core(&core),
-                recent,
-            ))
-        })
+    let counts = fleet.on_core(backlog::TIMEOUT, {
+        let health = fleet.node.health.clone();
+        {
+            let backups = fleet.node.backups.clone();
+            {
+                let losses = fleet.node.losses.clone();
+                move |core| {
+                    Box::pin(async move {
+                        let (sinks, registry) = (backlog::of_node(&core).await, core.registry());
+                        let quarantined = registry.total(Metric::QuarantineHooks, 0);
+                        let not_backed_up = match registry.total(Metric::QuarantineNotBackedUp, 0) {
+                            gauge if gauge == 0 || core.intake().is_some() => 0,
+                            gauge => unprotected::recount(&core, &backups).await.unwrap_or(gauge),
+                        };
+                        let recent = health.ordered_sources();
+                        Some((
+                            sinks.ok()?,
+                            quarantined,
+                            not_backed_up,
+                            Unfinished::of_core(&core),
+                            recent_losses::of_core(&core, &losses),
+                            recent,
+                        ))
+                    })
+                }
+            }
+        }
     });
     let (sinks, quarantined, quarantined_not_backed_up, unfinished, losses, mut active) =
         counts.ok()??;
@@ -215,10 +222,7 @@ fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
         is_unready: fleet.registry.is_unready.load(Ordering::Relaxed),
         partition: intake.and(fleet.node.keeper.facts().intake_partition),
         at_ms: fleet.system.wall_ms(),
-        running_since_ms: fleet
-            .uptime
-            .as_ref()
-            .and_then(|uptime| uptime.running_since_ms()),
+        running_since_ms: fleet.node.health.uptime().running_since_ms(),
         waiting: sinks.iter().map(|sink| sink.waiting).sum(),
         dead: sinks.iter().map(|sink| sink.dead).sum(),
         quarantined,

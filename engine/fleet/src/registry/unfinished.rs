@@ -28,8 +28,7 @@ impl Unfinished {
     /// Runs on core 0.
     pub fn of_core(core: &Core) -> Unfinished {
         let home = core.home();
-        (home.map(|home| Unfinished::of(&core.config.borrow(), &home.store.state())))
-            .unwrap_or_default()
+        (home.map(|home| Unfinished::of(&core.config(), &home.store.state()))).unwrap_or_default()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -47,7 +47,7 @@ impl Held {
             let (mut shard, mut slot) = (0, 0);
             while held.rows.len() < ROWS_MAX {
                 let read = fleet.on_core_at(index, Duration::MAX, move |core| {
-                    let shard = core.shards.borrow().get(shard).cloned();
+                    let shard = core.shards().get(shard).cloned();
                     Box::pin(async move { shard.map(|shard| slice(&shard.store.state(), slot)) })
                 });
                 let Some((rows, next)) = read? else { break };

@@ -287,10 +287,11 @@ impl Progress<'_> {
         if all.is_empty() {
             return Ok(());
         }
+        let erased = std::sync::Arc::clone(self.fleet.node.events.erased());
         let recorded = self.fleet.on_core_at(0, Duration::MAX, move |core| {
             Box::pin(async move {
                 let Ok(home) = core.home() else { return };
-                for own in all.iter().filter(|own| !core.node.erased.contains(own.id)) {
+                for own in all.iter().filter(|own| !erased.contains(own.id)) {
                     let SinkNames {
                         tenant,
                         source,

@@ -10,6 +10,7 @@ use ankusa_commit::rows::{Batch, RowError, table};
 use ankusa_cores::Core;
 use ankusa_cores::ingest::Entry;
 use ankusa_limits::budget::Amount;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::format::envelope;
 use ankusa_wal::state::{DeadLetter, RowState};
@@ -93,18 +94,19 @@ pub(super) struct Written {
 /// earlier copy, so they defer all.
 pub(super) async fn write(
     core: Rc<Core>,
+    erased: Arc<ErasedIds>,
     copies: Arc<[Copy]>,
     range: Range<usize>,
     mut full: BTreeSet<Limit>,
 ) -> Result<Written, RescueError> {
     let home = core.home().map_err(|_| RowError::Unavailable)?;
     let room = home.commit.room_for_copies().await?;
-    let config = Arc::clone(&core.config.borrow());
-    let gauge = |metric| core.observer.metrics.registry().total(metric, 0);
+    let config = core.config();
+    let gauge = |metric| core.registry().total(metric, 0);
     let capacity = (gauge(Metric::StoreFreeBytes) + gauge(Metric::StoreDiskBytes))
         .saturating_sub(gauge(Metric::StoreMinFreeBytes));
     // Each core judges its share, which needs no message to the others.
-    let cores = core.port.cores() as u64;
+    let cores = core.cores() as u64;
     // Mismatches may hold the same half for ever, so they do not count.
     let own = {
         let state = home.store.state();
@@ -125,7 +127,7 @@ pub(super) async fn write(
         limit: Amount::new(config.quarantine.max_hooks, config.quarantine.max_bytes),
     };
     // The other node's clock may have been ahead.
-    let now_ms = core.host.wall_ms();
+    let now_ms = core.host().wall_ms();
     let mut usages = BTreeMap::new();
     let (mut batch, mut written) = (Batch::default(), Written::default());
     for (at, copy) in range.clone().zip(&copies[range]) {
@@ -136,13 +138,13 @@ pub(super) async fn write(
                 Limit::Tenant(tenant) => of_tenant(&core, tenant),
                 _ => quarantine,
             });
-            if full.contains(&limit) || !(core.node.erased.contains(id) || usage.take(len)) {
+            if full.contains(&limit) || !(erased.contains(id) || usage.take(len)) {
                 full.insert(limit);
                 written.deferred.push(at);
                 continue;
             }
         }
-        let is_needed = !copy.is_empty() && !core.node.erased.contains(id);
+        let is_needed = !copy.is_empty() && !erased.contains(id);
         if is_needed && (written.stored as u64 >= room || !node.take(len)) {
             break;
         }

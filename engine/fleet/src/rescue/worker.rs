@@ -300,8 +300,9 @@ fn probe(
         return Ok(());
     }
     let peer = id.clone();
+    let membership = fleet.membership();
     let answers = fleet.on_core(Duration::MAX, move |core| {
-        Box::pin(async move { peers::answers(&core, &peer, &heartbeat.url).await })
+        Box::pin(async move { peers::answers(&core, &membership, &peer, &heartbeat.url).await })
     })?;
     if answers || mark.advance(fleet, &id)?.is_some() {
         let wait = Duration::from_secs(60);

@@ -217,8 +217,9 @@ impl<'a, 'f> Writer<'a, 'f> {
             let range = done..done + copies[done..].iter().take_while(is_here).count();
             let full =
                 BTreeSet::from_iter(deferred.iter().filter_map(|at: &usize| copies[*at].limit()));
+            let erased = Arc::clone(fleet.node.events.erased());
             let written = fleet.on_core_at(self.core, Duration::MAX, move |core| {
-                Box::pin(store::write(core, copies, range, full))
+                Box::pin(store::write(core, erased, copies, range, full))
             });
             let (written, cause) = match written? {
                 Ok(written) => (written, RescueError::Limit(Limit::Node)),

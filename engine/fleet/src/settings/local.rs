@@ -93,7 +93,7 @@ async fn write_group(
     mut batch: Batch,
 ) -> Result<(), SettingsError> {
     let mut effects = Vec::new();
-    let cipher = SourceCipher::of(&core.config.borrow());
+    let cipher = SourceCipher::of(&core.config());
     for (key, value) in rows {
         effects.extend(effect(core, &key, value.as_deref())?);
         let mut tables = TABLES.iter();
@@ -106,8 +106,8 @@ async fn write_group(
             (Some((table, key)), None) => batch.delete(table, key),
             (None, _) => {}
         }
-        if core.host.must_yield() {
-            core.host.yield_now().await;
+        if core.host().must_yield() {
+            core.host().yield_now().await;
         }
     }
     let new_sources = effects.iter().filter_map(|effect| match effect {
@@ -117,7 +117,7 @@ async fn write_group(
     managed::number_everywhere(core, new_sources.collect()).await?;
     let home = core.home().map_err(|_| RowError::Unavailable)?;
     home.commit.write_rows(batch).await?;
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let (mut sources, mut sinks) = (Vec::new(), Vec::new());
     for effect in effects {
         match effect {
@@ -150,7 +150,7 @@ fn effect(core: &Core, key: &str, row: Option<&[u8]>) -> Result<Option<Effect>, 
         Effect::Source(Change {
             tenant: tenant.into(),
             name: name.into(),
-            old: core.config.borrow().managed.get(tenant, name),
+            old: core.config().managed.get(tenant, name),
             new: (value().map(read).transpose()).map_err(|error| unusable(error.to_string()))?,
         })
     } else if let Some(tenant) = key.strip_prefix(LIMIT) {

@@ -36,6 +36,7 @@ use self::worker::{Request, Task};
 use super::keys::Invalid;
 use super::place::{Place, SHARED};
 use super::{Timeout, within};
+use crate::Membership;
 use crate::managed::TooManySinks;
 
 /// The prefixes of the keys. They are followed by `tenant/source`, `tenant` or `tenant/source/sink`.
@@ -140,28 +141,28 @@ impl Service {
         let (reply, asked) = question();
         let request = Request {
             task,
-            deadline: core.node.system.now() + TIMEOUT,
+            deadline: core.system().now() + TIMEOUT,
             reply,
         };
         self.requests.try_send(request).map_err(|_| Timeout)?;
-        with_polling(&*core.host, asked)
+        with_polling(core.host(), asked)
             .await
             .map_err(|_| Timeout)?
     }
 
     /// Applies the log up to its current end, and returns the number of that entry.
     pub async fn sync(&self, core: &Core) -> Result<u64, SettingsError> {
-        within(&*core.host, TIMEOUT, self.ask(core, Task::Sync)).await?
+        within(core.host(), TIMEOUT, self.ask(core, Task::Sync)).await?
     }
 
     /// Ends a fork: imports this node's settings into the log that the store has.
     pub async fn rejoin(&self, core: &Core) -> Result<u64, SettingsError> {
-        within(&*core.host, TIMEOUT, self.ask(core, Task::Rejoin)).await?
+        within(core.host(), TIMEOUT, self.ask(core, Task::Rejoin)).await?
     }
 }
 
-fn service(core: &Core) -> Option<&Service> {
-    super::get(core)?.settings.as_ref()
+fn service(membership: &Membership) -> Option<&Service> {
+    membership.get()?.settings.as_ref()
 }
 
 /// Makes changes durable in the log, if the node has one, and then on this node together with `batch`.
@@ -171,10 +172,11 @@ fn service(core: &Core) -> Option<&Service> {
 /// Must not be dropped: the store would have a change that is not in effect.
 pub async fn commit(
     core: &Rc<Core>,
+    membership: &Membership,
     proposal: Proposal,
     batch: Batch,
 ) -> Result<(), SettingsError> {
-    if let Some(service) = service(core) {
+    if let Some(service) = service(membership) {
         let task = Task::Commit(proposal, batch);
         return service.ask(core, task).await.map(drop);
     }
@@ -193,16 +195,17 @@ pub async fn commit(
 /// Runs a change in a task of its own, which continues after a timeout or a cancellation.
 pub async fn detached(
     core: &Rc<Core>,
-    change: impl AsyncFnOnce(Rc<Core>) -> Result<(), SettingsError> + 'static,
+    membership: &Membership,
+    change: impl AsyncFnOnce(Rc<Core>, Membership) -> Result<(), SettingsError> + 'static,
 ) -> Result<(), SettingsError> {
     let (done, result) = futures_channel::oneshot::channel();
-    let own = Rc::clone(core);
-    let task = async move { drop(done.send(change(own).await)) };
-    core.host.start(TaskClass::Dispatch, task);
-    match within(&*core.host, TIMEOUT, result).await {
+    let (own, own_membership) = (Rc::clone(core), membership.clone());
+    let task = async move { drop(done.send(change(own, own_membership).await)) };
+    core.host().start(TaskClass::Dispatch, task);
+    match within(core.host(), TIMEOUT, result).await {
         Ok(Ok(result)) => result,
         // Without a log, only the disk can be slow.
-        _ if service(core).is_none() => Err(RowError::Unavailable.into()),
+        _ if service(membership).is_none() => Err(RowError::Unavailable.into()),
         _ => Err(Timeout.into()),
     }
 }

@@ -19,6 +19,7 @@ use super::log::Change;
 use super::{
     PAUSE, PAUSE_LOCK, PENDING_PAUSE, Proposal, SettingsError, commit, detached, local, service,
 };
+use crate::Membership;
 
 const CORE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -60,7 +61,7 @@ pub(super) fn changes(sink: &str, value: Option<bool>, is_locked: bool) -> [Chan
 /// Whether the file or a credential of the whole node has paused a sink. A pending pause has no known
 /// author, and counts as such.
 pub fn is_locked(core: &Core, sink: &str, configured: bool) -> bool {
-    let config = core.config.borrow();
+    let config = core.config();
     let SinkId { tenant, source, .. } = names(sink);
     let (pauses, key) = (config.managed.pauses(), format!("{PAUSE_LOCK}{sink}"));
     pauses.pending().contains(sink)
@@ -82,28 +83,31 @@ pub fn is_locked(core: &Core, sink: &str, configured: bool) -> bool {
 /// Pauses or resumes the sink `tenant/source/sink`, whose own `paused` setting is `configured`.
 pub async fn set(
     core: &Rc<Core>,
+    membership: &Membership,
     sink: String,
     paused: bool,
     configured: bool,
     is_by_tenant: bool,
 ) -> Result<(), PauseError> {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let pauses = config.managed.pauses();
     let was_pending = pauses.pending().contains(&sink);
-    if service(core).is_some() && paused != was_pending {
+    if service(membership).is_some() && paused != was_pending {
         let row = (format!("{PENDING_PAUSE}{sink}"), paused.then(Vec::new));
         let write =
-            async move |core: Rc<Core>| local::write(&core, vec![row], Batch::default()).await;
-        detached(core, write).await?;
+            async move |core: Rc<Core>, _| local::write(&core, vec![row], Batch::default()).await;
+        detached(core, membership, write).await?;
     }
     let value = (paused || configured).then_some(paused);
     let proposal = Proposal {
         changes: changes(&sink, value, paused && !is_by_tenant).into(),
         expected: None,
     };
-    let write = async move |core: Rc<Core>| commit(&core, proposal, Batch::default()).await;
-    match detached(core, write).await {
-        Err(error) if paused && service(core).is_some() => Err(PauseError::NotLogged(error)),
+    let write = async move |core: Rc<Core>, membership| {
+        commit(&core, &membership, proposal, Batch::default()).await
+    };
+    match detached(core, membership, write).await {
+        Err(error) if paused && service(membership).is_some() => Err(PauseError::NotLogged(error)),
         // The resume has cancelled a pause that the log never had.
         Err(_) if was_pending && pauses.stored(&sink) == value => Ok(()),
         result => Ok(result?),
@@ -117,7 +121,7 @@ pub(super) async fn refresh(core: &Rc<Core>, sinks: Vec<String>) -> Result<(), N
     }
     let sinks: Arc<[String]> = sinks.into();
     let refreshed = ask::every_core(core, CORE_TIMEOUT, move |core| {
-        for shard in core.shards.borrow().iter() {
+        for shard in core.shards().iter() {
             for sink in sinks.iter() {
                 let number = names(sink).number(&shard.store.state());
                 if let Some(number) = number {
@@ -180,8 +184,8 @@ pub fn outlasts_setting(config: &Config, old: &ManagedSource, sink: &str) -> boo
 
 /// Deletes the stored values that the configuration file has ended. `old` is the configuration before
 /// a reload.
-pub fn follow_file(core: &Rc<Core>, old: Option<&Config>) {
-    let config = Arc::clone(&core.config.borrow());
+pub fn follow_file(core: &Rc<Core>, membership: &Membership, old: Option<&Config>) {
+    let config = core.config();
     let mut ended = config.managed.pauses().all();
     ended.retain(|key, stored| {
         let id = names(key);
@@ -198,7 +202,7 @@ pub fn follow_file(core: &Rc<Core>, old: Option<&Config>) {
     if ended.is_empty() {
         return;
     }
-    let (host, core) = (&core.host, Rc::clone(core));
+    let (host, core, membership) = (core.host(), Rc::clone(core), membership.clone());
     host.start(TaskClass::Dispatch, async move {
         while !core.is_stopping() {
             ended.retain(|key, stored| config.managed.pauses().stored(key) == Some(*stored));
@@ -207,10 +211,14 @@ pub fn follow_file(core: &Rc<Core>, old: Option<&Config>) {
                 changes: deletions.collect(),
                 expected: None,
             };
-            if ended.is_empty() || commit(&core, proposal, Batch::default()).await.is_ok() {
+            if ended.is_empty()
+                || commit(&core, &membership, proposal, Batch::default())
+                    .await
+                    .is_ok()
+            {
                 return;
             }
-            core.host.sleep(RETRY_DELAY).await;
+            core.host().sleep(RETRY_DELAY).await;
         }
     });
 }

@@ -56,7 +56,7 @@ pub(crate) fn run(fleet: &Fleet, inbox: &Receiver<Request>) {
     let rows = fleet.on_core(Duration::MAX, |core| {
         Box::pin(async move {
             core.home()
-                .map(|home| local::read(&core.config.borrow(), &home.store.state()))
+                .map(|home| local::read(&core.config(), &home.store.state()))
         })
     });
     let Ok(Ok(rows)) = rows else { return };

@@ -13,7 +13,7 @@ use ankusa_wal::{Disk, Host, State, TaskClass};
 use super::marks::{self, Marks, RETENTION_HOURS};
 use super::{Cursor, Scope, sum_by};
 use crate::losses::was_restore_lossy;
-use crate::{gaps, uptime};
+use crate::{Health, gaps};
 
 /// How often changed counts are added to a group.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,23 +26,22 @@ const ENTRIES_MAX: usize = 1 << 21;
 const VISIBLE_HOURS: u32 = 24;
 
 /// Call it before the core accepts requests.
-pub fn start(core: &Rc<Core>) {
+pub fn start(core: &Rc<Core>, health: &Health) {
     let (now, incarnation) = (
-        tally::hour_at(core.host.wall_ms()),
-        core.keeper.facts().incarnation,
+        tally::hour_at(core.host().wall_ms()),
+        core.store().facts().incarnation,
     );
-    for shard in core.shards.borrow().iter() {
+    for shard in core.shards().iter() {
         let mut state = shard.store.state_mut();
         // A shard that this process has created can already have hooks from the intake log.
         let has_hooks = state.live_hooks() > 0 || state.finished().parts() > 0;
         let is_new = shard.report.fresh || !has_hooks;
-        if let Some(uptime) = uptime::get(&core.node) {
-            if has_hooks || marks::has_started(&state) {
-                uptime.note_earlier_run();
-            }
-            if shard.id.0 == 0 {
-                uptime.note_store(|| gaps::copy::read(&state));
-            }
+        let uptime = health.uptime();
+        if has_hooks || marks::has_started(&state) {
+            uptime.note_earlier_run();
+        }
+        if shard.id.0 == 0 {
+            uptime.note_store(|| gaps::copy::read(&state));
         }
         tally::add_live_sinks(&mut state);
         marks::start(
@@ -50,12 +49,12 @@ pub fn start(core: &Rc<Core>) {
             now,
             incarnation,
             is_new,
-            was_restore_lossy(core),
+            was_restore_lossy(core, health),
         );
         note_loss(core, &mut state);
         // The start is written even if no hook follows. Otherwise a crash would look like the last clean stop.
         write_now(shard, &mut state);
-        core.host.start(
+        core.host().start(
             TaskClass::Maintenance,
             run(Rc::clone(core), Rc::clone(shard), now),
         );
@@ -73,7 +72,7 @@ fn write_now<D: Disk>(shard: &Shard<D>, state: &mut State) {
 
 /// Marks a loss of unknown extent that `status` reports. A restore has its own mark.
 fn note_loss(core: &Core, state: &mut State) {
-    let gauge = |metric| core.observer.metrics.registry().total(metric, 0);
+    let gauge = |metric| core.registry().total(metric, 0);
     let at_s = gauge(Metric::PossibleLoss);
     if at_s > 0 && gauge(Metric::PossibleLossResendFrom) == 0 {
         marks::data_loss(state, tally::hour_at(at_s * 1000));
@@ -83,16 +82,16 @@ fn note_loss(core: &Core, state: &mut State) {
 /// Call it before the final checkpoint.
 pub fn stop<D: Disk>(core: &Core, shard: &Shard<D>) {
     // A node that has not served has not examined the previous run.
-    if core.ingest.borrow().is_some() {
+    if core.ingest().is_some() {
         marks::stop(
             &mut shard.store.state_mut(),
-            tally::hour_at(core.host.wall_ms()),
+            tally::hour_at(core.host().wall_ms()),
         );
     }
 }
 
 async fn run<D: Disk>(core: Rc<Core>, shard: Rc<Shard<D>>, mut hour: u32) {
-    let (host, mut saves_left) = (&*core.host, 0);
+    let (host, mut saves_left) = (core.host(), 0);
     while !core.is_stopping() {
         let now = tally::hour_at(host.wall_ms());
         if std::mem::replace(&mut hour, now) != now {
@@ -133,7 +132,7 @@ async fn expire<D: Disk>(host: &dyn Host, shard: &Shard<D>, now: u32) {
 }
 
 async fn check<D: Disk>(core: &Core, shard: &Shard<D>, now: u32) {
-    let sum = sum_by(&*core.host, shard, &Scope::all(), Cursor::next_series).await;
+    let sum = sum_by(core.host(), shard, &Scope::all(), Cursor::next_series).await;
     let rows = sum
         .rows
         .into_iter()
@@ -146,7 +145,7 @@ async fn check<D: Disk>(core: &Core, shard: &Shard<D>, now: u32) {
         found.clear();
     }
     shard.differences.replace(found);
-    core.node.gaps.record().load(sum.record);
+    core.gaps().record().load(sum.record);
 }
 
 #[cfg(test)]

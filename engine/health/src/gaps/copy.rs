@@ -32,16 +32,16 @@ pub(crate) fn read(state: &State) -> Option<Record> {
 /// Writes the rows that have changed, if this shard holds the copy.
 pub async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
     // Before the node serves, its record lacks the stored copy.
-    if shard.id.0 != 0 || !core.is_serving() || !core.backups.is_on() {
+    if shard.id.0 != 0 || !core.is_serving() || !core.config().backup.enabled {
         return;
     }
     super::flush(core);
-    let record = core.node.gaps.record().clone();
+    let record = core.gaps().record().clone();
     let late = async |timeout| {
-        core.host.sleep(timeout).await;
+        core.host().sleep(timeout).await;
         Err(RowError::Unavailable)
     };
-    if let Err(error) = write_changes(&*core.host, shard, record)
+    if let Err(error) = write_changes(core.host(), shard, record)
         .or(late(TIMEOUT))
         .await
     {
@@ -51,7 +51,7 @@ pub async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
         batch.put(
             table::GAPS,
             "incomplete",
-            json!({ "kept_since_ms": core.host.wall_ms() }).to_string(),
+            json!({ "kept_since_ms": core.host().wall_ms() }).to_string(),
         );
         let mark = async { shard.commit.write_rows(batch).await.map(drop) };
         let _ = mark.or(late(MARK_TIMEOUT)).await;

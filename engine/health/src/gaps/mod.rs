@@ -7,12 +7,10 @@ pub mod settled;
 mod unready;
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ankusa_config::Config;
-use ankusa_cores::ingest::StartupRefusals;
 use ankusa_cores::{Core, ask};
 use ankusa_runtime::gaps::{Cause, Gap, Record};
 use ankusa_runtime::metrics::Metric;
@@ -21,48 +19,44 @@ use ankusa_wal::{Host, TaskClass};
 use self::dropped::Dropped;
 use self::unready::{Sample, Unready};
 use super::readiness;
+use crate::Health;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Short enough to show whether requests still arrive.
 const UNREADY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub fn start(core: &Rc<Core>) {
-    if core.index == 0 {
-        core.host.start(TaskClass::Dispatch, run(Rc::clone(core)));
+pub fn start(core: &Rc<Core>, health: &Health) {
+    if core.index() == 0 {
+        core.host()
+            .start(TaskClass::Dispatch, run(Rc::clone(core), health.clone()));
     }
 }
 
 /// Moves the refusals of this core into the node's record.
 pub fn flush(core: &Core) {
-    if let Some(ingest) = core.ingest.borrow().as_ref() {
+    if let Some(ingest) = core.ingest() {
         ingest.end_challenges(core.is_stopping());
         ingest.services.gaps.flush();
         // The thread of the start still answers the connections that it had accepted before the cores served.
-        if let Some(refusals) = startup_refusals(core) {
+        if let Some(refusals) = &ingest.services.startup_refusals {
             while ingest.record_startup_refusals(refusals) {}
         }
     }
 }
 
-/// The refusals of the start, if this is the core that records them.
-pub fn startup_refusals(core: &Core) -> Option<&StartupRefusals> {
-    let refusals = core.node.services.get::<Arc<StartupRefusals>>()?;
-    (core.index == 0).then_some(&**refusals)
-}
-
-fn is_draining_alone(core: &Core) -> bool {
-    core.ready.reports_drain() && !core.node.gaps.has_successor.load(Relaxed)
+fn is_draining_alone(core: &Core, health: &Health) -> bool {
+    health.reports_drain(core) && !core.gaps().has_successor.load(Relaxed)
 }
 
 /// Notes that `/ready` answers with 503, after which a balancer may withhold requests. The time before the node
 /// serves belongs to the gap of its start.
-pub(crate) fn note_unready(core: &Core, has_fault: bool) {
-    let gaps = &core.node.gaps;
-    let is_draining = is_draining_alone(core);
+pub(crate) fn note_unready(core: &Core, health: &Health, has_fault: bool) {
+    let gaps = core.gaps();
+    let is_draining = is_draining_alone(core, health);
     gaps.was_unready.fetch_or(has_fault || is_draining, Relaxed);
     // The process may end before the next sample.
     if is_draining && !gaps.is_unready.load(Relaxed) {
-        let now_ms = core.host.wall_ms();
+        let now_ms = core.host().wall_ms();
         gaps.record()
             .unready
             .get_or_insert(Gap::new(Cause::Unready, now_ms..now_ms + 1));
@@ -70,14 +64,9 @@ pub(crate) fn note_unready(core: &Core, has_fault: bool) {
 }
 
 /// Whether a fault of the disk, the intake log or Redis can make the node refuse verified requests now.
-pub fn has_fault(core: &Core) -> bool {
-    !readiness::is_undisturbed(core)
-        || core
-            .observer
-            .metrics
-            .registry()
-            .total(Metric::DedupeFleetDown, 0)
-            > 0
+pub fn has_fault(core: &Core, health: &Health) -> bool {
+    !readiness::is_undisturbed(core, health)
+        || core.registry().total(Metric::DedupeFleetDown, 0) > 0
 }
 
 /// Notes the sources that the file has gained since the last call. The node must have begun to serve.
@@ -94,12 +83,12 @@ pub fn note_sources(record: &mut Record, config: &Config, now_ms: u64) {
     }
 }
 
-async fn run(core: Rc<Core>) {
-    let gaps = &core.node.gaps;
-    let mut unready = Unready::new(core.host.wall_ms());
+async fn run(core: Rc<Core>, health: Health) {
+    let gaps = core.gaps();
+    let mut unready = Unready::new(core.host().wall_ms());
     let mut dropped = Dropped::default();
     loop {
-        core.host
+        core.host()
             .sleep(if unready.is_open() {
                 UNREADY_INTERVAL
             } else {
@@ -109,23 +98,26 @@ async fn run(core: Rc<Core>) {
         if gaps.record().sources_seen_ms.is_none() && !core.is_stopping() {
             continue;
         }
-        let answers = ask::every_core(&core, readiness::timeout(&core), |core| {
-            flush(&core);
-            let ingest = core.ingest.borrow();
-            let clients = ingest.as_ref().map(|own| own.services.gaps.clients.take());
-            Box::pin(std::future::ready((
-                readiness::is_undisturbed(&core),
-                clients,
-            )))
+        let answers = ask::every_core(&core, readiness::timeout(&core), {
+            let health = health.clone();
+            move |core| {
+                flush(&core);
+                let ingest = core.ingest();
+                let clients = ingest.as_ref().map(|own| own.services.gaps.clients.take());
+                Box::pin(std::future::ready((
+                    readiness::is_undisturbed(&core, &health),
+                    clients,
+                )))
+            }
         })
         .await;
         if core.is_stopping() {
             return;
         }
         let sample = Sample {
-            at_ms: core.host.wall_ms(),
+            at_ms: core.host().wall_ms(),
             was_reported: gaps.was_unready.swap(false, Relaxed),
-            is_disturbed: is_draining_alone(&core)
+            is_disturbed: is_draining_alone(&core, &health)
                 || !answers.iter().all(|answer| matches!(answer, Ok((true, _)))),
             requests: verified_requests(&core),
         };
@@ -138,7 +130,7 @@ async fn run(core: Rc<Core>) {
             .filter_map(|(_, clients)| clients);
         dropped.observe(clients.collect(), sample.at_ms, &mut record);
         gaps.has_drops.store(!dropped.is_empty(), Relaxed);
-        note_sources(&mut record, &core.config.borrow(), sample.at_ms);
+        note_sources(&mut record, &core.config(), sample.at_ms);
     }
 }
 
@@ -147,7 +139,7 @@ fn verified_requests(core: &Core) -> u64 {
     use ankusa_runtime::metrics::IngestOutcome::{
         Committed, Duplicate, IntakePending, IntakeUnavailable,
     };
-    let registry = core.observer.metrics.registry();
+    let registry = core.registry();
     let outcomes = [Committed, Duplicate, IntakePending, IntakeUnavailable];
     outcomes
         .into_iter()

@@ -91,7 +91,7 @@ pub fn covers(core: &Core, names: &SourceId, node: &str) -> Vec<Cover> {
     let Ok(home) = core.home() else {
         return Vec::new();
     };
-    let is_shared = core.config.borrow().sharing.is_shared;
+    let is_shared = core.config().sharing.is_shared;
     let state = home.store.state();
     rows(&state, &prefix_of(names))
         .filter_map(|(_, value)| serde_json::from_slice::<Settlement>(value).ok())

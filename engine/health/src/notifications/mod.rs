@@ -128,7 +128,7 @@ impl Notice {
 /// For each other live node: whether its ID is lower, and its notifications to one sink if it has answered.
 pub type OfPeers = Vec<(bool, Option<BTreeMap<String, Notification>>)>;
 /// Asks the other nodes about the sink with this name.
-pub type AskPeers = fn(Rc<Core>, String) -> LocalFuture<OfPeers>;
+pub type AskPeers = Box<dyn Fn(Rc<Core>, String) -> LocalFuture<OfPeers>>;
 
 /// By the id of the problem.
 pub type Notices = BTreeMap<String, Notice>;
@@ -163,24 +163,24 @@ pub fn subscribed(config: &Config) -> impl Iterator<Item = &str> {
 
 impl Notifier {
     pub fn start(self: &Rc<Self>, core: &Rc<Core>, ask: AskPeers) {
-        let (host, core, notifier) = (&core.host, Rc::clone(core), Rc::clone(self));
+        let (host, core, notifier) = (core.host(), Rc::clone(core), Rc::clone(self));
         host.start(TaskClass::Dispatch, async move {
             while !core.is_stopping() {
-                let config = Arc::clone(&core.config.borrow());
+                let config = core.config();
                 let is_subscribed = |sink: &str| subscribed(&config).any(|own| own == sink);
                 notifier
                     .subscribers
                     .borrow_mut()
                     .retain(|sink, _| is_subscribed(sink));
                 let reloaded = async {
-                    while !core.is_stopping() && Arc::ptr_eq(&config, &core.config.borrow()) {
-                        core.host.sleep(POLL).await;
+                    while !core.is_stopping() && Arc::ptr_eq(&config, &core.config()) {
+                        core.host().sleep(POLL).await;
                     }
                 };
                 let notify = async {
                     let plans = lifecycle::plans(&core, &config, is_subscribed).into_iter();
                     join_all(
-                        plans.map(|(sink, plan)| notifier.notify(&core, &config, sink, plan, ask)),
+                        plans.map(|(sink, plan)| notifier.notify(&core, &config, sink, plan, &ask)),
                     )
                     .await;
                     std::future::pending().await
@@ -192,14 +192,14 @@ impl Notifier {
 
     /// Records the current problems for every sink.
     pub fn observe(&self, core: &Core, current: &Notices) {
-        let config = core.config.borrow();
-        let due_ms = core.host.mono_us() / 1000 + config.lifecycle.problem_delay_ms;
+        let config = core.config();
+        let due_ms = core.host().mono_us() / 1000 + config.lifecycle.problem_delay_ms;
         for sink in subscribed(&config) {
             let subscriber = self.subscriber(core, sink);
             subscriber
                 .ledger
                 .borrow_mut()
-                .observe(current, core.host.wall_ms(), due_ms);
+                .observe(current, core.host().wall_ms(), due_ms);
         }
     }
 
@@ -226,8 +226,7 @@ impl Notifier {
     fn subscriber(&self, core: &Core, sink: &str) -> Rc<Subscriber> {
         let new = || {
             Rc::new(Subscriber {
-                ledger: Ledger::new(stored(core, sink), core.config.borrow().sharing.is_shared)
-                    .into(),
+                ledger: Ledger::new(stored(core, sink), core.config().sharing.is_shared).into(),
                 last_error: RefCell::default(),
             })
         };
@@ -245,9 +244,9 @@ impl Notifier {
         config: &Config,
         sink: &str,
         plan: Plan,
-        ask: AskPeers,
+        ask: &AskPeers,
     ) {
-        let (host, subscriber) = (&*core.host, self.subscriber(core, sink));
+        let (host, subscriber) = (core.host(), self.subscriber(core, sink));
         let (ledger, now_ms) = (&subscriber.ledger, || host.mono_us() / 1000);
         let (mut peers, mut ask_at_ms) = (OfPeers::new(), 0);
         prepare_store(core);
@@ -331,7 +330,7 @@ fn stored(core: &Core, sink: &str) -> Notices {
 /// [`WRITE_TIMEOUT`] could cut them short, and the next start would send that notification again.
 fn prepare_store(core: &Core) {
     if let Ok(home) = core.home() {
-        core.host.start(TaskClass::Dispatch, async move {
+        core.host().start(TaskClass::Dispatch, async move {
             // The store reports its own faults.
             let _ = home.commit.allow_rows().await;
         });

@@ -1,7 +1,5 @@
 //! Raises and clears a test problem, through the filters, transforms and clients of the real ones.
 
-use std::sync::Arc;
-
 use ankusa_cores::Core;
 use ankusa_wal::Host;
 use futures_util::future::join_all;
@@ -27,7 +25,7 @@ pub async fn send(
     data: &Value,
     only: Option<&str>,
 ) -> Vec<(String, Outcome)> {
-    let (host, config) = (&*core.host, &Arc::clone(&core.config.borrow()));
+    let (host, config) = (core.host(), &core.config());
     let test = async |sink: &str| {
         let Some((_, mut plan)) = lifecycle::plans(core, config, |name| name == sink).pop() else {
             return Outcome::Failed("the sink is paused or cannot be started".into());

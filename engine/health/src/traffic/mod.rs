@@ -11,7 +11,6 @@ mod unserved;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ankusa_commit::rows::{self, table};
@@ -28,6 +27,7 @@ use ankusa_wal::{Host, TaskClass};
 use futures_util::lock::Mutex;
 
 use super::gaps::{self, settled};
+use crate::Health;
 use connects::FailedConnects;
 pub use connects::Run as FailedRun;
 pub use history::{Finding, WINDOW_MS};
@@ -80,6 +80,7 @@ pub struct UnknownPath {
 /// The traffic history of a node.
 pub struct TrafficMonitor {
     core: Rc<Core>,
+    health: Health,
     node_id: String,
     /// Whether the last collection found a fault that makes the node refuse hooks.
     had_fault: Cell<bool>,
@@ -98,8 +99,9 @@ pub struct TrafficMonitor {
 
 impl TrafficMonitor {
     /// Starts the tasks that keep the metrics and the stored times current.
-    pub fn start(core: &Rc<Core>, node_id: String) -> Rc<TrafficMonitor> {
+    pub fn start(core: &Rc<Core>, health: &Health, node_id: String) -> Rc<TrafficMonitor> {
         let monitor = Rc::new(TrafficMonitor {
+            health: health.clone(),
             core: Rc::clone(core),
             node_id,
             had_fault: Cell::new(false),
@@ -113,13 +115,13 @@ impl TrafficMonitor {
             raised: RefCell::default(),
         });
         let (reporter, writer) = (Rc::clone(&monitor), Rc::clone(&monitor));
-        core.host.start(TaskClass::Dispatch, async move {
+        core.host().start(TaskClass::Dispatch, async move {
             while reporter.next_round().await {
                 reporter.report().await;
             }
         });
         // A separate task, because a write waits while the disk is stalled.
-        core.host.start(TaskClass::Dispatch, async move {
+        core.host().start(TaskClass::Dispatch, async move {
             while writer.next_round().await {
                 writer.store_times().await;
             }
@@ -128,7 +130,7 @@ impl TrafficMonitor {
     }
 
     async fn next_round(&self) -> bool {
-        self.core.host.sleep(INTERVAL).await;
+        self.core.host().sleep(INTERVAL).await;
         !self.core.is_stopping()
     }
 
@@ -137,13 +139,13 @@ impl TrafficMonitor {
         let mut histories = self.histories.lock().await;
         let (core, mut report) = (&self.core, Report::default());
         // Before that, the managed sources and the stored times may not be loaded.
-        let Some(ingest) = core.ingest.borrow().clone() else {
+        let Some(ingest) = core.ingest() else {
             return report;
         };
         let (deltas, new_paths) = self.collect().await;
         report.unserved = self.unserved.borrow().window();
-        let config = Arc::clone(&core.config.borrow());
-        let (now_ms, wall_ms) = (core.host.steady_ms(), core.host.wall_ms());
+        let config = core.config();
+        let (now_ms, wall_ms) = (core.host().steady_ms(), core.host().wall_ms());
         // `ankusa send` does not verify the certificate, so a test hook does not show that senders can connect.
         if deltas.values().any(|own| own.all.accepted > own.all.tests) {
             self.connects.borrow_mut().note_hook();
@@ -152,15 +154,15 @@ impl TrafficMonitor {
         for run in &report.failed_connects {
             self.add_connect_gap(run, now_ms);
         }
-        let missing = lock(&core.node.gaps.missing).clone();
-        core.node.gaps.invalid().end_if(|name| {
+        let missing = lock(&core.gaps().missing).clone();
+        core.gaps().invalid().end_if(|name| {
             deltas.get(name).is_some_and(|delta| delta.all.accepted > 0)
                 || !config.has_source(&name.tenant, &name.source)
         });
         report
             .continuing
-            .extend(core.node.gaps.invalid().continuing(wall_ms));
-        let has_fault = gaps::has_fault(core);
+            .extend(core.gaps().invalid().continuing(wall_ms));
+        let has_fault = gaps::has_fault(core, &self.health);
         let is_repaired = self.had_fault.replace(has_fault) && !has_fault;
         let subscriber = super::notifications::subscribed(&config).next();
         // A notification also waits for the periodic check of the status.
@@ -183,7 +185,7 @@ impl TrafficMonitor {
                 .entry(name)
                 .or_default()
                 .record(now_ms, &delta, notice_ms);
-            yield_if_due(&*self.core.host).await;
+            yield_if_due(self.core.host()).await;
         }
         let (mut obsolete, mut ordered) = (Vec::new(), BTreeSet::new());
         for (name, history) in histories.iter_mut() {
@@ -222,9 +224,9 @@ impl TrafficMonitor {
                     findings,
                 });
             }
-            yield_if_due(&*self.core.host).await;
+            yield_if_due(self.core.host()).await;
         }
-        *lock(&core.node.recent_sources) = ordered;
+        *lock(&self.health.ordered_sources) = ordered;
         for name in &obsolete {
             histories.remove(name);
         }
@@ -252,7 +254,7 @@ impl TrafficMonitor {
                 requests,
             });
         }
-        let expected = expected(&*core.host, &config).await;
+        let expected = expected(core.host(), &config).await;
         let stored_ms = |name: &SourceId| self.stored_ms(name);
         report.silent = (self.watches.borrow_mut()).check(wall_ms, &expected, stored_ms);
         for silent in &report.silent {
@@ -276,12 +278,12 @@ impl TrafficMonitor {
                 RefusalCause::RateLimited => Cause::RateLimited,
                 _ => Cause::Verification,
             };
-            let on_wall = |at_ms: u64| (self.core.host.wall_ms() + at_ms).saturating_sub(now_ms);
+            let on_wall = |at_ms: u64| (self.core.host().wall_ms() + at_ms).saturating_sub(now_ms);
             let gap = Gap::new(
                 cause,
                 on_wall(period.start).saturating_sub(RECENT_MS)..on_wall(period.end),
             );
-            self.core.node.gaps.record().add(Some(name.as_deref()), gap);
+            self.core.gaps().record().add(Some(name.as_deref()), gap);
         }
         let mut findings = history.findings(now_ms);
         findings.retain(|found| {
@@ -294,12 +296,12 @@ impl TrafficMonitor {
     /// Whether the last gap of a source is recent and settled.
     fn is_settled(&self, name: &SourceId) -> bool {
         let core = &self.core;
-        let record = core.node.gaps.record();
+        let record = core.gaps().record();
         let gaps = record.of_source(name.as_deref()).iter();
         let last = gaps.max_by_key(|gap| gap.until_ms).copied();
         drop(record);
         last.is_some_and(|last| {
-            core.host.wall_ms() < last.until_ms + history::STREAK_MS
+            core.host().wall_ms() < last.until_ms + history::STREAK_MS
                 && settled::periods(&settled::covers(core, name, &self.node_id), &last)
                     .iter()
                     .any(|own| own.end >= last.until_ms)
@@ -309,21 +311,21 @@ impl TrafficMonitor {
     /// Adds the gap of a run that has grown since the last collections.
     fn add_connect_gap(&self, run: &FailedRun, now_ms: u64) {
         if now_ms <= run.last_ms + RECENT_MS {
-            let on_wall = |at_ms: u64| (self.core.host.wall_ms() + at_ms).saturating_sub(now_ms);
+            let on_wall = |at_ms: u64| (self.core.host().wall_ms() + at_ms).saturating_sub(now_ms);
             let period = on_wall(run.first_ms).saturating_sub(RECENT_MS)..on_wall(run.last_ms);
             let gap = Gap::new(Cause::Connection, period);
-            self.core.node.gaps.record().add(None, gap);
+            self.core.gaps().record().add(None, gap);
         }
     }
 
     /// Adds a gap that ends now.
     fn add_gap(&self, name: &SourceId, cause: Cause, length_ms: u64, requests: u64) {
-        let now_ms = self.core.host.wall_ms();
+        let now_ms = self.core.host().wall_ms();
         let gap = Gap {
             requests,
             ..Gap::new(cause, now_ms.saturating_sub(length_ms)..now_ms)
         };
-        self.core.node.gaps.record().add(Some(name.as_deref()), gap);
+        self.core.gaps().record().add(Some(name.as_deref()), gap);
     }
 
     /// The requests of the last hour, for each source that had any.
@@ -332,7 +334,7 @@ impl TrafficMonitor {
         let mut windows = Vec::new();
         for (name, history) in self.histories.lock().await.iter() {
             windows.push((name.clone(), history.window()));
-            yield_if_due(&*self.core.host).await;
+            yield_if_due(self.core.host()).await;
         }
         windows.retain(|(_, counts)| counts.requests() > 0);
         windows
@@ -343,14 +345,14 @@ impl TrafficMonitor {
         let epoch = Instant::now();
         let batches = ask::every_core(&self.core, INTERVAL, move |core| {
             gaps::flush(&core);
-            let (ingest, now_us) = (core.ingest.borrow(), epoch.elapsed().as_micros() as i64);
+            let (ingest, now_us) = (core.ingest(), epoch.elapsed().as_micros() as i64);
             let batch = ingest.as_ref().map(|ingest| ingest.traffic.take(now_us));
             Box::pin(std::future::ready(batch.unwrap_or_default()))
         });
         let mut deltas = BTreeMap::<SourceId, Delta>::new();
         let mut paths = BTreeMap::new();
         for batch in batches.await.into_iter().flatten() {
-            let now_ms = self.core.host.steady_ms();
+            let now_ms = self.core.host().steady_ms();
             self.unserved.borrow_mut().record(now_ms, &batch.unserved);
             (self.connects.borrow_mut()).record(now_ms, &batch.connect_failures);
             for (path, requests) in batch.unknown_paths {
@@ -359,7 +361,7 @@ impl TrafficMonitor {
             }
             for (name, delta) in batch.sources {
                 deltas.entry(name).or_default().merge(&delta);
-                yield_if_due(&*self.core.host).await;
+                yield_if_due(self.core.host()).await;
             }
         }
         (deltas, paths)
@@ -377,14 +379,14 @@ impl TrafficMonitor {
             ..Minute::default()
         };
         let key = format!("{}/{}", name.tenant, name.source);
-        (self.minutes.borrow_mut()).record(self.core.host.wall_ms(), key, &sample);
+        (self.minutes.borrow_mut()).record(self.core.host().wall_ms(), key, &sample);
         let mut tenants = self.tenants.borrow_mut();
         if tenants.len() < TENANT_SERIES_MAX || tenants.contains_key(&name.tenant) {
             let [accepted, refused] = tenants.entry(name.tenant.clone()).or_default();
             *accepted += counts.accepted;
             *refused += sample.refused;
         }
-        let metrics = &self.core.observer.metrics;
+        let metrics = self.core.metrics();
         for (refusal, count) in counts.refusals() {
             let series = self.label(config, name) * SourceRefusal::ALL.len() + refusal as usize;
             metrics.add_at(Metric::SourceRefusals, series, count);
@@ -406,7 +408,7 @@ impl TrafficMonitor {
         }
         gauges.sort_by_key(|(metric, series)| (*metric as usize, *series));
         gauges.dedup();
-        let metrics = &self.core.observer.metrics;
+        let metrics = self.core.metrics();
         for (metric, series) in self.raised.replace(gauges.clone()) {
             metrics.set_at(metric, series, 0);
         }
@@ -416,7 +418,7 @@ impl TrafficMonitor {
     }
 
     fn label(&self, config: &Config, SourceId { tenant, source }: &SourceId) -> usize {
-        let registry = self.core.observer.metrics.registry();
+        let registry = self.core.registry();
         match config.source(tenant, source).filter(|s| !s.is_managed()) {
             Some(_) => registry.source(source).index(),
             None => registry.source(&managed::key(tenant, source)).index(),
@@ -435,8 +437,8 @@ impl TrafficMonitor {
         let (Ok(home), true) = (self.core.home(), self.core.is_serving()) else {
             return;
         };
-        let config = Arc::clone(&self.core.config.borrow());
-        let expected = expected(&*self.core.host, &config).await;
+        let config = self.core.config();
+        let expected = expected(self.core.host(), &config).await;
         let mut batch = rows::Batch::default();
         let due = expected.iter().filter_map(|(name, every_ms)| {
             let stored = self.stored_ms(name);

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use ankusa_commit::claims::{ClaimRouter, dedupe_hash};
 use ankusa_config::Config;
 use ankusa_config::resolved::Sources;
-use ankusa_cores::ErasedIds;
 use ankusa_delivery::dispatch::group_of;
 use ankusa_recovery::apply::{Grouping, SinkFilter};
 use ankusa_recovery::resume::SinkNames;
 use ankusa_recovery::{CurrentSource, CurrentSources};
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_wal::{DedupeRow, HookId, Host};
 
 /// Receives dedupe rows that have become durable.

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_backup::Backups;
 use ankusa_cores::log::Intake;
 use ankusa_cores::{Core, ask};
 use ankusa_wal::{Host, TaskClass};
@@ -12,24 +13,24 @@ use ankusa_wal::{Host, TaskClass};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the task.
-pub fn start(core: &Rc<Core>, intake: &Arc<Intake>) {
-    core.host.start(
+pub fn start(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
+    core.host().start(
         TaskClass::Dispatch,
-        run(Rc::clone(core), Arc::clone(intake)),
+        run(Rc::clone(core), backups.clone(), Arc::clone(intake)),
     );
 }
 
-async fn run(core: Rc<Core>, intake: Arc<Intake>) {
+async fn run(core: Rc<Core>, backups: Backups, intake: Arc<Intake>) {
     // The log identity is stored some time after the epoch changes, and the backup needs both.
-    let mut backed_up = (0, core.keeper.facts().intake_log);
+    let mut backed_up = (0, core.store().facts().intake_log);
     loop {
-        core.host.sleep(CHECK_INTERVAL).await;
-        let current = (intake.log.epoch(), core.keeper.facts().intake_log);
+        core.host().sleep(CHECK_INTERVAL).await;
+        let current = (intake.log.epoch(), core.store().facts().intake_log);
         if current != backed_up
             && are_offsets_reset(&core, current.0).await
-            && core.backups.now().is_some()
+            && backups.now().is_some()
         {
-            if let Some(secondary) = core.backups.secondary() {
+            if let Some(secondary) = backups.secondary() {
                 secondary.now();
             }
             tracing::info!("taking a backup because the intake log was recreated or lost records");
@@ -42,7 +43,7 @@ async fn run(core: Rc<Core>, intake: Arc<Intake>) {
 pub(crate) async fn are_offsets_reset(core: &Rc<Core>, epoch: u64) -> bool {
     let answers = ask::every_core(core, ask::TIMEOUT, move |core| {
         Box::pin(async move {
-            let shards = core.shards.borrow();
+            let shards = core.shards();
             let mut logs = shards.iter().filter_map(|shard| shard.log());
             logs.all(|log| log.is_in(epoch))
         })

@@ -3,19 +3,21 @@
 //! Invariants: the per-shard recovery state exists only during a run. A request to another core goes through
 //! the mesh and always completes, with an error if that core stops. Runs on shard cores.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_cores::log::{Intake, Obstacle};
 use ankusa_cores::shard::home::HomeKeeper;
-use ankusa_cores::{Core, Message};
+use ankusa_cores::{Core, PerCore};
 use ankusa_intake::question;
 use ankusa_recovery::boot::{History, run_with};
 use ankusa_recovery::port::{PortError, PortFuture, Progress};
 use ankusa_recovery::{Applied, Refusal, Summary};
 use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::metrics::{Metric, ReplayResult};
 use ankusa_runtime::with_polling;
 use ankusa_storage::recover::{Facts, Part, RecoveryPort, RecoveryTarget, ShardRecovery, failed};
@@ -31,7 +33,11 @@ use super::{options, subject_bytes_max};
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Opens an additional shard on a core. Its error is a message for the operator.
-pub(crate) type OpenShard = fn(Rc<Core>, StoreFacts, ShardId) -> LocalFuture<Result<(), String>>;
+pub type OpenShard =
+    Arc<dyn Fn(&Core, StoreFacts, ShardId) -> LocalFuture<Result<(), String>> + Send + Sync>;
+
+/// The state of each shard of a core during the recovery.
+type Recovering = PerCore<RefCell<BTreeMap<ShardId, Rc<ShardRecovery<NodeDisk>>>>>;
 
 /// Runs startup recovery. Call it on core 0, after every core has opened its shards and its log producer. On
 /// `Ok`, the node may start serving.
@@ -41,12 +47,13 @@ pub(crate) type OpenShard = fn(Rc<Core>, StoreFacts, ShardId) -> LocalFuture<Res
 /// Dropping the future is like a crash: applied records stay, and the next startup continues.
 pub async fn at_boot(
     core: &Rc<Core>,
+    erased: &Arc<ErasedIds>,
     intake: &Arc<Intake>,
     home: &HomeKeeper,
     history: History,
     open_shard: OpenShard,
 ) -> Result<Summary, Refusal> {
-    let config = Arc::clone(&core.config.borrow());
+    let config = core.config();
     let Some(settings) = &config.intake else {
         return Ok(Summary::default());
     };
@@ -57,14 +64,16 @@ pub async fn at_boot(
         intake: Arc::clone(intake),
         home: home.clone(),
         open_shard,
+        erased: Arc::clone(erased),
+        recovering: PerCore::new(core.cores()),
         replays: options.replay,
-        logged_us: Cell::new(core.host.mono_us()),
+        logged_us: Cell::new(core.host().mono_us()),
         counted: Cell::new(Applied::default()),
     };
     let port = Rc::new(RecoveryPort(target));
     let (driving, log) = (Rc::clone(&port), Arc::clone(intake));
-    let host = Rc::clone(&core.host);
-    let driven = core.host.within(TaskClass::Commit, async move {
+    let host = core.shared_host();
+    let driven = core.host().within(TaskClass::Commit, async move {
         with_polling(
             &*host,
             run_with(log.adapter.log(), &*driving, &options, &history),
@@ -76,14 +85,15 @@ pub async fn at_boot(
     if let Ok(summary) = &summary {
         port.0.count(summary.counts);
         let result = ReplayResult::SkippedUnknown as usize;
-        let registry = core.observer.metrics.registry();
+        let registry = core.registry();
         // The unknown records that shards found (`held`) have already been counted.
         let by_headers = summary.skipped_unknown() - summary.counts.held;
         registry.node_add(Metric::IntakeReplay, result, by_headers);
         port.0.log_repairs(&healing).await;
     }
+    let recovering = port.0.recovering.clone();
     port.0
-        .on_every_core(|core| core.recovering.borrow_mut().clear());
+        .on_every_core(move |core| recovering.get(core).borrow_mut().clear());
     summary
 }
 
@@ -92,6 +102,8 @@ struct MeshTarget {
     intake: Arc<Intake>,
     home: HomeKeeper,
     open_shard: OpenShard,
+    erased: Arc<ErasedIds>,
+    recovering: Recovering,
     replays: bool,
     logged_us: Cell<u64>,
     counted: Cell<Applied>,
@@ -100,35 +112,38 @@ struct MeshTarget {
 /// The recovery state of one shard of this core, created on first use.
 fn part(
     core: &Rc<Core>,
+    erased: &Arc<ErasedIds>,
+    recovering: &Recovering,
     shard: ShardId,
     origin: StoreOrigin,
     replays: bool,
 ) -> Result<Rc<ShardRecovery<NodeDisk>>, PortError> {
-    let known = core.recovering.borrow().get(&shard).cloned();
-    if let Some(Ok(part)) = known.map(Rc::downcast) {
+    let known = recovering.get(core).borrow().get(&shard).cloned();
+    if let Some(part) = known {
         return Ok(part);
     }
-    let made = Rc::new(new_part(core, shard, origin, replays)?);
-    (core.recovering.borrow_mut()).insert(shard, Rc::clone(&made) as _);
+    let made = Rc::new(new_part(core, erased, shard, origin, replays)?);
+    (recovering.get(core).borrow_mut()).insert(shard, Rc::clone(&made));
     Ok(made)
 }
 
 /// Prepares an open shard of this core for applying records with the current configuration.
 pub(crate) fn new_part(
     core: &Rc<Core>,
+    erased: &Arc<ErasedIds>,
     shard: ShardId,
     origin: StoreOrigin,
     replays: bool,
 ) -> Result<ShardRecovery<NodeDisk>, PortError> {
-    let shards = core.shards.borrow();
+    let shards = core.shards();
     let open = shards.iter().find(|open| open.id == shard);
     let open = open.ok_or_else(|| failed(format_args!("shard {shard} is not open")))?;
-    let config = Arc::clone(&core.config.borrow());
-    let host = Rc::clone(&core.host) as Rc<dyn Host>;
-    let (hash_key, router) = (core.facts.hash_key.0, Rc::clone(&core.desk));
-    let mut sources = serving_sources(&config, hash_key, Rc::clone(&host), router);
-    sources.erased = Arc::clone(&core.node.erased);
-    let (damaged, lost) = heal::watched(&Healing::of(&core.keeper.facts()), shard);
+    let config = core.config();
+    let host = core.shared_host();
+    let (hash_key, router) = (core.hash_key(), Rc::clone(core.claims()));
+    let mut sources = serving_sources(&config, hash_key, host.clone(), router);
+    sources.erased = Arc::clone(erased);
+    let (damaged, lost) = heal::watched(&Healing::of(&core.store().facts()), shard);
     let settings = Part {
         origin,
         give_up: false,
@@ -136,7 +151,7 @@ pub(crate) fn new_part(
         damaged,
         lost,
         group_bytes: config.wal.group_max_bytes as usize,
-        subject_bytes_max: subject_bytes_max(&config, core.keeper.facts().shards),
+        subject_bytes_max: subject_bytes_max(&config, core.store().facts().shards),
         patience: None,
     };
     Ok(ShardRecovery::new(
@@ -149,7 +164,7 @@ pub(crate) fn new_part(
 
 impl MeshTarget {
     fn core_of(&self, shard: ShardId) -> usize {
-        usize::from(shard.0) % self.core.port.cores().max(1)
+        usize::from(shard.0) % self.core.cores().max(1)
     }
 
     /// Runs `work` on core `to`. The work starts immediately, not when the returned future is first polled.
@@ -161,14 +176,14 @@ impl MeshTarget {
         let (answering, asked) = question();
         let call = move |core: &Rc<Core>| {
             let done = work(core);
-            core.host.start(TaskClass::Commit, async move {
+            core.host().start(TaskClass::Commit, async move {
                 answering.answer(Ok(done.await));
             });
         };
-        if to == self.core.index {
+        if to == self.core.index() {
             call(&self.core);
         } else {
-            self.core.port.send(to, Message::Call(Box::new(call)));
+            self.core.send(to, call);
         }
         Box::pin(async move {
             asked
@@ -191,18 +206,16 @@ impl MeshTarget {
     }
 
     fn on_every_core(&self, work: impl Fn(&Rc<Core>) + Clone + Send + 'static) {
-        for to in 0..self.core.port.cores() {
+        for to in 0..self.core.cores() {
             let work = work.clone();
-            self.core
-                .port
-                .send(to, Message::Call(Box::new(move |core| work(core))));
+            self.core.send(to, move |core| work(core));
         }
     }
 
     /// Advances the replay metrics to these totals.
     fn count(&self, now: Applied) {
         let before = self.counted.replace(now);
-        let registry = self.core.observer.metrics.registry();
+        let registry = self.core.registry();
         let results = [
             (ReplayResult::Applied, now.applied - before.applied),
             (ReplayResult::Present, now.present - before.present),
@@ -220,7 +233,7 @@ impl RecoveryTarget for MeshTarget {
     type Disk = NodeDisk;
 
     fn host(&self) -> &dyn Host {
-        &*self.core.host
+        self.core.host()
     }
 
     fn facts(&self) -> &dyn Facts {
@@ -232,9 +245,9 @@ impl RecoveryTarget for MeshTarget {
     }
 
     fn open_shard(&self, shard: ShardId) -> PortFuture<'_, ()> {
-        let (facts, open_shard) = (self.home.facts(), self.open_shard);
+        let (facts, open_shard) = (self.home.facts(), Arc::clone(&self.open_shard));
         self.on(self.core_of(shard), move |core| {
-            let opened = open_shard(Rc::clone(core), facts, shard);
+            let opened = open_shard(core, facts, shard);
             Box::pin(async move { opened.await.map_err(failed) })
         })
     }
@@ -245,8 +258,9 @@ impl RecoveryTarget for MeshTarget {
         W: FnOnce(Rc<ShardRecovery<NodeDisk>>) -> PortFuture<'static, T> + Send + 'static,
     {
         let (origin, replays) = (self.home.facts().origin, self.replays);
+        let (erased, recovering) = (Arc::clone(&self.erased), self.recovering.clone());
         self.on(self.core_of(shard), move |core| {
-            match part(core, shard, origin, replays) {
+            match part(core, &erased, &recovering, shard, origin, replays) {
                 Ok(part) => work(part),
                 Err(error) => Box::pin(std::future::ready(Err(error))),
             }
@@ -273,7 +287,7 @@ impl RecoveryTarget for MeshTarget {
             } => {
                 self.intake.status.set_boot_reason(None);
                 self.count(counts);
-                let now_us = self.core.host.mono_us();
+                let now_us = self.core.host().mono_us();
                 if now_us.saturating_sub(self.logged_us.get()) > LOG_INTERVAL.as_micros() as u64 {
                     self.logged_us.set(now_us);
                     tracing::info!(

@@ -10,6 +10,7 @@ use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_cores::ingest::quarantine_keys;
 use ankusa_intake::{AskError, Chunk, Replayed};
 use ankusa_recovery::{Applied, PortError};
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_wal::data_dir::StoreOrigin;
 use ankusa_wal::format::envelope::writer_of;
 use ankusa_wal::{Host, LogOffset, Outcome, Record, WriterId};
@@ -39,7 +40,7 @@ pub(super) type Writers = BTreeMap<u16, WriterId>;
 pub(super) async fn own_writers(core: &Rc<Core>) -> Result<Writers, NoAnswer> {
     let answers = ask::every_core(core, TIMEOUT, |core| {
         Box::pin(async move {
-            let shards = core.shards.borrow();
+            let shards = core.shards();
             Writers::from_iter(
                 shards
                     .iter()
@@ -57,6 +58,7 @@ pub(super) async fn own_writers(core: &Rc<Core>) -> Result<Writers, NoAnswer> {
 /// Durably stores the hooks of `chunk` that this node lacks, and returns their number.
 pub(super) async fn store(
     core: &Rc<Core>,
+    erased: &Arc<ErasedIds>,
     writers: &Writers,
     chunk: Chunk,
 ) -> Result<u64, AdoptError> {
@@ -64,7 +66,7 @@ pub(super) async fn store(
         return Err(AdoptError::Newer(newer.position));
     }
     let mut records = chunk.records;
-    let keys = quarantine_keys(&core.config.borrow());
+    let keys = quarantine_keys(&core.config());
     records.iter_mut().for_each(|record| keys.open(record));
     records.retain(|record| {
         writer_of(&record.value).is_none_or(|writer| writers.get(&record.shard) != Some(&writer))
@@ -76,8 +78,16 @@ pub(super) async fn store(
         Arc::<[Replayed]>::from(records),
         writers.len().max(1) as u16,
     );
-    let answers = ask::every_core(core, TIMEOUT, move |core| {
-        Box::pin(store_on_core(core, Arc::clone(&records), shards))
+    let answers = ask::every_core(core, TIMEOUT, {
+        let erased = erased.clone();
+        move |core| {
+            Box::pin(store_on_core(
+                core,
+                erased.clone(),
+                Arc::clone(&records),
+                shards,
+            ))
+        }
     });
     let mut counts = Applied::default();
     for answer in answers.await {
@@ -91,18 +101,19 @@ pub(super) async fn store(
 /// The other process may have more shards, so its shard numbers are taken modulo `shard_count`.
 async fn store_on_core(
     core: Rc<Core>,
+    erased: Arc<ErasedIds>,
     records: Arc<[Replayed]>,
     shard_count: u16,
 ) -> Result<Applied, PortError> {
     let mut counts = Applied::default();
-    let shards = core.shards.borrow().clone();
+    let shards = core.shards();
     for shard in shards {
         let own = records
             .iter()
             .filter(|record| record.shard % shard_count == shard.id.0);
         let own: Vec<Replayed> = own.cloned().collect();
         if !own.is_empty() {
-            let part = new_part(&core, shard.id, StoreOrigin::Existing, false)?;
+            let part = new_part(&core, &erased, shard.id, StoreOrigin::Existing, false)?;
             counts += part.apply.apply_while_serving(own).await?;
         }
     }
@@ -119,12 +130,12 @@ pub(super) async fn rewind(core: &Rc<Core>, position: u64) {
         if answers.await.iter().all(|answer| *answer == Ok(true)) {
             return;
         }
-        core.host.sleep(RETRY_INTERVAL).await;
+        core.host().sleep(RETRY_INTERVAL).await;
     }
 }
 
 async fn rewind_on_core(core: Rc<Core>, position: u64) -> bool {
-    let shards = core.shards.borrow().clone();
+    let shards = core.shards();
     let mut is_durable = true;
     for shard in shards {
         let store = shard.store.clone();

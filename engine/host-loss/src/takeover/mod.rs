@@ -21,8 +21,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_backup::Backups;
 use ankusa_cores::Core;
 use ankusa_cores::log::Intake;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_wal::{Host, TaskClass};
 use futures_lite::FutureExt;
 
@@ -41,12 +43,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Starts the tasks once the boot has read the log below `position`.
 pub fn start(
     core: &Rc<Core>,
+    erased: &Arc<ErasedIds>,
+    backups: &Backups,
     intake: &Arc<Intake>,
     prefix: PrefixClient,
     survey: &Survey,
     position: u64,
 ) {
-    let watch = Rc::new(Watch::new(core, intake, position));
+    let watch = Rc::new(Watch::new(core, erased, backups, intake, position));
     // The previous owner may still be running.
     let is_takeover = !survey.is_unused();
     if is_takeover {
@@ -57,8 +61,8 @@ pub fn start(
         .overlap
         .limit_offset(is_takeover.then_some(position));
     let check = ownership::run(Rc::clone(&watch), prefix, position, is_takeover);
-    core.host.start(TaskClass::Dispatch, check);
-    core.host
+    core.host().start(TaskClass::Dispatch, check);
+    core.host()
         .start(TaskClass::Dispatch, async move { watch.run().await });
 }
 

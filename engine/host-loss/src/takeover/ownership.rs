@@ -4,8 +4,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ankusa_backup::{Backups, Conflict};
+use ankusa_cores::Core;
 use ankusa_cores::log::{Intake, Obstacle, Phase};
-use ankusa_cores::{Conflict, Core};
 use ankusa_runtime::FlagFile;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::Host;
@@ -40,26 +41,29 @@ struct Ownership {
 }
 
 /// Refuses new hooks, makes the node unready, and logs the reason every minute. Never returns.
-pub async fn stop_acking(core: &Core, intake: &Intake, reason: Superseded, shares_log: bool) {
-    let store = match core.backups.secondary() {
+pub async fn stop_acking(
+    core: &Core,
+    backups: &Backups,
+    intake: &Intake,
+    reason: Superseded,
+    shares_log: bool,
+) {
+    let store = match backups.secondary() {
         Some(secondary) if reason == Superseded::InSecondary => secondary,
-        _ => &core.backups,
+        _ => backups,
     };
     let message = reason.message(&intake.node, store.place(), shares_log);
-    let message = core.config.borrow().in_commands(&message);
+    let message = core.config().in_commands(&message);
     intake.log.overlap.set_superseded();
     intake.log.overlap.limit_offset(Some(0));
-    core.observer
-        .metrics
-        .registry()
-        .node_set(Metric::IntakeSuperseded, 1);
+    core.registry().node_set(Metric::IntakeSuperseded, 1);
     intake
         .status
         .set_obstacle(Some(Obstacle::Other), Some(message.clone()));
     intake.status.set_phase(Phase::Refused);
     loop {
         tracing::error!("not ready: {message}");
-        core.host.sleep(LOG_INTERVAL).await;
+        core.host().sleep(LOG_INTERVAL).await;
     }
 }
 
@@ -85,17 +89,25 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
         match ownership.check().await {
             Ok(Some(reason)) => break reason,
             Ok(None) => {}
-            Err(_) if has_lost_secondary(&core) => break Superseded::InSecondary,
+            Err(_) if has_lost_secondary(&ownership.watch.backups) => {
+                break Superseded::InSecondary;
+            }
             // The backup worker reports an unavailable store.
             Err(error) => tracing::debug!(%error, "cannot check the owner of the backup prefix"),
         }
-        core.host.sleep(CHECK_INTERVAL).await;
+        core.host().sleep(CHECK_INTERVAL).await;
     };
     // The survivor's hooks may be below this store's offset, in case this store is started again.
     let rewind = adopt::rewind(&core, ownership.heads[0]);
     let hand_over = futures_lite::future::zip(rewind, ownership.leave_note());
     futures_lite::future::zip(
-        stop_acking(&core, &intake, reason, ownership.shares_log),
+        stop_acking(
+            &core,
+            &ownership.watch.backups,
+            &intake,
+            reason,
+            ownership.shares_log,
+        ),
         hand_over,
     )
     .await;
@@ -103,8 +115,8 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
 
 /// Whether the last backup found another copy of this store in the secondary. A replacement that was
 /// restored while the primary is unavailable shows only there.
-fn has_lost_secondary(core: &Core) -> bool {
-    core.backups
+fn has_lost_secondary(backups: &Backups) -> bool {
+    backups
         .secondary()
         .is_some_and(|store| store.runs().2.conflict == Some(Conflict::Shared))
 }
@@ -115,16 +127,16 @@ impl Ownership {
         if std::mem::replace(&mut self.epoch, log.epoch()) != self.epoch {
             self.heads = [0; 2];
         }
-        let Some(writer) = core.backups.shared.writer.get() else {
+        let Some(writer) = self.watch.backups.shared.writer.get() else {
             return Ok(None);
         };
         // IMPORTANT: both are sampled before the owner is read, or a stale owner could look new.
-        let (head, (.., last)) = (log.head(), core.backups.runs());
+        let (head, (.., last)) = (log.head(), self.watch.backups.runs());
         self.was_owner |= last.number.is_some() || last.conflict == Some(Conflict::Shared);
-        let (config, own) = (Arc::clone(&core.config.borrow()), writer.clone());
+        let (config, own) = (core.config(), writer.clone());
         let dir = config.node.data_dir.clone();
         let is_first = self.notes_due_us == 0;
-        let survey = self.prefix.call(&*core.host, &config, move |folder, key| {
+        let survey = self.prefix.call(core.host(), &config, move |folder, key| {
             // A store that serves has been restored, or moved to another prefix, since it was superseded.
             if is_first {
                 FlagFile::Superseded.take(&dir);
@@ -133,14 +145,14 @@ impl Ownership {
         });
         let survey = survey.await?;
         if !survey.is_owned_by(writer) {
-            let store = core.keeper.facts();
+            let store = core.store().facts();
             self.shares_log = survey.shares_log(&store);
             return Ok(survey
                 .owner
                 .and_then(|owner| judge(&store, &owner, survey.has_backups, self.was_owner)));
         }
         self.was_owner = true;
-        let now_us = core.host.mono_us();
+        let now_us = core.host().mono_us();
         if let Some(head) = head.filter(|_| now_us >= self.heads_due_us) {
             self.heads = [self.heads[1], head.0];
             self.heads_due_us = now_us + OVERLAP_US;
@@ -152,8 +164,8 @@ impl Ownership {
     /// Rewinds to the position of a note. The note is deleted once a backup holds the result.
     async fn handle_note(&mut self) -> Result<(), PrefixError> {
         let core = &self.watch.core;
-        let (host, config) = (&*core.host, Arc::clone(&core.config.borrow()));
-        let (.., last) = core.backups.runs();
+        let (host, config) = (core.host(), core.config());
+        let (.., last) = self.watch.backups.runs();
         if let Some((name, _)) = self
             .handled
             .take_if(|(_, run)| last.run >= *run && last.number.is_some())
@@ -182,20 +194,20 @@ impl Ownership {
                 ),
             }
             self.watch.read_again_from(note.position).await;
-            self.handled = core.backups.now().map(|run| (note.name, run));
+            self.handled = self.watch.backups.now().map(|run| (note.name, run));
         }
         Ok(())
     }
 
     async fn leave_note(&self) {
         let core = &self.watch.core;
-        let (position, random) = (self.heads[0], core.host.random());
+        let (position, random) = (self.heads[0], core.host().random());
         loop {
-            let config = Arc::clone(&core.config.borrow());
+            let config = core.config();
             let flagged_dir = config
                 .waits_for_owner()
                 .then(|| config.node.data_dir.clone());
-            let written = self.prefix.call(&*core.host, &config, move |folder, _| {
+            let written = self.prefix.call(core.host(), &config, move |folder, _| {
                 if let Some(Err(error)) = flagged_dir.map(|dir| FlagFile::Superseded.set(&dir)) {
                     tracing::warn!(%error, "cannot mark the data directory as superseded");
                 }
@@ -212,7 +224,7 @@ impl Ownership {
                 "cannot ask the other node to recover this node's hooks: {error}. Retrying. If this \
                  persists, stop the other node and run `ankusa recover --from earliest` there"
             );
-            core.host
+            core.host()
                 .sleep(Duration::from_micros(NOTE_INTERVAL_US))
                 .await;
         }

@@ -8,11 +8,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ankusa_backup::Backups;
 use ankusa_cores::Core;
 use ankusa_cores::log::Intake;
 use ankusa_cores::shard::SWEEP;
 use ankusa_intake::{AskError, From, ReplayRequest};
 use ankusa_ring::lock;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::metrics::Metric;
 use ankusa_runtime::with_polling;
 use ankusa_wal::Host;
@@ -32,6 +34,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 
 pub(super) struct Watch {
     pub(super) core: Rc<Core>,
+    pub(super) erased: Arc<ErasedIds>,
+    pub(super) backups: Backups,
     pub(super) intake: Arc<Intake>,
     /// The next position to read.
     next: Cell<u64>,
@@ -44,8 +48,16 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn new(core: &Rc<Core>, intake: &Arc<Intake>, position: u64) -> Watch {
+    pub(super) fn new(
+        core: &Rc<Core>,
+        erased: &Arc<ErasedIds>,
+        backups: &Backups,
+        intake: &Arc<Intake>,
+        position: u64,
+    ) -> Watch {
         Watch {
+            erased: erased.clone(),
+            backups: backups.clone(),
             core: Rc::clone(core),
             intake: Arc::clone(intake),
             next: Cell::new(position),
@@ -58,7 +70,7 @@ impl Watch {
     /// Reads every record for at least [`OVERLAP_US`] from now.
     pub(super) fn extend(&self) {
         self.until_us
-            .set(Some(self.core.host.mono_us() + OVERLAP_US));
+            .set(Some(self.core.host().mono_us() + OVERLAP_US));
     }
 
     /// Reads every record from `position` on. Returns when the lowered offsets are durable.
@@ -72,10 +84,10 @@ impl Watch {
         self.rewinds.set(self.rewinds.get() + 1);
         self.set_next(position);
         // An offset below the start of the log would make a restore report a gap.
-        let backups = &self.core.backups.shared;
+        let backups = &self.backups.shared;
         let position = lock(&backups.trim_limit).begin_rewind(position);
         let bounds = self.intake.adapter.log().bounds(self.partition());
-        let earliest = with_polling(&*self.core.host, bounds)
+        let earliest = with_polling(self.core.host(), bounds)
             .await
             .map_or(0, |bounds| bounds.earliest);
         adopt::rewind(&self.core, position.max(earliest)).await;
@@ -83,7 +95,7 @@ impl Watch {
     }
 
     pub(super) async fn run(&self) {
-        let host = &*self.core.host;
+        let host = self.core.host();
         let (mut read_us, mut has_failed) = (host.mono_us(), false);
         while !self.intake.log.overlap.is_superseded() {
             next_tick(host, if self.is_active() { TICK } else { SWEEP }).await;
@@ -141,7 +153,7 @@ impl Watch {
 
     /// Reads all unread records, or a sample of them, and stores the hooks that this node lacks.
     async fn read_to_head(&self) -> Result<(), AdoptError> {
-        let began_us = self.core.host.mono_us();
+        let began_us = self.core.host().mono_us();
         let bounds = self.intake.adapter.log().bounds(self.partition()).await?;
         let unread = self.next.get().max(bounds.earliest);
         let from = match self.is_active() {
@@ -189,22 +201,20 @@ impl Watch {
         while let Some(chunk) = replay.next().await.filter(|_| !is_obsolete()) {
             let chunk = chunk?;
             let read_below = chunk.read_below;
-            let adopted = adopt::store(core, &writers, chunk).await?;
+            let adopted = adopt::store(core, &self.erased, &writers, chunk).await?;
             if adopted > 0 {
                 self.found(adopted).await;
             }
             if !is_sample && !is_obsolete() {
                 self.set_next(read_below.max(from));
             }
-            core.host.yield_now().await;
+            core.host().yield_now().await;
         }
         Ok(())
     }
 
     async fn found(&self, hooks: u64) {
         self.core
-            .observer
-            .metrics
             .registry()
             .node_add(Metric::IntakeAdopted, 0, hooks);
         tracing::warn!(
@@ -217,7 +227,7 @@ impl Watch {
         } else {
             // The offsets, here and in the backups, have passed records outside the sample.
             self.read_again_from(self.next.get()).await;
-            self.core.backups.now();
+            self.backups.now();
         }
     }
 }

@@ -6,17 +6,14 @@ use std::cell::Cell;
 use std::error::Error;
 use std::rc::Rc;
 
-use ankusa_cores::Core;
-use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::LaneState;
-use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::Row;
 use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Record, Seq, SinkNo, State};
 
 use super::filters::stays_held_back;
 use super::job::{Page, Replayer, Step};
-use super::runner::Handles;
+use super::runner::{Handles, Site};
 use super::split::{self, Splitter};
 use super::walk::{Verdict, Walk, selected};
 use crate::decisions::Finder;
@@ -30,7 +27,7 @@ pub struct DeadLetters<D: Disk> {
     /// Without it, hooks whose source was unknown are skipped.
     reviver: Option<Reviver>,
     /// Without it, a batch that is stored whole is not split, and decisions are not recognized.
-    pub core: Option<(Rc<Core>, Rc<Shard<NodeDisk>>)>,
+    pub site: Option<Site>,
     /// The number of steps, which is the cursor.
     steps: Cell<u64>,
     walk: Cell<Walk>,
@@ -40,8 +37,8 @@ impl<D: Disk> Replayer for DeadLetters<D> {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
         Box::pin(async move {
             let (mut step, mut whole) = self.next_page(&page).await;
-            if let Some((core, _)) = &self.core {
-                let mut finder = Finder::new(&core.config.borrow(), &self.shard.store);
+            if let Some(Site { core, .. }) = &self.site {
+                let mut finder = Finder::new(&core.config(), &self.shard.store);
                 if let Some((seq, sinks)) =
                     whole.as_mut().filter(|_| page.selection.skips_decisions)
                 {
@@ -60,16 +57,23 @@ impl<D: Disk> Replayer for DeadLetters<D> {
             if whole.is_some() && !page.dry_run {
                 self.shard.commit.room_for_moves().await?;
             }
-            if let (Some((seq, sinks)), Some((core, shard)), Some(replay)) =
-                (whole, &self.core, page.replay)
-                && Splitter::new(core, shard, replay)
+            if let (
+                Some((seq, sinks)),
+                Some(Site {
+                    core,
+                    shard,
+                    environment,
+                }),
+                Some(replay),
+            ) = (whole, &self.site, page.replay)
+                && Splitter::new(core, environment.erased(), shard, replay)
                     .replace(seq, &sinks, &mut step)
                     .await?
             {
                 step.made_due.retain(|(own, _)| *own != seq);
                 step.moved += sinks.len() as u64 - 1;
             }
-            if let Some((core, shard)) = &self.core {
+            if let Some(Site { core, shard, .. }) = &self.site {
                 for (seq, sink) in std::mem::take(&mut step.made_due) {
                     if stays_held_back(core, shard, seq, sink).await {
                         step.moved -= 1;
@@ -113,7 +117,7 @@ impl<D: Disk> DeadLetters<D> {
         DeadLetters {
             shard,
             reviver,
-            core: None,
+            site: None,
             steps: Cell::default(),
             walk: Cell::default(),
         }
@@ -157,7 +161,7 @@ impl<D: Disk> DeadLetters<D> {
                 continue;
             }
             step.made_due.push((letter.seq, letter.sink));
-            if let Some((core, _)) = &self.core
+            if let Some(Site { core, .. }) = &self.site
                 && !page.dry_run
                 && split::may_be_whole(core, (letter.id, &name.tenant, &name.source))
             {

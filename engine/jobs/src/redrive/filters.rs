@@ -15,12 +15,12 @@ pub async fn apply_filters<D: Disk>(
     sinks: &mut Vec<SinkNo>,
 ) {
     let (_, tenant, source) = envelope::peek(hook);
-    let sources = core.ingest.borrow().as_ref().map(|ingest| ingest.sources());
+    let sources = core.sources();
     let source = sources.and_then(|sources| sources.find(tenant, source));
     let filters = source.as_ref().and_then(|source| source.filters.as_ref());
     let filters = filters.map(|filters| &*filters.config);
     let has_archive = source.as_ref().is_some_and(|source| source.archive);
-    let skipped = ankusa_routing::refilter(filters, has_archive, hook, &*core.host).await;
+    let skipped = ankusa_routing::refilter(filters, has_archive, hook, core.host()).await;
     let state = shard.store.state();
     sinks.retain(|no| (state.names().get(*no)).is_none_or(|sink| !skipped.contains(&sink.name)));
 }

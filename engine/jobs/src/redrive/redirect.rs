@@ -92,7 +92,7 @@ impl Redirect {
 
     async fn next_page(&self, page: Page) -> Result<Step, Box<dyn Error>> {
         let (moves, mut step) = self.search(&page).await?;
-        let mut finder = Finder::new(&self.core.config.borrow(), &self.shard.store);
+        let mut finder = Finder::new(&self.core.config(), &self.shard.store);
         if page.dry_run {
             finder
                 .retain(&mut step.made_due, page.decisions(), |row| *row)
@@ -127,8 +127,8 @@ impl Redirect {
             }
             let mut to = Vec::from_iter(to);
             if page.selection.skips_decisions {
-                let of_home = Finder::new(&self.core.config.borrow(), &self.home.store);
-                to = of_home.without_deciders(&*self.core.host, &copy, &to).await;
+                let of_home = Finder::new(&self.core.config(), &self.home.store);
+                to = of_home.without_deciders(self.core.host(), &copy, &to).await;
             }
             let was_held_back = |sink: &SinkNo| is_held_back(&self.shard.store.state(), seq, *sink);
             if is_unrouted
@@ -145,7 +145,7 @@ impl Redirect {
             copies.hook(copy, to);
             step.moved += from.len() as u64;
             for sink in from {
-                let end = End::Moved.delivery(seq, sink, 0, self.core.host.wall_ms());
+                let end = End::Moved.delivery(seq, sink, 0, self.core.host().wall_ms());
                 step.batch.record(Record::Delivery(end));
             }
         }
@@ -162,11 +162,7 @@ impl Redirect {
     }
 
     fn sources(&self) -> Option<Rc<SourceTable>> {
-        self.core
-            .ingest
-            .borrow()
-            .as_ref()
-            .map(|ingest| ingest.sources())
+        self.core.sources()
     }
 
     fn judge(&self, sources: &SourceTable, page: &Page, row: Row) -> Verdict {
@@ -180,7 +176,7 @@ impl Redirect {
     async fn look_ahead(&self, sources: &SourceTable, page: &Page) -> Walk {
         let mut walk = self.walk.take();
         let judge = |_: &State, row| self.judge(sources, page, row);
-        (walk.look_ahead(&self.shard.store, &*self.core.host, page, &judge)).await;
+        (walk.look_ahead(&self.shard.store, self.core.host(), page, &judge)).await;
         walk
     }
 
@@ -208,7 +204,7 @@ impl Redirect {
         }
         step.skipped = std::mem::take(&mut walk.skipped);
         step.is_end = walk.is_ended();
-        step.cursor = self.core.host.random().to_le_bytes().into();
+        step.cursor = self.core.host().random().to_le_bytes().into();
         self.walk.set(walk);
         Ok((moves, step))
     }
@@ -283,7 +279,7 @@ impl Redirect {
         let Some(source) = &selection.to_source else {
             return Ok(Some(stored.to_vec()));
         };
-        let prefix = self.core.config.borrow().http.prefix.clone();
+        let prefix = self.core.config().http.prefix.clone();
         let hook = Envelope::parse(&stored).ok();
         Ok(hook.map(|hook| with_source(&hook, source.as_bytes(), prefix.as_bytes())))
     }

@@ -2,13 +2,15 @@
 
 use std::collections::HashSet;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ankusa_commit::group::Commit;
+use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
-use ankusa_cores::{Core, Trigger};
 use ankusa_delivery::ReplayId;
 use ankusa_delivery::dispatch::{Dispatch, StoreBacklog};
 use ankusa_runtime::disk::NodeDisk;
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_runtime::metrics::Metric;
 use ankusa_wal::{Disk, Host, Record, ShardId, Store, TaskClass};
 
@@ -19,8 +21,28 @@ use super::task::Task;
 use super::{ReplayState, parts, restored};
 use crate::revive::Reviver;
 
-/// Returns the implementation of a job that keeps a cursor, or `None` if its kind is not configured.
-pub type Replayers = fn(&Rc<Core>, &Rc<Shard<NodeDisk>>, &Selection) -> Option<Rc<dyn Replayer>>;
+/// What the jobs need from the other services of the node.
+pub trait Environment {
+    /// The implementation of a job that keeps a cursor, or `None` if its kind is not configured.
+    fn replayer(
+        &self,
+        core: &Rc<Core>,
+        shard: &Rc<Shard<NodeDisk>>,
+        selection: &Selection,
+    ) -> Option<Rc<dyn Replayer>>;
+
+    /// The hooks that no job may store again.
+    fn erased(&self) -> &Arc<ErasedIds>;
+
+    /// Whether backups are enabled.
+    fn has_backups(&self) -> bool;
+
+    /// Requests a backup ahead of the schedule. Returns how many each backup store had begun before.
+    fn request_backup(&self) -> Vec<u64>;
+
+    /// The outcome of the backups that followed `begun`. `None` until one has succeeded or all have failed.
+    fn backup_outcome(&self, begun: &[u64]) -> Option<Result<(), String>>;
+}
 
 /// The parts of a shard that a job uses.
 pub struct Handles<D: Disk> {
@@ -47,41 +69,60 @@ impl<D: Disk> Handles<D> {
     }
 }
 
+/// The core and the shard on which a job runs, and the services of their node.
+#[derive(Clone)]
+pub struct Site {
+    /// The core.
+    pub core: Rc<Core>,
+    /// The shard.
+    pub shard: Rc<Shard<NodeDisk>>,
+    /// The services.
+    pub environment: Rc<dyn Environment>,
+}
+
 /// The runner of one shard.
 pub(crate) struct Runner {
     shards: u64,
     reviver: Option<Reviver>,
     /// Without a core, only the jobs that resend dead letters to their own sinks run.
-    core: Option<(Rc<Core>, Rc<Shard<NodeDisk>>, Replayers)>,
+    site: Option<Site>,
     unfinished: HashSet<ReplayId>,
 }
 
 /// Runs the jobs of a shard until the core stops, and reports those that a restore has paused.
-pub async fn supervise(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>, replayers: Replayers) {
+pub async fn supervise(
+    core: Rc<Core>,
+    shard: Rc<Shard<NodeDisk>>,
+    environment: Rc<dyn Environment>,
+) {
     for id in restored::jobs(&shard.store.state()) {
         let id = id.to_string();
         let text = format!("{} {}", restored::message(&id), restored::advice(&id));
-        let text = core.config.borrow().in_commands(&text);
+        let text = core.config().in_commands(&text);
         tracing::warn!(replay = %id, shard = %shard.id, "replay_restored: {text}");
     }
     let mut runner = Runner {
-        core: Some((Rc::clone(&core), Rc::clone(&shard), replayers)),
+        site: Some(Site {
+            core: Rc::clone(&core),
+            shard: Rc::clone(&shard),
+            environment,
+        }),
         ..Runner::new(
-            core.keeper.facts().shards.into(),
+            core.store().facts().shards.into(),
             Some(Reviver::of_core(&core)),
         )
     };
     while !core.is_stopping() {
-        core.host.sleep(TICK).await;
+        core.host().sleep(TICK).await;
         publish_restored(&core);
-        runner.tick(&shard, core.host.wall_ms());
+        runner.tick(&shard, core.host().wall_ms());
     }
 }
 
 fn publish_restored(core: &Core) {
     let has_jobs = |shard: &Rc<Shard<_>>| !restored::jobs(&shard.store.state()).is_empty();
-    let has_jobs = core.shards.borrow().iter().any(has_jobs);
-    let metrics = &core.observer.metrics;
+    let has_jobs = core.shards().iter().any(has_jobs);
+    let metrics = core.metrics();
     metrics.set_at(Metric::ReplayRestored, 0, has_jobs.into());
 }
 
@@ -92,7 +133,7 @@ impl Runner {
         Runner {
             shards: shards.max(1),
             reviver,
-            core: None,
+            site: None,
             unfinished: HashSet::new(),
         }
     }
@@ -119,26 +160,38 @@ impl Runner {
             }
             self.unfinished.insert(part.id);
         }
-        if let Some((core, ..)) = &self.core
+        if let Some(Site { environment, .. }) = &self.site
             && !previous.is_subset(&self.unfinished)
         {
-            core.backups.request_early(Trigger::Admin);
+            environment.request_backup();
         }
     }
 
     fn start<D: Disk>(&self, shard: &Shard<D>, id: ReplayId, selection: Selection) {
-        let replayer = match &self.core {
+        let replayer = match &self.site {
             None if selection.skips_decisions => return,
             _ if !selection.stores_cursor() => {
                 let mut own = DeadLetters::new(Handles::of(shard), self.reviver.clone());
-                own.core = self.core.clone().map(|(core, shard, _)| (core, shard));
+                own.site = self.site.clone();
                 Some(Rc::new(own) as Rc<dyn Replayer>)
             }
-            Some((core, shard, replayers)) => replayers(core, shard, &selection),
+            Some(Site {
+                core,
+                shard,
+                environment,
+            }) => environment.replayer(core, shard, &selection),
             None => return,
         };
-        let core = self.core.as_ref().map(|(core, ..)| Rc::clone(core));
-        let task = Task::new(Handles::of(shard), core, id, selection, replayer);
+        let core = self.site.as_ref().map(|Site { core, .. }| Rc::clone(core));
+        let environment = self.site.as_ref().map(|site| Rc::clone(&site.environment));
+        let task = Task::new(
+            Handles::of(shard),
+            core,
+            environment,
+            id,
+            selection,
+            replayer,
+        );
         (shard.commit.host()).spawn(TaskClass::Dispatch, Box::pin(task.run(self.shards)));
     }
 }

@@ -4,7 +4,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 use ankusa_commit::rows::{Batch, RowError};
 use ankusa_cores::Core;
@@ -13,6 +13,7 @@ use ankusa_cores::shard::Shard;
 use ankusa_delivery::{End, ReplayId};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::element_id::{self, ErasedSet};
+use ankusa_runtime::erased::ErasedIds;
 use ankusa_wal::format::envelope;
 use ankusa_wal::{Envelope, HookId, Host, Record, Seq, SinkNo};
 
@@ -32,12 +33,7 @@ pub enum Interrupted {
 
 /// The source, if it has `split`.
 pub fn source_of(core: &Core, tenant: &[u8], source: &[u8]) -> Option<Rc<Source>> {
-    let source = core
-        .ingest
-        .borrow()
-        .as_ref()?
-        .sources()
-        .find(tenant, source);
+    let source = core.ingest()?.sources().find(tenant, source);
     source.filter(|source| source.split().is_some())
 }
 
@@ -49,6 +45,7 @@ pub fn may_be_whole(core: &Core, (id, tenant, source): (HookId, &[u8], &[u8])) -
 /// Stores the elements for one step of a job.
 pub struct Splitter<'a> {
     core: &'a Core,
+    erased: Arc<ErasedIds>,
     shard: &'a Shard<NodeDisk>,
     replay: ReplayId,
     /// The number of erasures at the start.
@@ -58,9 +55,15 @@ pub struct Splitter<'a> {
 }
 
 impl<'a> Splitter<'a> {
-    pub fn new(core: &'a Core, shard: &'a Shard<NodeDisk>, replay: ReplayId) -> Self {
-        let erasures = core.node.archive_erasures.load(Ordering::SeqCst);
+    pub fn new(
+        core: &'a Core,
+        erased: &Arc<ErasedIds>,
+        shard: &'a Shard<NodeDisk>,
+        replay: ReplayId,
+    ) -> Self {
+        let erasures = erased.archive_erasures();
         Splitter {
+            erased: erased.clone(),
             core,
             shard,
             replay,
@@ -76,13 +79,13 @@ impl<'a> Splitter<'a> {
         sinks: &[SinkNo],
         step: &mut Step,
     ) -> Result<bool, Interrupted> {
-        let (host, (_, tenant, source)) = (&*self.core.host, envelope::peek(hook));
+        let (host, (_, tenant, source)) = (self.core.host(), envelope::peek(hook));
         let (Ok(hook), Some(source)) =
             (Envelope::parse(hook), source_of(self.core, tenant, source))
         else {
             return Ok(false);
         };
-        let Some(ingest) = self.core.ingest.borrow().clone() else {
+        let Some(ingest) = self.core.ingest() else {
             return Ok(false);
         };
         let Some((whole, pieces)) = StoredBatch::split(hook, &source, &ingest).await else {
@@ -95,7 +98,7 @@ impl<'a> Splitter<'a> {
             let (mut element, mut sinks) = (whole.envelope(&element, host).await, sinks.to_vec());
             super::apply_filters(self.core, self.shard, &mut element, &mut sinks).await;
             let (id, ..) = envelope::peek(&element);
-            if sinks.is_empty() || self.marked.contains(&id) || self.core.node.erased.contains(id) {
+            if sinks.is_empty() || self.marked.contains(&id) || self.erased.contains(id) {
                 continue;
             }
             if batch.bytes() + element.len() > GROUP_BYTES {
@@ -136,7 +139,7 @@ impl<'a> Splitter<'a> {
                 seq,
                 *sink,
                 0,
-                self.core.host.wall_ms(),
+                self.core.host().wall_ms(),
             )));
         }
         self.shard.commit.write_rows(ends).await?;
@@ -172,7 +175,7 @@ impl<'a> Splitter<'a> {
 
     /// Fails if an erasure has run since the start.
     pub fn check_erasures(&self) -> Result<(), Interrupted> {
-        let is_same = self.core.node.archive_erasures.load(Ordering::SeqCst) == self.erasures;
+        let is_same = self.erased.archive_erasures() == self.erasures;
         is_same.then_some(()).ok_or(Interrupted::Erasure)
     }
 

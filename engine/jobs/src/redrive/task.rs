@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ankusa_commit::rows::{Batch, table};
-use ankusa_cores::{Core, Trigger};
+use ankusa_cores::Core;
 use ankusa_delivery::ReplayId;
 use ankusa_limits::budget::Shortage;
 use ankusa_routing::order::{ENDED, Grant, Replays, stamp_of};
@@ -48,6 +48,7 @@ pub(super) struct Task<D: Disk> {
     host: Rc<dyn Host>,
     shard: Handles<D>,
     core: Option<Rc<Core>>,
+    environment: Option<Rc<dyn super::runner::Environment>>,
     id: ReplayId,
     selection: Rc<Selection>,
     replayer: Option<Rc<dyn Replayer>>,
@@ -65,6 +66,7 @@ impl<D: Disk> Task<D> {
     pub(super) fn new(
         shard: Handles<D>,
         core: Option<Rc<Core>>,
+        environment: Option<Rc<dyn super::runner::Environment>>,
         id: ReplayId,
         selection: Selection,
         replayer: Option<Rc<dyn Replayer>>,
@@ -73,6 +75,7 @@ impl<D: Disk> Task<D> {
             host: Rc::clone(shard.commit.host()),
             shard,
             core,
+            environment,
             id,
             selection: Rc::new(selection),
             replayer,
@@ -395,7 +398,7 @@ impl<D: Disk> Task<D> {
         part.skipped += step.skipped;
         batch.record(part.count_record(slot, now_ms));
         let has_copies = self.selection.kind.stores_copies() && part.moved > 0;
-        let with_backups = (self.core.clone()).filter(|core| has_copies && core.backups.is_on());
+        let with_backups = (self.environment.clone()).filter(|own| has_copies && own.has_backups());
         if step.is_end && with_backups.is_none() && !part.state.is_ended() {
             part.state = ReplayState::Done;
             batch.record(part.state_record(slot, now_ms));
@@ -423,8 +426,8 @@ impl<D: Disk> Task<D> {
         }
         if part.state == ReplayState::Done {
             self.log_done(&part);
-        } else if let Some(core) = with_backups.filter(|_| step.is_end) {
-            self.finish_after_backup(&core).await?;
+        } else if let Some(environment) = with_backups.filter(|_| step.is_end) {
+            self.finish_after_backup(&*environment).await?;
         }
         Ok(used)
     }
@@ -443,15 +446,16 @@ impl<D: Disk> Task<D> {
     }
 
     /// Ends the job once a backup has its deliveries. Returns early if the job stops running.
-    async fn finish_after_backup(&self, core: &Core) -> Result<(), Box<dyn Error>> {
-        let (host, backups) = (&self.host, &core.backups);
-        let begun = backups.begun();
-        backups.request_early(Trigger::Admin);
+    async fn finish_after_backup(
+        &self,
+        environment: &dyn super::runner::Environment,
+    ) -> Result<(), Box<dyn Error>> {
+        let (host, begun) = (&self.host, environment.request_backup());
         while let Some((slot, mut part)) = self.part()
             && part.state == ReplayState::Running
             && !self.is_stopping()
         {
-            match backups.outcome_since(&begun) {
+            match environment.backup_outcome(&begun) {
                 None => {}
                 Some(Err(cause)) => {
                     let error = format!("all hooks are queued; waiting for a backup ({cause})");

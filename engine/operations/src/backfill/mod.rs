@@ -16,7 +16,8 @@ use std::time::Duration;
 use ankusa_commit::rows::{Batch, table};
 use ankusa_config::{Config, managed};
 use ankusa_cores::Core;
-use ankusa_health::readiness;
+use ankusa_fleet::Membership;
+use ankusa_health::{Health, readiness};
 use ankusa_runtime::metrics::{BackfillFault, Metric};
 use ankusa_runtime::names::SourceId;
 use ankusa_wal::{Host, TaskClass};
@@ -30,6 +31,8 @@ const READY_CHECK_US: u64 = 5_000_000;
 /// The backfills of a node.
 pub struct Backfills {
     core: Rc<Core>,
+    health: Health,
+    membership: Membership,
     workers: RefCell<BTreeMap<SourceId, Rc<Worker>>>,
     /// Whether the node accepts hooks. A redelivery would otherwise use up an attempt.
     is_ready: Cell<bool>,
@@ -38,14 +41,16 @@ pub struct Backfills {
 }
 
 impl Backfills {
-    pub fn start(core: &Rc<Core>) -> Rc<Backfills> {
+    pub fn start(core: &Rc<Core>, health: &Health, membership: &Membership) -> Rc<Backfills> {
         let backfills = Rc::new(Backfills {
+            health: health.clone(),
+            membership: membership.clone(),
             core: Rc::clone(core),
             workers: RefCell::default(),
             is_ready: Cell::new(false),
             unready_checks: Cell::new(0),
         });
-        core.host
+        core.host()
             .start(TaskClass::Dispatch, Rc::clone(&backfills).supervise());
         backfills
     }
@@ -57,7 +62,7 @@ impl Backfills {
     /// The worker of a source, under the current configuration.
     pub fn worker(self: &Rc<Self>, tenant: &str, source: &str) -> Option<Rc<Worker>> {
         if self.core.is_serving() {
-            self.configure(&self.core.config.borrow());
+            self.configure(&self.core.config());
         }
         self.workers
             .borrow()
@@ -66,9 +71,9 @@ impl Backfills {
     }
 
     pub async fn check_readiness(&self) -> bool {
-        let is_ready = readiness::whole(&self.core).await.is_ready;
+        let is_ready = readiness::whole(&self.core, &self.health).await.is_ready;
         self.is_ready.set(is_ready);
-        if let Some(fleet) = ankusa_fleet::shared(&self.core) {
+        if let Some(fleet) = self.membership.shared() {
             fleet.registry.report_readiness(is_ready);
         }
         self.unready_checks
@@ -80,25 +85,25 @@ impl Backfills {
         let (core, mut applied, mut check_us) = (&self.core, std::sync::Weak::new(), 0);
         let mut raised = Vec::new();
         while !core.is_stopping() {
-            let current = Arc::downgrade(&core.config.borrow());
+            let current = Arc::downgrade(&core.config());
             if core.is_serving() && !current.ptr_eq(&applied) {
                 applied = current;
-                self.configure(&core.config.borrow());
+                self.configure(&core.config());
                 self.delete_unused_rows().await;
             }
-            let is_due = !self.is_ready.get() || core.host.mono_us() >= check_us;
+            let is_due = !self.is_ready.get() || core.host().mono_us() >= check_us;
             if is_due && !self.workers.borrow().is_empty() {
                 self.check_readiness().await;
-                check_us = core.host.mono_us() + READY_CHECK_US;
+                check_us = core.host().mono_us() + READY_CHECK_US;
             }
             self.set_gauges(&mut raised);
-            core.host.sleep(TICK).await;
+            core.host().sleep(TICK).await;
         }
     }
 
     /// `raised` holds the series that are 1.
     fn set_gauges(&self, raised: &mut Vec<usize>) {
-        let (metrics, now_ms) = (&self.core.observer.metrics, self.core.host.wall_ms());
+        let (metrics, now_ms) = (self.core.metrics(), self.core.host().wall_ms());
         for series in raised.drain(..) {
             metrics.set_at(Metric::SourceBackfillFault, series, 0);
         }
@@ -136,7 +141,7 @@ impl Backfills {
                     let stored = state.table(table::BACKFILL).get(key.as_bytes());
                     let worker = Rc::new(Worker::new(name.clone(), Arc::clone(settings), stored));
                     drop(state);
-                    self.core.host.start(
+                    self.core.host().start(
                         TaskClass::Dispatch,
                         Rc::clone(&worker).serve(Rc::clone(self)),
                     );

@@ -111,10 +111,10 @@ impl Worker {
     }
 
     pub(super) async fn serve(self: Rc<Self>, node: Rc<Backfills>) {
-        let (host, mut due_us, mut unready_checks) = (&*node.core.host, 0, 0);
+        let (host, mut due_us, mut unready_checks) = (node.core.host(), 0, 0);
         let is_wanted = || !self.is_retired.get() && !node.core.is_stopping();
         let may_run = || is_wanted() && node.is_ready.get();
-        let may_lead = || may_run() && ankusa_fleet::is_leader(&node.core);
+        let may_lead = || may_run() && node.membership.is_leader();
         let until_not = async |condition: &dyn Fn() -> bool| {
             while condition() {
                 host.sleep(TICK).await;
@@ -122,7 +122,7 @@ impl Worker {
             Err(RunError::Interrupted)
         };
         while is_wanted() {
-            if !ankusa_fleet::is_leader(&node.core) {
+            if !node.membership.is_leader() {
                 // Another node takes over, so this position and result will be out of date.
                 let mut position = self.position.borrow_mut();
                 (position.since_ms, position.open) = (None, Vec::new());
@@ -182,12 +182,12 @@ impl Worker {
     }
 
     fn client<'a>(&'a self, node: &'a Backfills) -> GitHub<'a> {
-        let settings = node.core.config.borrow().clone();
+        let settings = node.core.config();
         let proxy = settings.outbound.proxy.clone();
         let outbound = node.core.outbound(settings.egress.clone(), proxy);
         GitHub::new(
             &self.config,
-            &*node.core.host,
+            node.core.host(),
             outbound,
             &self.paused_until_us,
         )
@@ -211,7 +211,7 @@ impl Worker {
     /// An automatic run. It may be dropped at any point, because the position moves only at its end.
     async fn run(&self, node: &Backfills, report: &RefCell<Option<Run>>) -> Result<(), RunError> {
         let github = self.client(node);
-        let host = &*node.core.host;
+        let host = node.core.host();
         let SourceId { tenant, source } = &self.name;
         let began_ms = host.wall_ms();
         let since_ms = self
@@ -322,7 +322,7 @@ impl Worker {
         if is_attempt {
             let mut requests = self.requests.borrow_mut();
             let own = requests.entry(event.guid.clone()).or_default();
-            (own.count, own.last_ms) = (own.count + 1, node.core.host.wall_ms());
+            (own.count, own.last_ms) = (own.count + 1, node.core.host().wall_ms());
         }
         let result = result?;
         update(report, |run| match result {

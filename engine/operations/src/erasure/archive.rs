@@ -19,7 +19,7 @@ use ankusa_commit::rows::table::ERASURES;
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_events::archive::erase::{self, Rewrite};
-use ankusa_events::archive::{ALWAYS, Archive, ArchiveError, HOUR_MS, Listing, Period, readers};
+use ankusa_events::archive::{ALWAYS, ArchiveError, HOUR_MS, Listing, Period, readers};
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_limits::Backoff;
 use ankusa_runtime::disk::NodeDisk;
@@ -27,6 +27,7 @@ use ankusa_wal::host::next_tick;
 use ankusa_wal::{HookId, Host};
 
 use super::bytes::{NO_TIMEOUT, waits_for_command};
+use crate::erasure::Erasures;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WRITE_POLL: Duration = Duration::from_millis(50);
@@ -81,15 +82,15 @@ impl Row {
 
 /// Adds the rows for the sorted `ids`, if the node has an archive.
 pub(super) fn request(core: &Core, ids: &[HookId], batch: &mut Batch) {
-    if core.config.borrow().archive.store.is_none() {
+    if core.config().archive.store.is_none() {
         return;
     }
     let hour_of = |id: &HookId| received_ms(&id.0) / HOUR_MS;
     for ids in ids.chunk_by(|a, b| hour_of(a) == hour_of(b)) {
         let key = [
             hour_of(&ids[0]),
-            core.host.wall_ms(),
-            core.host.random() | 1 << 63,
+            core.host().wall_ms(),
+            core.host().random() | 1 << 63,
         ];
         let period = [ids[0], ids[ids.len() - 1]].map(|id| received_ms(&id.0));
         batch.put(ERASURES, encode(&key), encode(&period));
@@ -98,21 +99,21 @@ pub(super) fn request(core: &Core, ids: &[HookId], batch: &mut Batch) {
 
 /// The time of the oldest erasure whose hooks may still be in the archive.
 pub(super) fn oldest_ms(core: &Core, home: &Shard<NodeDisk>) -> Option<u64> {
-    core.config.borrow().archive.store.as_ref()?;
+    core.config().archive.store.as_ref()?;
     let state = home.store.state();
     let rows = state.table(ERASURES).iter().filter_map(Row::read);
     rows.map(|row| row.erased_ms).min()
 }
 
-fn set_error(core: &Core, error: Option<String>) {
-    if let Some(readers) = &*core.archive.borrow() {
+fn set_error(erasures: &Erasures, error: Option<String>) {
+    if let Some(readers) = erasures.events.archive().readers() {
         readers.store.erasure_error.set(error);
     }
 }
 
 /// Why the archive may still have erased hooks, as the end of a sentence.
-pub(super) fn delay(core: &Core) -> String {
-    let readers = core.archive.borrow();
+pub(super) fn delay(erasures: &Erasures) -> String {
+    let readers = erasures.events.archive().readers();
     match readers
         .as_ref()
         .and_then(|own| own.store.erasure_error.get())
@@ -137,14 +138,14 @@ fn next_rows(home: &Shard<NodeDisk>, from: u64, wall_ms: u64) -> Vec<Row> {
         .collect()
 }
 
-pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
+pub(super) async fn run(core: Rc<Core>, erasures: Erasures, home: Rc<Shard<NodeDisk>>) {
     // By hour: the failures in a row, and the time of the next try. One such hour does not delay the others.
     let mut failed = BTreeMap::<u64, (u32, u64)>::new();
-    let now_ms = || core.host.mono_us() / 1000;
+    let now_ms = || core.host().mono_us() / 1000;
     while !core.is_stopping() {
-        next_tick(&*core.host, POLL_INTERVAL).await;
+        next_tick(core.host(), POLL_INTERVAL).await;
         let mut from = 0;
-        while let rows = next_rows(&home, from, core.host.wall_ms())
+        while let rows = next_rows(&home, from, core.host().wall_ms())
             && let Some(hour) = rows.first().map(|row| row.hour)
             && !core.is_stopping()
         {
@@ -152,16 +153,17 @@ pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
             let (failures, due_ms) = failed.get(&hour).copied().unwrap_or_default();
             let times = || rows.iter().map(|row| row.erased_ms);
             let span = times().min().zip(times().max());
-            let is_early =
-                span.is_some_and(|(oldest, newest)| waits_for_command(&core, oldest, newest));
+            let is_early = span.is_some_and(|(oldest, newest)| {
+                waits_for_command(&core, &erasures, oldest, newest)
+            });
             if now_ms() < due_ms || is_early {
                 continue;
             }
-            let has_changed = match clear(&core, hour, &rows).await {
+            let has_changed = match clear(&core, &erasures, hour, &rows).await {
                 Ok(has_changed) => has_changed,
                 Err(error) => {
                     ankusa_limits::log_limited!(warn, Duration::from_secs(60), %error, "cannot remove erased hooks from the archive; this is retried");
-                    set_error(&core, Some(error.to_string()));
+                    set_error(&erasures, Some(error.to_string()));
                     failed.insert(
                         hour,
                         (failures + 1, now_ms() + RETRY.delay_ms(failures + 1)),
@@ -174,9 +176,9 @@ pub(super) async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
             let batch = completion(&core, hour, rows, has_changed);
             // After a failure, the next round repeats the work.
             if home.commit.write_rows(batch).await.is_ok()
-                && next_rows(&home, 0, core.host.wall_ms()).is_empty()
+                && next_rows(&home, 0, core.host().wall_ms()).is_empty()
             {
-                set_error(&core, None);
+                set_error(&erasures, None);
                 if !is_final {
                     tracing::info!("erased hooks are removed from the archive");
                 }
@@ -193,8 +195,8 @@ fn completion(core: &Core, hour: u64, rows: Vec<Row>, has_changed: bool) -> Batc
             let period = [*row.period.start(), *row.period.end()];
             let key = [
                 hour,
-                core.host.wall_ms(),
-                core.host.random() & RECHECK_NUMBER_MAX,
+                core.host().wall_ms(),
+                core.host().random() & RECHECK_NUMBER_MAX,
             ];
             batch.put(ERASURES, encode(&key), encode(&period));
         }
@@ -204,13 +206,18 @@ fn completion(core: &Core, hour: u64, rows: Vec<Row>, has_changed: bool) -> Batc
 }
 
 /// Rewrites the objects of the rows' periods until a pass finds nothing to remove. Returns whether any had found something.
-async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<bool, ArchiveError> {
-    let readers = core
-        .archive
-        .borrow()
-        .clone()
+async fn clear(
+    core: &Core,
+    erasures: &Erasures,
+    hour: u64,
+    rows: &[Row],
+) -> Result<bool, ArchiveError> {
+    let readers = erasures
+        .events
+        .archive()
+        .readers()
         .ok_or(ArchiveError::Disabled)?;
-    let archive = core.node.services.get::<Archive>();
+    let archive = Some(erasures.events.archive());
     let index = archive
         .and_then(|own| own.index.clone())
         .ok_or(ArchiveError::Disabled)?;
@@ -219,9 +226,11 @@ async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<bool, ArchiveErro
         // An upload or an eviction that has already chosen its hooks can still store an erased one.
         let writes = readers.store.running_writes();
         while writes.strong_count() > 0 {
-            core.host.sleep(WRITE_POLL).await;
+            core.host().sleep(WRITE_POLL).await;
         }
-        let list = readers::read(core, NO_TIMEOUT, move |store| Ok(Listing::of(store, hour)?));
+        let list = readers::read(core, &erasures.events, NO_TIMEOUT, move |store| {
+            Ok(Listing::of(store, hour)?)
+        });
         let listing = list.await?;
         let marked = Arc::new(listing.erased());
         let (mut has_changed, mut failure) = (false, None);
@@ -232,9 +241,9 @@ async fn clear(core: &Core, hour: u64, rows: &[Row]) -> Result<bool, ArchiveErro
             if !rows.iter().any(overlaps) {
                 continue;
             }
-            let (marked, erased) = (Arc::clone(&marked), Arc::clone(&core.node.erased));
-            let (writer, index) = (core.config.borrow().store_prefix(), Arc::clone(&index));
-            let rewrite = readers::read(core, NO_TIMEOUT, move |store| {
+            let (marked, erased) = (Arc::clone(&marked), Arc::clone(erasures.events.erased()));
+            let (writer, index) = (core.config().store_prefix(), Arc::clone(&index));
+            let rewrite = readers::read(core, &erasures.events, NO_TIMEOUT, move |store| {
                 let rewrite = erase::rewrite(
                     store,
                     entry.clone(),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ankusa_backup::Backups;
 use ankusa_commit::rows::table::ERASURES;
 use ankusa_commit::rows::{Batch, RowError};
 use ankusa_config::Config;
@@ -28,6 +29,8 @@ use ankusa_runtime::text::time;
 use ankusa_wal::host::next_tick;
 use ankusa_wal::store::{Scrub, ScrubError, ScrubSpace};
 use ankusa_wal::{HookId, Host, TaskClass, planted};
+
+use crate::erasure::Erasures;
 
 /// The part of the deadline that is for the WAL.
 const WAL_MS: u64 = 600_000;
@@ -127,48 +130,64 @@ fn pending(home: &Shard<NodeDisk>, selects: impl Fn(&[u8]) -> bool) -> Vec<Key> 
 
 /// Durably requests the removal of all erased hooks that the node knows of. Only the sorted `new` ones are looked for
 /// in the archive.
-pub(super) async fn request(core: &Core, new: &[HookId]) -> Result<(), RowError> {
-    assert_eq!(core.index, 0, "the rows are in shard 0");
+pub(super) async fn request(
+    core: &Core,
+    erasures: &Erasures,
+    new: &[HookId],
+) -> Result<(), RowError> {
+    assert_eq!(core.index(), 0, "the rows are in shard 0");
     let home = core.home().map_err(|_| RowError::Unavailable)?;
-    let key = Key::from(core.host.wall_ms()) << 64 | Key::from(core.host.random());
+    let key = Key::from(core.host().wall_ms()) << 64 | Key::from(core.host().random());
     let mut batch = Batch::default();
     batch.put(ERASURES, key.to_be_bytes(), process_mark(&home));
-    batch.put(ERASURES, LIST_KEY, checksum(&core.node.erased.all()));
+    batch.put(
+        ERASURES,
+        LIST_KEY,
+        checksum(&erasures.events.erased().all()),
+    );
     super::archive::request(core, new, &mut batch);
-    let written = ankusa_fleet::within(&*core.host, TIMEOUT, home.commit.write_rows(batch)).await;
+    let written = ankusa_fleet::within(core.host(), TIMEOUT, home.commit.write_rows(batch)).await;
     written.map_err(|_| RowError::Unavailable)?.map(drop)
 }
 
 /// Starts the task. Call it after the replay of the intake log, which can store erased hooks again.
-pub fn start(core: &Rc<Core>) {
-    if let (0, Ok(home)) = (core.index, core.home()) {
-        if core.config.borrow().archive.store.is_some() {
-            let archive = super::archive::run(Rc::clone(core), Rc::clone(&home));
-            core.host.start(TaskClass::Maintenance, archive);
+pub fn start(core: &Rc<Core>, erasures: &Erasures) {
+    if let (0, Ok(home)) = (core.index(), core.home()) {
+        if core.config().archive.store.is_some() {
+            let archive = super::archive::run(Rc::clone(core), erasures.clone(), Rc::clone(&home));
+            core.host().start(TaskClass::Maintenance, archive);
         }
-        core.host
-            .start(TaskClass::Maintenance, run(Rc::clone(core), home));
+        core.host().start(
+            TaskClass::Maintenance,
+            run(Rc::clone(core), erasures.clone(), home),
+        );
     }
 }
 
-fn is_erasing(core: &Core) -> bool {
-    Arc::strong_count(&core.node.running_erasures) > 1
+fn is_erasing(erasures: &Erasures) -> bool {
+    Arc::strong_count(&erasures.progress.running) > 1
 }
 
 /// Whether a pass waits for the further requests of a command, given the times of the oldest and the newest erasure.
 /// Otherwise the same segments and objects would be rewritten for every few requests.
-pub(super) fn waits_for_command(core: &Core, oldest_ms: u64, newest_ms: u64) -> bool {
-    let age_ms = |at_ms| core.host.wall_ms().abs_diff(at_ms);
-    (is_erasing(core) || age_ms(newest_ms) < COMMAND_GAP_MS) && age_ms(oldest_ms) < COMMAND_MS_MAX
+pub(super) fn waits_for_command(
+    core: &Core,
+    erasures: &Erasures,
+    oldest_ms: u64,
+    newest_ms: u64,
+) -> bool {
+    let age_ms = |at_ms| core.host().wall_ms().abs_diff(at_ms);
+    (is_erasing(erasures) || age_ms(newest_ms) < COMMAND_GAP_MS)
+        && age_ms(oldest_ms) < COMMAND_MS_MAX
 }
 
-async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
+async fn run(core: Rc<Core>, erasures: Erasures, home: Rc<Shard<NodeDisk>>) {
     let mut requested = Arc::<[HookId]>::default();
     let mut last = None;
     let mut positions = BTreeMap::new();
     while !core.is_stopping() {
         // The backup store can list erasures that this store has missed.
-        let ids = core.node.erased.all();
+        let ids = erasures.events.erased().all();
         let is_covered =
             || home.store.state().table(ERASURES).get(LIST_KEY) == Some(&checksum(&ids)[..]);
         let new = || {
@@ -176,46 +195,56 @@ async fn run(core: Rc<Core>, home: Rc<Shard<NodeDisk>>) {
             Vec::from_iter(ids.iter().copied().filter(is_new))
         };
         if ids.len() > requested.len()
-            && !is_erasing(&core)
-            && (is_covered() || request(&core, &new()).await.is_ok())
+            && !is_erasing(&erasures)
+            && (is_covered() || request(&core, &erasures, &new()).await.is_ok())
         {
             requested = ids;
         }
-        overwrite_wal(&core, &home, &mut last).await;
-        complete(&core, &home, &mut positions).await;
-        next_tick(&*core.host, POLL_INTERVAL).await;
+        overwrite_wal(&core, &erasures, &home, &mut last).await;
+        complete(&core, &erasures, &home, &mut positions).await;
+        next_tick(core.host(), POLL_INTERVAL).await;
     }
 }
 
-async fn overwrite_wal(core: &Rc<Core>, home: &Shard<NodeDisk>, last: &mut Option<Pass>) {
+async fn overwrite_wal(
+    core: &Rc<Core>,
+    erasures: &Erasures,
+    home: &Shard<NodeDisk>,
+    last: &mut Option<Pass>,
+) {
     let keys = pending(home, |value| !value.is_empty());
     let Some((oldest, newest)) = keys.first().zip(keys.last()) else {
         return;
     };
-    let began_ms = core.host.mono_us() / 1000;
+    let began_ms = core.host().mono_us() / 1000;
     let [oldest_ms, newest_ms] = [oldest, newest].map(|key| (key >> 64) as u64);
-    if waits_for_command(core, oldest_ms, newest_ms) {
+    if waits_for_command(core, erasures, oldest_ms, newest_ms) {
         return;
     }
-    let waited_ms = core.host.wall_ms().abs_diff(oldest_ms);
-    let backlog_bytes = core
-        .observer
-        .metrics
-        .registry()
-        .total(Metric::StoreLiveBytes, 0);
+    let waited_ms = core.host().wall_ms().abs_diff(oldest_ms);
+    let backlog_bytes = core.registry().total(Metric::StoreLiveBytes, 0);
     if last.is_some_and(|last| last.delays_next(began_ms, waited_ms, backlog_bytes)) {
         return;
     }
-    set_cause(core, "the WAL is still being rewritten");
+    set_cause(erasures, "the WAL is still being rewritten");
     // The IDs of an earlier process may be unknown, so every segment is rewritten.
     let is_resumed = keys != pending(home, |value| value == process_mark(home));
-    let ids = core.node.erased.all();
-    let answers = ask::every_core(core, NO_TIMEOUT, move |core| {
-        let work = overwrite_shards(Rc::clone(&core), Arc::clone(&ids), is_resumed);
-        Box::pin(async move { core.host.within(TaskClass::Maintenance, work).await })
+    let ids = erasures.events.erased().all();
+    let answers = ask::every_core(core, NO_TIMEOUT, {
+        let erasures = erasures.clone();
+        move |core| {
+            let erasures = erasures.clone();
+            let work = overwrite_shards(
+                Rc::clone(&core),
+                erasures.clone(),
+                Arc::clone(&ids),
+                is_resumed,
+            );
+            Box::pin(async move { core.host().within(TaskClass::Maintenance, work).await })
+        }
     });
     if answers.await.iter().all(|answer| *answer == Ok(Some(()))) {
-        let ended_ms = core.host.mono_us() / 1000;
+        let ended_ms = core.host().mono_us() / 1000;
         *last = Some(Pass {
             ended_ms,
             took_ms: ended_ms - began_ms,
@@ -230,21 +259,26 @@ async fn overwrite_wal(core: &Rc<Core>, home: &Shard<NodeDisk>, last: &mut Optio
 }
 
 /// Retries until it succeeds.
-async fn overwrite_shards(core: Rc<Core>, ids: Arc<[HookId]>, is_resumed: bool) {
+async fn overwrite_shards(
+    core: Rc<Core>,
+    erasures: Erasures,
+    ids: Arc<[HookId]>,
+    is_resumed: bool,
+) {
     // A batch that was split by a release or a replay has also been stored whole.
     let is_erased = |id: HookId| {
         is_resumed || element_id::covers(&ids, id) || element_id::has_element_of(&ids, id)
     };
-    let shards = core.shards.borrow().clone();
+    let shards = core.shards();
     for shard in shards {
         let mut failures = 0;
         let mut pause = |cause: &str| {
-            set_cause(&core, format!("shard {}: {cause}", shard.id));
+            set_cause(&erasures, format!("shard {}: {cause}", shard.id));
             failures += 1;
-            core.host
+            core.host()
                 .sleep(Duration::from_millis(RETRY.delay_ms(failures)))
         };
-        while !erase::copies(&*core.host, &shard, Some(&ids[..]))
+        while !erase::copies(core.host(), &shard, Some(&ids[..]))
             .await
             .is_empty()
         {
@@ -252,7 +286,7 @@ async fn overwrite_shards(core: Rc<Core>, ids: Arc<[HookId]>, is_resumed: bool) 
         }
         let mut scrub = Scrub::new(shard.store.clone());
         let loan = Loan {
-            headroom: core.node.headroom(),
+            headroom: core.headroom(),
             shard: &shard,
             shortage: Cell::new(Shortage::Disk),
         };
@@ -264,8 +298,8 @@ async fn overwrite_shards(core: Rc<Core>, ids: Arc<[HookId]>, is_resumed: bool) 
                     Duration::from_secs(60),
                     "an erasure is paused: {shortage}"
                 );
-                set_cause(&core, shortage.to_string());
-                core.host.sleep(POLL_INTERVAL).await;
+                set_cause(&erasures, shortage.to_string());
+                core.host().sleep(POLL_INTERVAL).await;
             } else {
                 pause(&error.to_string()).await;
             }
@@ -278,26 +312,31 @@ async fn overwrite_shards(core: Rc<Core>, ids: Arc<[HookId]>, is_resumed: bool) 
 }
 
 /// Deletes the rows of the erasures whose bytes have left the backups and the logs.
-async fn complete(core: &Core, home: &Shard<NodeDisk>, positions: &mut BTreeMap<Key, Positions>) {
+async fn complete(
+    core: &Core,
+    erasures: &Erasures,
+    home: &Shard<NodeDisk>,
+    positions: &mut BTreeMap<Key, Positions>,
+) {
     let mut done = pending(home, <[u8]>::is_empty);
     done.retain(|key| {
         let at = positions
             .entry(*key)
-            .or_insert_with(|| Positions::now(core));
-        at.kept_by(core)
-            .map(|cause| set_cause(core, cause))
+            .or_insert_with(|| Positions::now(core, erasures));
+        at.kept_by(&erasures.backups)
+            .map(|cause| set_cause(erasures, cause))
             .is_none()
     });
     if done.is_empty() {
         return;
     }
-    if let Some(fleet) = ankusa_fleet::shared(core) {
+    if let Some(fleet) = erasures.membership.shared() {
         let found = fleet
-            .off_core(&*core.host, TIMEOUT, rescue::absent_logs::find)
+            .off_core(core.host(), TIMEOUT, rescue::absent_logs::find)
             .await;
         if let Some(cause) = found.unwrap_or_else(|timeout| Some(timeout.to_string())) {
-            set_cause(core, cause);
-            return core.host.sleep(Duration::from_millis(RETRY.max_ms)).await;
+            set_cause(erasures, cause);
+            return core.host().sleep(Duration::from_millis(RETRY.max_ms)).await;
         }
     }
     let mut batch = Batch::default();
@@ -311,13 +350,12 @@ async fn complete(core: &Core, home: &Shard<NodeDisk>, positions: &mut BTreeMap<
 }
 
 impl Positions {
-    fn now(core: &Core) -> Positions {
+    fn now(core: &Core, erasures: &Erasures) -> Positions {
         let intake = core
-            .intake
-            .as_ref()
+            .intake()
             .filter(|intake| intake.adapter.bucket().is_some());
         Positions {
-            backup_runs: core.backups.begun(),
+            backup_runs: erasures.backups.begun(),
             log_head: intake
                 .and_then(|intake| intake.log.head())
                 .map_or(0, |head| head.0),
@@ -325,8 +363,8 @@ impl Positions {
     }
 
     /// What still has data from before these positions.
-    fn kept_by(&self, core: &Core) -> Option<String> {
-        for (store, begun) in core.backups.stores().zip(&self.backup_runs) {
+    fn kept_by(&self, backups: &Backups) -> Option<String> {
+        for (store, begun) in backups.stores().zip(&self.backup_runs) {
             if store.is_on() && store.shared.oldest_run.load(Ordering::SeqCst) <= *begun {
                 return Some(format!(
                     "older backups in {} are not replaced and deleted",
@@ -334,29 +372,29 @@ impl Positions {
                 ));
             }
         }
-        let floor = core.backups.shared.log_floor.load(Ordering::SeqCst);
+        let floor = backups.shared.log_floor.load(Ordering::SeqCst);
         (floor < self.log_head).then(|| "the intake log is not trimmed".into())
     }
 }
 
-fn set_cause(core: &Core, cause: impl Into<String>) {
-    *lock(&core.node.erasure_delay) = Some(cause.into());
+fn set_cause(erasures: &Erasures, cause: impl Into<String>) {
+    *lock(&erasures.progress.delay) = Some(cause.into());
 }
 
 /// The warning of `status` after a missed deadline.
-pub fn problem(core: &Core) -> Option<Problem> {
+pub fn problem(core: &Core, erasures: &Erasures) -> Option<Problem> {
     let home = core.home().ok()?;
     let of_wal = pending(&home, |_| true)
         .first()
         .map(|key| (key >> 64) as u64);
     let of_archive = super::archive::oldest_ms(core, &home);
     let erased_ms = of_wal.into_iter().chain(of_archive).min()?;
-    let due_ms = erased_ms + deadline_ms(&core.config.borrow());
+    let due_ms = erased_ms + deadline_ms(&core.config());
     let cause = match of_archive == Some(erased_ms) && of_wal != of_archive {
-        true => super::archive::delay(core),
-        false => lock(&core.node.erasure_delay).clone()?,
+        true => super::archive::delay(erasures),
+        false => lock(&erasures.progress.delay).clone()?,
     };
-    (core.host.wall_ms() > due_ms).then(|| {
+    (core.host().wall_ms() > due_ms).then(|| {
         Problem::warning(
             Code::ErasureOverdue,
             Subject::Node,

@@ -1,9 +1,10 @@
 //! Tells what can keep a copy of an erased body after the node has removed its own.
 
 use ankusa_cores::Core;
-use ankusa_events::archive::Archive;
 use ankusa_recovery::objects::BackupStore;
 use ankusa_runtime::states::PeerState;
+
+use crate::erasure::Erasures;
 
 /// Soft delete is a default of both clouds, and the node's role may not read the setting.
 fn kept_by_store(store: &dyn BackupStore, key: &str) -> impl Iterator<Item = String> + use<> {
@@ -18,17 +19,17 @@ fn kept_by_store(store: &dyn BackupStore, key: &str) -> impl Iterator<Item = Str
 }
 
 /// The settings and stores that can keep a copy for a time that the node does not limit. Sends no request.
-pub fn kept_by(core: &Core) -> Vec<String> {
+pub fn kept_by(core: &Core, erasures: &Erasures) -> Vec<String> {
     let mut found = Vec::new();
-    if let Some(store) = core.node.services.get().and_then(Archive::store) {
+    if let Some(store) = erasures.events.archive().store() {
         found.extend(kept_by_store(&*store.get(), "archive.store"));
     }
-    if let Some(intake) = &core.intake
+    if let Some(intake) = core.intake()
         && intake.adapter.bucket().is_none()
     {
         found.push("the intake log, until the brokers' retention ends".into());
     }
-    if let Some(fleet) = ankusa_fleet::get(core) {
+    if let Some(fleet) = erasures.membership.get() {
         for store in &fleet.place().stores.list {
             found.extend(kept_by_store(&*store.objects, store.role.key()));
         }

@@ -15,6 +15,39 @@ use ankusa_wal::HookId;
 
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// The erasures in progress on a node, and the handles of the services that keep copies of a hook. Clones share them.
+#[derive(Clone)]
+pub struct Erasures {
+    events: ankusa_events::Events,
+    membership: ankusa_fleet::Membership,
+    backups: ankusa_backup::Backups,
+    progress: Arc<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Each erasure that has not yet requested the removal of its bytes holds a clone.
+    running: Arc<()>,
+    /// What last delayed the removal of erased bytes.
+    delay: std::sync::Mutex<Option<String>>,
+}
+
+impl Erasures {
+    /// Creates the handle of a node on which no erasure is running.
+    pub fn new(
+        events: ankusa_events::Events,
+        membership: ankusa_fleet::Membership,
+        backups: ankusa_backup::Backups,
+    ) -> Erasures {
+        Erasures {
+            events,
+            membership,
+            backups,
+            progress: Arc::default(),
+        }
+    }
+}
+
 /// An erasure is incomplete and must be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum Incomplete {
@@ -25,18 +58,24 @@ pub enum Incomplete {
 }
 
 /// Erases the sorted `ids` on this node. They are recorded first, so that no rescue stores a new copy.
-pub async fn erase(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Erased, Incomplete> {
-    let _running = Arc::clone(&core.node.running_erasures);
+pub async fn erase(
+    core: &Rc<Core>,
+    erasures: &Erasures,
+    ids: Arc<[HookId]>,
+) -> Result<Erased, Incomplete> {
+    let _running = Arc::clone(&erasures.progress.running);
     let mut recorded = Ok(());
-    if let Some(fleet) = ankusa_fleet::get(core) {
+    if let Some(fleet) = erasures.membership.get() {
         let ids = Arc::clone(&ids);
         let record = move |fleet: &Fleet| fleet.record_erasure(&ids);
-        let result = fleet.off_core(&*core.host, RECORD_TIMEOUT, record).await;
+        let result = fleet.off_core(core.host(), RECORD_TIMEOUT, record).await;
         recorded = result.unwrap_or_else(|timeout| Err(timeout.into()));
     }
     // This step does not depend on the backup store, so that store's failure is returned last.
-    core.node.erased.extend(&ids);
-    let erased = erase::erase(core, Arc::clone(&ids)).await?;
-    bytes::request(core, &ids).await.map_err(EraseError::from)?;
+    erasures.events.erased().extend(&ids);
+    let erased = erase::erase(core, &erasures.events, Arc::clone(&ids)).await?;
+    bytes::request(core, erasures, &ids)
+        .await
+        .map_err(EraseError::from)?;
     Ok(recorded.map(|()| erased)?)
 }

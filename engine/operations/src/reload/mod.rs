@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_config::{Config, ConfigError, Diff, Env, Loaded, Origin, PendingRestart};
-use ankusa_cores::ingest::{IngestLimits, SourceTable};
+use ankusa_cores::ingest::SourceTable;
 use ankusa_cores::{Core, Prepared};
 
 /// Timeout for making new sink numbers durable. It is shorter than the main thread's timeout.
@@ -260,47 +260,4 @@ pub fn source_table(core: &Rc<Core>, config: &Arc<Config>) -> Result<SourceTable
     sources.set_tenant_fetch(core.provider_fetch(config, false));
     ankusa_fleet::managed::attach(core, config, &sources);
     Ok(sources)
-}
-
-/// Switches this core to the prepared configuration.
-pub fn take(core: &Rc<Core>, prepared: Prepared) {
-    let Prepared {
-        config,
-        sources,
-        sinks,
-    } = prepared;
-    let counted = core.observer.replace_sources(&config);
-    // The rate limits are node-wide, so one core applies them.
-    if core.index == 0 {
-        core.rate_limits().configure(&config.rate_limits);
-    }
-    if let Some(ingest) = core.ingest.borrow().as_ref() {
-        let (old, host) = (ingest.sources(), Rc::clone(&core.host));
-        ingest.set_sources(sources);
-        core.host
-            .start(ankusa_wal::TaskClass::Dispatch, async move {
-                old.free_managed(&*host).await;
-                for () in counted {
-                    ankusa_routing::yield_if_due(&*host).await;
-                }
-            });
-        ingest.set_limits(ingest_limits(&config));
-    }
-    if let Some(direct) = &core.direct {
-        direct.configure(&config, core.deliveries(&config, &sinks, true));
-    }
-    for (place, shard) in core.shards.borrow().iter().enumerate() {
-        let (table, limits) = core.deliveries(&config, &sinks, place == 0);
-        shard.dispatch.set_table(table);
-        shard.dispatch.set_limits(limits);
-    }
-    *core.config.borrow_mut() = config;
-}
-
-/// The ingest pipeline's limits for `config`.
-pub fn ingest_limits(config: &Config) -> IngestLimits {
-    IngestLimits {
-        body_bytes_max: config.http.max_body_bytes,
-        intake_retry_after_s: config.intake.as_ref().map_or(2, |i| i.retry_after_s),
-    }
 }

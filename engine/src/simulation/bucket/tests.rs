@@ -398,8 +398,8 @@ fn a_deleted_object_is_reported_by_the_rescuer_and_stops_the_replacement() {
         world.start_with(0, FILE, config(0, 2, "1h"));
         pass_ms(2_000);
         let intake = Handle(2).process().cores.borrow()[0]
-            .intake
-            .clone()
+            .intake()
+            .cloned()
             .unwrap();
         assert_eq!(intake.status.phase(), Phase::Refused);
         assert!(intake.reason().unwrap().starts_with("intake_truncated"));
@@ -479,7 +479,7 @@ fn the_final_backup_has_the_hooks_that_arrive_during_its_preparation() {
             world.run_until("the start", || !world.serving().is_empty());
             let process = Handle(0).process();
             let cores = process.cores.borrow().clone();
-            world.run_until("a backup", || cores[0].backups.newest().is_some());
+            world.run_until("a backup", || cores[0].services.backups.newest().is_some());
             let ack_on_each_core = || {
                 for core in &cores {
                     let response = wait(process.call(provider::post(

@@ -295,7 +295,7 @@ fn through_node(row: Row) -> Outcome {
     });
     HANDLER.set(Some(Rc::clone(&handler)));
     let process = world.hosts[0].process().unwrap();
-    let gaps = std::sync::Arc::clone(&process.cores.borrow()[0].node.gaps);
+    let gaps = std::sync::Arc::clone(process.cores.borrow()[0].gaps());
     let run_until = |at_ms: u64| {
         let left_ms = || (handler.began_ms + at_ms).saturating_sub(world.now_ms());
         while left_ms() >= HOUR {

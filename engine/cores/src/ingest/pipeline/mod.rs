@@ -123,6 +123,8 @@ pub struct Ingest<D: Disk> {
 
 /// The parts of a pipeline that it can do without. The default has none of them.
 pub struct Services<D: Disk> {
+    /// The requests that were refused before the cores served. Only core 0 records them.
+    pub startup_refusals: Option<std::sync::Arc<crate::ingest::StartupRefusals>>,
     /// Rate limits and tenant quotas.
     pub limiter: Option<Limiter>,
     /// Makes requests wait while the deliveries of this core's shard are behind.
@@ -200,6 +202,7 @@ pub enum Admitted {
 impl<D: Disk> Default for Services<D> {
     fn default() -> Self {
         Services {
+            startup_refusals: None,
             limiter: None,
             throttle: None,
             quarantine: None,

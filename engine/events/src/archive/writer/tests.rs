@@ -3,13 +3,14 @@
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
-use ankusa_cores::{NodeState, SharedStore};
+use ankusa_cores::NodeState;
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_recovery::objects::LocalStore;
 use ankusa_runtime::metrics::{MetricsConfig, Registry};
 use ankusa_runtime::system::System;
 
 use super::*;
+use crate::archive::SharedStore;
 use crate::archive::encoder::Output;
 use crate::archive::tests::hook;
 use crate::history::Place;
@@ -31,10 +32,10 @@ impl Rig {
         let config = Arc::new(ankusa_config::testing::for_test("{}"));
         let mut settings = config.archive.clone();
         settings.roll_ms = 300_000;
-        let state = NodeState::new(System::REAL, &config, GROUP_CORES);
+        let state = NodeState::new(System::REAL, &config, GROUP_CORES, Default::default());
         let store = SharedStore::new(Arc::new(LocalStore(dir.path().into())));
         let headroom = Arc::clone(state.headroom());
-        let index = Index::new(&state.system, Place::Archive, &store, &config, &headroom);
+        let index = Index::new(state.system(), Place::Archive, &store, &config, &headroom);
         let registry = Registry::new(MetricsConfig {
             cores: GROUP_CORES,
             sources: Vec::new(),
@@ -55,11 +56,19 @@ impl Rig {
                 Ok(())
             });
             resumes.push(resume);
-            encoders.push(Queue::start(&state.system, &settings, &index, output).unwrap());
+            encoders.push(Queue::start(state.system(), &settings, &index, output).unwrap());
         }
         let group = Group {
             encoders,
-            uploaders: Uploaders::start(&state, "n", &store, &index, &registry).unwrap(),
+            uploaders: Uploaders::start(
+                &state,
+                &Default::default(),
+                "n",
+                &store,
+                &index,
+                &registry,
+            )
+            .unwrap(),
             headroom: Arc::clone(&headroom),
             object_bytes: settings.roll_bytes as u64,
         };

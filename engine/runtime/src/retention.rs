@@ -19,7 +19,7 @@ pub enum Hold {
 pub struct RetentionHold(Mutex<Hold>);
 
 impl RetentionHold {
-    pub(super) fn new(has_backups: bool) -> RetentionHold {
+    pub fn new(has_backups: bool) -> RetentionHold {
         RetentionHold(Mutex::new(if has_backups {
             Hold::Everything
         } else {

@@ -1,0 +1,65 @@
+//! The cached readiness results of a core.
+
+use std::cell::{Cell, RefCell};
+
+use ankusa_cores::ingest::Readiness;
+use ankusa_cores::{Core, Flag};
+use ankusa_runtime::states::StoreState;
+
+use crate::Health;
+
+/// A core's last readiness results, for itself and for the node.
+#[derive(Default)]
+pub(crate) struct ReadyCache {
+    pub(crate) own: Cell<Option<(u64, Own)>>,
+    /// The number of the period in which this core last tested the disk.
+    pub(crate) probed_in: Cell<u64>,
+    pub(crate) node: RefCell<Option<(u64, Readiness)>>,
+    pub(crate) is_checking: Cell<bool>,
+    /// Set when the drain period of a shutdown begins.
+    pub(crate) draining: Flag,
+    /// Set before a stop during which requests wait on the socket, and no other node would take them.
+    pub(crate) stays_ready: Cell<bool>,
+}
+
+impl Health {
+    /// Begins the *drain* of a core: it reports that it is not ready, and still accepts hooks, so that a balancer has time to
+    /// move away. This takes effect without waiting for the cached result to expire.
+    pub fn begin_drain(&self, core: &Core) {
+        let cache = self.ready.get(core);
+        cache.draining.set();
+        cache.node.take();
+    }
+
+    /// Whether the drain of a core has begun.
+    pub fn is_draining(&self, core: &Core) -> bool {
+        self.ready.get(core).draining.is_set()
+    }
+
+    /// Completes when the drain of a core begins. Only one task of that core may wait.
+    pub async fn until_drain(&self, core: &Core) {
+        self.ready.get(core).draining.wait().await;
+    }
+
+    /// Keeps a core ready during its stop, because requests wait on the socket and no other node would take them.
+    pub fn stay_ready(&self, core: &Core) {
+        self.ready.get(core).stays_ready.set(true);
+    }
+
+    /// Whether [`Health::stay_ready`] was called for a core.
+    pub fn stays_ready(&self, core: &Core) -> bool {
+        self.ready.get(core).stays_ready.get()
+    }
+
+    /// Whether the drain makes the readiness check fail.
+    pub fn reports_drain(&self, core: &Core) -> bool {
+        self.is_draining(core) && !self.stays_ready(core)
+    }
+}
+
+/// The readiness of one core.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Own {
+    pub(crate) serves: bool,
+    pub(crate) store: StoreState,
+}

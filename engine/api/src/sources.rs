@@ -132,7 +132,7 @@ responses! {
         pub source: String,
         pub sink: String,
         #[serde(rename = "type")]
-        #[schemars(extend("enum" = ["http", "file", "kafka", "jetstream", "log", "postgres", "sqs", "rabbitmq", "redis", "google_pubsub", "pull"]))]
+        #[schemars(extend("enum" = ankusa_config::sink_types::names()))]
         pub kind: String,
         /// The whole URL of an HTTP sink; only with `reveal=true`.
         #[serde(skip_serializing_if = "Option::is_none")]

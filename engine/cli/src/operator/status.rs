@@ -368,7 +368,10 @@ fn needs_auto_concurrency(sink: &SinkStatus) -> bool {
         .as_ref()
         .and_then(|pace| pace.limited_by.as_deref());
     limited_by == Some("concurrency")
-        && !matches!(sink.kind.as_deref(), Some("file" | "log" | "pull"))
+        && !sink
+            .kind
+            .as_deref()
+            .is_some_and(ankusa_config::sink_types::is_local)
 }
 
 /// The pace of a sink whose deliveries wait for it.

@@ -30,7 +30,7 @@ impl SinkPacing {
         if r.has("burst") && !r.has("rate") && !r.values.faulty(&r.at("rate").path) {
             r.fault("burst", Fault::Rule("requires rate".into()));
         }
-        let is_local = matches!(r.text("type").as_str(), "file" | "log" | "pull");
+        let is_local = crate::sink_types::is_local(&r.text("type"));
         let rate = r.text_opt("rate").and_then(|text| parse_rate(&text));
         let is_auto = r.is_auto("concurrency");
         if is_auto && is_local {

@@ -58,6 +58,16 @@ pub(super) const ALL: &[Registration] = &[
     pull::TYPE,
 ];
 
+/// The name of each type, without its aliases.
+pub fn names() -> Vec<&'static str> {
+    ALL.iter().map(|own| own.names[0]).collect()
+}
+
+/// Whether a sink of this type delivers without sending a request, so that no remote server can be overloaded.
+pub fn is_local(name: &str) -> bool {
+    ["file", "log", pull::TYPE.names[0]].contains(&name)
+}
+
 /// The entry of a sink type in the key table.
 pub(super) struct Registration {
     /// The values of `type`.

@@ -18,6 +18,7 @@ use super::{World, provider};
 
 const SINK: &str = "again";
 const GROUPS: u64 = 4;
+const SPLIT: &str = "split: { json: events }, group_by: body.g";
 
 struct Site {
     world: Rc<World>,
@@ -107,6 +108,48 @@ impl Site {
         self.world.lose(0);
     }
 
+    /// Restarts the node with other keys of its source, and another sink.
+    fn restart_with(&mut self, keys: &str, sink: Value) {
+        // The results of the attempts so far must be synced.
+        self.world.sim.run_for(Duration::from_secs(2));
+        self.world.hosts[0].process().unwrap().kill();
+        self.configs = configs_with(Fault::DiskCrash, keys, &json!([http_sink(SINK, sink)]));
+        self.boot(0);
+    }
+
+    /// Sends each body to its core, all at the same time, and waits until the consumer has rejected their `hooks`.
+    fn add_dead_letters(&self, bodies: &[(usize, Value)], hooks: usize) {
+        let process = self.world.hosts[0].process().unwrap();
+        let count = process.stored().len() + hooks;
+        for (core, body) in bodies {
+            let cores = process.cores.borrow();
+            let request = provider::post(&cores[core % cores.len()], "app", body.to_string());
+            let process = Rc::clone(&process);
+            (self.world.sim).spawn(async move { drop(process.call(request).await) });
+        }
+        self.world.run_until("the dead letters", || {
+            let rows = process.stored();
+            rows.len() == count && rows.iter().all(|row| row.stage == Stage::Dead)
+        });
+    }
+
+    fn reject(&self, events: Range<u64>) {
+        let refusals = events.map(|n| ((SINK, n), Some(422)));
+        *self.consumers.refusals.borrow_mut() = refusals.collect();
+    }
+
+    /// Replays the dead letters at the consumer's pace, which must soon bring the confirmed events to `count`.
+    fn replay_until(&self, count: u64) {
+        let began_ms = self.world.now_ms();
+        self.command(
+            "/v1/replays",
+            json!({ "kind": "dlq", "per_second": "auto" }),
+        );
+        (self.world).run_until("the replay", || self.confirmed().len() as u64 == count);
+        let took_ms = self.world.now_ms() - began_ms;
+        assert!(took_ms < 15_000, "the replay took {took_ms} ms");
+    }
+
     fn stored(&self, at: usize) -> usize {
         self.world.hosts[at].process().unwrap().stored().len()
     }
@@ -142,6 +185,24 @@ fn a_replay_starts_the_oldest_hooks_of_all_shards_first() {
                 place.abs_diff(*n) <= OVERTAKING_MAX,
                 "seed {seed}: {confirmed:?}"
             );
+        }
+        site.world.leave();
+    });
+}
+
+#[test]
+fn a_replay_does_not_stall_at_an_element_and_a_request_of_one_millisecond() {
+    with_seeds(|seed, resolver| {
+        let sink = json!({ "ordered": true });
+        let mut site = Site::start(seed, resolver, Fault::DiskCrash, sink.clone());
+        site.restart_with(SPLIT, sink);
+        for n in (0..24).step_by(3) {
+            site.reject(n..n + 3);
+            let batch = json!({ "events": [{ "n": n + 1, "g": 0 }, { "n": n + 2, "g": 0 }] });
+            site.add_dead_letters(&[(0, json!({ "n": n })), (1, batch)], 3);
+            site.consumers.refusals.take();
+            site.replay_until(n + 3);
+            site.world.sim.run_for(Duration::from_secs(1));
         }
         site.world.leave();
     });

@@ -93,7 +93,8 @@ pub trait Replayer {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>>;
 
     /// The next hooks that a step would handle, about `page.limit` of them. Only a kind that has a part in every shard
-    /// needs it, so that the parts can be merged.
+    /// needs it, so that the parts can be merged. Each hook is given as its ID, or as a key with the same stamp. The stamps
+    /// must not decrease, and `page.until` is one of these values.
     fn upcoming(self: Rc<Self>, _page: Page) -> LocalFuture<Vec<HookId>> {
         Box::pin(async { Vec::new() })
     }

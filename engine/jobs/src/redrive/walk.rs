@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use ankusa_routing::order::stamp_of;
 use ankusa_runtime::merge::{Merge, Next};
 use ankusa_wal::state::{DeadCursor, DeadLetter, HookSlot, Row};
 use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo, State, Store, planted};
@@ -21,9 +22,19 @@ const SORTED_MAX: usize = 65_536;
 /// The dead delivery of one hook to one sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Letter {
+    /// The [`sort_key`] of `id`.
+    key: HookId,
     pub(super) id: HookId,
     pub(super) seq: Seq,
     pub(super) sink: SinkNo,
+}
+
+/// The ID with its stamp as the upper half. An ordered sink ranks hooks by their stamps, so a job must send them in that
+/// order. The IDs do not have it: those of a batch's elements sort before those of all other hooks of their millisecond.
+fn sort_key(mut id: HookId) -> HookId {
+    let stamp = stamp_of(id);
+    id.0[..8].copy_from_slice(&stamp.to_be_bytes());
+    id
 }
 
 /// What a job does with a dead letter that matches its filters.
@@ -85,9 +96,9 @@ impl Walk {
         }
     }
 
-    /// The IDs of the letters that [`Walk::look_ahead`] has found.
+    /// The sort keys of the letters that [`Walk::look_ahead`] has found.
     pub(super) fn upcoming(&self) -> Vec<HookId> {
-        self.ready.iter().map(|letter| letter.id).collect()
+        self.ready.iter().map(|letter| letter.key).collect()
     }
 
     /// The next of those letters that the page must still send. The store can have changed since they were found.
@@ -98,7 +109,7 @@ impl Walk {
         judge: Judge<'_>,
     ) -> Option<(Letter, Row)> {
         loop {
-            let letter = self.ready.pop_front_if(|letter| page.reaches(letter.id))?;
+            let letter = self.ready.pop_front_if(|letter| page.reaches(letter.key))?;
             if let Some(row) = self.row_to_send(state, letter, page, judge) {
                 return Some((letter, row));
             }
@@ -185,6 +196,7 @@ pub(super) fn selected(state: &State, page: &Page, row: Row) -> Option<Letter> {
         && wanted.may_send(hook.id, row.state)
         && wanted.died_period().contains(&died_ms(at_s, &hook.id.0));
     is_selected.then_some(Letter {
+        key: sort_key(hook.id),
         id: hook.id,
         seq: hook.seq,
         sink: row.sink,

@@ -209,6 +209,28 @@ fn a_replay_does_not_stall_at_an_element_and_a_request_of_one_millisecond() {
 }
 
 #[test]
+fn a_replay_does_not_stall_when_it_splits_batches() {
+    const EVENTS: u64 = 120;
+    with_seeds(|seed, resolver| {
+        let sink = json!({ "ordered": true });
+        let mut site = Site::start(seed, resolver, Fault::DiskCrash, sink.clone());
+        site.reject(EVENTS..2 * EVENTS);
+        for n in (0..EVENTS).step_by(2) {
+            let events = [n, n + 1].map(|n| json!({ "n": n, "g": n % GROUPS }));
+            let batch = json!({ "n": EVENTS + n, "events": events });
+            site.add_dead_letters(&[(site.world.below(4) as usize, batch)], 1);
+        }
+        site.restart_with(SPLIT, sink);
+        site.replay_until(EVENTS);
+        for group in 0..GROUPS {
+            let expected = Vec::from_iter((group..EVENTS).step_by(GROUPS as usize));
+            assert_eq!(site.of_group(group, 0..EVENTS), expected, "seed {seed}");
+        }
+        site.world.leave();
+    });
+}
+
+#[test]
 fn a_rescue_keeps_the_order_of_each_group_beside_the_hooks_of_the_rescuer() {
     with_seeds(|seed, resolver| {
         let site = Site::start(seed, resolver, Fault::Rescue, json!({ "ordered": true }));

@@ -42,6 +42,8 @@ struct Turn {
     upcoming: Option<Vec<HookId>>,
     /// The last hook of the round that it is sending.
     until: Option<HookId>,
+    /// Its last step has stored the elements of a batch, and the job has [`RATE_AUTO`].
+    has_sent_batch: bool,
 }
 
 pub(super) struct Task<D: Disk> {
@@ -211,6 +213,11 @@ impl<D: Disk> Task<D> {
                 return wait;
             }
         }
+        if self.turn.has_sent_batch && self.has_saturated_sink() {
+            self.turn.upcoming = Some(upcoming);
+            return self.poll_interval(ROUND_POLL);
+        }
+        self.turn.has_sent_batch = false;
         // The rate must make up for a batch before the part sends another.
         if let Some(Used {
             elements: elements @ 1..,
@@ -219,6 +226,12 @@ impl<D: Disk> Task<D> {
         {
             self.board()
                 .inspect(|board| board.add_to_round(self.id.0, elements));
+            if part.per_second == RATE_AUTO {
+                // The part must keep the rest of its share. The later hooks of this round wait for that rest at an
+                // ordered sink, and the next round waits for them.
+                self.turn.has_sent_batch = true;
+                return ROUND_POLL;
+            }
             self.turn.until = None;
         }
         Duration::ZERO

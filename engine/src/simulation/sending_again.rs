@@ -231,6 +231,25 @@ fn a_replay_does_not_stall_when_it_splits_batches() {
 }
 
 #[test]
+fn a_replay_does_not_wait_for_a_hook_behind_a_dead_letter() {
+    const EVENTS: u64 = 80;
+    with_seeds(|seed, resolver| {
+        let mut site = Site::start(seed, resolver, Fault::DiskCrash, json!({ "ordered": true }));
+        site.reject(0..EVENTS);
+        for n in 0..EVENTS {
+            let event = json!({ "n": n, "g": n % GROUPS });
+            site.add_dead_letters(&[(site.world.below(4) as usize, event)], 1);
+        }
+        let sink = json!({ "ordered": true, "on_dead_letter": "block" });
+        site.restart_with("group_by: body.g", sink);
+        site.reject(0..1);
+        site.replay_until(EVENTS - EVENTS / GROUPS);
+        assert!(site.of_group(0, 0..EVENTS).is_empty(), "seed {seed}");
+        site.world.leave();
+    });
+}
+
+#[test]
 fn a_rescue_keeps_the_order_of_each_group_beside_the_hooks_of_the_rescuer() {
     with_seeds(|seed, resolver| {
         let site = Site::start(seed, resolver, Fault::Rescue, json!({ "ordered": true }));

@@ -287,7 +287,10 @@ impl<D: Disk> Task<D> {
         let state = self.shard.store.state();
         self.watched.newest().into_iter().any(|(sink, seq)| {
             let row = state.row_of(seq, sink).map(|row| state.row(row).state);
-            let is_pending = matches!(row, Some(RowState::Due { .. })) && !self.has_waited_enough();
+            // A dead letter that blocks the row may be one that this job has yet to send.
+            let is_pending = matches!(row, Some(RowState::Due { .. }))
+                && !self.has_waited_enough()
+                && self.shard.dispatch.group_wait(seq, sink) != Some("dead_letter");
             self.shard.dispatch.is_saturated(sink, is_pending)
         })
     }

@@ -84,6 +84,12 @@ impl Endpoints for Handle {
                 (Answer::Rejected, true) => &[422, 409],
             };
             response.status = world.pick(statuses).unwrap();
+            // The rejections of an adopted handler are retried, except for those in `permanent_statuses`.
+            if answer == Answer::Rejected && sink.choices.has("adopted") && response.status != 409 {
+                for event in events_in(&body) {
+                    (world.ledger.borrow_mut().events[event].retried_rejections).push(sink.name);
+                }
+            }
             response.retry_after = (response.status == 429).then(|| b"60"[..].into());
             // As a reply, it also tells the provider the ID.
             let reply = || {

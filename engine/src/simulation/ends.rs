@@ -256,7 +256,8 @@ impl World {
             |send: &Attempt| may_quarantine && send.ack.is_none_or(|ack| ack.is_quarantined);
         // A burst ends with its process, but a hook that waits for a retry is superseded by any later one in its store.
         // Hooks change stores only when a host has lost its disk.
-        let has_failed = ledger.events[event].count(sink, Answer::Failed) > 0;
+        let has_failed = ledger.events[event].count(sink, Answer::Failed) > 0
+            || ledger.events[event].retried_rejections.contains(&sink.name);
         let follows = |other: usize, own: &Attempt, later: &Attempt| {
             let is_later = later
                 .wall_ms

@@ -88,6 +88,8 @@ pub(super) struct Event {
     /// The value of its ID, if it has one.
     pub(super) id: usize,
     pub(super) receipts: Vec<Receipt>,
+    /// The sinks that have rejected it with a status that the node must retry.
+    pub(super) retried_rejections: Vec<&'static str>,
     /// The operator has tried to erase it.
     pub(super) is_unwanted: bool,
     /// The sinks for which the operator has tried to purge it.

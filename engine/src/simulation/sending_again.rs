@@ -316,6 +316,24 @@ fn a_debounced_group_ends_on_its_newest_hook_after_each_fault() {
 }
 
 #[test]
+fn a_newer_debounced_hook_supersedes_a_rejected_one_only_at_an_adopted_handler() {
+    with_seeds(|seed, resolver| {
+        let is_adopted = seed % 2 == 1;
+        let sink = json!({ "debounce": 10, "adopted": is_adopted });
+        let mut site = Site::start(seed, resolver, Fault::DiskCrash, sink.clone());
+        site.reject(0..1);
+        site.send(0, 0..1, 1);
+        site.restart_with("group_by: body.g", sink);
+        assert_eq!(site.stored(0), 1, "seed {seed}");
+        site.send(0, GROUPS..GROUPS + 1, GROUPS + 1);
+        site.world.sim.run_for(Duration::from_secs(3));
+        assert_eq!(site.confirmed(), [GROUPS], "seed {seed}");
+        assert_eq!(site.stored(0), usize::from(!is_adopted), "seed {seed}");
+        site.world.leave();
+    });
+}
+
+#[test]
 fn a_newer_debounced_hook_supersedes_one_that_is_being_retried() {
     with_seeds(|seed, resolver| {
         let site = Site::start(seed, resolver, Fault::DiskCrash, json!({ "debounce": 10 }));

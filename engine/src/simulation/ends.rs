@@ -210,21 +210,33 @@ impl World {
         sink: &Sink,
         stored: &[(usize, Rc<Stored>)],
     ) -> Option<End> {
+        let has_end = |other| self.own_end(other, sink, stored).is_some();
+        self.has_successor(event, sink, has_end)
+            .then_some(End::Superseded)
+    }
+
+    /// Whether `holds` is true of an event that may have taken the place of this one.
+    pub(super) fn has_successor(
+        &self,
+        event: usize,
+        sink: &Sink,
+        holds: impl Fn(usize) -> bool,
+    ) -> bool {
         // A successor can be superseded in its turn.
         let (mut found, mut open) = (vec![event], vec![event]);
         while let Some(earlier) = open.pop() {
-            for other in self.successors(earlier, sink)? {
+            for other in self.successors(earlier, sink).unwrap_or_default() {
                 if found.contains(&other) {
                     continue;
                 }
-                if self.own_end(other, sink, stored).is_some() {
-                    return Some(End::Superseded);
+                if holds(other) {
+                    return true;
                 }
                 found.push(other);
                 open.push(other);
             }
         }
-        None
+        false
     }
 
     /// Only the first line of a request can be invalid. The others become hooks of their own even then.

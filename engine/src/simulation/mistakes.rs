@@ -121,11 +121,9 @@ impl World {
         let is_stored = |event: &usize| stored.iter().any(|(other, _)| other == event);
         let mut open = ends.filter(|(event, _, end)| end.is_none() && !is_stored(event));
         let ownerless = open.find(|(event, sink, _)| {
-            !self
-                .successors(*event, sink)
-                .unwrap_or_default()
-                .iter()
-                .any(is_stored)
+            let waits =
+                |later| (stored.iter()).any(|(of, row)| *of == later && row.sink == sink.name);
+            !self.has_successor(*event, sink, waits)
         });
         ownerless.map(|(event, ..)| event)
     }

@@ -334,6 +334,28 @@ fn a_newer_debounced_hook_supersedes_a_rejected_one_only_at_an_adopted_handler()
 }
 
 #[test]
+fn only_the_last_successor_of_a_debounced_hook_stays_stored() {
+    with_seeds(|seed, resolver| {
+        let sink = json!({ "debounce": 100 });
+        let mut site = Site::start(seed, resolver, Fault::DiskCrash, sink.clone());
+        let [first, second, third] = [1, 2, 3].map(|n| n * GROUPS);
+        let refusals = [second, third].map(|n| ((SINK, n), Some(500)));
+        site.consumers.refusals.borrow_mut().extend(refusals);
+        for n in [first, second] {
+            site.send(0, n..n + 1, u64::MAX);
+        }
+        site.restart_with("group_by: body.g", sink);
+        site.send(0, third..third + 1, u64::MAX);
+        site.world.sim.run_for(Duration::from_secs(3));
+        assert_eq!(site.stored(0), 1, "seed {seed}");
+        site.consumers.refusals.take();
+        (site.world).run_until("the delivery", || site.stored(0) == 0);
+        assert_eq!(site.confirmed(), [third], "seed {seed}");
+        site.world.leave();
+    });
+}
+
+#[test]
 fn a_newer_debounced_hook_supersedes_one_that_is_being_retried() {
     with_seeds(|seed, resolver| {
         let site = Site::start(seed, resolver, Fault::DiskCrash, json!({ "debounce": 10 }));

@@ -206,12 +206,9 @@ fn records_that_this_release_cannot_read_are_counted_and_said_at_a_boot() {
 #[test]
 fn threads_of_the_logs_client_stay_off_the_cores() {
     let allowed = ankusa_config::cpus::allowed();
-    let [core, spared @ ..] = &allowed[..] else {
-        return;
+    let [core, _, ..] = &allowed[..] else {
+        panic!("this test needs two CPUs, one for the core and one for the client");
     };
-    if spared.is_empty() {
-        return;
-    }
     let sink = Sink::start(200);
     let intake = format!(
         "type: kafka, node_id: n-1, kafka: {{ brokers: ['{}'] }}",

@@ -40,7 +40,7 @@ fn every_byte_of_a_manifest_and_every_object_is_guarded() {
     assert_eq!(plan_word(&folder, &key(), "node-a", Some(9)), "io");
 
     let whole = folder.get(MANIFEST).unwrap();
-    for at in (0..whole.len()).step_by(7) {
+    for at in 0..whole.len() {
         folder.flip(MANIFEST, at);
         let word = plan_word(&folder, &key(), "node-a", None);
         assert!(

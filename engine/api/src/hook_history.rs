@@ -1,4 +1,7 @@
-//! Combines what each place knows about a hook into one view. The first value of a member wins. Pure.
+//! Builds the [`HookHistory`] of one hook from the places that know it. Pure.
+//!
+//! A *place* is the store, the history, the quarantine, the archive or the dedupe keys, and `found_in` lists those that
+//! had the hook. If several places have a value for the same member, the one that was added first is kept.
 
 use ankusa_events::history::Trace;
 use ankusa_jobs::scan::dead_letters::received_ms;
@@ -7,6 +10,7 @@ use ankusa_wal::HookId;
 use super::{ArchivedHook, Hook, HookHistory, HookRelease, HookRequest, Quarantined};
 
 impl HookHistory {
+    /// Starts the view of a hook that is still in a shard's store. The caller sets `id` and `state`.
     pub fn of_stored(id: HookId, hook: Hook) -> HookHistory {
         let mut view = HookHistory {
             shard: Some(hook.shard),
@@ -26,6 +30,7 @@ impl HookHistory {
         view
     }
 
+    /// Starts the view of a hook that is in quarantine. The caller sets `id`.
     pub fn of_quarantined(hook: Quarantined) -> HookHistory {
         HookHistory {
             state: "quarantined".into(),
@@ -45,6 +50,7 @@ impl HookHistory {
         }
     }
 
+    /// The view of an erased hook, which shows only what its id tells.
     pub fn of_erased(id: HookId) -> HookHistory {
         let mut view = HookHistory {
             id: id.to_string(),
@@ -80,6 +86,7 @@ impl HookHistory {
         self.add_place(trace.id, "history", trace.tenant, trace.source, trace.key);
     }
 
+    /// Adds the request and the object's name from the archive.
     pub fn add_archived(&mut self, id: HookId, hook: ArchivedHook) {
         self.add_request(id, "archive", hook.request);
         self.object = Some(hook.object);

@@ -1,37 +1,52 @@
 //! Responses of replay jobs and purges.
+//!
+//! A *replay job* queues hooks for delivery again at a limited rate, and continues in the background. A *purge* deletes
+//! dead letters or quarantined hooks, and a *cancellation* turns waiting deliveries into dead letters.
 
 use serde_json::{Map, Value};
 
 use super::Names;
 
 responses! {
+    /// The result of retrying dead letters.
     pub struct Retried {
         /// The dead letters that are due again.
         pub retried: u64,
     }
 
+    /// One page of the replay jobs.
     pub struct Replays {
+        /// Newest first.
         pub items: Vec<Replay>,
         /// The `cursor` of the next page; null at the end.
         pub next: Option<String>,
     }
 
+    /// A job that queues hooks for delivery again, at a limited rate.
     pub struct Replay {
+        /// The job id.
         pub id: String,
+        /// Where the job takes its hooks from: the dead letters, the quarantine, the archive, or a search in the
+        /// history.
         #[schemars(extend("enum" = ["dlq", "quarantine", "archive", "events"]))]
         pub kind: String,
+        /// `running` if the job runs in any shard, or else `paused` if it is paused in any. Otherwise it has ended.
         #[schemars(extend("enum" = ["running", "paused", "done", "cancelled"]))]
         pub state: String,
         /// Why it is paused: `operator`, `deliveries_keep_dying` or `restored`.
         pub reason: Option<String>,
+        /// The tenant, source and sink.
         #[serde(flatten)]
         pub names: Names,
         /// The filters of the request.
         pub filter: Map<String, Value>,
         /// 65535 stands for `auto`.
         pub per_second: u16,
+        /// When the job was started, in milliseconds since 1970.
         pub started_at: u64,
+        /// When its state or progress last changed, in milliseconds since 1970.
         pub updated_at: u64,
+        /// When the job ended, in milliseconds since 1970. Null until then.
         pub finished_at: Option<u64>,
         /// Why the last step failed. The job retries it.
         pub error: Option<String>,
@@ -43,23 +58,35 @@ responses! {
         pub moved: u64,
         /// The hooks that left the quarantine without a delivery, because their event was already accepted.
         pub duplicates: u64,
+        /// The selected hooks that the job has left where they are, for example because their sink is no longer
+        /// configured.
         pub skipped: u64,
+        /// The states of the job's parts. Each part runs in one shard.
         pub shards: ReplayShards,
     }
 
     /// The number of shards in each state.
     pub struct ReplayShards {
+        /// Shards in which the job is running.
         pub running: usize,
+        /// Shards in which the job is paused.
         pub paused: usize,
+        /// Shards in which the job has reached its end.
         pub done: usize,
+        /// Shards in which the job was cancelled before its end.
         pub cancelled: usize,
     }
 
+    /// What a replay job would do. No job was started.
     pub struct DryRun {
+        /// Always true.
         pub dry_run: bool,
+        /// Where the job would take its hooks from.
         #[schemars(extend("enum" = ["dlq", "quarantine", "archive", "events"]))]
         pub kind: String,
+        /// The hooks that the job would queue for delivery.
         pub matched: u64,
+        /// The selected hooks that the job would leave where they are.
         pub skipped: u64,
         /// The decisions that would go to the sink that decides them, or that `skip_decisions` leaves out.
         pub decisions: u64,
@@ -72,13 +99,17 @@ responses! {
         pub order_warning: Option<String>,
     }
 
+    /// The result of one request to delete dead letters.
     pub struct DeadLetterPurge {
         /// Dead letters deleted by this request.
         pub purged: u64,
+        /// The dead letters that this request has selected. It equals `purged`, except in a dry run.
         pub matched: u64,
+        /// The `cursor` with which to continue; null at the end.
         pub next: Option<String>,
     }
 
+    /// The result of one request to turn waiting deliveries into dead letters.
     pub struct Cancellation {
         /// The waiting deliveries that this request has selected.
         pub matched: u64,
@@ -91,12 +122,17 @@ responses! {
         pub until: Option<u64>,
         /// In a dry run, up to 20 of each node's selected deliveries.
         pub examples: Vec<super::WaitingDelivery>,
+        /// The `cursor` with which to continue; null at the end.
         pub next: Option<String>,
     }
 
+    /// The result of one request to delete quarantined hooks.
     pub struct QuarantinePurge {
+        /// The hooks that this request has deleted.
         pub deleted: u64,
+        /// Their stored size.
         pub bytes: u64,
+        /// True if further hooks may match. Repeat the request to delete them.
         pub more: bool,
     }
 }

@@ -1,4 +1,7 @@
-//! The response bodies of the admin API. The node serializes them and the commands deserialize them.
+//! The response bodies of the admin API, such as [`Status`], [`Report`] and [`Hook`]. The node serializes them and the
+//! commands deserialize them. [`verdict`] decides from a report whether every event has arrived.
+//!
+//! The crate does no I/O and starts no task, so its code runs on the caller's thread.
 //!
 //! `openapi.json` and the console's types are generated from these structs, so a doc comment here is
 //! the description that API users read. Members are serialized in the order of the fields.
@@ -47,6 +50,7 @@ pub use self::status::*;
 pub use ankusa_runtime::metrics::minutes::Minute;
 
 responses! {
+    /// The body of a response with an error status.
     pub struct Error {
         /// The error code.
         pub error: String,
@@ -73,15 +77,20 @@ responses! {
         pub inflight: Option<u64>,
     }
 
+    /// The names that identify a sink, or that a filter selects.
     #[derive(PartialEq, Eq, PartialOrd, Ord)]
     pub struct Names {
+        /// The tenant that owns the source. Null if it is not known, or if a filter does not name one.
         pub tenant: Option<String>,
+        /// The name of the source. Null if it is not known, or if a filter does not name one.
         pub source: Option<String>,
+        /// The name of the sink. Null if it is not known, or if a filter does not name one.
         pub sink: Option<String>,
     }
 }
 
 impl Error {
+    /// An error with only its code and, optionally, a reason.
     pub fn new(code: &str, reason: Option<String>) -> Error {
         Error {
             error: code.into(),
@@ -101,6 +110,7 @@ impl Names {
         }
     }
 
+    /// The tenant, the source and the sink, in that order.
     pub fn parts(&self) -> [&Option<String>; 3] {
         [&self.tenant, &self.source, &self.sink]
     }

@@ -17,6 +17,7 @@ fn split<E: ToString>(result: Option<Result<String, E>>) -> (Option<String>, Opt
 }
 
 impl Preview {
+    /// Converts the result of evaluating `source`'s settings for a hook. `id` is that of the hook, if it is stored.
     pub fn new(id: Option<String>, source: &SourceConfig, preview: preview::Preview) -> Preview {
         let event = preview
             .event

@@ -1,4 +1,9 @@
-//! The response of `GET /v1/report`.
+//! The response of `GET /v1/report`, which says whether every event of a period has arrived.
+//!
+//! A *gap* is a period in which an event may not have been stored, for example an outage. A *silence* is a gap in which
+//! a source received no hook for longer than `expect_every_ms`. An operator *settles* a gap after dealing with it, and
+//! until then it is *open*. A *stray* request has no mark of its source, such as a signature or an event type.
+//! [`crate::verdict`] computes the verdicts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,6 +30,10 @@ use ankusa_runtime::states::Reported;
     schemars::JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
+#[allow(
+    missing_docs,
+    reason = "a doc comment on a variant would turn the schema's `enum` into a `oneOf`"
+)]
 pub enum Verdict {
     Delivered,
     #[default]
@@ -49,6 +58,10 @@ pub enum Verdict {
     schemars::JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
+#[allow(
+    missing_docs,
+    reason = "a doc comment on a variant would turn the schema's `enum` into a `oneOf`"
+)]
 pub enum Resend {
     Provider,
     Backfill,
@@ -76,6 +89,7 @@ responses! {
         pub requests: RequestCounts,
         /// The total of all pages.
         pub deliveries: DeliveryCounts,
+        /// The periods whose counts may be wrong.
         pub inexact: Vec<InexactPeriod>,
         /// The periods in which a node accepted no hooks. Beyond 200, close ones are merged. They do not change `verdict`.
         pub down: Vec<DownPeriod>,
@@ -89,8 +103,11 @@ responses! {
         pub watched: Vec<WatchedSource>,
         /// Null if a node has too many hooks to examine.
         pub unfinished: Option<Unfinished>,
+        /// The unfinished deliveries of hooks from before the period.
         pub older: OlderCounts,
+        /// Requests that were dropped before they could be verified.
         pub unverified: UnverifiedCounts,
+        /// Whether the hooks that were accepted in the period have been delivered.
         pub verdict: Verdict,
         /// Also covers older hooks, and the events that may have been missed. It ignores stray requests, and
         /// what has happened since `before`.
@@ -107,22 +124,29 @@ responses! {
         pub hours: Vec<ReportHour>,
         /// The sources that have counts, sorted by name.
         pub items: Vec<ReportSource>,
+        /// The `cursor` of the next page; null at the end.
         pub next: Option<String>,
     }
 
+    /// The gaps of one source, which are the periods in which its events may not have been stored.
     pub struct MissedEvents {
         /// `TENANT/SOURCE`.
         pub name: String,
+        /// The tenant that owns the source.
         pub tenant: String,
+        /// The name of the source, unique within its tenant.
         pub source: String,
         /// The verified requests that were refused and not kept.
         pub refused: u64,
         /// The gaps, oldest first. At most 10; the last can span several.
         pub periods: Vec<MissedPeriod>,
+        /// How the missed events arrive, for the most serious gap.
         pub resend: Resend,
+        /// What the operator should do. Empty for settled gaps. The wording can change.
         pub next_step: String,
         /// `next_step` as separate steps.
         pub advice: Advice,
+        /// The causes of the gaps, each listed once.
         pub causes: Vec<Cause>,
         /// When a report of the last 24 hours no longer includes these periods.
         pub daily_until: u64,
@@ -136,13 +160,17 @@ responses! {
     pub struct ListedGaps {
         /// Null for a node without backups, and for a silence.
         pub node: Option<String>,
+        /// The cause that these gaps share.
         pub cause: Cause,
+        /// The start of the first gap, in milliseconds since 1970.
         pub from: u64,
+        /// The end of the last gap, in milliseconds since 1970.
         pub until: u64,
         /// A gap that the node records later has a higher number. Null for a silence.
         pub stamp: Option<u64>,
     }
 
+    /// The result of recording that an operator has dealt with gaps.
     pub struct Settled {
         /// The sources whose gaps were settled.
         pub items: Vec<MissedEvents>,
@@ -152,8 +180,11 @@ responses! {
 
     /// When one node has received the hooks of a source.
     pub struct WatchedSource {
+        /// The tenant that owns the source.
         pub tenant: String,
+        /// The name of the source, unique within its tenant.
         pub source: String,
+        /// The source's setting: the longest time without a hook that is normal.
         pub expect_every_ms: u64,
         /// The periods without a hook that were longer than `expect_every_ms`.
         pub silent: Vec<MissedPeriod>,
@@ -167,14 +198,19 @@ responses! {
         pub is_silent: Option<bool>,
     }
 
+    /// A period of time, such as a gap.
     pub struct MissedPeriod {
+        /// The start of the period, in milliseconds since 1970.
         pub from: u64,
+        /// The end of the period, in milliseconds since 1970.
         pub until: u64,
     }
 
     /// The unfinished deliveries of hooks from before the period.
     pub struct OlderCounts {
+        /// Deliveries that are still to be made.
         pub waiting: u64,
+        /// Dead letters.
         pub dead: u64,
     }
 
@@ -200,47 +236,63 @@ responses! {
         pub id: String,
         /// Set if a node reports this about itself.
         pub node: Option<String>,
+        /// The problem as text. The wording can change.
         pub message: String,
         /// Can be empty.
         pub next_step: String,
         /// `next_step` as separate steps.
         pub advice: Advice,
+        /// Set if acknowledged hooks are or may be lost.
         pub loss: Option<Loss>,
     }
 
+    /// The counts of one source in the period.
     pub struct ReportSource {
         /// `TENANT/SOURCE`.
         pub name: String,
+        /// The tenant that owns the source.
         pub tenant: String,
+        /// The name of the source, unique within its tenant.
         pub source: String,
+        /// What became of the source's requests.
         pub requests: RequestCounts,
         /// For each count above 0 whose hooks the history has, the query of `GET /v1/events` that lists them.
         pub filters: BTreeMap<String, String>,
+        /// The counts of each of its sinks.
         pub sinks: Vec<ReportSink>,
     }
 
+    /// The counts of one sink in the period.
     pub struct ReportSink {
+        /// The name of the sink, unique within its source.
         pub sink: String,
+        /// What became of the deliveries to the sink.
         pub deliveries: DeliveryCounts,
         /// As for a source.
         pub filters: BTreeMap<String, String>,
     }
 
+    /// The totals of one hour.
     pub struct ReportHour {
         /// The start of the hour.
         pub at: u64,
         /// The delivery attempts that failed in this hour, whenever their hooks were received.
         pub failed_attempts: u64,
+        /// What became of the requests of this hour.
         pub requests: RequestCounts,
+        /// What became of the deliveries of the hooks that were received in this hour.
         pub deliveries: DeliveryCounts,
     }
 
+    /// The requests of a period, counted by what became of them.
     pub struct RequestCounts {
         /// New hooks, including released ones. Each element of a batch is one hook.
         pub accepted: u64,
         /// The accepted hooks that every sink's filter has skipped.
         pub skipped: u64,
+        /// Requests that were recognized as a retry of an accepted event.
         pub duplicates: u64,
+        /// Requests that got an error, for any reason.
         pub refused: u64,
         /// The refused requests that had passed verification. Counts that releases up to 0.6.0 have stored lack it.
         pub refused_verified: u64,
@@ -282,19 +334,25 @@ responses! {
         pub replayed: u64,
         /// Copies from a rescue of another node.
         pub taken_over: u64,
+        /// Confirmed by the sink.
         pub delivered: u64,
+        /// Still to be made.
         pub waiting: u64,
+        /// Dead letters that the node still has.
         pub dead: u64,
+        /// Skipped by the sink's filter.
         pub filtered: u64,
         /// Replaced by a newer hook under `debounce`.
         pub superseded: u64,
         /// Dropped by a pull queue after `discard_after_ms`.
         pub discarded: u64,
+        /// Dead letters that an operator has deleted.
         pub purged: u64,
         /// Those of `purged` that an operator had cancelled, or that were mismatches. They fail no check.
         pub purged_cancelled: u64,
         /// Those of `filtered` that are test hooks, which the handler has rejected.
         pub rejected_tests: u64,
+        /// Removed by an erasure before they were delivered.
         pub erased: u64,
         /// Left to another node by a retired or rescued one.
         pub handed_over: u64,
@@ -306,10 +364,13 @@ responses! {
         pub difference: u64,
     }
 
+    /// A period in which a node accepted no hooks.
     pub struct DownPeriod {
         /// Null for a node without backups.
         pub node: Option<String>,
+        /// The start of the period, in milliseconds since 1970.
         pub from: u64,
+        /// The end of the period, in milliseconds since 1970.
         pub until: u64,
         /// After a `restart`, the node has answered the requests that waited. A `crash` starts up to a minute
         /// early. A `restore` is the time since the restored backup, of which the node has no record. With
@@ -318,10 +379,13 @@ responses! {
         pub cause: Cause,
     }
 
+    /// A period in which the counts of a node may be wrong.
     pub struct InexactPeriod {
         /// Null for a node without backups.
         pub node: Option<String>,
+        /// The start of the period, in milliseconds since 1970.
         pub from: u64,
+        /// The end of the period, in milliseconds since 1970.
         pub until: u64,
         /// After a `crash`, which includes a host loss with a complete recovery, only the counts of duplicates,
         /// refusals, filtered hooks and quarantined requests can be too low. With another cause, any count can be wrong.
@@ -340,6 +404,7 @@ impl From<Range<u64>> for MissedPeriod {
 }
 
 impl MissedPeriod {
+    /// The period in milliseconds since 1970, excluding its end.
     pub fn range(&self) -> Range<u64> {
         self.from..self.until
     }

@@ -1,4 +1,7 @@
 //! Responses about tenants, sources, sinks and rate limits.
+//!
+//! A *tenant* owns *sources*, which receive hooks, and each source delivers to its *sinks*. A *managed* source is
+//! created through the admin API instead of the configuration file.
 
 use ankusa_config::rate_limits::RateLimit as Limits;
 use ankusa_delivery::dispatch::AttemptCause;
@@ -12,38 +15,53 @@ use serde_json::Value;
 pub(crate) const BREAKER_STATES: [&str; 3] = ["closed", "half_open", "open"];
 
 responses! {
+    /// One page of the tenants that have a matching source or sink, in the configuration or in stored hooks.
     pub struct Tenants {
+        /// Sorted by name.
         pub items: Vec<Tenant>,
         /// The `cursor` of the next page; null at the end.
         pub next: Option<String>,
+        /// The matching tenants on all pages.
         pub total: usize,
     }
 
+    /// A tenant, with the backlog of its matching sources and sinks.
     pub struct Tenant {
+        /// The name of the tenant.
         pub tenant: String,
         /// False if the tenant has only stored hooks under these names.
         pub configured: bool,
+        /// Deliveries that are neither finished nor dead.
         pub waiting: u64,
+        /// Dead letters.
         pub dead: u64,
         /// 0 if `sink` is given.
         pub quarantined: u64,
     }
 
+    /// One page of the sources.
     pub struct Sources {
+        /// The sources, each with the names of its sinks.
         pub items: Vec<SourceSummary>,
         /// The `cursor` of the next page; null at the end.
         pub next: Option<String>,
     }
 
     // `S` is the name of a sink or its state.
+    /// An endpoint that receives hooks, with its settings.
     #[schemars(rename = "Source")]
     pub struct Source<S: Default> {
+        /// The name of the source, unique within its tenant.
         pub source: String,
+        /// The tenant that owns the source.
         pub tenant: String,
+        /// The sinks to which its hooks are delivered.
         pub sinks: Vec<S>,
+        /// True if the source was created through this API, and false if it is in the configuration file.
         pub managed: bool,
         /// Null for a source of the configuration file.
         pub revision: Option<u64>,
+        /// The path to which the provider sends hooks, including the tenant.
         pub ingest_path: String,
         /// The path without the tenant, if it reaches this source too.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,16 +92,22 @@ responses! {
         pub queues: std::collections::BTreeMap<String, String>,
     }
 
+    /// A source in a list, with only the names of its sinks.
     pub struct SourceSummary {
+        /// The source and its settings.
         #[serde(flatten)]
         pub source: Source<String>,
     }
 
+    /// A setting that is valid, but is probably a mistake or has an unwanted effect.
     pub struct SourceWarning {
+        /// The key that the warning is about.
         pub key: String,
+        /// The warning as text. The wording can change.
         pub message: String,
     }
 
+    /// What a change to a managed source would do. Nothing was stored.
     pub struct SourcePlan {
         /// The stored revision. Null if the source does not exist.
         pub revision: Option<u64>,
@@ -103,7 +127,9 @@ responses! {
         pub to: Option<Value>,
     }
 
+    /// What a client needs to offer a form for a managed source.
     pub struct Providers {
+        /// The presets that `provider` can name.
         pub items: Vec<Provider>,
         /// Whether managed sources can be created and changed.
         pub writable: bool,
@@ -111,6 +137,7 @@ responses! {
         pub sink_keys: Vec<ankusa_config::managed::form::SinkKey>,
     }
 
+    /// A preset with the settings for one sender of webhooks.
     pub struct Provider {
         /// The value of `provider`.
         pub name: String,
@@ -120,38 +147,52 @@ responses! {
         pub has_event_type: bool,
     }
 
+    /// A source key that a preset requires.
     pub struct ProviderParameter {
+        /// The name of the key in the source's settings.
         pub key: String,
+        /// Whether the value is a secret, which responses do not show.
         pub secret: bool,
         /// Markdown.
         pub description: String,
     }
 
+    /// A destination of a source's hooks, with the state of its deliveries.
     pub struct Sink {
+        /// The tenant that owns the source.
         pub tenant: String,
+        /// The name of the source, unique within its tenant.
         pub source: String,
+        /// The name of the sink, unique within its source.
         pub sink: String,
+        /// The sink type.
         #[serde(rename = "type")]
         #[schemars(extend("enum" = ankusa_config::sink_types::names()))]
         pub kind: String,
         /// The whole URL of an HTTP sink; only with `reveal=true`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub url: Option<String>,
+        /// Whether deliveries to the sink are paused.
         pub paused: bool,
         /// Deliveries that are due now, excluding those waiting for a retry.
         pub waiting: u64,
+        /// Attempts in progress.
         pub in_flight: u64,
+        /// The state of the circuit breaker, which is `open` while deliveries wait for a failing sink.
         #[schemars(extend("enum" = BREAKER_STATES))]
         pub breaker: Reported<SinkBreaker>,
         /// When the open breaker next probes the sink, milliseconds since 1970.
         pub next_probe_at: Option<u64>,
         /// End of the pause that the sink requested with `Retry-After`, milliseconds since 1970.
         pub retry_after_until: Option<u64>,
+        /// The rate of deliveries and what limits it. Null if it is not known.
         pub pace: Option<Pace>,
+        /// The last failed attempt.
         #[serde(flatten)]
         pub failure: SinkFailure,
     }
 
+    /// How fast a sink gets its deliveries, and what limits them.
     pub struct Pace {
         /// Deliveries per second in the last 5 to 10 seconds.
         pub per_second: f64,
@@ -171,6 +212,7 @@ responses! {
         pub growing_because: Option<String>,
     }
 
+    /// The last failed attempt of a sink.
     pub struct SinkFailure {
         /// Why the last failed attempt failed: `status:503`, `timeout`, `connect` and the like; null when
         /// none has failed since the node started.
@@ -187,14 +229,19 @@ responses! {
         pub last_response: Option<String>,
     }
 
+    /// The stored hooks by sink and source, which show what a change of the configuration would affect.
     pub struct Backlogs {
+        /// `node.name` of the node that answers.
         pub instance: String,
+        /// The sinks that have waiting deliveries or dead letters.
         pub items: Vec<SinkBacklog>,
         /// The sources that have quarantined hooks.
         pub quarantined: Vec<QuarantinedSource>,
     }
 
+    /// The unfinished deliveries of one sink.
     pub struct SinkBacklog {
+        /// The names of the sink and its counts.
         #[serde(flatten)]
         pub backlog: backlog::Backlog,
         /// False if the sink was removed or renamed.
@@ -203,31 +250,43 @@ responses! {
         pub managed: bool,
     }
 
+    /// The quarantined hooks of one source.
     pub struct QuarantinedSource {
+        /// The names of the source and its count.
         #[serde(flatten)]
         pub count: by_source::Quarantined,
         /// False if the source was removed or renamed.
         pub configured: bool,
+        /// True if the source was created through this API.
         pub managed: bool,
     }
 }
 
+/// The default limits, and one page of the tenants that have their own.
 #[derive(Serialize, schemars::JsonSchema)]
 pub struct RateLimits {
+    /// The limits of the other tenants. Null if there are none.
     pub default: Option<Limits>,
+    /// Sorted by name.
     pub tenants: Vec<RateLimit>,
     /// The `cursor` of the next page; null at the end.
     pub next: Option<String>,
 }
 
+/// The limits in effect for a tenant, and its backlog.
 #[derive(Serialize, schemars::JsonSchema)]
 pub struct RateLimit {
+    /// The limits in effect.
     #[serde(flatten)]
     pub limits: Limits,
+    /// The name of the tenant.
     pub tenant: String,
+    /// Where the limits come from. An `override` was set through this API, and `config` is the tenant's entry in the
+    /// file.
     #[schemars(extend("enum" = ["override", "config", "default", "none"]))]
     pub source: &'static str,
     /// Undelivered hooks, including dead letters.
     pub queue: u64,
+    /// The size of the hooks in `queue`.
     pub queue_bytes: u64,
 }

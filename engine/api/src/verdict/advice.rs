@@ -1,4 +1,7 @@
-//! What has happened in a gap, and what the operator does about it. Pure.
+//! The texts that tell an operator what happened in a gap, and what to do about it. Pure.
+//!
+//! A *gap* is a period in which an event may not have been stored. The steps are to repair its cause, to have the
+//! provider resend the events, and to *settle* the gap, which records that it has been dealt with.
 
 use ankusa_config::providers::Retries;
 use ankusa_runtime::advice::Advice;
@@ -10,7 +13,8 @@ use crate::{MissedEvents, Resend};
 
 const COMPARE_SECRETS: &str = "A request with another secret is refused again, so compare the source's secret with the provider's.";
 
-/// `paths` are those that exist. If it is empty, a command lists them.
+/// The advice for requests to a path that no source has. It names the existing `paths`, or a command that lists them if
+/// `paths` is empty.
 pub fn wrong_path(paths: &[String]) -> Advice {
     let step = "Correct the URL at the provider, or add the source on every node.";
     match paths {
@@ -19,7 +23,7 @@ pub fn wrong_path(paths: &[String]) -> Advice {
     }
 }
 
-/// What precedes a resend. `is_of_node` says that a cause continues on the whole node.
+/// The steps that must precede a resend. `is_of_node` says that a cause continues on the whole node.
 pub(super) fn repair(missed: &MissedEvents, is_of_node: bool, paths: &[String]) -> Advice {
     if is_of_node {
         return Advice::new().run("The cause continues, so first repair it", "ankusa status");
@@ -65,7 +69,7 @@ pub(super) fn resend(retries: Retries, missed: &MissedEvents) -> String {
     }
 }
 
-/// Settles the gaps of one source, and none from `before_ms` on.
+/// The step with the command that settles one source's gaps between `since_ms` and `before_ms`.
 pub fn settle(missed: &MissedEvents, since_ms: u64, before_ms: u64) -> Advice {
     let source_options = SourceId::new(&missed.tenant, &missed.source).name_options();
     let [since, before] = [since_ms, before_ms]

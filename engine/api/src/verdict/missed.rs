@@ -1,4 +1,10 @@
-//! Decides for the gaps of a source whether their events will be sent again, and what to do.
+//! Decides for the gaps of a source whether their events will be sent again, and what the operator must do. Pure.
+//!
+//! A *gap* is a period in which an event may not have been stored. Gaps that are close together form one *outage*,
+//! because the same retries can have failed in each of them. The events come again by themselves if the outage is
+//! shorter than the period in which the provider retries. A gap is *open* until an operator *settles* it. A gap is
+//! *covered* if another node was ready throughout, and *isolated* if only single connections broke; neither kind joins
+//! an outage.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -23,7 +29,9 @@ const ASSUMED_TIMEOUT_MS: u64 = 5000;
 
 /// A source, and how its events are sent again.
 pub struct Rule {
+    /// The tenant and the name of the source.
     pub names: SourceId,
+    /// What is known about the provider: how long it waits for a response, and how long it retries.
     pub facts: Facts,
     /// How far back the source's backfill reaches, or 0.
     pub backfill_ms: u64,
@@ -39,11 +47,14 @@ pub struct Rule {
     pub paths: Vec<String>,
 }
 
+/// A gap, with the decision on how its events arrive.
 #[derive(Clone)]
 pub struct Judged {
+    /// The gap, without the part before the source was created.
     pub gap: Gap,
-    /// The gap together with those that the same retries can have met.
+    /// The outage to which the gap belongs, in milliseconds since 1970.
     pub outage: Range<u64>,
+    /// How the events of the gap arrive.
     pub resend: Resend,
 }
 
@@ -197,6 +208,7 @@ impl MissedEvents {
         }
     }
 
+    /// The form for the list of settled gaps, which has no advice and nothing left to settle.
     pub fn into_settled(self) -> MissedEvents {
         MissedEvents {
             continues: false,
@@ -229,7 +241,8 @@ pub(super) fn describe(names: &SourceId, gaps: &[Gap], resend: Resend) -> Missed
     }
 }
 
-/// One entry for each cause. A silence has one of its own, because the stamps of several nodes cannot identify it.
+/// Merges the gaps into one entry for each cause. Each silence keeps an entry of its own, without a stamp: it is
+/// derived from several nodes, and a stamp numbers the gaps of only one.
 fn listed(gaps: &[Gap]) -> Vec<ListedGaps> {
     let mut all = Vec::<ListedGaps>::new();
     for gap in gaps {
@@ -262,6 +275,7 @@ fn shorten(periods: Vec<Range<u64>>) -> Vec<MissedPeriod> {
     periods.into_iter().map(MissedPeriod::from).collect()
 }
 
+/// Sorts the sources that most need an operator first, and keeps [`SOURCES_MAX`] of them.
 pub fn keep_most_serious(all: &mut Vec<MissedEvents>) {
     all.sort_by_key(|own| Reverse((own.resend, own.refused)));
     all.truncate(SOURCES_MAX);

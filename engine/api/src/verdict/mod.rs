@@ -1,7 +1,12 @@
-//! Decides whether every event has arrived. Pure.
+//! Decides whether every event of a [`Report`] has arrived. Pure.
 //!
-//! Each count, loss and gap of a report is a `Reason` that allows at best some verdict. A verdict is that of
-//! its worst reason. [`missed`] turns the gaps of a source into such a limit and a next step.
+//! Each count, loss and gap of a report limits the verdict: a waiting delivery allows at best `Pending`, and a dead
+//! letter only `Failed`. The report's verdict is the worst of these limits. A *gap* is a period in which an event may
+//! not have been stored; [`missed`] turns the gaps of a source into such a limit and a next step.
+//!
+//! There are three verdicts. The *plain* one covers the hooks that were accepted in the period. The *strict* one also
+//! covers older hooks and the events that may have been missed, but ignores *stray* requests, which have no mark of
+//! their source. The *expected* one is what the strict one becomes if the running deliveries succeed.
 
 pub mod advice;
 pub mod missed;
@@ -19,7 +24,7 @@ use ankusa_runtime::gaps::Cause;
 use crate::Verdict::{self, Delivered, Failed, Pending};
 use crate::{MissedEvents, Report};
 
-/// `status` takes fewer unverified requests for stray ones.
+/// From this many refusals on, unsigned requests count too. `status` also treats fewer unverified requests as stray.
 const MANY_REFUSALS: u64 = 10;
 
 /// What a report covers.
@@ -136,6 +141,7 @@ impl Report {
         self.summary = self.summarize(shown.map(|(_, text)| text), reasons);
     }
 
+    /// The period in which a gap counts: that of the report, but ending at `before` if that is earlier.
     pub fn period_of_gaps(&self) -> Range<u64> {
         self.since..self.before.unwrap_or(u64::MAX).min(self.until + 1)
     }
@@ -165,7 +171,7 @@ impl Report {
         match self.unfinished {
             None => counted,
             Some(found) if self.before.is_some() => found,
-            // The counts are a moment younger.
+            // The counts were read just after the scan, so they decide how many deliveries are running or dead.
             Some(found) => Unfinished {
                 running: counted.delayed.saturating_sub(found.delayed),
                 dead: counted.dead,

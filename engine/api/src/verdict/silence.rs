@@ -1,4 +1,7 @@
-//! Finds the silences that all nodes share, because a balancer may send every hook to one of them.
+//! Finds the silences that all nodes share. Pure.
+//!
+//! A *silence* is a period longer than `expect_every_ms` in which a source received no hook. A load balancer may send
+//! every hook to one node, so a silence on one node is a gap only where no other node received a hook either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,8 +13,10 @@ use super::advice::own_step;
 use super::missed::{describe, is_open};
 use crate::{MissedEvents, MissedPeriod, Resend, WatchedSource};
 
+/// The shared silences of the watched sources.
 #[derive(Default)]
 pub struct Silences {
+    /// The silences that no operator has settled, by source.
     pub open: Vec<MissedEvents>,
     pub(super) settled: Vec<MissedEvents>,
 }
@@ -41,7 +46,8 @@ impl Activity {
         for shared in subtract(silence.clone(), self.receiving.clone()) {
             let parts = subtract(shared, self.active.clone());
             let length_ms: u64 = parts.iter().map(|part| part.end - part.start).sum();
-            // A whole silence was too long at its time, even if the limit is now higher.
+            // If nothing was subtracted, the silence exceeded the limit that applied at the time. It stays a gap even
+            // if the limit has been raised since.
             if parts.first() == Some(&silence) || length_ms > expect_every_ms {
                 found.extend(parts);
             }
@@ -60,6 +66,7 @@ impl WatchedSource {
     }
 }
 
+/// The shared silences that overlap `period`. `watched` has one entry for each node and source.
 pub fn of_all_nodes(watched: &[WatchedSource], period: &Range<u64>) -> Silences {
     let names = |own: &WatchedSource| SourceId::owned(&own.tenant, &own.source);
     let mut activity = BTreeMap::<_, Activity>::new();

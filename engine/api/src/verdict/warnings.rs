@@ -1,6 +1,8 @@
-//! The warning for a gap that fails the daily check and that no other problem shows. Pure.
+//! Builds the warning in the status for a gap that no other problem shows. Pure.
 //!
-//! A stranger can cause a gap, so this warning notifies nobody.
+//! A *gap* is a period in which an event may not have been stored. It fails the *daily check*, which is the strict
+//! verdict on the last 24 hours, so the status must show it too. Any client can cause a gap, so this warning sends no
+//! notification.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ use crate::MissedEvents;
 pub struct Shown(BTreeMap<Subject, Vec<Cause>>);
 
 impl Shown {
-    /// `intended` gives the source that a path was meant for.
+    /// Collects the causes that `problems` show. `intended` gives the source that an unknown path was meant for.
     pub fn by<'a>(
         problems: impl Iterator<Item = &'a Problem>,
         intended: impl Fn(&str) -> Option<SourceId>,
@@ -41,6 +43,7 @@ impl Shown {
         Shown(shown)
     }
 
+    /// Whether a problem of the source, its tenant or the node already shows gaps with this cause.
     pub fn has(&self, names: &SourceId, cause: Cause) -> bool {
         let subjects = [
             Subject::Node,
@@ -54,7 +57,7 @@ impl Shown {
     }
 }
 
-/// `since_ms` is the start of the daily check's period.
+/// The warning for the gaps of one source. `since_ms` is the start of the daily check's period.
 pub fn of_source(missed: &MissedEvents, since_ms: u64) -> Problem {
     let mut advice = missed.advice.clone();
     if let Some(last) = missed.periods.last().filter(|_| !missed.continues) {
@@ -80,6 +83,7 @@ pub fn of_node(worst: &MissedEvents) -> Problem {
     )
 }
 
+/// The warning for a node that has no record of its gaps before `until_ms`.
 pub fn unrecorded(until_ms: u64) -> Problem {
     Problem::warning(
         Code::HooksGap,

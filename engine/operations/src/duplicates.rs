@@ -2,6 +2,8 @@
 //!
 //! The original can be in any shard, and with fleet dedupe on any node. The search runs in the background, in
 //! batches. If it fails, the delivery stays a dead letter.
+//!
+//! Each core queues the IDs that its own requests report, and runs its own search. A shard is changed on its own core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -21,7 +23,10 @@ use ankusa_wal::{Delivery, DeliveryState, Disk, HookId, Host, Record, Seq, SinkN
 use futures_util::StreamExt;
 use serde_json::json;
 
+/// The admin route through which a node passes the IDs to the other nodes of its fleet.
 pub const ROUTE: &str = "/v1/fleet/duplicates";
+/// The node asks with the rights of an admin, and on behalf of no caller.
+const OWN_ACCESS: peers::Access<'static> = (true, None);
 /// The limit on the IDs that wait on one core.
 const QUEUED_MAX: usize = 100_000;
 /// The most IDs in a search, and the most records in a write.
@@ -85,7 +90,7 @@ async fn retry_on_peers(core: &Core, membership: &Membership, ids: &[HookId]) {
         .into_iter()
         .filter(|peer| live.contains(&peer.id));
     let tell = |peer: peers::Peer| async move {
-        match peer.call(core, fleet, (true, None), message, TIMEOUT).await {
+        match peer.call(core, fleet, OWN_ACCESS, message, TIMEOUT).await {
             Ok((status, _)) if status.is_success() => {}
             Ok((status, _)) => log_failure(format!("node {} answers {status}", peer.id)),
             Err(error) => log_failure(format!("node {}: {error}", peer.id)),
@@ -117,7 +122,8 @@ pub async fn retry_here(core: &Rc<Core>, ids: Arc<[HookId]>) -> u64 {
     counts.await.into_iter().flatten().sum::<u64>()
 }
 
-/// Leaves out cancelled deliveries, mismatches, and the sinks that are not configured.
+/// The dead letters of these hooks in a shard, except cancelled deliveries, mismatches, and those of sinks that are no
+/// longer configured.
 fn dead_letters<D: Disk>(shard: &Shard<D>, ids: &[HookId]) -> Vec<(Seq, SinkNo)> {
     let state = shard.store.state();
     let slots = ids.iter().filter_map(|id| state.slot_of_id(*id));

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ankusa_config::{Config, Origin};
 
+/// The node would create a new store, although there is one beside its configuration file.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "node.data_dir is a relative path, and would create a new store in {}, although {} beside the configuration \
@@ -19,7 +20,8 @@ pub struct HiddenStore {
     file_dir: PathBuf,
 }
 
-/// Must be called before the data directory is created or restored.
+/// Fails if a relative `node.data_dir` has a store only when it is resolved from the configuration file's directory. It
+/// must be called before the data directory is created or restored.
 pub fn check(config: &Config) -> Result<(), HiddenStore> {
     let has_store = |dir: &Path| dir.join("store.json").exists();
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into());

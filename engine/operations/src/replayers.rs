@@ -1,4 +1,9 @@
-//! Connects each kind of job to its implementation, and counts what a job would do.
+//! Connects each kind of replay job to its implementation, and counts what a job would do. Runs on the core of each
+//! shard.
+//!
+//! A *replay job* queues hooks for delivery again, from the dead letters, the quarantine, the archive or a search in
+//! the history. `ankusa_jobs` runs the job, and calls a [`Replayer`] for each step. The replayers belong to crates
+//! above it, so [`JobServices`] supplies them.
 
 use std::error::Error;
 use std::rc::Rc;
@@ -84,9 +89,13 @@ const ARCHIVE_WAIT_US: u64 = 9_000_000;
 /// The result of a dry run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Count {
+    /// The hooks that the job would queue for delivery.
     pub matched: u64,
+    /// The selected hooks that the job would leave where they are.
     pub skipped: u64,
+    /// The selected hooks that are decisions, and those that may be but were not read.
     pub decisions: Tally,
+    /// False if the count reached its deadline, or could not examine some hooks.
     pub is_complete: bool,
 }
 

@@ -1,7 +1,9 @@
-//! Keeps the try-out configuration out of the data directories of other configurations.
+//! Keeps the try-out configuration out of the data directories of other configurations. Blocks; runs before the node
+//! starts.
 //!
-//! It would apply its own retention to their archive, and turn their waiting deliveries into dead letters.
-//! A marker file says that no configuration file has been used with the directory.
+//! The *try-out* is the built-in configuration that a node uses if it finds no file. In another node's directory, it
+//! would apply its own retention to the archive, and turn the waiting deliveries into dead letters. A marker file says
+//! that no configuration file has been used with the directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,6 +13,7 @@ use ankusa_config::{Config, Origin};
 
 const MARKER: &str = "try-out";
 
+/// The try-out would use this data directory, which has data but no marker.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "no configuration file was found, and {dir} has data that the try-out configuration did not create. Pass \
@@ -20,7 +23,8 @@ const MARKER: &str = "try-out";
 )]
 pub struct ForeignStore(PathBuf);
 
-/// Must be called before anything in the data directory is changed.
+/// Fails if the try-out would use data that it did not create. It must be called before anything in the data directory
+/// is changed.
 pub fn check(config: &Config) -> Result<(), ForeignStore> {
     let dir = &config.node.data_dir;
     let has = |name: &str| dir.join(name).exists();

@@ -2,6 +2,8 @@
 //!
 //! IMPORTANT: every URL is built from the configuration. No redirect is followed, and only the cursor is
 //! taken from a `Link` header, so the credential cannot reach another host.
+//!
+//! Runs on core 0, in the task of a source's worker.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -21,6 +21,7 @@ use ankusa_health::{Health, readiness};
 use ankusa_runtime::metrics::{BackfillFault, Metric};
 use ankusa_runtime::names::SourceId;
 use ankusa_wal::{Host, TaskClass};
+
 pub use plan::GIVEN_UP_MAX;
 pub use worker::{Run, Worker};
 
@@ -41,6 +42,7 @@ pub struct Backfills {
 }
 
 impl Backfills {
+    /// Starts the task that keeps one worker running for each source with `backfill`. Call it on core 0.
     pub fn start(core: &Rc<Core>, health: &Health, membership: &Membership) -> Rc<Backfills> {
         let backfills = Rc::new(Backfills {
             health: health.clone(),
@@ -55,6 +57,7 @@ impl Backfills {
         backfills
     }
 
+    /// The current workers, sorted by tenant and source.
     pub fn workers(&self) -> Vec<Rc<Worker>> {
         self.workers.borrow().values().cloned().collect()
     }
@@ -70,6 +73,7 @@ impl Backfills {
             .cloned()
     }
 
+    /// Checks whether the node accepts hooks, and tells the workers and the fleet. The check syncs the disk.
     pub async fn check_readiness(&self) -> bool {
         let is_ready = readiness::whole(&self.core, &self.health).await.is_ready;
         self.is_ready.set(is_ready);
@@ -101,7 +105,8 @@ impl Backfills {
         }
     }
 
-    /// `raised` holds the series that are 1.
+    /// Sets the fault gauge of each source. `raised` lists the series that the previous call set to 1, so that this
+    /// call can clear them.
     fn set_gauges(&self, raised: &mut Vec<usize>) {
         let (metrics, now_ms) = (self.core.metrics(), self.core.host().wall_ms());
         for series in raised.drain(..) {

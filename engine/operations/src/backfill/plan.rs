@@ -1,4 +1,8 @@
 //! Finds the events that GitHub never delivered, and decides what to do with each. Pure.
+//!
+//! GitHub lists *deliveries*, each of which is one attempt to send an *event*. A *run* reads that list from the stored
+//! [`Position`] on. An event without a successful attempt stays *open* until a redelivery succeeds, or until it is
+//! *given up* after `max_attempts` redeliveries.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -42,7 +46,18 @@ pub struct Event {
 
 /// The events in a list of deliveries, which must be added newest first.
 #[derive(Default)]
-pub(super) struct Events(HashMap<String, Event>, HashMap<String, (Event, u64)>);
+pub(super) struct Events {
+    /// The events that this run has found, by GUID.
+    found: HashMap<String, Event>,
+    /// The events that an earlier run left open, by GUID.
+    open: HashMap<String, OpenEvent>,
+}
+
+struct OpenEvent {
+    event: Event,
+    /// The earlier run has already counted the attempts up to this time.
+    counted_ms: u64,
+}
 
 impl Events {
     /// Continues with the events that an earlier run left open. Their attempts up to then are counted.
@@ -52,35 +67,43 @@ impl Events {
                 has_original: true,
                 ..event.clone()
             };
-            (event.guid.clone(), (own, event.last_ms))
+            let open = OpenEvent {
+                event: own,
+                counted_ms: event.last_ms,
+            };
+            (event.guid.clone(), open)
         };
-        Events(HashMap::new(), open.iter().map(entry).collect())
+        Events {
+            found: HashMap::new(),
+            open: open.iter().map(entry).collect(),
+        }
     }
 
     pub(super) fn add(&mut self, delivery: Delivery) {
-        if let Some((event, counted_ms)) = self.1.get_mut(&delivery.guid) {
+        if let Some(OpenEvent { event, counted_ms }) = self.open.get_mut(&delivery.guid) {
             event.redeliveries += u32::from(delivery.is_redelivery && delivery.at_ms > *counted_ms);
             event.last_ms = event.last_ms.max(delivery.at_ms);
             event.has_succeeded |= delivery.has_succeeded;
             return;
         }
-        let event = self.0.entry(delivery.guid.clone()).or_default();
+        let event = self.found.entry(delivery.guid.clone()).or_default();
         (event.id, event.first_ms) = (delivery.id, delivery.at_ms);
         event.last_ms = event.last_ms.max(delivery.at_ms);
         event.redeliveries += u32::from(delivery.is_redelivery);
         event.has_original |= !delivery.is_redelivery;
         event.has_succeeded |= delivery.has_succeeded;
-        // No older attempt can follow, so the usual event needs no memory.
+        // The list is newest first, so no attempt of this event follows its original. An event that has succeeded can
+        // therefore be forgotten, which keeps the memory small.
         if event.has_original && event.has_succeeded {
-            self.0.remove(&delivery.guid);
+            self.found.remove(&delivery.guid);
         }
     }
 
     /// The events without a successful attempt, oldest first.
     pub(super) fn into_failed(self) -> Vec<Event> {
-        let open = self.1.into_iter().map(|(guid, (event, _))| (guid, event));
+        let open = self.open.into_iter().map(|(guid, open)| (guid, open.event));
         let failed = self
-            .0
+            .found
             .into_iter()
             .chain(open)
             .filter(|(_, event)| !event.has_succeeded);

@@ -1,4 +1,8 @@
-//! The task that runs the backfills of one source, one at a time.
+//! The task that runs the backfills of one source, one at a time. Runs on core 0.
+//!
+//! A *run* lists GitHub's deliveries of a period, and requests the failed events again. An *automatic* run starts at
+//! the stored position, only on the fleet's leader, and moves the position when it completes. A *manual* run examines
+//! the period that an operator gave, and interrupts an automatic one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -31,23 +35,35 @@ const GAP_SHOWN_MS: u64 = 86_400_000;
 /// The report of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Run {
+    /// When the run began, in milliseconds since 1970.
     pub began_ms: u64,
+    /// The start of the period that the run examines, in milliseconds since 1970.
     pub since_ms: u64,
+    /// The run only lists the failed events, and requests no redelivery.
     pub dry_run: bool,
+    /// False while the run is in progress.
     pub has_ended: bool,
+    /// The delivery attempts that GitHub has listed in the period.
     pub examined: u64,
     /// Set if the run stopped at the limit on pages: the time of the oldest delivery that it examined.
     pub cut_at_ms: Option<u64>,
+    /// The events without a successful attempt.
     pub failed: u64,
     /// The oldest failed events.
     pub listed: Vec<Event>,
+    /// The redeliveries that GitHub accepted.
     pub requested: u64,
+    /// The redeliveries that GitHub refused, or may have throttled.
     pub refused: u64,
+    /// Why the run ended early.
     pub error: Option<String>,
 }
 
+/// The state of one source's backfill, which its task shares with the admin API.
 pub struct Worker {
+    /// The source whose events are requested.
     pub name: SourceId,
+    /// The source's `backfill` settings. If they change, a new worker replaces this one.
     pub config: Arc<BackfillConfig>,
     /// The last automatic run that ended.
     pub last: RefCell<Option<Run>>,
@@ -55,11 +71,13 @@ pub struct Worker {
     pub failures: Cell<u32>,
     /// The run that an operator last asked for.
     pub manual: RefCell<Option<Run>>,
+    /// Where the next automatic run continues. It is stored when a run completes.
     pub position: RefCell<Position>,
+    /// The end of a pause that GitHub asked for, on the monotonic clock.
     pub paused_until_us: Cell<u64>,
     /// Set when the source's settings have changed.
     pub(super) is_retired: Cell<bool>,
-    /// By GUID.
+    /// The redeliveries that this worker has requested, by the GUID of the event.
     requests: RefCell<HashMap<String, Requests>>,
 }
 
@@ -89,6 +107,7 @@ impl Worker {
         }
     }
 
+    /// Whether a run that an operator asked for is waiting or in progress.
     pub fn has_manual_run(&self) -> bool {
         self.manual
             .borrow()

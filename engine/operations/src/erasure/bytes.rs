@@ -2,6 +2,9 @@
 //! `backup.store` have dropped them too. Runs on core 0.
 //!
 //! Each erasure has a row in shard 0 until then, so the work continues after a crash or a restore.
+//!
+//! A *pass* rewrites the WAL of every shard without the erased hooks, each on its own core. A row's value is not empty
+//! until a pass has completed. The row is deleted when no backup or log record from before that pass remains.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -112,7 +115,8 @@ fn checksum(ids: &[HookId]) -> [u8; 16] {
     ids.fold(0, u128::wrapping_add).to_le_bytes()
 }
 
-/// The value of a row until the WAL is overwritten. It differs in every process.
+/// The value of a row until a pass has overwritten the WAL. It differs in every process, so that a pass recognizes the
+/// rows from before a restart.
 fn process_mark(home: &Shard<NodeDisk>) -> [u8; 8] {
     home.report.next_seq.0.to_le_bytes()
 }
@@ -258,7 +262,8 @@ async fn overwrite_wal(
     }
 }
 
-/// Retries until it succeeds.
+/// Rewrites the WAL of this core's shards without the erased hooks, and retries until that succeeds. With `is_resumed`,
+/// every segment is rewritten.
 async fn overwrite_shards(
     core: Rc<Core>,
     erasures: Erasures,

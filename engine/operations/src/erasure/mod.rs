@@ -1,4 +1,8 @@
 //! Erases hooks: records their IDs in the backup store, removes them, and clears their bytes.
+//!
+//! [`erase()`] does the first two steps, after which no hook is shown or delivered. Background tasks then remove the
+//! bytes: [`bytes`] from the WAL, the backups and the intake log, and `archive` from the archive. [`copies`] lists what
+//! may still keep a copy. Runs on core 0.
 
 mod archive;
 pub mod bytes;
@@ -51,8 +55,10 @@ impl Erasures {
 /// An erasure is incomplete and must be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum Incomplete {
+    /// The hooks are erased on this node, but the backup store lacks their IDs, so a rescue could copy them again.
     #[error("cannot record the erasure in the backup store: {0}")]
     Record(#[from] ErasuresError),
+    /// This node could not remove the hooks, or could not store the request to clear their bytes.
     #[error(transparent)]
     Local(#[from] EraseError),
 }

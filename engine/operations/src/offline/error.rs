@@ -15,18 +15,26 @@ pub(super) const REPAIR_HINT: &str =
 /// Why `ankusa recover` failed. The message is for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
+    /// The configuration has no intake log to recover from.
     #[error("wal.type is not dual")]
     NotDual,
+    /// The managed sources in the store cannot be read.
     #[error(transparent)]
     Source(#[from] ankusa_fleet::Unreadable),
+    /// The data directory cannot be opened, for example because a node is using it.
     #[error(transparent)]
     DataDir(#[from] HomeError),
+    /// A shard cannot be read or opened.
     #[error("shard {shard} ({}): {source}", .dir.display())]
     Shard {
+        /// The shard that failed.
         shard: ShardId,
+        /// The shard's directory.
         dir: PathBuf,
+        /// The cause of the failure.
         source: Box<ShardError>,
     },
+    /// Recovery refused the store, for example because it belongs to another node id.
     #[error(transparent)]
     Refused(Box<Refusal>),
     /// The intake log failed or the replay was refused. The text includes what the operator can do.
@@ -38,10 +46,13 @@ pub enum RecoverError {
     /// Like [`RecoverError::Log`], after damage was found.
     #[error("{0}\nankusa: the damaged hooks have not been recovered yet")]
     Unrepaired(String),
+    /// The store's metadata cannot be updated.
     #[error(transparent)]
     Metadata(#[from] PortError),
+    /// The file that records the periods of possible loss cannot be written.
     #[error(transparent)]
     LostPeriods(#[from] WriteError),
+    /// The backup that a repair needs cannot be read.
     #[error(
         "{0}. The backups may hold the damaged hooks, so do not start the node yet. Correct the cause and run `ankusa recover` again, or add --allow-gap to use only the intake log"
     )]
@@ -51,20 +62,29 @@ pub enum RecoverError {
         "the intake log now starts at position {earliest}, and the other node's newest backup does not reach that far. \
          Run `ankusa backup now` on the other host, stop its node, and repeat `ankusa take-over`"
     )]
-    Overtaken { earliest: u64 },
+    Overtaken {
+        /// The first position that the log still has.
+        earliest: u64,
+    },
+    /// A take-over cannot read the backup of the node that it replaces.
     #[error("cannot copy the hooks of the other node's backup: {0}")]
     OtherBackup(ankusa_fleet::rescue::RescueError),
+    /// A take-over cannot confirm that the node's backups belong to this store.
     #[error(
         "the node's prefix in backup.store cannot be read, or belongs to a different store. In that case, {}",
         ankusa_host_loss::DRAIN_THEN_RESTORE
     )]
     OtherPrefix,
+    /// A quarantined hook from a backup cannot be stored.
     #[error("cannot store a quarantined hook: {0}")]
     Quarantine(#[from] ankusa_commit::rows::RowError),
+    /// The thread that reads the backup store cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+    /// The executor's task queue closed before the recovery ended.
     #[error("the commit queue is closed")]
     QueueClosed,
+    /// The configured I/O backend is not available.
     #[error(transparent)]
     Backend(#[from] ankusa_runtime::executor::BackendError),
     /// The error of a function that reports it as text.

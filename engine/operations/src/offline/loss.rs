@@ -1,8 +1,9 @@
-//! Records the lost period of `ankusa recover`.
+//! Records the period in which `ankusa recover` may lose hooks, so that the status and the report can show it. Blocks;
+//! runs while the node is stopped.
 //!
-//! A run that has passed a gap cannot find it again. The period is therefore recorded before the
-//! run, and withdrawn if the run completes without a loss. A repair that has a backup and the log since
-//! then loses no more than a restore. Blocking; runs offline.
+//! A *gap* is a range of records that the store needs and the intake log no longer has. Once a run has continued past a
+//! gap, no later run can detect it. The period is therefore recorded before the run, and withdrawn if the run completes
+//! without a loss. A repair counts as no loss if it has a backup and every log record since that backup.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -25,7 +26,8 @@ pub(super) struct PossibleLoss<'a> {
 }
 
 impl<'a> PossibleLoss<'a> {
-    /// `is_covered`: a backup and the log have the hooks of every damaged shard.
+    /// Records the period if the run may pass a gap or is a repair. `is_covered` says that every damaged shard has a
+    /// complete backup; otherwise the period is never withdrawn.
     pub(super) fn record<D: Disk>(
         dir: &'a Path,
         origin: StoreOrigin,

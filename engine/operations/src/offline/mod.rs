@@ -497,7 +497,8 @@ async fn recover_store(
             false => RecoverError::Unrepaired(why),
         }
     })?;
-    // After the replay, because the retention continues during it.
+    // The log's retention keeps deleting records during the replay, so only a check after it shows that none was
+    // missed.
     let mut is_whole = !is_repair || (!summary.log_went_back && summary.counts.malformed == 0);
     for backup in &backups {
         is_whole &= loss::log_continues(adapter.log(), &options, backup).await;

@@ -1,4 +1,5 @@
-//! Opens the shards of a stopped node, and connects them to the intake log.
+//! Opens the shards of a stopped node, and connects them to the intake log. Runs on the single core of `ankusa
+//! recover`.
 
 use std::path::Path;
 use std::rc::Rc;

@@ -1,4 +1,8 @@
 //! The steps that `ankusa take-over` adds to a recovery.
+//!
+//! A take-over moves a node ID from another host's store, the *owner*, to this one. It copies the owner's newest
+//! backup, replays the intake log, and then raises this store's *incarnation*: of two stores with the same ID, the one
+//! with the lower incarnation is superseded. Runs on the single core of the command.
 
 use ankusa_backup::log_trim::first_needed;
 use ankusa_config::Config;

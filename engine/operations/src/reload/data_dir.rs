@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ankusa_config::Config;
 
+/// What the operator should do about the directory that [`left_behind`] returns.
 pub const NEXT_STEP: &str = "Stop the node, move the old directory to the new path, and start \
     the node. Or change the file back and reload.";
 
@@ -15,7 +16,8 @@ pub fn left_behind(config: &Config) -> Option<PathBuf> {
         .then(|| std::path::absolute(dir).unwrap_or_else(|_| dir.clone()))
 }
 
-/// `counts` has the waiting deliveries, dead letters and quarantined hooks, if they are known.
+/// The warning that the hooks stay in `dir`. `counts` has the waiting deliveries, dead letters and quarantined hooks,
+/// if they are known.
 pub fn message(dir: &Path, counts: Option<[u64; 3]>) -> String {
     let counts = counts.map(|[waiting, dead, quarantined]| {
         format!(" ({waiting} waiting, {dead} dead letters, {quarantined} quarantined)")

@@ -1,7 +1,7 @@
 //! Reloads the configuration of a running node, completely or not at all.
 //!
 //! The main thread reads and validates the file ([`read`]). Every core then builds its new state next to the
-//! old one ([`prepare`]), and switches to it ([`take`]) only after all cores have succeeded. An invalid file
+//! old one ([`prepare`]), and switches to it only after all cores have succeeded. An invalid file
 //! or a failure on any core changes nothing. Keys that need a restart keep their old values and are reported.
 //!
 //! Requests and deliveries in flight finish with the old configuration. Other rows of removed sinks become dead

@@ -23,6 +23,7 @@ const QUEUED_MAX: usize = 64;
 #[schemars(rename = "Reload")]
 #[serde(default)]
 pub struct Report {
+    /// `node.name` of the node that reloaded.
     pub instance: String,
     /// The absolute path of the file that the node read, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +46,7 @@ pub struct Report {
     pub warnings: Vec<String>,
 }
 
-/// `None` unless it is a regular file. Blocking.
+/// The SHA-256 of a file in hexadecimal, or `None` if it is not a readable regular file. Blocks.
 pub fn file_sha256(file: &Path) -> Option<String> {
     let bytes = file.is_file().then(|| std::fs::read(file).ok())??;
     Some(hex::encode(digest(&SHA256, &bytes)))
@@ -55,16 +56,21 @@ pub fn file_sha256(file: &Path) -> Option<String> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum ReloadError {
+    /// The new configuration is invalid or cannot be applied. The text says why.
     #[error("reload refused; the old configuration stays in effect:\n{0}")]
     Refused(String),
+    /// The node is starting or stopping.
     #[error("the node is starting or stopping, and did not reload")]
     NotServing,
+    /// The queue of requests is full.
     #[error("too many reloads are waiting")]
     Busy,
+    /// No result arrived within [`TIMEOUT`]. The reload may still be applied.
     #[error("the reload did not finish in time; check the node's log")]
     Timeout,
 }
 
+/// What the sender of a request receives.
 pub type Outcome = Result<Report, ReloadError>;
 
 /// The requests of one node. `None` while it does not serve.

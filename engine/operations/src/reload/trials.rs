@@ -17,14 +17,16 @@ use ankusa_runtime::system::System;
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// The test of one store's new credentials. Dropping it ends the thread after its next attempt.
 pub struct Trial {
+    /// The new credentials, which take effect once the trial has passed.
     pub credentials: Credentials,
     results: Receiver<io::Result<()>>,
     /// `None` until the store has answered.
     pub latest: Option<io::Result<()>>,
 }
 
-/// By the key of the store.
+/// The running trials, by the configuration key of their store, such as `backup.store`.
 pub type Trials = BTreeMap<&'static str, Trial>;
 
 /// Starts a trial for each store whose credentials have changed, and gives `new` the old ones.
@@ -64,12 +66,13 @@ pub fn start(system: &System, old: &Config, new: &mut Config) -> Trials {
 }
 
 impl Trial {
-    /// Collects the results so far.
+    /// Collects the results so far, and returns whether the latest attempt succeeded.
     pub fn has_passed(&mut self) -> bool {
         self.latest = self.results.try_iter().last().or(self.latest.take());
         matches!(self.latest, Some(Ok(())))
     }
 
+    /// Tells the operator why the store with this configuration key still uses its old credentials.
     pub fn warning(&self, key: &str) -> String {
         let cause = match &self.latest {
             Some(Err(error)) => error.to_string(),

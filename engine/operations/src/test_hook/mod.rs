@@ -20,13 +20,15 @@ use self::transport::local_address;
 
 const DEFAULT_TYPE: &str = "ankusa.test";
 
+/// What the user has chosen for a test hook.
 pub struct Options {
     /// The body, in place of a small test event.
     pub data: Option<Vec<u8>>,
     /// The event id.
     pub key: Option<String>,
+    /// The event type. Without it, a source with `event_type` gets `ankusa.test`, unless the request has a type.
     pub event_type: Option<String>,
-    /// From [`header`].
+    /// Further headers, as [`header`] parses them.
     pub headers: Vec<(String, String)>,
 }
 
@@ -35,11 +37,17 @@ pub struct Options {
 #[schemars(rename = "TestHook")]
 #[serde(default)]
 pub struct Sent {
+    /// True if the status is 2xx and the hook was not put in quarantine.
     pub accepted: bool,
+    /// The tenant that owns the source.
     pub tenant: String,
+    /// The HTTP status of the response.
     pub status: u16,
+    /// The hook id. Null if the response has none.
     pub id: Option<String>,
+    /// The dedupe key of the test hook. Null if it has none.
     pub dedupe_key: Option<String>,
+    /// The body of the response.
     pub response: String,
     /// Whether the hook lacks the provider's signature, because the caller is not an admin.
     pub unsigned: bool,
@@ -51,12 +59,14 @@ pub struct Prepared {
     pub to: SocketAddr,
     /// The head, followed by the body.
     pub request: Vec<u8>,
+    /// The length of the body at the end of `request`.
     pub body_bytes: usize,
     /// For a batch, that of the first element.
     pub dedupe_key: Option<DedupeKey>,
 }
 
 impl Sent {
+    /// Interprets the status and the body of the response to a test hook.
     pub fn new(
         source: &SourceConfig,
         key: Option<DedupeKey>,
@@ -76,28 +86,39 @@ impl Sent {
     }
 }
 
+/// Why a test hook cannot be built or sent. The messages name the options of `ankusa send`.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
+    /// The request cannot be composed or signed as the source requires.
     #[error(transparent)]
     Sign(#[from] SignError),
+    /// An event type was given, but the source reads none.
     #[error("--type needs a source with an event_type setting")]
     NoEventType,
+    /// The event type is empty, is too long, or has a control character.
     #[error("--type must have 1 to 200 bytes and no control character")]
     InvalidType,
+    /// An event type was given together with a batch whose elements carry their own.
     #[error("--type cannot change a batch; write the types into the elements of --data")]
     TypeInBatch,
+    /// A key was given, but the source does not deduplicate.
     #[error("--key needs a source with a dedupe setting")]
     NoDedupe,
+    /// A key and a body were given, but the source's key is the hash of the body.
     #[error("this source's dedupe key is the hash of the body; use either --key or --data")]
     KeyIsBody,
+    /// A key was given together with a batch, whose elements carry their own.
     #[error("--key cannot change a batch; write the keys into the elements of --data")]
     KeyInBatch,
+    /// The header with this name has an invalid value.
     #[error("the value of the header {0} contains a control character")]
     Header(String),
+    /// The exchange with the ingest port at this address failed.
     #[error("cannot send to the node at {0}: {1}")]
     Transport(SocketAddr, io::Error),
 }
 
+/// Builds a signed test hook, posts it to the ingest port of this host, and waits for the response.
 pub fn send(config: &Config, source: &Source, args: &Options) -> Result<Sent, SendError> {
     let hook = prepare(config, source, args, true)?;
     let (status, response) = transport::send(config, hook.to, &hook.request)
@@ -105,7 +126,7 @@ pub fn send(config: &Config, source: &Source, args: &Options) -> Result<Sent, Se
     Ok(Sent::new(source, hook.dedupe_key, status, response))
 }
 
-/// Unless `is_signed`, nothing in the request is derived from the source's secret.
+/// Builds the request of a test hook. Unless `is_signed`, nothing in it is derived from the source's secret.
 pub fn prepare(
     config: &Config,
     source: &Source,

@@ -1,5 +1,9 @@
 //! The pull port: serves the queues of pull sinks in a subset of the SQS JSON protocol, on a thread
 //! of its own.
+//!
+//! A *pull sink* sends nothing. Its due deliveries are *offered* in a queue, from which a *consumer* receives them. A
+//! received message is *leased* to that consumer until it deletes the message or the lease ends. The hooks stay in
+//! their shards, so a delete is passed to the shard's core, where [`watch`] runs.
 
 mod actions;
 mod activity;
@@ -37,18 +41,24 @@ use crate::Services;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Why the pull port cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
+    /// The listener or its thread cannot be started.
     #[error("{0}")]
     Io(#[from] std::io::Error),
+    /// The file in `pull.tls.ca` cannot be read.
     #[error("pull.tls.ca: {0}")]
     ReadCa(std::io::Error),
+    /// That file has no valid certificates.
     #[error("pull.tls: {0}")]
     Ca(#[from] ankusa_net::client::PemError),
+    /// The client for the pull ports of other nodes cannot be built.
     #[error(transparent)]
     Client(#[from] reqwest::Error),
 }
 
+/// The state of the pull port, which its thread shares with the cores and the main thread.
 pub struct Port {
     config: Mutex<Arc<Config>>,
     queues: Arc<Queues>,
@@ -106,6 +116,7 @@ impl Port {
         futures_lite::future::or(activity::watch(self), sweep).await;
     }
 
+    /// Starts to answer requests. With `fleet.shared`, they are also passed to the other nodes.
     pub fn serve(&self, fleet: Option<&Arc<Fleet>>) {
         if let Some(fleet) = fleet.filter(|fleet| fleet.is_shared) {
             self.peers.join(fleet);
@@ -113,6 +124,7 @@ impl Port {
         self.is_serving.store(true, Ordering::SeqCst);
     }
 
+    /// Uses `config` for later requests. The listener keeps its address.
     pub fn reload(&self, config: &Arc<Config>) {
         *lock(&self.config) = Arc::clone(config);
     }

@@ -32,6 +32,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The seq of a hook that is not stored.
 const NO_SEQ: Seq = Seq(0);
 
+/// Delivers the hooks of one core under `wal.type: none`, in place of a shard.
 pub struct Direct {
     host: Rc<dyn Host>,
     hasher: Option<Rc<Hasher>>,
@@ -119,6 +120,7 @@ impl Direct {
         };
     }
 
+    /// The attempts in flight and the last failure of a sink on this core. `None` if there is no such sink.
     pub fn sink_state(&self, source: &str, sink: &str) -> Option<SinkState> {
         let settings = self.settings.borrow();
         let sinks = &settings.sinks.get(source.as_bytes())?.sinks;

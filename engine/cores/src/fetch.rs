@@ -22,16 +22,22 @@ const CONNECT_TIMEOUT_MS: u64 = 3_000;
 const REQUEST_TIMEOUT_MS: u64 = 8_000;
 const CONNECTIONS_MAX: usize = 8;
 
+/// Why a request to a provider has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
+    /// The URL cannot be parsed.
     #[error("invalid URL")]
     Url,
+    /// No permitted address or proxy was found for the URL.
     #[error(transparent)]
     Route(#[from] RouteError),
+    /// The connection or the HTTP exchange has failed.
     #[error(transparent)]
     Call(#[from] CallError),
+    /// A download got another status than 200.
     #[error("the server responded with {0}")]
     Status(http::StatusCode),
+    /// The body of a download was cut off or too large.
     #[error("the response is incomplete or larger than {DOWNLOAD_BYTES_MAX} bytes")]
     Truncated,
 }
@@ -44,6 +50,7 @@ pub struct Outbound {
 }
 
 impl Core {
+    /// Creates a client for this core that obeys `rules` and uses `proxy`. It connects only when it is used.
     pub fn outbound(&self, rules: EgressConfig, proxy: Option<ProxyConfig>) -> Outbound {
         let limits = ClientConfig {
             tls: self.outside.tls.clone(),
@@ -105,6 +112,8 @@ impl Outbound {
             .await
     }
 
+    /// Sends a request, and returns the response whatever its status is. If an address of the host cannot be
+    /// connected to, the next one is tried, up to three in total.
     pub async fn send(
         &self,
         method: http::Method,

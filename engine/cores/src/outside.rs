@@ -51,6 +51,7 @@ impl Core {
         self.sinks_of(&config, &config.catalog().in_file)
     }
 
+    /// Builds this core's sinks for `sources`, with a new HTTP client. The error is a message for the operator.
     pub fn sinks_of(&self, config: &Arc<Config>, sources: &[Source]) -> Result<CoreSinks, String> {
         let outside = &self.outside;
         let context = SinkContext {

@@ -25,8 +25,11 @@ impl ReloadNo {
 
 /// A configuration that a core has prepared but not yet applied.
 pub struct Prepared {
+    /// The new configuration.
     pub config: Arc<Config>,
+    /// Its sources, built for this core.
     pub sources: Rc<SourceTable>,
+    /// Its sinks, built for this core.
     pub sinks: Rc<CoreSinks>,
 }
 

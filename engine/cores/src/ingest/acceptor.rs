@@ -13,7 +13,9 @@ pub trait DirectDelivery {
 
 /// The methods are those of [`Commit`].
 pub enum Acceptor<D: Disk> {
+    /// The hook is committed to the core's home shard, and delivered later.
     Wal(Commit<D>),
+    /// The hook is not stored. Every sink that wants it must confirm it while the request waits.
     Sinks(Rc<dyn DirectDelivery>),
 }
 

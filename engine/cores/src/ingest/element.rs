@@ -17,6 +17,7 @@ use super::urls::Url;
 use super::{Source, fingerprint};
 use crate::ingest::pipeline::batch::{Divided, Hold, NotDivided, Origin, Whole};
 
+/// One part of a split request, with its position in that request. It becomes a hook of its own.
 pub struct Element {
     request: HookId,
     /// The id of the request, as text.
@@ -50,6 +51,7 @@ impl Element {
             })
     }
 
+    /// The body of the element's hook.
     pub fn body(&self) -> &Bytes {
         &self.piece.body
     }

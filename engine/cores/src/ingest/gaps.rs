@@ -17,17 +17,21 @@ pub const CLIENTS_MAX: usize = 4096;
 pub struct Clients {
     /// With the time of the first dropped request.
     pub dropped: BTreeMap<IpAddr, u64>,
+    /// The clients of verified requests. They are collected only while the node has dropped requests.
     pub verified: BTreeSet<IpAddr>,
 }
 
+/// The gaps that one core has noticed and not yet passed to the node's record.
 #[derive(Default)]
 pub struct CoreGaps {
     pub(super) node: Arc<Gaps>,
     new: RefCell<Record>,
+    /// The addresses from which the collector learns whether a dropped request came from a provider.
     pub clients: RefCell<Clients>,
 }
 
 impl CoreGaps {
+    /// Creates an empty collection, which [`CoreGaps::flush`] moves into `node`.
     pub fn of(node: &Arc<Gaps>) -> CoreGaps {
         CoreGaps {
             node: Arc::clone(node),

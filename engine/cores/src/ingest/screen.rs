@@ -27,6 +27,7 @@ const VALUE_BYTES: usize = 192;
 pub enum Screening {
     /// Store it as a hook.
     Store {
+        /// Whether the request was verified, or its source has no verification. It is stored with the hook.
         verification: Verification,
         /// The position of the secret that has verified it. `None` if the source has no verification.
         secret_index: Option<usize>,

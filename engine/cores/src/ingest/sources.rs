@@ -54,6 +54,7 @@ pub struct Source {
     pub archive: bool,
     /// Set if a sink may skip hooks.
     pub filters: Option<Filters>,
+    /// What all cores have seen of its traffic, from which `status` reports settings that do not fit.
     pub counts: std::sync::Arc<ankusa_config::counts::SourceCounts>,
     pub(super) endpoint: Endpoint,
     pub(super) limits: super::limits::SourceLimits,
@@ -127,6 +128,7 @@ impl Source {
         self.endpoint.config.routing.as_deref()
     }
 
+    /// The rule that divides a request into several hooks, if the source has `split`.
     pub fn split(&self) -> Option<&ankusa_config::split::Split> {
         self.routing()?.split.as_ref()
     }
@@ -193,6 +195,7 @@ impl SourceTable {
         SourceTable::of(config, &Sources::resolve(config), sink_no)
     }
 
+    /// Like [`SourceTable::build`], for sources that the caller has already resolved.
     pub fn of(
         config: &Config,
         sources: &Sources,

@@ -41,6 +41,7 @@ pub struct Counts {
 }
 
 impl Counts {
+    /// Counts a refused request. `is_marked` tells whether it had something that the source expects in a hook.
     pub fn refuse(&mut self, refusal: Refusal, is_marked: bool) {
         let add = |count: &mut u32, by| *count = count.saturating_add(by);
         add(&mut self.refused[refusal as usize], 1);
@@ -48,6 +49,7 @@ impl Counts {
         add(&mut self.marked[cause], is_marked.into());
     }
 
+    /// Adds every counter of `other`.
     pub fn add(&mut self, other: &Counts) {
         self.accepted += other.accepted;
         self.tests += other.tests;
@@ -69,6 +71,7 @@ impl Counts {
         counts.filter(|(_, count)| *count > 0)
     }
 
+    /// The number of refused requests with this cause, whoever sent them.
     pub fn refused(&self, cause: Cause) -> u64 {
         let of_cause = self.refusals().filter(|(r, _)| r.cause() == cause);
         of_cause.map(|(_, count)| count).sum()
@@ -87,6 +90,7 @@ impl Counts {
         }
     }
 
+    /// The accepted and the refused requests together. Quarantined requests are not included.
     pub fn requests(&self) -> u64 {
         self.accepted + self.refusals().map(|(_, count)| count).sum::<u64>()
     }
@@ -95,6 +99,7 @@ impl Counts {
 /// The requests to one source since the last collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Delta {
+    /// Every request of the period.
     pub all: Counts,
     /// The refused and quarantined requests after the last accepted request.
     pub trailing: Counts,
@@ -131,6 +136,7 @@ impl Delta {
 pub struct UnservedCounts([u64; UnservedReason::ALL.len()]);
 
 impl UnservedCounts {
+    /// Adds the count of each reason in `other`.
     pub fn add(&mut self, other: &UnservedCounts) {
         for (sum, count) in self.0.iter_mut().zip(other.0) {
             *sum += count;

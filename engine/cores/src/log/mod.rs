@@ -70,6 +70,7 @@ impl Intake {
         self.state().word()
     }
 
+    /// Whether the log is up, recovering or down. [`Intake::reason`] explains a state other than up.
     pub fn state(&self) -> LogState {
         self.status.state(&self.log)
     }

@@ -26,12 +26,16 @@ pub enum Phase {
 /// Why the node does not serve, if the reason has an error code and its own advice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
+    /// The log no longer has records that the store needs.
     Truncated,
+    /// The log is not the one that the store last used, because it was deleted and created again.
     Recreated,
+    /// Any other reason whose message says what to do, such as another process that has taken over the node's ID.
     Other,
 }
 
 impl Obstacle {
+    /// Classifies a refused recovery. `None` if the refusal has no advice of its own.
     pub fn of(refusal: &Refusal) -> Option<Obstacle> {
         match refusal {
             Refusal::Truncated { .. } => Some(Obstacle::Truncated),

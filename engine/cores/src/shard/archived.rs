@@ -9,6 +9,7 @@ const RUNS_MAX: usize = 1 << 14;
 /// A run expires with its oldest hook, so it must not grow for ever.
 const RUN_SEQS_MAX: u64 = 1 << 14;
 
+/// Consecutive seqs whose hooks were all sent to the archive.
 #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Run {
     seqs: Range<u64>,
@@ -25,6 +26,7 @@ pub struct ArchivedSeqs {
 }
 
 impl ArchivedSeqs {
+    /// Records that the hooks with these seqs were sent. None of them was received before `oldest_ms`.
     pub fn extend(&mut self, seqs: &[Seq], oldest_ms: u64) {
         for &Seq(seq) in seqs {
             // A scan can find older hooks after newer ones were sent.
@@ -70,6 +72,7 @@ impl ArchivedSeqs {
         }
     }
 
+    /// Whether the hook is known to have been sent. The archive may not have stored it yet.
     pub fn contains(&self, Seq(seq): Seq) -> bool {
         let at = self.runs.partition_point(|run| run.seqs.end <= seq);
         self.runs.get(at).is_some_and(|run| run.seqs.start <= seq)

@@ -36,6 +36,7 @@ impl HomeKeeper {
         HomeKeeper::on(System::REAL, home)
     }
 
+    /// Like [`HomeKeeper::new`], but `system` starts the writing threads, so that a simulation can control them.
     pub fn on(system: System, home: Home) -> HomeKeeper {
         HomeKeeper {
             system,

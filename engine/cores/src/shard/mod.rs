@@ -44,7 +44,9 @@ pub struct Shard<D: Disk> {
     pub segment_bytes: u64,
     /// By how much the hourly counts do not add up, by `tenant/source` and sink.
     pub differences: RefCell<Vec<((String, String), u64)>>,
+    /// The seqs that this shard has sent to the archive, so that a search need not read those hooks from the WAL.
     pub archived: RefCell<archived::ArchivedSeqs>,
+    /// What routing has found in the bodies of the newest hooks, so that the archive need not parse them again.
     pub body_scans: Rc<ankusa_routing::BodyScans>,
     listener: Rc<ShardListener<D>>,
     sink_users: sink_names::SinkUsers,

@@ -61,10 +61,13 @@ pub struct CoreObserver {
     /// The index in `sources` of each managed source that has received a request.
     managed: RefCell<BTreeMap<String, usize>>,
     last_failure_us: Cell<Option<u64>>,
+    /// The previous reading of the core's busy time. The next sweep computes the busy share from the difference.
     pub last_busy_us: Cell<(u64, u64)>,
     /// The latency of recently acknowledged hooks.
     pub acks: RefCell<RecentLatency>,
+    /// Detects a sweep that comes late, which means that the core has stalled.
     pub stalls: StallMeter,
+    /// Reports for how long this core really keeps its dedupe keys.
     pub dedupe_window: WindowMonitor,
 }
 

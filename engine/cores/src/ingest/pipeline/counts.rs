@@ -14,7 +14,9 @@ use crate::ingest::sources::Source;
 
 /// Hooks whose commit was confirmed. The store counts the same hooks independently.
 pub const ACKNOWLEDGED: u8 = tally::CALLER;
+/// Hooks that were not stored, because a committed hook had their dedupe key.
 pub const DUPLICATES: u8 = tally::CALLER + 1;
+/// Refused requests to a known source. [`Sender`] divides them further.
 pub const REFUSED: u8 = tally::CALLER + 2;
 /// A bit for each minute of the hour in which a verified request was refused. The node does not write this counter. A
 /// store can still have values that release 0.7.0 wrote, and the report shows those minutes as gaps.
@@ -23,15 +25,18 @@ pub const REFUSAL_MINUTES: u8 = tally::CALLER + 7;
 /// so no signature or credential, no dedupe key and no event type. `REFUSED_KEPT` counts those that
 /// `on_intake_down: keep` has stored nevertheless.
 pub const REFUSED_STRAY: u8 = tally::CALLER + 8;
+/// The refused requests that `on_intake_down: keep` has stored nevertheless.
 pub const REFUSED_KEPT: u8 = tally::CALLER + 9;
 /// The stray requests that have expired in quarantine.
 pub const EXPIRED_STRAY: u8 = tally::CALLER + 10;
+/// The time that one bit of [`REFUSAL_MINUTES`] stands for.
 pub const MINUTE_MS: u64 = 60_000;
 
 /// What is known about the sender of a refused request. The values are stored counters beside [`REFUSED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Sender {
+    /// The request has passed verification, and was refused for another reason.
     Verified = tally::CALLER + 4,
     /// The provider or a stranger.
     Unverified = tally::CALLER + 5,
@@ -51,6 +56,7 @@ pub enum Unverified {
     /// The HTTP server dropped it at a limit on connections or memory, or its handshake expired. A handshake is the
     /// PROXY protocol header or the TLS handshake before the first request.
     Dropped = 48,
+    /// Its handshake has failed for another reason than a limit of the server.
     FailedHandshake = 49,
     /// A dropped request whose client had recently sent a verified one.
     DroppedOfVerifiedClient = 50,

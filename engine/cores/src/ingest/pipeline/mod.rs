@@ -111,6 +111,7 @@ pub struct Ingest<D: Disk> {
     ready: ReadyProbe,
     congested: Box<dyn Fn() -> bool>,
     closing: Cell<bool>,
+    /// The optional parts, such as the rate limiter and the quarantine.
     pub services: Services<D>,
     /// This core's counts of accepted and refused requests, for `status`.
     pub traffic: Traffic,
@@ -139,6 +140,7 @@ pub struct Services<D: Disk> {
     pub hasher: Option<Rc<ankusa_runtime::hasher::Hasher>>,
     /// Keeps what routing has found in recent bodies, so that the archive need not parse them again.
     pub body_scans: Option<Rc<ankusa_routing::BodyScans>>,
+    /// The core's metrics, for the counts that do not pass through the [`Observer`].
     pub metrics: Option<Rc<ankusa_runtime::metrics::CoreMetrics>>,
     /// The dispatcher, which schedules the deliveries of the shard that takes this core's new hooks. It passes a sink's
     /// response to a waiting request.

@@ -19,14 +19,23 @@ const DECISION: &[u8] = b"decision";
 /// no mark of its source, and by `/decision` if it is a decision, which gets no 2xx.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry<'a> {
+    /// The hook's ID, which is the key of the row. A release keeps it.
     pub id: HookId,
+    /// When the request was received, in milliseconds since 1970.
     pub received_at_ms: u64,
+    /// The size of the body in bytes.
     pub size: u64,
+    /// The tenant that owns the source.
     pub tenant: &'a [u8],
+    /// The name of the source that received the request.
     pub source: &'a [u8],
+    /// The word for the reason why verification failed.
     pub reason: &'a [u8],
+    /// The hook was rescued from another node.
     pub is_copy: bool,
+    /// The request has nothing that its source expects in a hook, so it is probably not from the provider.
     pub is_stray: bool,
+    /// The provider waited for the consumer's answer to this request, and got no 2xx.
     pub is_decision: bool,
 }
 
@@ -41,6 +50,7 @@ impl<'a> Entry<'a> {
         !self.is_stray && !self.is_decision
     }
 
+    /// Encodes the value of the row. [`Entry::read`] decodes it.
     pub fn value(&self) -> Vec<u8> {
         let mut value = [self.received_at_ms, self.size]
             .map(u64::to_le_bytes)

@@ -26,13 +26,17 @@ pub(super) fn admit(bucket: &TokenBucket, now_ns: u64, config: &QuarantineConfig
 /// A number of hooks and their stored size.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
+    /// The number of quarantined hooks.
     pub hooks: u64,
+    /// The size of their records in the WAL, which includes the headers.
     pub bytes: u64,
 }
 
+/// How much of the quarantine each source uses.
 pub type UsageBySource = BTreeMap<SourceId, Usage>;
 
 impl Usage {
+    /// Adds the hooks and the bytes of `other`.
     pub fn add(&mut self, other: Usage) {
         self.hooks += other.hooks;
         self.bytes += other.bytes;

@@ -94,6 +94,8 @@ fn stored_bytes(envelope: &[u8]) -> u64 {
 }
 
 impl<D: Disk> Quarantine<D> {
+    /// Creates the quarantine of a core, and adds the hooks that `stores` already hold to the totals in `limits`.
+    /// `commit` and `log` belong to the core's home shard. `config` returns the configuration in effect.
     pub fn new(
         host: Rc<dyn Host>,
         commit: Commit<D>,
@@ -136,6 +138,7 @@ impl<D: Disk> Quarantine<D> {
         self.refresh().hooks != self.attributed.get()
     }
 
+    /// This core's usage by source. It is out of date while [`Quarantine::needs_scan`] is true.
     pub fn by_source(&self) -> UsageBySource {
         self.by_source.borrow().clone()
     }
@@ -363,6 +366,7 @@ impl<D: Disk> Quarantine<D> {
 }
 
 impl<D: Disk> Quarantine<D> {
+    /// Whether a release on this core is committing the hook at this moment.
     pub fn is_releasing(&self, id: HookId) -> bool {
         self.releasing.borrow().contains(&id)
     }

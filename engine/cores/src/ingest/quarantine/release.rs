@@ -15,21 +15,27 @@ use crate::ingest::{Ingest, Screening};
 /// Why a hook stays in quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReleased {
+    /// The hook still fails verification, cannot be read, or its source no longer exists.
     #[error("the hook does not pass verification")]
     Unverified,
+    /// An earlier release has no final result yet, so the caller should try again later.
     #[error("an earlier release of a hook has not finished yet")]
     InProgress,
+    /// This tenant has reached the limit on its undelivered hooks.
     #[error(
         "tenant {0} is at its max_queue or max_queue_bytes; raise the limit, or clear its waiting hooks and dead letters"
     )]
     Quota(String),
+    /// The commit was refused with this outcome.
     #[error("cannot commit a released hook: {}", .0.word())]
     Refused(Outcome),
 }
 
 /// A hook that has passed verification.
 pub struct Released {
+    /// Its tenant and its source.
     pub names: SourceId,
+    /// Whether it became one hook, was split into elements, or was a duplicate.
     pub form: ReleasedAs,
     /// Its id or, if it was split, those of its elements that were neither erased nor already stored.
     pub hooks: Vec<HookId>,

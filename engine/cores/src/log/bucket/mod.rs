@@ -40,6 +40,7 @@ pub use prefix::{Pass, ROOT};
 /// How often the bounds come from a listing, which costs as much as a write.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The warning about a bucket with versioning. The caller puts the name of the store before it.
 pub const VERSIONING_ADVICE: &str = "has versioning, so deleted objects are billed and slow down \
     listings. Check that a lifecycle rule expires old versions and delete markers";
 
@@ -234,6 +235,7 @@ impl BucketLog {
         }
     }
 
+    /// The configuration that was last passed to [`BucketLog::set_config`], or else the one at the start.
     pub fn config(&self) -> Arc<Config> {
         Arc::clone(&lock(&self.client.config))
     }
@@ -273,6 +275,7 @@ impl BucketLog {
         self.state().trim_fault.clone()
     }
 
+    /// Records why the log is not trimmed, for [`BucketLog::trim_fault`]. `None` clears the fault.
     pub fn set_trim_fault(&self, fault: Option<String>) {
         self.state().trim_fault = fault;
     }

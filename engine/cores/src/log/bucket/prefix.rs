@@ -42,7 +42,10 @@ pub struct Prefix {
 /// From where a trim lists. With soft delete, which no response reveals, a listing pays for the deleted objects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pass {
+    /// List from the oldest recorded floor. In a bucket, this skips the names that earlier trims have deleted.
     FromFloor,
+    /// List from the start, to find objects that were written late below the floor. A bucket with versioning is
+    /// still listed from the floor.
     Full,
 }
 

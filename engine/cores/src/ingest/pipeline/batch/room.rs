@@ -51,6 +51,7 @@ pub(super) fn fits(budget: &Budget, size: Amount) -> bool {
 
 /// One core's view of the room.
 pub struct Room {
+    /// The limits and measurements that all cores share.
     pub shared: Arc<Shared>,
     /// Set in `dual` mode.
     pub log: Option<Arc<NodeLog>>,

@@ -117,6 +117,7 @@ pub struct StartupIngest {
 }
 
 impl StartupIngest {
+    /// Prepares the sources of the configuration file. Requests are counted in `refusals`, and gaps added to `gaps`.
     pub fn new(config: &Config, refusals: Arc<StartupRefusals>, gaps: Arc<Gaps>) -> StartupIngest {
         StartupIngest {
             // No hook is stored, so the sinks need no numbers.

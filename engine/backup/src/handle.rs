@@ -54,6 +54,7 @@ pub enum Trigger {
 }
 
 impl Trigger {
+    /// Every trigger, in the order of its index in [`Shared::requested`].
     pub const ALL: [Trigger; 2] = [Trigger::Quarantine, Trigger::Admin];
 }
 
@@ -68,6 +69,7 @@ pub struct Coverage {
 }
 
 impl Coverage {
+    /// Whether the backup includes the hook that has this seq and was received at this time.
     pub fn includes(self, seq: Seq, received_at_ms: u64) -> bool {
         seq < self.next_seq && self.made_at_ms.is_none_or(|at_ms| received_at_ms <= at_ms)
     }
@@ -76,23 +78,29 @@ impl Coverage {
 /// [`Shared::copied_bytes`] at some time.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyMark {
+    /// When the counter was read.
     pub at: Instant,
+    /// The value of the counter. The difference between two marks gives the rate of the copy.
     pub bytes: u64,
 }
 
 /// A successful run.
 #[derive(Clone, Copy, Debug)]
 pub struct Completed {
+    /// The number of the run within this process.
     pub run: u64,
     /// The size of its backup, and [`Shared::copied_bytes`] at its end.
     pub bytes_whole: u64,
+    /// [`Shared::copied_bytes`] when the run ended.
     pub copied_bytes: u64,
 }
 
 /// The state of one backup store, shared with its worker thread.
 #[derive(Debug, Default)]
 pub struct Shared {
+    /// `backup.max_age_ms`: the age above which the newest backup is stale.
     pub max_age_ms: Option<u64>,
+    /// `backup.require_fresh`: the node is ready only while it has a backup that is not stale.
     pub require_fresh: bool,
     /// The destination of backups, for messages.
     pub place: String,
@@ -100,14 +108,17 @@ pub struct Shared {
     pub newest_ms: AtomicU64,
     /// The name of this process in the owner file of the prefix.
     pub writer: std::sync::OnceLock<String>,
+    /// The number of the newest backup. It is valid only if `newest_ms` is not 0.
     pub newest_number: AtomicU64,
     /// The numbers of runs that this process has begun and ended.
     pub begun: AtomicU64,
+    /// The number of runs that this process has ended, with or without success.
     pub ended: AtomicU64,
     /// The store has nothing from before this run. 0 while it has backups of an earlier process.
     pub oldest_run: AtomicU64,
     /// The intake log in this store has no records below this position.
     pub log_floor: AtomicU64,
+    /// Keeps the intake log from being trimmed past a position that the shards must read again.
     pub trim_limit: Mutex<TrimLimit>,
     /// The bytes that this process has read for uploads.
     pub copied_bytes: AtomicU64,
@@ -131,6 +142,7 @@ pub struct Shared {
     pub follows_own_incarnation: Arc<AtomicBool>,
     /// Makes the worker abort the running backup.
     pub is_given_up: AtomicBool,
+    /// The result of the last run that has ended.
     pub last: Mutex<LastRun>,
     /// Whether each [`Trigger`] has requested a backup that has not begun yet.
     pub requested: [AtomicBool; Trigger::ALL.len()],
@@ -157,6 +169,7 @@ impl Shared {
         self.is_hurried.store(true, Ordering::SeqCst);
     }
 
+    /// Reads [`Shared::copied_bytes`] together with the current time.
     pub fn mark(&self, system: &System) -> CopyMark {
         CopyMark {
             at: system.now(),
@@ -165,6 +178,7 @@ impl Shared {
     }
 }
 
+/// A message to the worker thread of one store. If it has a sender, the worker replies there when it has finished.
 pub enum BackupRequest {
     /// The node has started to serve, so the first backup is due.
     Begin,
@@ -182,6 +196,7 @@ pub enum BackupRequest {
 /// unless this is the handle of the secondary. The other methods cover both.
 #[derive(Clone, Debug)]
 pub struct Backups {
+    /// The state of this store, which its worker updates.
     pub shared: Arc<Shared>,
     /// The worker's queue, or `None` if backups are disabled.
     pub requests: Option<SyncSender<BackupRequest>>,
@@ -226,6 +241,7 @@ impl Backups {
         }
     }
 
+    /// The handle of `backup.secondary`, if that is configured and this is the handle of the primary.
     pub fn secondary(&self) -> Option<&Backups> {
         self.shared.secondary.as_ref()
     }
@@ -294,6 +310,7 @@ impl Backups {
         self.state(now_ms).word()
     }
 
+    /// Whether the node has a backup in any store, and whether the newest is within `backup.max_age_ms`.
     pub fn state(&self, now_ms: u64) -> BackupState {
         let newest = self.stores().filter_map(Backups::newest);
         let newest_ms = newest.map(|(_, at_ms)| at_ms).max().unwrap_or(0);

@@ -15,10 +15,12 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = "last-run.json";
 const BYTES_MAX: usize = 4096;
 
+/// The content of `last-run.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInfo {
     /// The process, as named in its manifests. Empty before the first backup of the prefix.
     writer: String,
+    /// `node.name` of the process.
     pub node_name: String,
     /// The topic or stream of the intake log.
     pub topic: Option<String>,

@@ -9,10 +9,12 @@ use ankusa_config::Config;
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_wal::disk::preflight::{FsTrust, judge_fs};
 
+/// Which of the node's directories are not durable, or would be lost with its host. The default reports nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Placement {
     /// The file system of the data directory, if a sync does not make data durable there.
     pub unsafe_fs: Option<&'static str>,
+    /// The archive is enabled, and its store would not survive the host.
     pub has_local_archive: bool,
     /// Backups are enabled, and no store of them would survive.
     pub has_only_local_backups: bool,

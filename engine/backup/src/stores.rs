@@ -15,15 +15,19 @@ use ankusa_runtime::system::System;
 /// One of the two backup stores, in the order of the `store` metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
+    /// `backup.store`, which every node with backups has.
     Primary,
+    /// `backup.secondary`, an optional store that gets its own backups.
     Secondary,
 }
 
 /// A backup store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
+    /// This configuration key is not set.
     #[error("{0} is not set")]
     Missing(&'static str),
+    /// The client of the store with this configuration key cannot be created.
     #[error("{0}: {1}")]
     Client(&'static str, io::Error),
 }
@@ -32,6 +36,7 @@ pub enum SetupError {
 #[derive(Debug, thiserror::Error)]
 #[error("backup_store_unavailable: cannot read {} ({place}): {cause}", role.key())]
 pub struct Unavailable {
+    /// Which of the two stores has failed.
     pub role: Role,
     place: String,
     cause: String,
@@ -39,19 +44,26 @@ pub struct Unavailable {
 
 /// An open backup store.
 pub struct Store {
+    /// Whether it is the primary or the secondary store.
     pub role: Role,
+    /// The client of the bucket or directory. Its calls block.
     pub objects: Arc<dyn BackupStore>,
 }
 
 /// The backup stores of a node, primary first, and what is needed to read them.
 pub struct Stores {
+    /// The open stores. A [`Found`] names its store by the index in this list.
     pub list: Vec<Store>,
+    /// Verifies the manifests of backups.
     pub key: SigningKey,
+    /// The names under which this node may have written backups.
     pub names: NodeNames,
+    /// Starts threads and tells the time, also in a simulation.
     pub system: System,
 }
 
 impl Role {
+    /// `primary` or `secondary`, for messages.
     pub fn name(self) -> &'static str {
         match self {
             Role::Primary => "primary",
@@ -69,6 +81,7 @@ impl Role {
 }
 
 impl Store {
+    /// Creates the client of one configured store. A simulation gets the simulator's store instead.
     pub fn open(system: &System, config: &Config, role: Role) -> Result<Store, SetupError> {
         if let Some(simulator) = system.simulator() {
             let objects = simulator.backup_store().into();
@@ -86,6 +99,7 @@ impl Store {
         })
     }
 
+    /// Makes the error for a failed request to this store, with the store's location.
     pub fn unavailable(&self, cause: &dyn std::error::Error) -> Unavailable {
         Unavailable {
             role: self.role,

@@ -32,10 +32,13 @@ const FILE: &str = "lost-periods.json";
 
 pub use ankusa_fleet_dedupe::MARGIN_MS;
 
+/// `lost-periods.json` could not be replaced durably.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {source}", .path.display())]
 pub struct WriteError {
+    /// The path of the file.
     pub path: PathBuf,
+    /// The error of the step that failed.
     pub source: io::Error,
 }
 
@@ -66,6 +69,7 @@ pub fn newest_quarantined_ms(state: &State) -> Option<u64> {
 /// The content of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LostPeriods {
+    /// The periods in which hooks may have been lost. Fleet dedupe accepts a resent event of these periods as new.
     pub periods: Periods,
     /// The loss since the node last started, if any.
     open: Option<OpenPeriod>,
@@ -73,6 +77,7 @@ pub struct LostPeriods {
     warning: Option<Warning>,
     /// The UUID of the store, once it has been compared with the one that Redis has for the node.
     compared_store: Option<String>,
+    /// Set if the store was restored from a backup whose release did not write quarantined hooks to the intake log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quarantine: Option<QuarantineLoss>,
     /// The number and start time of the backup from which the store was restored.

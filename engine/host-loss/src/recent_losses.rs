@@ -27,6 +27,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(100);
     Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
 )]
 #[serde(default)]
+#[expect(missing_docs, reason = "doc comments would change the API schema")]
 pub struct RecentLoss {
     pub only_quarantined: bool,
     /// Whether the node was quarantining hooks shortly before.
@@ -45,10 +46,12 @@ impl RecentLoss {
         self.at.saturating_add(MARGIN_MS)
     }
 
+    /// When `status` stops reporting the loss, a day after it was found.
     pub fn shown_until_ms(&self) -> u64 {
         self.at.saturating_add(WARNING_MS)
     }
 
+    /// The loss in the form that a problem has. `node` is the ID of the node that held the hooks.
     pub fn of_node(&self, node: &str) -> Loss {
         Loss {
             node: node.into(),
@@ -82,6 +85,8 @@ pub fn stored(state: &State) -> Vec<RecentLoss> {
         .unwrap_or_default()
 }
 
+/// The losses of the last day: those in the home shard of `core`, and those that this process has found.
+/// Only shard 0 stores them, so call this on core 0.
 pub fn of_core(core: &Core, losses: &Losses) -> Vec<RecentLoss> {
     let mut all = core
         .home()

@@ -240,6 +240,7 @@ fn within(set: &SeqSet, first: Seq, end: Seq) -> (Ranges, Ranges) {
     (inside, outside)
 }
 
+/// Formats inclusive ranges of seqs for a report. After the first 100, the ranges are only counted.
 pub fn ranges(ranges: &[(Seq, Seq)]) -> String {
     if ranges.is_empty() {
         return "none".into();

@@ -39,6 +39,7 @@ pub enum Choice {
 pub struct Request {
     /// The command, for the audit record.
     pub actor: &'static str,
+    /// Which backups may be used.
     pub choice: Choice,
     /// Restricts the restore to one store. The other is still read for its incarnation.
     pub only: Option<Role>,
@@ -53,7 +54,9 @@ pub type Progress<'a> = &'a mut (dyn FnMut(&str, u64, u64) + Send);
 
 /// A completed restore.
 pub struct Restored {
+    /// The manifest of the backup, and the metadata of the restored store.
     pub plan: Plan,
+    /// The store from which the backup was read.
     pub role: Role,
     /// The prefix that was read.
     pub place: String,
@@ -68,12 +71,16 @@ pub struct Restored {
 /// Why nothing was restored.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// A backup store cannot be opened with this configuration.
     #[error(transparent)]
     Setup(#[from] SetupError),
+    /// A store that may have the backup does not answer, or refuses access.
     #[error(transparent)]
     Unavailable(Unavailable),
+    /// The prefixes in the stores do not show which backups are this node's.
     #[error(transparent)]
     Ambiguous(#[from] Ambiguous),
+    /// Every backup of the node fails verification. The texts give the reasons for the first few.
     #[error(
         "no_valid_backup: this node has backups, but none passes verification: {}. Check \
          backup.signing_key. To start without the hooks in these backups, run `ankusa backup \
@@ -81,12 +88,14 @@ pub enum Error {
         .0.join("; ")
     )]
     NoneValid(Vec<String>),
+    /// The backup that was asked for fails verification, and no older one was tried. The texts give the reasons.
     #[error(
         "{}. List the other backups with `ankusa backup list`, and select one with `ankusa restore \
          --manifest ID --resume`",
         .0.join("; ")
     )]
     Rejected(Vec<String>),
+    /// The restore has failed for another reason, such as an error of the data directory.
     #[error(transparent)]
     Restore(#[from] RestoreError),
 }

@@ -71,6 +71,7 @@ pub struct Survey {
 }
 
 impl PrefixClient {
+    /// Starts the thread. The store is opened by the first call that needs it.
     pub fn start(system: &System) -> std::io::Result<PrefixClient> {
         Ok(PrefixClient {
             system: system.clone(),
@@ -214,6 +215,7 @@ impl Survey {
         self.is_known && self.supersedes(store) != Some(Superseded::OtherStore)
     }
 
+    /// The incarnation of the store that owns the prefix, or 0 if no owner is known.
     pub fn owner_incarnation(&self) -> u32 {
         self.owner.as_ref().map_or(0, |owner| owner.incarnation)
     }

@@ -21,6 +21,7 @@ use super::{REFRESH_INTERVAL, SLICE_ROWS};
 /// The quarantined hooks of one source.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
+#[expect(missing_docs, reason = "doc comments would change the API schema")]
 pub struct Quarantined {
     pub tenant: String,
     pub source: String,
@@ -28,14 +29,17 @@ pub struct Quarantined {
 }
 
 impl Quarantined {
+    /// The tenant and the source.
     pub fn names(&self) -> SourceId<&str> {
         SourceId::new(&*self.tenant, &*self.source)
     }
 
+    /// Whether the source exists as a managed source, one that was created through the admin API.
     pub fn is_managed(&self, config: &Config) -> bool {
         config.managed.get(&self.tenant, &self.source).is_some()
     }
 
+    /// Whether the source exists, and is defined in the configuration file.
     pub fn is_in_file(&self, config: &Config) -> bool {
         self.is_configured(config) && !config.is_managed(&self.tenant, &self.source)
     }

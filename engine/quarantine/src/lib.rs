@@ -200,7 +200,9 @@ fn expired(
 /// The order of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
+    /// By ascending hook ID, which begins with the time of receipt.
     OldestFirst,
+    /// By descending hook ID.
     NewestFirst,
 }
 

@@ -61,8 +61,11 @@ pub async fn pending_release(
 
 /// Releases the quarantined hooks of one shard, oldest first.
 pub struct Release {
+    /// The core that owns the shard. Its pipeline verifies and commits the hooks.
     pub core: Rc<Core>,
+    /// The IDs of erased hooks. An erased element of a batch is not stored again.
     pub erased: Arc<ErasedIds>,
+    /// The shard that holds the quarantined hooks. The released ones go to the core's home shard.
     pub shard: Rc<Shard<NodeDisk>>,
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Code, Listed, Problem, Severity, Subject};
 
+/// The open problem from which another one follows, directly or through a chain.
 #[derive(Clone, Debug)]
 pub struct Cause {
     /// The ID of a problem that follows from no other.
@@ -18,6 +19,7 @@ pub struct Cause {
 /// What the problems of a node can have in common.
 #[derive(Default)]
 pub struct Circumstances {
+    /// The intake log is in `backup.store`, so an outage of that store also affects the log.
     pub has_bucket_log: bool,
     /// `archive.store` and `backup.store` are in the same kind of service.
     pub has_one_store: bool,

@@ -5,6 +5,7 @@ use ankusa_runtime::gaps::Cause;
 /// Who has a problem. `status --only node` fails only for `Node`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
+    /// This node itself.
     Node,
     /// A source or its provider.
     Source,
@@ -15,6 +16,7 @@ pub enum Scope {
 }
 
 impl Scope {
+    /// The name of the scope in the admin API and in `status --only`.
     pub fn word(self) -> &'static str {
         match self {
             Scope::Node => "node",
@@ -53,29 +55,34 @@ pub(super) enum Alert {
 
 macro_rules! codes {
     ($($name:ident = $word:literal, $scope:ident, $alert:ident, $effect:ident $(($cause:ident))?;)+) => {
+        /// The kind of a problem. With the subject, it makes the problem's ID.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
-            $($name,)+
+            $(#[doc = concat!("The problem that users see as `", $word, "`.")] $name,)+
         }
 
         impl Code {
+            /// Every code, in the order of the table.
             pub const ALL: &[Code] = &[$(Code::$name,)+];
 
             #[cfg(test)]
             pub(super) const ALERTS: &[(Code, Alert)] = &[$((Code::$name, Alert::$alert),)+];
 
+            /// The code as users see it, for example in IDs and alerts.
             pub fn word(self) -> &'static str {
                 match self {
                     $(Code::$name => $word,)+
                 }
             }
 
+            /// What the problem means for the verdict of `ankusa report`.
             pub fn effect(self) -> Effect {
                 match self {
                     $(Code::$name => Effect::$effect $((Cause::$cause))?,)+
                 }
             }
 
+            /// Whether the node, a source, a sink or another node has the problem.
             pub fn scope(self) -> Scope {
                 match self {
                     $(Code::$name => Scope::$scope,)+

@@ -32,6 +32,7 @@ pub use subject::{Subject, is_in_name};
     schemars::JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "doc comments would change the API schema")]
 pub enum Severity {
     Error,
     // A command shows a severity that it does not know as a warning.
@@ -43,6 +44,7 @@ pub enum Severity {
 /// The acknowledged hooks that are or may be lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
+#[expect(missing_docs, reason = "doc comments would change the API schema")]
 pub struct Loss {
     /// The id of the node that held them.
     pub node: String,
@@ -53,13 +55,20 @@ pub struct Loss {
     pub only_quarantined: bool,
 }
 
+/// A condition that needs an operator, as one check has found it.
 #[derive(Clone, Debug)]
 pub struct Problem {
+    /// Whether it is an error or a warning.
     pub severity: Severity,
+    /// The kind of the problem.
     pub code: Code,
+    /// What it is about, such as one source or sink.
     pub subject: Subject,
+    /// What is wrong, for people. It is not part of the ID, so it may change while the problem stays open.
     pub message: String,
+    /// What the operator should do.
     pub advice: Advice,
+    /// The acknowledged hooks that may be lost, if the problem reports a loss.
     pub loss: Option<Loss>,
     /// Its ID in release 0.4.0, if that differs. An acknowledgement of either ID applies.
     pub former_id: Option<String>,
@@ -78,6 +87,7 @@ pub struct Problem {
 }
 
 impl Severity {
+    /// `Error` if the condition holds, and otherwise `Warning`.
     pub fn error_if(is_error: bool) -> Severity {
         if is_error {
             Severity::Error
@@ -92,6 +102,7 @@ impl Severity {
 pub struct CertificateProblem(pub std::sync::Arc<std::sync::Mutex<Option<Problem>>>);
 
 impl Problem {
+    /// Creates a problem that has no loss, count or cause.
     pub fn new(
         severity: Severity,
         code: Code,
@@ -116,6 +127,7 @@ impl Problem {
         }
     }
 
+    /// Like [`Problem::new`], for a condition in which hooks are refused, not delivered or not protected.
     pub fn error(
         code: Code,
         subject: Subject,
@@ -125,6 +137,7 @@ impl Problem {
         Problem::new(Severity::Error, code, subject, message, advice)
     }
 
+    /// Like [`Problem::new`], with the severity `Warning`.
     pub fn warning(
         code: Code,
         subject: Subject,
@@ -134,6 +147,7 @@ impl Problem {
         Problem::new(Severity::Warning, code, subject, message, advice)
     }
 
+    /// Adds the hooks that may be lost. Such a problem is never redundant beside its cause.
     pub fn with_loss(self, loss: Loss) -> Problem {
         Problem {
             loss: Some(loss),
@@ -141,10 +155,12 @@ impl Problem {
         }
     }
 
+    /// Sets the number of affected hooks, so that its growth causes another notification.
     pub fn with_count(self, count: u64) -> Problem {
         Problem { count, ..self }
     }
 
+    /// The ID by which the problem is acknowledged: `CODE:SUBJECT`, or only the code if the subject is the node.
     pub fn id(&self) -> String {
         match self.subject.name_in_id() {
             Some(name) => format!("{}:{name}", self.code.word()),

@@ -10,9 +10,12 @@ use super::{Code, Problem, Scope, Severity};
 /// Further problems with the same code and severity are listed after those of other codes.
 const LEADING_PER_CODE: usize = 3;
 
+/// A problem in a [`Set`], with its acknowledgement.
 #[derive(Clone, Debug)]
 pub struct Listed {
+    /// The problem as its check has reported it.
     pub problem: Problem,
+    /// When the operator's acknowledgement ends. `None` if there is no current one.
     pub acknowledged_until: Option<u64>,
 }
 
@@ -23,6 +26,7 @@ impl Listed {
     }
 }
 
+/// The problems that the checks have found for one caller, at most one for each ID.
 #[derive(Default)]
 pub struct Set {
     /// The tenants to which the caller is limited.
@@ -35,6 +39,8 @@ pub struct Set {
 }
 
 impl Set {
+    /// Creates an empty set. With `tenants`, it drops the problems that those tenants may not see. `acknowledged`
+    /// has the end of each current acknowledgement, by problem ID.
     pub fn new(tenants: Option<BTreeSet<String>>, acknowledged: BTreeMap<String, u64>) -> Set {
         Set {
             tenants,
@@ -78,6 +84,7 @@ impl Set {
         }
     }
 
+    /// The problems so far, in the order in which they were first reported.
     pub fn iter(&self) -> impl Iterator<Item = &Problem> {
         self.listed.iter().map(|listed| &listed.problem)
     }

@@ -6,16 +6,24 @@ use aws_lc_rs::digest::{SHA256, digest};
 /// The longest name in an ID.
 const NAME_BYTES_MAX: usize = 200;
 
+/// The thing that has a problem. Problems with one code and different subjects are acknowledged separately.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
+    /// This node as a whole.
     Node,
     /// A node of the fleet, by its ID.
     Peer(String),
+    /// A tenant, by its name.
     Tenant(String),
+    /// A source, by its tenant and name.
     Source(SourceId),
+    /// A sink, by its tenant, source and name.
     Sink(SinkId),
+    /// A sink of the node's lifecycle events, by its name.
     LifecycleSink(String),
+    /// A replay job, by its ID.
     Replay(String),
+    /// A TLS certificate, by its use, such as `ingest` or `intake`.
     Certificate(String),
     /// An outage, by its start in seconds since 1970.
     Outage(u64),
@@ -29,14 +37,17 @@ pub fn is_in_name(c: char) -> bool {
 }
 
 impl Subject {
+    /// The subject for a source. It copies the names.
     pub fn source(names: SourceId<&str>) -> Subject {
         Subject::Source(SourceId::owned(names.tenant, names.source))
     }
 
+    /// The subject for a sink. It copies the names.
     pub fn sink(names: SinkId<&str>) -> Subject {
         Subject::Sink(SinkId::owned(names.tenant, names.source, names.sink))
     }
 
+    /// The name of the variant as users see it, such as `lifecycle_sink`.
     pub fn kind(&self) -> &'static str {
         match self {
             Subject::Node => "node",
@@ -62,6 +73,7 @@ impl Subject {
         }
     }
 
+    /// The complete name, which an ID may shorten. `None` for the node.
     pub fn name(&self) -> Option<String> {
         match self {
             Subject::Node => None,

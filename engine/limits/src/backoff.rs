@@ -1,8 +1,11 @@
 //! Delays that double after each failure. Pure.
 
+/// The delays between retries. It has no state and no jitter: the caller counts the failures.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
+    /// The delay after the first failure.
     pub first_ms: u64,
+    /// The longest delay, at which the doubling stops.
     pub max_ms: u64,
 }
 

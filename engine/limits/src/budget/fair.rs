@@ -29,6 +29,7 @@ impl Signal {
         self.is_raised.load(SeqCst)
     }
 
+    /// Sets the signal and wakes the task that last polled it. Any thread may call this.
     pub fn raise(&self) {
         self.is_raised.store(true, SeqCst);
         self.waker.wake();
@@ -95,6 +96,7 @@ pub struct FairLease {
 }
 
 impl FairLease {
+    /// Creates a lease that holds nothing. `signal` is raised whenever a queued request of this lease is granted.
     pub fn new(budget: Arc<Budget>, signal: &Arc<Signal>) -> FairLease {
         FairLease {
             lease: Lease::new(budget),
@@ -147,6 +149,7 @@ impl FairLease {
         self.cancel();
     }
 
+    /// Gives back a started item. `bytes` must be the size that was passed to [`FairLease::start`].
     pub fn finish(&mut self, bytes: u64) {
         let item = Amount::new(1, bytes);
         self.started = self.started.minus(item);

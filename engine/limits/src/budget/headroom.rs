@@ -24,10 +24,13 @@ pub const HOOKS_MIN: u64 = 1000;
 /// Why work must pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
+    /// The free space of the data volume has fallen to the reserve.
     #[error("the remaining disk space is reserved for new hooks")]
     Disk,
+    /// The memory in use has reached [`PAUSE_PERCENT`] of its limit.
     #[error("the remaining memory is reserved for new hooks")]
     Memory,
+    /// The stored hooks have reached [`PAUSE_PERCENT`] of `wal.max_live_hooks`.
     #[error("the rest of wal.max_live_hooks is reserved for new hooks")]
     Hooks,
 }
@@ -79,16 +82,19 @@ impl State {
 }
 
 impl Headroom {
+    /// Sets the free disk space at which work pauses, and the size of a WAL segment.
     pub fn set_reserve(&self, reserve_bytes: u64, segment_bytes: u64) {
         let mut state = lock(&self.0);
         state.reserve_bytes = reserve_bytes;
         state.segment_bytes = segment_bytes;
     }
 
+    /// Replaces the last measurement of a shard's disk space.
     pub fn set_space(&self, shard: ShardId, space: ShardSpace) {
         lock(&self.0).shards.insert(shard, space);
     }
 
+    /// Replaces the last measurement of the memory. Before the first call, the memory counts as unlimited.
     pub fn set_memory(&self, used_bytes: u64, limit_bytes: u64) {
         lock(&self.0).memory_bytes =
             Some((limit_bytes / 100 * PAUSE_PERCENT).saturating_sub(used_bytes));
@@ -119,6 +125,7 @@ impl Headroom {
         lock(&self.0).disk_bytes()
     }
 
+    /// Fails unless work can write `bytes` and still leave more than the reserve free.
     pub fn check_disk(&self, bytes: u64) -> Result<(), Shortage> {
         lock(&self.0).check_disk(bytes)
     }
@@ -135,6 +142,7 @@ impl Headroom {
         lock(&self.0).memory_bytes.unwrap_or(u64::MAX)
     }
 
+    /// Fails unless work can allocate `bytes` and still stay below [`PAUSE_PERCENT`] of the memory limit.
     pub fn check_memory(&self, bytes: u64) -> Result<(), Shortage> {
         let fits = lock(&self.0).memory_bytes.is_none_or(|left| bytes < left);
         fits.then_some(()).ok_or(Shortage::Memory)

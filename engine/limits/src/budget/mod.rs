@@ -23,17 +23,22 @@ pub use headroom::{HOOKS_MIN, Headroom, PAUSE_PERCENT, RESERVE_SEGMENTS, Shortag
 /// A number of items and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
+    /// The number of items, such as hooks or delivery attempts.
     pub count: u64,
+    /// Their total size. A budget that limits only the number passes 0.
     pub bytes: u64,
 }
 
 impl Amount {
+    /// A limit that is never reached.
     pub const UNLIMITED: Amount = Amount::new(u64::MAX, u64::MAX);
 
+    /// An amount of `count` items that have `bytes` in total.
     pub const fn new(count: u64, bytes: u64) -> Amount {
         Amount { count, bytes }
     }
 
+    /// Adds both dimensions. It does not saturate, so do not add to [`Amount::UNLIMITED`].
     pub fn plus(self, other: Amount) -> Amount {
         Amount::new(self.count + other.count, self.bytes + other.bytes)
     }
@@ -67,6 +72,7 @@ impl Budget {
         }
     }
 
+    /// The current limit, which [`Budget::set_limit`] can change at any time.
     pub fn limit(&self) -> Amount {
         Amount::new(self.count.limit(), self.bytes.limit())
     }
@@ -77,6 +83,7 @@ impl Budget {
         self.bytes.set_limit(limit.bytes);
     }
 
+    /// What all holders use together. Other threads can change it while it is read.
     pub fn used(&self) -> Amount {
         Amount::new(self.count.used(), self.bytes.used())
     }
@@ -105,6 +112,7 @@ impl Budget {
         fits
     }
 
+    /// Returns units that were taken, and grants the waiting requests that now fit.
     pub fn give(&self, slot: usize, amount: Amount) {
         self.count.give(slot, amount.count);
         self.bytes.give(slot, amount.bytes);
@@ -121,6 +129,7 @@ pub struct Lease {
 }
 
 impl Lease {
+    /// Creates a lease that holds nothing yet.
     pub fn new(budget: Arc<Budget>) -> Lease {
         Lease {
             slot: budget.new_slot(),
@@ -129,6 +138,7 @@ impl Lease {
         }
     }
 
+    /// The budget from which the lease takes, for reading or changing its limit.
     pub fn budget(&self) -> &Budget {
         &self.budget
     }
@@ -142,6 +152,7 @@ impl Lease {
         fits
     }
 
+    /// Gives back `amount`, or all that the lease holds if that is less.
     pub fn give(&mut self, amount: Amount) {
         self.set(self.held.minus(amount));
     }
@@ -168,17 +179,25 @@ impl Drop for Lease {
 /// Names a budget. A sink is named by tenant, source and sink name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Resource {
+    /// The hooks that wait for their commit, within `queue.max_records` and `queue.max_bytes`.
     CommitQueue,
+    /// The hooks that the stores hold or are about to write, within `wal.max_live_hooks`.
     LiveHooks,
+    /// The dedupe keys in the shards' files, within `dedupe.max_keys`.
     DedupeRows,
+    /// The delivery attempts in flight to all sinks.
     Deliveries,
     /// The hooks that are kept as a mismatch. It has no limit of its own.
     Mismatches,
+    /// The undelivered hooks of this tenant, within its quota.
     TenantBacklog(Box<[u8]>),
     /// Its limit is the tenant's quota, of which mismatches may use half beside the backlog.
     TenantMismatches(Box<[u8]>),
+    /// The delivery attempts in flight for this tenant.
     TenantDeliveries(Box<[u8]>),
+    /// The delivery attempts in flight to this sink.
     SinkDeliveries([Box<[u8]>; 3]),
+    /// Those attempts in flight to this sink that are retries.
     SinkRetries([Box<[u8]>; 3]),
 }
 
@@ -187,6 +206,7 @@ pub enum Resource {
 pub struct Budgets {
     shards: usize,
     all: Mutex<HashMap<Resource, Arc<Budget>>>,
+    /// The free disk space and memory, for which background work asks before it takes any.
     pub headroom: Arc<headroom::Headroom>,
 }
 

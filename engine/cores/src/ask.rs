@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn question_is_over_when_every_core_answered_and_late_answers_go_nowhere() {
+    fn a_request_ends_when_every_core_has_answered_and_late_answers_are_dropped() {
         let asks = Asks::default();
         let no = asks.begin(2);
         let mut waiting = Box::pin(asks.all_answered(no));

@@ -1,7 +1,9 @@
 //! A core as the services see it: its clock and configuration, its shards, and its pipeline for requests.
 //!
-//! A core passes through four phases. It *opens* its shards, recovers, *serves* requests, and *stops*. Its *home* shard takes
-//! its new hooks. It has further shards only if the store was made on a host with more cores.
+//! A core passes through four phases. It *opens* its shards, recovers, *serves* requests, and *stops*. Its *home*
+//! shard takes its new hooks. It has further shards only if the store was made on a host with more cores.
+//!
+//! A [`Core`] never leaves its thread. Code on another core reaches it with [`Core::send`].
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,4 +1,8 @@
 //! Creates a core, moves it through its phases, and applies a reloaded configuration.
+//!
+//! The code that runs a core holds its only [`Control`]. Services get the [`Core`], which cannot do these things. The
+//! phases are, in order: opening the shards, recovery, serving and stopping. A reload is applied without a yield, so
+//! no task of the core sees half of it. Runs on the core's thread.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Deref;

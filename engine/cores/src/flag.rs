@@ -1,4 +1,6 @@
-//! A signal between the tasks of one core.
+//! A signal from one task of a core to another, such as the request to stop.
+//!
+//! It keeps only one waker, so at most one task may wait for it at a time. It cannot be shared between threads.
 
 use std::cell::{Cell, RefCell};
 

@@ -1,13 +1,18 @@
-//! Connects the storage engine to the sockets.
+//! Connects the storage engine to the sockets, on one thread for each core.
 //!
-//! [`ingest`] turns a request into a commit and a response. [`shard`] assembles a store, its committer and its
-//! dispatcher. [`log`] opens the node's intake log.
+//! A *core* is a thread with its own executor, listener and shards. A *shard* is a WAL with its committer, and with
+//! the dispatcher that schedules its deliveries. [`ingest`] turns a request into a commit and a response. [`shard`]
+//! assembles a shard. [`log`] opens the node's intake log, which has the second copy of each hook in `dual` mode.
 //!
-//! A *service*, such as the backups or the archive, sees a core through [`Core`], and cannot start, stop or reconfigure
-//! it. Only the code that runs the core has its [`Control`]. A core knows no service: each owns its state, keeps what belongs to
-//! one core in a [`PerCore`], and gets the handles of other services as arguments.
+//! A *service*, such as the backups or the archive, sees a core through [`Core`], and cannot start, stop or
+//! reconfigure it. Only the code that runs the core has its [`Control`]. A core knows no service. Each service owns
+//! its state, keeps what belongs to one core in a [`PerCore`], and gets the handles of other services as arguments.
 //!
-//! Everything runs on a core, except the threads of the log in a bucket.
+//! # Threads
+//!
+//! Another thread reaches a core by sending it a [`Message`], and [`ask`] also waits for the answers. [`NodeState`]
+//! has the limits that the cores share. Blocking work runs on other threads: the requests of the intake log's client,
+//! and the writes of the store's node-wide metadata.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 

@@ -1,4 +1,8 @@
 //! Messages between the cores and the main thread.
+//!
+//! Any thread sends a [`Message`] to a core through the *mesh*, the set of the cores' inboxes. An [`Event`] goes to
+//! the main thread, which starts, reloads and stops the node. A *claim* reserves a dedupe key for a hook, and is a
+//! message if another core owns that key.
 
 use std::net::SocketAddr;
 use std::rc::Rc;

@@ -1,4 +1,6 @@
-//! What the cores of one node share.
+//! The state that all cores of one node share. The main thread creates it before the cores start.
+//!
+//! It has only what the cores themselves need. A service, such as the backups, owns its state.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,4 +1,7 @@
-//! State of a service that belongs to one core.
+//! Lets a service keep a value on each core, behind a handle that any thread may hold.
+//!
+//! The values need not be `Send`. Each is created and used only on its own core, which the `Core` argument of
+//! [`PerCore::get`] ensures.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,7 +1,10 @@
 //! Numbers reloads, so that a core that finishes an abandoned reload late changes nothing.
 //!
-//! A core keeps a prepared configuration only if it belongs to the latest reload ([`Place`]). The main thread
-//! counts only answers to the current reload ([`Round`]). Pure.
+//! A reload has two steps. Every core *prepares* the new configuration, and only if all succeed does each *apply* it.
+//! The main thread can abandon a reload while a slow core is still preparing it, and then begin the next one.
+//!
+//! A core therefore keeps a prepared configuration only if it belongs to the latest reload ([`Place`]), and the main
+//! thread counts only the answers to the current reload ([`Round`]). Pure.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -131,7 +134,7 @@ mod tests {
     const SECOND: ReloadNo = ReloadNo(2);
 
     #[test]
-    fn late_core_of_an_abandoned_reload_is_neither_counted_nor_put_in_place() {
+    fn a_late_result_of_an_abandoned_reload_is_neither_counted_nor_kept() {
         let mut round = Round::new(SECOND, 2);
         round.answer(FIRST, 1, Ok(())).unwrap();
         round.answer(FIRST, 0, Err("cannot".into())).unwrap();
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_after_the_reload_was_given_up_is_dropped() {
+    fn a_configuration_prepared_for_an_abandoned_reload_is_dropped() {
         let place = Place::default();
         place.expect(FIRST);
         place.abandon(FIRST);

@@ -1,4 +1,8 @@
 //! Connects a core and its shards to the limits that the whole node shares.
+//!
+//! Limits such as `queue.max_bytes` and `wal.max_live_hooks` apply to all shards together, so that one busy shard can
+//! use the whole of them. [`NodeLimits`] is created once for the node. Each core attaches its shards to it on its own
+//! thread, when it has opened them.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,6 +1,9 @@
-//! Copies the current state of a core into its gauges, once per sweep.
+//! Copies the current state of a core and its shards into the core's gauges.
+//!
+//! Runs on that core in each *sweep*, its periodic task. A scrape of the metrics can then read the gauges from any
+//! thread, and they are about 100 ms old at most unless the core has stalled.
 
-use ankusa_cores::shard::{Shard, store_config};
+use ankusa_cores::shard::{BusyReading, Shard, store_config};
 use ankusa_delivery::dispatch::SinkGauges;
 use ankusa_net::server::Gauges;
 use ankusa_runtime::metrics::Metric;
@@ -69,9 +72,12 @@ pub(super) fn sample(core: &Running, server: Option<&Gauges>) {
     if observer.stalls.beat(now_us) {
         m.inc(Metric::CoreStalls);
     }
-    let (then_us, then_busy_us) = observer.last_busy_us.replace((now_us, busy_us));
-    let span_us = now_us.saturating_sub(then_us).max(1);
-    let share = busy_us.saturating_sub(then_busy_us) * 1000 / span_us;
+    let previous = observer.last_busy.replace(BusyReading {
+        at_us: now_us,
+        busy_us,
+    });
+    let span_us = now_us.saturating_sub(previous.at_us).max(1);
+    let share = busy_us.saturating_sub(previous.busy_us) * 1000 / span_us;
     m.set(Metric::CoreBusy, share.min(1000));
 }
 

@@ -1,4 +1,7 @@
 //! What must confirm a hook before it is acknowledged: the WAL, or the sinks under `wal.type: none`.
+//!
+//! The pipeline submits every hook to an [`Acceptor`], so its other steps are the same in both cases. Each core has
+//! one, and only that core uses it.
 
 use std::rc::Rc;
 
@@ -11,7 +14,7 @@ pub trait DirectDelivery {
     fn submit(self: Rc<Self>, item: Rc<dyn Item>, since_us: u64) -> Result<(), NotTaken>;
 }
 
-/// The methods are those of [`Commit`].
+/// Confirms a hook before it is acknowledged. Its methods behave like those of [`Commit`].
 pub enum Acceptor<D: Disk> {
     /// The hook is committed to the core's home shard, and delivered later.
     Wal(Commit<D>),

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_request_is_told_what_is_in_doubt() {
+    fn the_response_to_a_malformed_request_names_the_invalid_part() {
         let response = refusal(Refusal::Malformed(MalformedPart::ContentLength));
         assert_eq!(
             response.body(),

@@ -1,4 +1,6 @@
-//! Prepares a value of a request for the body of its response. Pure.
+//! Escapes or signs a value of a request that the response repeats, such as the challenge of a provider's handshake.
+//!
+//! The sender chooses the value, so it must not be able to change the structure of the response. Pure.
 
 use ankusa_config::Secret;
 use ankusa_net::server::{HeaderValue, Response};

@@ -1,5 +1,12 @@
-//! An element of a batch as a hook: its id, its dedupe key and its headers. Ingest, a release from quarantine
-//! and a replay all make them here.
+//! Makes a hook of one part of a split request: its ID, its dedupe key and its headers.
+//!
+//! A *batch* is a request that the source's `split` divides into *elements*. The invalid lines of a batch become one
+//! further hook, the *rest*. A batch that is not divided is stored *whole*. A *fingerprint* is a checksum of a body
+//! that is kept in the hook's ID, and tells a retry from another event with the same dedupe key.
+//!
+//! An element's ID is derived from the ID of its request, its position and its fingerprint. New requests, releases
+//! from quarantine and replays all make their elements here, so they agree on IDs and keys. Runs on the core that has
+//! the batch.
 
 use ankusa_config::split::Split;
 use ankusa_routing::Piece;
@@ -22,11 +29,11 @@ pub struct Element {
     request: HookId,
     /// The id of the request, as text.
     pub(super) batch: [u8; 36],
-    /// From 1.
+    /// The position of this element in its batch, counted from 1.
     number: usize,
-    /// Without the rest.
+    /// The number of elements in the batch, not counting the hook for its invalid lines.
     count: usize,
-    /// With the rest.
+    /// The number of hooks that the batch becomes, including the one for its invalid lines.
     hooks: usize,
     piece: Piece,
 }

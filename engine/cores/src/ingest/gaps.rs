@@ -1,4 +1,9 @@
-//! What one core has noticed for the node's record of gaps. `ankusa_health::gaps` collects it every second.
+//! Collects the *gaps* that one core has noticed: the periods in which an event may have been missed.
+//!
+//! A request that is dropped at a limit has no known source, and may be from a stranger. It becomes a gap only if its
+//! client also sends verified requests, so the addresses of both kinds of clients are kept.
+//!
+//! Runs on the request's core, where a lock is not needed. `ankusa_health::gaps` collects the result every second.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +20,7 @@ pub const CLIENTS_MAX: usize = 4096;
 /// The clients of requests that were dropped at a limit, and of verified requests.
 #[derive(Default)]
 pub struct Clients {
-    /// With the time of the first dropped request.
+    /// The clients of dropped requests, each with the time of its first one.
     pub dropped: BTreeMap<IpAddr, u64>,
     /// The clients of verified requests. They are collected only while the node has dropped requests.
     pub verified: BTreeSet<IpAddr>,

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_connection_names_is_hop_by_hop() {
+    fn headers_that_connection_lists_are_hop_by_hop() {
         let headers: [(&[u8], &[u8]); 4] = [
             (b"Connection", b"keep-alive"),
             (b"connection", b"X-Hop ,\tclose"),

@@ -1,4 +1,11 @@
-//! A verified request during its commit. The request's task and the committer share it as one allocation.
+//! A verified request during its commit, and the selection of its headers that is stored.
+//!
+//! The request's task and the shard's committer share one [`IngestItem`]. The committer encodes the hook from it, and
+//! *settles* it with a *verdict*, the result of the commit, which wakes the request's task.
+//!
+//! A *claim* reserves the hook's dedupe key during the commit. Once the hook is queued, the item ends that claim, so
+//! the claim is settled even if the client has disconnected. In `dual` mode, a hook is *carried* if one of its two
+//! copies has failed and the node keeps trying to make it. Runs on the request's core.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

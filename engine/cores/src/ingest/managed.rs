@@ -1,5 +1,8 @@
 //! The managed sources of one core. Each is built on its first request and then cached, so neither
 //! a change nor a reload rebuilds the others.
+//!
+//! A *managed* source is created through the admin API, and is not in the configuration file. A change invalidates
+//! its entry, and the next request builds it again. Only the owning core uses the cache.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

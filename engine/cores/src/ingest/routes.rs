@@ -1,4 +1,8 @@
 //! Chooses the group and the sinks of a new or released hook, and records the choice once the hook is committed.
+//!
+//! The source's `group_by` gives the *group*, within which an ordered sink keeps the order. Its filters give the
+//! *decision*, which says which sinks skip the hook. Nothing is counted before the commit, so a refused request
+//! leaves no trace in the filters' counts. Runs on the request's core, and yields while it reads a large body.
 
 use std::future::pending;
 use std::rc::Rc;

@@ -1,5 +1,8 @@
 //! Verifies a request to a source and answers handshakes, before anything is stored.
 //!
+//! A *handshake* is a request with which a provider validates the endpoint. It is never stored. The result is a
+//! [`Screening`], which has already applied the source's `on_verify_failure`, and which the caller carries out.
+//!
 //! Runs on a shard core, in the request's task.
 
 use std::rc::Rc;
@@ -134,7 +137,7 @@ impl Source {
         }
         let headers = |name: &str| Lookup::of(name, head.headers());
         let failure = self.verifier.begin(headers, host.wall_ms() / 1000).err();
-        // Such a timestamp can be valid when the body has arrived.
+        // A timestamp in the future can have become valid by the time the body has arrived.
         failure.filter(|reason| *reason != Reason::TimestampInFuture)
     }
 

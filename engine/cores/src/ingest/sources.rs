@@ -1,6 +1,9 @@
 //! The configured sources in the form that the pipeline uses, and the routing of a path to a source.
 //!
 //! Built per core at startup and on every reload, then shared read-only by that core's requests.
+//!
+//! A source is either in the configuration file, or *managed*, which means that it was created through the admin API.
+//! The file's sources take precedence. A *sub-path* is the part of a request's path after the source's own.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -180,7 +183,7 @@ pub struct SourceTable {
     /// For managed sources that choose their own certificate URLs.
     tenant_certificates: Rc<Certificates>,
     managed: OnceCell<ManagedTable>,
-    /// Those of `all`. Built for the first request to an unknown path.
+    /// The tokens and passwords of the sources in `all`. Built for the first request to an unknown path.
     pub(super) credentials: OnceCell<super::verify::index::CredentialIndex>,
     /// The sources of the configuration file, in its order.
     pub all: Vec<Rc<Source>>,

@@ -1,4 +1,8 @@
-//! The group of a new hook, and its place in a batch.
+//! The facts that only some hooks have. They are kept apart, so that an ordinary hook does not allocate them.
+//!
+//! A hook's *group* comes from `group_by`. An *element* is one part of a request that `split` has divided. A
+//! *decision* is a request whose provider waits for the consumer's answer. A *mismatch* has the dedupe key of another
+//! hook, but another body or URL. The tags belong to one request, on its core.
 
 use ankusa_routing::GroupKey;
 use ankusa_wal::format::filter_mark::FilterMark;

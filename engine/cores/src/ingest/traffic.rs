@@ -1,6 +1,11 @@
-//! Counts accepted and refused requests by source, and hooks for paths that no source has.
+//! Counts accepted and refused requests by source, and hooks for paths that no source has. `status` derives its
+//! warnings about a source from these counts.
 //!
-//! Each core counts for itself. `ankusa_health::traffic` periodically takes the counts of all cores.
+//! A refused request is *marked* if it has something that its source expects in a hook, such as a signature.
+//! Otherwise it is *stray*, and probably from a scanner. The *trailing* requests are those that were refused or
+//! quarantined since the last accepted one, and show that a source is still failing.
+//!
+//! Each core counts for itself. In a *collection*, `ankusa_health::traffic` takes and resets the counts of all cores.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,9 +31,10 @@ const PATH_BYTES_MAX: usize = 160;
 pub struct Counts {
     /// New hooks and duplicates.
     pub accepted: u64,
-    /// Those of them from `ankusa send`, which has the node's own secret.
+    /// The accepted requests that came from `ankusa send`. It has the node's own secret, so they do not show that the
+    /// provider's requests pass.
     pub tests: u64,
-    /// By [`Refusal`].
+    /// The refused requests, indexed by [`Refusal`].
     refused: [u32; Refusal::ALL.len()],
     /// The refused requests that look like a provider's and not like a scanner's, by [`Cause`].
     marked: [u32; Cause::ALL.len()],
@@ -36,7 +42,7 @@ pub struct Counts {
     strays_outside: u32,
     /// Requests that were put in quarantine, which are neither accepted nor refused.
     pub quarantined: u64,
-    /// Those of them that look like a provider's.
+    /// The quarantined requests that look like a provider's.
     pub quarantined_plausible: u64,
 }
 
@@ -221,7 +227,7 @@ impl Traffic {
         }
     }
 
-    /// Counts a 202.
+    /// Counts a request that was put in quarantine.
     pub(super) fn quarantined(&self, source: &Rc<Source>, is_plausible: bool) {
         self.not_accepted(source, |counts| {
             counts.quarantined += 1;

@@ -1,4 +1,8 @@
 //! Tells apart the copies of one event that a provider sends to several URLs of a source.
+//!
+//! The URLs of a source differ in their *sub-path*, the part after the source's own path, and in their query. The
+//! source's `UrlRule` decides which of those parts belong to the dedupe key, so that each copy is a hook of its own,
+//! and which are only compared with the first request. Runs on the request's core.
 
 use std::hash::Hasher as _;
 

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_are_read_line_by_line_and_unknown_ones_passed_over() {
+    fn commands_are_read_by_line_and_unknown_ones_are_ignored() {
         assert_eq!(Commands::parse(""), Commands::default());
         let commands =
             Commands::parse("down\nlatency_ms 5\nrecreate 2\nnonsense 1\nlose_from 3 10 1\n");

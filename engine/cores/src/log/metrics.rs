@@ -1,4 +1,7 @@
 //! Counts the events of the dual commit in a core's metrics.
+//!
+//! The *dual commit* writes each hook to the WAL and publishes it to the intake log. A *half* is one of those two
+//! copies, and it is *reconciled* when a later attempt makes it after a failure. Runs on the core of the metrics.
 
 use std::rc::Rc;
 

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_of_readiness() {
+    fn the_log_is_up_only_while_it_is_serving_verified_and_takes_hooks() {
         for verified in [true, false] {
             for takes_hooks in [true, false] {
                 let of = |phase| state(phase, verified, takes_hooks);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_news_once() {
+    fn setting_a_boot_reason_reports_only_a_change() {
         let status = Status::default();
         assert!(status.set_boot_reason(Some("a".into())));
         assert!(!status.set_boot_reason(Some("a".into())));

@@ -1,4 +1,8 @@
-//! The seqs that a shard has sent to the archive. Pure.
+//! Remembers which hooks a shard has sent to the archive, so that a search need not read them from the WAL.
+//!
+//! A *seq* is the number of a hook within its shard, and consecutive seqs are kept as one [`Run`]. The number of runs
+//! is limited. Forgetting a seq is safe, because the search then only reads that hook. Pure; it belongs to the
+//! shard's core.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,7 +21,7 @@ pub struct Run {
     pub oldest_ms: u64,
 }
 
-/// It can forget a seq, which only makes a search read that hook.
+/// The seqs that one shard has sent to the archive. The oldest runs are forgotten at a limit.
 #[derive(Default)]
 pub struct ArchivedSeqs {
     runs: VecDeque<Run>,

@@ -1,4 +1,8 @@
-//! Connects the ingest pipeline to a shard's history.
+//! Makes the callbacks with which the ingest pipeline writes to a shard's *history*, the record of what has happened
+//! to each hook.
+//!
+//! The history belongs to the shard's dispatcher. Through these callbacks, the pipeline reports arriving requests and
+//! the sinks that a filter has skipped, without knowing the dispatcher. Runs on the shard's core.
 
 use std::rc::Rc;
 

@@ -71,7 +71,8 @@ impl HomeKeeper {
         self.write(|home| home.change(|facts| facts.note_gave_up(gave_up)))
     }
 
-    /// Records that a backup was completed at `place`, for one of two stores. Each has a line of the value.
+    /// Records that a backup was completed at `place`. The metadata has one line of text for each of the two backup
+    /// stores, and `line` selects it. Blocks.
     pub fn note_backup_store(&self, line: usize, place: &str) -> Result<(), HomeError> {
         self.write(|home| {
             let recorded = home.facts().backed_up_to.clone().unwrap_or_default();

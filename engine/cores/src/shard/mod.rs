@@ -1,5 +1,10 @@
-//! Assembles one shard from its storage engine and its dispatcher, on the core that owns it. Also owns
-//! the metrics observer of a core and the writer of the store's node-wide metadata.
+//! Assembles one shard from its storage engine and its dispatcher, and derives their settings from the configuration.
+//!
+//! The *engine* makes hooks durable, in *groups* that share one sync. The *dispatcher* schedules their deliveries.
+//! This file connects the two: the engine announces each durable hook to the dispatcher, and the dispatcher's results
+//! are written with the engine's next group. A shard is used only on the core that has opened it.
+//!
+//! The submodules also have a core's metrics observer, and the writer of the store's node-wide metadata.
 
 pub(crate) mod archived;
 pub(crate) mod dedupe_files;
@@ -18,7 +23,6 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
-pub use crate::shard::observe::CoreObserver;
 use ankusa_commit::dual::CoreLog;
 use ankusa_commit::group::{GroupLimits, Listener, QueueLimits};
 use ankusa_commit::{Engine, EngineParts};
@@ -33,7 +37,7 @@ use ankusa_wal::state::{HOOKS_ADMITTED_MAX, NamesFull};
 use ankusa_wal::{Disk, Host, OpenError, Outcome, Seq, ShardId, SinkNo, StoreConfig};
 pub use archived::{ArchivedSeqs, Run};
 pub use dedupe_window::window_s;
-pub use observe::SWEEP;
+pub use observe::{BusyReading, CoreObserver, SWEEP};
 
 /// An open shard: its [`Engine`], to which it dereferences, and the deliveries of its hooks.
 pub struct Shard<D: Disk> {
@@ -42,7 +46,8 @@ pub struct Shard<D: Disk> {
     pub dispatch: Dispatch<StoreBacklog<D>>,
     /// The size of one segment.
     pub segment_bytes: u64,
-    /// By how much the hourly counts do not add up, by `tenant/source` and sink.
+    /// For each `tenant/source` and sink whose hourly counts did not add up at the last check, the difference.
+    /// `status` reports these.
     pub differences: RefCell<Vec<((String, String), u64)>>,
     /// The seqs that this shard has sent to the archive, so that a search need not read those hooks from the WAL.
     pub archived: RefCell<archived::ArchivedSeqs>,

@@ -1,6 +1,9 @@
-//! Records the events of the pipeline, the committer and the sweep in a core's metrics.
+//! Records the events of the ingest pipeline and the committer in a core's metrics, and logs failed verifications.
 //!
-//! Runs on the shard core that owns the metric cells.
+//! Anyone can cause those failures, so the log lines are rate-limited for each source and reason. The observer also
+//! keeps the state of the *sweep*, a task that runs on each core every 100 ms and updates its gauges.
+//!
+//! Runs on the core that owns the metrics.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -53,6 +56,15 @@ struct Counted {
     verify_sites: Arc<VerifySites>,
 }
 
+/// How long a core had been busy in total at some moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BusyReading {
+    /// The time of the reading, on the core's monotonic clock.
+    pub at_us: u64,
+    /// The core's busy time since its start.
+    pub busy_us: u64,
+}
+
 /// One core's observer.
 pub struct CoreObserver {
     /// The core's metric cells.
@@ -62,7 +74,7 @@ pub struct CoreObserver {
     managed: RefCell<BTreeMap<String, usize>>,
     last_failure_us: Cell<Option<u64>>,
     /// The previous reading of the core's busy time. The next sweep computes the busy share from the difference.
-    pub last_busy_us: Cell<(u64, u64)>,
+    pub last_busy: Cell<BusyReading>,
     /// The latency of recently acknowledged hooks.
     pub acks: RefCell<RecentLatency>,
     /// Detects a sweep that comes late, which means that the core has stalled.
@@ -86,7 +98,7 @@ impl CoreObserver {
             sources: RefCell::new(counted(registry, config)),
             managed: RefCell::default(),
             last_failure_us: Cell::new(None),
-            last_busy_us: Cell::new((0, 0)),
+            last_busy: Cell::default(),
             acks: RefCell::default(),
             stalls: StallMeter::new(SWEEP, STALL_TOLERANCE),
             dedupe_window: WindowMonitor::default(),
@@ -269,7 +281,7 @@ mod tests {
 
     /// An overload refusal counts as shed load both before and after the source is known.
     #[test]
-    fn load_is_shed_before_and_behind_the_source() {
+    fn an_overload_counts_as_shed_load_with_or_without_a_known_source() {
         let registry = Registry::new(MetricsConfig {
             cores: 1,
             sources: vec!["demo".into()],

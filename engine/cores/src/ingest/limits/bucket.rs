@@ -1,5 +1,7 @@
 //! The pair of token buckets behind a rate limit: one for hooks and one for bytes. Times are monotonic
 //! nanoseconds.
+//!
+//! A request must get its tokens from both buckets, or it takes none. The cores share the buckets without a lock.
 
 use ankusa_config::rate_limits::RateLimit;
 use ankusa_limits::budget::Amount;

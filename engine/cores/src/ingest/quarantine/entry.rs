@@ -1,4 +1,8 @@
 //! The stored form of a quarantined hook: its index entry and its envelope.
+//!
+//! The *index* is a table of the shard with one row for each quarantined hook, so that a listing reads no request.
+//! The *envelope* is the stored request. It also has the request line and the headers as they were received, so that
+//! a release can verify the request again. Both are stored formats. Pure.
 
 use ankusa_net::server::Request;
 use ankusa_runtime::names::SourceId;

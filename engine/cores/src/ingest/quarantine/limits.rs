@@ -1,5 +1,7 @@
-//! The node-wide rate and size limits of the quarantine. Only requests that failed verification
-//! touch this shared state.
+//! The node-wide limits of the quarantine: a rate for each source, a total size, and each tenant's share of that.
+//!
+//! Each core reports the usage of its own shards, and replaces its previous report when that changes. All cores share
+//! this state, but only requests that failed verification touch it, so its locks never delay a verified hook.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;

@@ -65,7 +65,7 @@ pub struct Quarantine<D: Disk> {
     buckets: RefCell<HashMap<Vec<u8>, Arc<TokenBucket>>>,
     /// This core's share in the totals of `limits`: stored hooks and those on their way to disk.
     counted: Cell<Usage>,
-    /// The same by source. Requests, releases and deletions change it at once; other changes need a scan.
+    /// This core's usage by source. Requests, releases and deletions change it at once; other changes need a scan.
     by_source: RefCell<UsageBySource>,
     /// The number of hooks in `by_source`.
     attributed: Cell<u64>,

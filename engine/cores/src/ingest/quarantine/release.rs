@@ -2,6 +2,8 @@
 //!
 //! The store ends the quarantined copy in the group that holds the accepted one, so a crash cannot
 //! leave both or neither in a shard.
+//!
+//! A *group* is the records that the WAL writes and syncs together. Runs on the core that has the hook.
 
 use ankusa_delivery::history::ReleasedAs;
 use ankusa_runtime::metrics::IngestOutcome as Outcome;
@@ -138,7 +140,8 @@ impl<D: Disk> Ingest<D> {
         match outcome {
             Some(Outcome::Committed) => Ok(released(form, hooks)),
             Some(Outcome::Duplicate) => Ok(released(ReleasedAs::Duplicate, hooks)),
-            // The local half is durable, and the reconciler completes the other one.
+            // The request failed, but the hook is in the WAL and has left the quarantine. The node keeps publishing
+            // it to the intake log, so it counts as released.
             _ if !is_quarantined() => Ok(released(form, hooks)),
             // A release is exempt from every limit in `rate_limits` except the backlog quota.
             Some(Outcome::RateLimited) => Err(NotReleased::Quota(

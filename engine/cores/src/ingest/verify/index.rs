@@ -1,4 +1,7 @@
 //! Finds whether a request has the token or password of any source, at a cost that does not grow with their number.
+//!
+//! This is asked only about a request to an unknown path: a known credential shows that it is a misdirected hook. The
+//! index never authorizes a request. Each core builds its own when it first needs one.
 
 use std::collections::HashSet;
 

@@ -137,7 +137,7 @@ fn stripe_header(secret: &str, ts: &str, body: &str) -> String {
 }
 
 #[test]
-fn window_holds_at_its_exact_edges() {
+fn the_timestamp_tolerance_includes_its_limits() {
     let v = stripe(&["s"]);
     let cases = [
         (-301i64, Err(Reason::TimestampTooOld)),
@@ -210,7 +210,7 @@ fn strange_timestamps_are_malformed() {
 }
 
 #[test]
-fn late_look_is_judged_by_the_receive_time() {
+fn a_timestamp_is_compared_with_the_given_time_of_receipt() {
     let v = stripe(&["s"]);
     let header = stripe_header("s", &NOW_S.to_string(), "{}");
     let headers = [("stripe-signature", header.as_str())];

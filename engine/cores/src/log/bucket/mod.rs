@@ -3,6 +3,10 @@
 //! Each node ID has a log of its own with one partition. An object holds consecutive records and is named
 //! after the position of the first. Objects are only created, never replaced, so the store decides between
 //! two writers and no clock is involved. Requests run on threads of their own.
+//!
+//! A *position* is the number of a record. The *head* is the position after the last record, and the *floor* is the
+//! first one that is kept. A *trim* raises the floor and deletes the objects below it. This file owns the state that
+//! the cores share, such as the queue of records and the last known head.
 
 mod format;
 mod prefix;
@@ -67,14 +71,15 @@ struct Client {
     store: Mutex<Arc<dyn BackupStore>>,
     /// Has the credentials of `store`.
     config: Mutex<Arc<Config>>,
-    /// To the thread that starts the others. A thread that a core starts would inherit its CPU.
+    /// Passes jobs to a thread that starts one thread for each. If a core started those threads, they would inherit
+    /// its CPU affinity.
     jobs: Sender<Job>,
     signers: Signers,
 }
 
 #[derive(Default)]
 struct State {
-    /// Each publisher limits its own records.
+    /// The records that wait for the writer. The queue has no limit, because each publisher limits its own records.
     queue: VecDeque<Queued>,
     /// The progress records that wait for hooks, at most one for each shard and publish timeout.
     progress: Vec<Queued>,
@@ -90,7 +95,8 @@ struct State {
     runs: u64,
     /// The position after the writer's last object, if it may continue there.
     next: Option<u64>,
-    /// The head never falls, so this process uses no position twice.
+    /// The first position and the head, as last known. The head is never lowered, so that this process uses no
+    /// position twice.
     bounds: Option<Bounds>,
     listed_at: Option<Instant>,
     /// Whether the head is from a listing after the last write.
@@ -154,7 +160,7 @@ fn start(job: Job) {
 }
 
 impl BucketLog {
-    /// Sends no request.
+    /// Creates the client of this node's log and starts its threads. It sends no request to the store.
     pub fn open(system: &System, config: &Config, intake: &IntakeConfig) -> io::Result<BucketLog> {
         let keys = Keys::derive(config.backup_signing_keys().map(Secret::expose));
         let (jobs, inbox) = channel::<Job>();
@@ -250,7 +256,7 @@ impl BucketLog {
             .or_else(|| state.write_error.clone())
     }
 
-    /// The blocking interface.
+    /// Gives direct access to the log's objects. Its methods block, so a core must not call them.
     pub fn prefix(&self) -> Prefix {
         Prefix {
             system: self.client.system.clone(),
@@ -319,7 +325,8 @@ impl BucketLog {
         Ok(())
     }
 
-    /// A running writer knows the head. Otherwise one read shows whether it has moved.
+    /// Finds the first position and the head, and avoids a listing if it can. A running writer knows the head.
+    /// Shortly after a listing, one read at the known head shows whether another process has appended.
     fn find_bounds(&self, prefix: &Prefix) -> Result<Bounds, AskError> {
         let is_first = self.state().bounds.is_none();
         let _listing = is_first.then(|| prefix.system.lock(&self.first_listing));

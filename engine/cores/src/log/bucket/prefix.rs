@@ -7,6 +7,10 @@
 //! | `state/floor-POSITION` | The highest of these is the first position that is kept |
 //! | `state/pin-INCARNATION` | A store of this incarnation reads the log and may have no backup yet |
 //! | `state/write-check` | Tests conditional writes |
+//!
+//! A *position* is the number of a record, and the *head* is the position after the last one. A *trim* first raises
+//! the *floor*, and only then deletes the objects below it. A *marker* is an object without records, which a writer
+//! creates at the head before it appends. A store's *incarnation* rises with each restore.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -20,7 +24,7 @@ use bytes::Bytes;
 
 use super::format::{HEADER_BYTES, Invalid, Keys, MARKER_BYTES, RECORDS_MAX};
 
-/// `=` is not valid in a node name.
+/// The folder of all logs in the store. `=` is not valid in a node name, so no node's backups have this prefix.
 pub const ROOT: &str = "intake=log";
 /// The start of every identity.
 pub(super) const IDENTITY: &str = "bucket-";
@@ -53,7 +57,7 @@ pub(super) fn path(position: u64) -> String {
     format!("records/{position:020}")
 }
 
-/// The limit leaves room to add to a position.
+/// Parses the 20 digits in a name. A huge number is ignored, so that adding to a position cannot overflow.
 fn number(digits: &str) -> Option<u64> {
     digits
         .parse()
@@ -271,7 +275,7 @@ impl Prefix {
         self.remove(&format!("state/pin-{incarnation:020}"))
     }
 
-    /// Not synced: the next trim deletes a file that returns.
+    /// Deletes an object without a sync. If a crash brings the file back, the next trim deletes it again.
     fn remove(&self, path: &str) -> Result<(), AskError> {
         self.removed(path, self.objects().0.remove(path))
     }
@@ -332,7 +336,8 @@ impl Prefix {
             if bounds.earliest == 0 && !is_full {
                 self.create(&format!("state/floor-{:020}", 0), ALIGNED)?;
             }
-            // False means a conflict with a write that may still fail.
+            // If another write of this floor is in progress, it may still fail. Nothing may be deleted before the
+            // floor is known to be stored.
             if !self.create(&format!("state/floor-{floor:020}"), ALIGNED)? {
                 return Err(AskError::Busy);
             }
@@ -369,7 +374,7 @@ impl Prefix {
             .map_err(no_thread)?
             .into_iter()
             .collect::<Result<(), _>>()?;
-        // Two stay, so that a concurrent listing finds one.
+        // The two newest floors are kept, so that a listing which runs during a trim still finds one.
         let old_floors = self.numbers("floor-")?.into_iter().rev().skip(2).rev();
         old_floors
             .map(|old| format!("state/floor-{old:020}"))

@@ -1,4 +1,17 @@
-//! Replays a range of the log, and reports the positions that it lacks. Blocking.
+//! Replays a range of the intake log in a bucket, and reports the positions that it lacks.
+//!
+//! Each object is named after the *position*, or number, of its first record. The *floor* is the first position that
+//! is kept, and a trim deletes the objects below it. A *marker* is an object without records, which a writer creates
+//! at the end of the log before it appends.
+//!
+//! A marker can hide deleted hooks, so the reader checks the floor whenever it finds one:
+//!
+//! 1. A slow writer lists the log, and finds that it ends at position 10.
+//! 2. Another writer stores hooks at position 10. A later trim raises the floor and deletes that object.
+//! 3. The slow writer creates its marker at position 10, because the name is free again.
+//! 4. A reader finds that marker. Without the check, it would conclude that position 10 never had a hook.
+//!
+//! Blocking; each replay runs on a thread of its own.
 
 use ankusa_intake::queue::header_names;
 use ankusa_intake::{AskError, Chunk, Chunker, Feed, From, ReplayRequest, gap_chunk};
@@ -144,7 +157,7 @@ impl Reader<'_> {
     }
 
     fn take(&mut self, loaded: Vec<(u64, Result<Bytes, Invalid>)>) -> Result<(), AskError> {
-        // Below the floor, a late marker can have the name of deleted hooks.
+        // A marker below the floor can have the name of an object whose hooks a trim has deleted; see the header.
         let has_marker = loaded
             .iter()
             .flat_map(|(_, body)| body)

@@ -1,7 +1,14 @@
-//! Appends the records of all cores, one object at a time. The thread exists only while there is work.
+//! Appends the records of all cores to the intake log in a bucket, one object at a time.
 //!
-//! A writer may create the name that follows its own last object. In every other case, such as after a
-//! collision or a write with an unknown outcome, it first creates a marker at the head.
+//! An object is named after the *position*, or number, of its first record, and is never replaced. A *collision*
+//! means that another process has created that name first. The *head* is the position after the log's last record.
+//!
+//! A writer may create the name that follows its own last object. In every other case, such as after a collision or a
+//! write with an unknown outcome, it first creates a *marker* at the head. That is an object without records, which
+//! no trim deletes, so that a writer which has fallen behind collides with it.
+//!
+//! A *progress record* has no hook, so it waits to share an object with hooks. A *probe* is a write that only
+//! confirms the head. Blocking; the writer's thread exists only while there is work.
 
 use std::collections::VecDeque;
 use std::time::Duration;

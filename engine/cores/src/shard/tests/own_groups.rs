@@ -35,7 +35,7 @@ fn again(n: u8, seq: Seq, sink: SinkNo) -> impl FnOnce(&mut GroupBuilder<SimDisk
 }
 
 #[test]
-fn a_group_of_the_callers_own_is_durable_as_one_and_its_hooks_are_delivered() {
+fn internal_group_is_durable_as_one_and_its_hooks_are_delivered() {
     let rig = rig();
     rig.run_ms(500);
     let seq = Seq(900_000_000);
@@ -54,7 +54,7 @@ fn a_group_of_the_callers_own_is_durable_as_one_and_its_hooks_are_delivered() {
 }
 
 #[test]
-fn a_fenced_group_of_the_callers_own_leaves_nothing_and_can_be_written_again_under_its_seq() {
+fn fenced_internal_group_leaves_nothing_and_can_be_written_again_under_its_seq() {
     let rig = rig();
     rig.run_ms(500);
     let seq = Seq(900_000_000);
@@ -77,7 +77,7 @@ fn a_fenced_group_of_the_callers_own_leaves_nothing_and_can_be_written_again_und
 }
 
 #[test]
-fn own_groups_and_hooks_take_turns_and_a_drain_waits_for_both() {
+fn internal_groups_and_hooks_take_turns_and_a_drain_waits_for_both() {
     let rig = rig();
     rig.run_ms(500);
     rig.syncs_meet(&[Fault::Hang]);
@@ -191,7 +191,7 @@ fn a_group_that_finds_nothing_to_write_writes_nothing() {
 
 /// A caller-built group must not wait for some other write, which takes up to a second on an idle shard.
 #[test]
-fn a_group_of_the_callers_own_goes_on_when_the_marks_whose_turn_it_was_have_not_moved() {
+fn internal_group_starts_when_watermark_is_unchanged() {
     let rig = rig();
     rig.run_ms(500);
     let write = |n| {

@@ -1,5 +1,8 @@
 //! Commits the elements of a batch window by window, and answers for all of them.
 //!
+//! A *batch* is a request that `split` has divided into *elements*, each of which becomes a hook. A *window* is the
+//! elements that are submitted together. The response is 2xx only if every element is committed or a duplicate.
+//!
 //! Runs on the core that received the request.
 
 use std::rc::Rc;

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_batch_keeps_its_like_whole_for_a_time_but_not_smaller_ones() {
+    fn after_a_late_batch_only_batches_of_its_size_stay_whole_for_a_time() {
         let large = Amount::new(100_000, 30_000_000);
         let small = Amount::new(700, 2_000_000);
         assert!(run(large, 100).estimate.time_us(large, 0) < ALLOWED_US);

@@ -1,4 +1,11 @@
-//! The room that a node with a WAL has for the elements of batches.
+//! Tells whether a node with a WAL has room for all elements of a large batch.
+//!
+//! A *batch* is a request that `split` divides into *elements*, each of which becomes a hook. The caller stores a
+//! large batch whole, as one hook, if its elements would use up the disk space, the memory or the limit on *live*
+//! hooks, those that the store still holds. The checks reserve nothing. They stay valid because only the one batch
+//! that has the *turn* may count on the free room.
+//!
+//! All cores share one [`Shared`], and each has its own [`Room`].
 
 use std::sync::{Arc, Mutex};
 

@@ -87,7 +87,7 @@ fn signature_that_does_not_cover_the_body_is_refused() {
 }
 
 #[test]
-fn reasons_are_the_words_of_the_contract() {
+fn failure_reasons_keep_their_public_names() {
     let words = Reason::ALL.map(Reason::as_str);
     assert_eq!(
         words,

@@ -2,6 +2,9 @@
 //! pinned during the copy, and limits the rate. Small copies run in parallel, and so do the files of a large
 //! one to a bucket, if the rate limit has been raised. With an ordered sink, all checkpoints are taken first.
 //! Blocking; runs on backup threads.
+//!
+//! A *pin* keeps the WAL from reusing a shard's segments. Each pin must be released, also after a failed copy, or the
+//! shard's disk use would only grow.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -1,4 +1,14 @@
 //! The state of the node's backups, and the handle through which any thread requests one.
+//!
+//! Each backup store has one [`Shared`], which its worker thread updates, and one queue of [`BackupRequest`]s. A
+//! *run* is one attempt at a backup, and runs are numbered from 1 in each process. The node's *prefix* is its folder
+//! in the store. A *seq* is the number of a hook within its shard.
+//!
+//! A run includes every hook that was acknowledged before it began. A caller that needs its change in a backup must
+//! therefore wait for the run after the one in progress, whose number [`Backups::now`] returns.
+//!
+//! At a shutdown the node takes a *final* backup, without the rate limit. [`Backups::last`] and [`Backups::last_on`]
+//! block until it ends. No other method waits for a store.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -89,7 +99,7 @@ pub struct CopyMark {
 pub struct Completed {
     /// The number of the run within this process.
     pub run: u64,
-    /// The size of its backup, and [`Shared::copied_bytes`] at its end.
+    /// The size of the whole backup, including the objects that it shares with earlier ones.
     pub bytes_whole: u64,
     /// [`Shared::copied_bytes`] when the run ended.
     pub copied_bytes: u64,
@@ -110,7 +120,7 @@ pub struct Shared {
     pub writer: std::sync::OnceLock<String>,
     /// The number of the newest backup. It is valid only if `newest_ms` is not 0.
     pub newest_number: AtomicU64,
-    /// The numbers of runs that this process has begun and ended.
+    /// The number of runs that this process has begun.
     pub begun: AtomicU64,
     /// The number of runs that this process has ended, with or without success.
     pub ended: AtomicU64,
@@ -233,7 +243,8 @@ impl Backups {
         for store in self.stores().filter(|store| store.is_on()) {
             let limit = config.backup.bytes_per_s;
             if store.shared.bytes_per_s.swap(limit, Ordering::Relaxed) != limit {
-                // Its mean rate no longer shows what limits it.
+                // The mean rate of the running backup was measured under the old limit. Forget its start, so that
+                // `status` does not judge the new limit by it.
                 *lock(&store.shared.running) = None;
             }
             let reloaded = store.shared.reloaded.lock();

@@ -1,9 +1,22 @@
-//! Takes backups of a running node, and restores an empty data directory.
+//! Takes the backups of a running node, and trims the intake log in the backup store behind them.
 //!
-//! Each backup store has its own worker thread, schedule and state, so one store never waits for the
-//! other. A core only takes a checkpoint and pins its segments (`pins`). Other threads read the
-//! state through [`Backups`]. The age of a backup counts from its start, because hooks acknowledged
-//! later may not be in it. The backup format is defined in `ankusa-recovery`.
+//! [`start`] starts the worker threads and returns [`Backups`], through which any thread requests a backup or reads
+//! their state. [`Stores`] opens the configured stores, also for a restore. [`Placement`] finds out whether they
+//! would survive the host. `ankusa-recovery` defines the backup format, and `ankusa-host-loss` restores a backup.
+//!
+//! # Terms
+//!
+//! - A *store* is the bucket or directory in `backup.store` or `backup.secondary`.
+//! - The node's *prefix* is its own folder in a store. An owner file there names the process that may write to it.
+//! - A *run* is one attempt at a backup. Runs are numbered within a process, and backups within a prefix.
+//!
+//! The age of a backup counts from its start, because hooks that are acknowledged later may not be in it.
+//!
+//! # Threads
+//!
+//! Each store has its own worker thread, schedule and state, so one store never waits for the other. A core only
+//! takes a checkpoint and *pins* its segments, which keeps the WAL from reusing them during the copy. One further
+//! thread updates the age metrics, and [`log_trim`] has its own.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 
@@ -13,16 +26,14 @@ mod handle;
 pub mod last_run;
 mod location;
 pub mod log_trim;
+pub(crate) mod pins;
 mod placement;
 pub mod stores;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod trim_limit;
 mod worker;
-
-pub(crate) mod pins;
-
-#[cfg(test)]
-mod tests;
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;

@@ -1,4 +1,7 @@
-//! Tells a restarted node from a copy of its data directory. Blocking.
+//! Computes a hash that tells a restarted node from a copy of its data directory.
+//!
+//! The hash covers the host's boot ID and the directory's device and inode, so it differs for a copy, on another
+//! host, and after a reboot. Blocking.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -1,4 +1,7 @@
-//! A core's part of a backup: it takes a checkpoint and pins the segments until they are copied.
+//! A core's part of a backup: it takes a checkpoint of a shard, and pins the segments until they are copied.
+//!
+//! A *pin* keeps the WAL from reusing the segments that a backup thread is reading. It stays on its core in [`Pins`],
+//! and the backup thread gets only its number, with which it later has the pin released.
 //!
 //! Runs on a shard core, in the maintenance task class.
 
@@ -49,7 +52,8 @@ pub(crate) fn ask(
             before(Rc::clone(&core), Rc::clone(&shard)).await;
         }
         let store = &shard.store;
-        // The last checkpoint has counts that no record has.
+        // An idle shard needs no new copy. A stopping core always gets one, because its last checkpoint has counts
+        // that no record has.
         let is_same = !core.is_stopping()
             && last >= Some(store.last_record_lsn())
             && store.applied_lsn() == store.durable_lsn()

@@ -17,7 +17,7 @@ fn backups(max_age_ms: Option<u64>, require_fresh: bool) -> (Backups, Receiver<B
 }
 
 #[test]
-fn word_follows_the_age_and_only_a_demand_makes_the_node_unready() {
+fn the_state_follows_the_age_and_only_require_fresh_makes_the_node_unready() {
     let off = Backups::off();
     assert_eq!((off.word(9_000), off.lets_serve(9_000)), ("off", true));
     let (strict, _inbox) = backups(Some(1_000), true);
@@ -38,7 +38,7 @@ fn word_follows_the_age_and_only_a_demand_makes_the_node_unready() {
 }
 
 #[test]
-fn order_names_a_run_that_begins_after_it_and_orders_are_bounded() {
+fn a_request_returns_the_next_run_and_a_full_queue_refuses_it() {
     let (some, inbox) = backups(None, false);
     assert_eq!(some.now(), Some(1));
     some.shared.begun.store(4, Ordering::SeqCst);

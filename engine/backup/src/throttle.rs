@@ -1,4 +1,7 @@
-//! Limits the rate and the time of a backup's copies. Blocking.
+//! Limits the rate at which a backup copies, and the time for which it may pin a shard's segments.
+//!
+//! The rate limit is `backup.bytes_per_s`, and is lifted when the node shuts down. The WAL cannot reuse *pinned*
+//! segments, so a copy to a slow store is aborted after [`PIN_TIMEOUT`]. Blocking; runs on the backup threads.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,15 @@
-//! Keeps a trim of the intake log from passing a position to which the shards rewind. A backup of the rewound offsets
-//! could otherwise not be restored. Pure.
+//! Keeps a trim of the intake log from deleting records that the shards must read again.
+//!
+//! A *trim* deletes the records below a position, the *floor*. Each shard stores an *offset*, the position up to
+//! which it has the log's records, and a restore replays the log from the offsets in its backup. A *rewind* lowers
+//! the offsets, because another process has written hooks to this node's log.
+//!
+//! A backup with rewound offsets cannot be restored if the log has been trimmed past them. Two rules prevent that:
+//!
+//! 1. After a rewind, no trim passes its position until a backup that began later has been taken into account.
+//! 2. A rewind during a trim stops at the floor of that trim.
+//!
+//! Pure. The trimming thread and core 0 share one value under a lock.
 
 #[derive(Debug, Default)]
 pub struct TrimLimit {
@@ -13,7 +23,7 @@ pub struct TrimLimit {
 }
 
 impl TrimLimit {
-    /// Returns the position to rewind to.
+    /// Begins a rewind, and returns its position. That is higher than `position` if a running trim deletes it.
     pub fn begin_rewind(&mut self, position: u64) -> u64 {
         let position = position.max(self.trimming);
         self.rewinds += 1;

@@ -1,11 +1,17 @@
-//! Monitors the intake log: its readiness (from memory, several times a second), its offsets (every second)
-//! and its topic settings (every ten seconds).
+//! Monitors the intake log of a running node, and makes the node unready while the log cannot protect its hooks.
 //!
-//! Invariants: a setting that turned bad makes the node unready with the finding, and a good answer
-//! makes it ready again; an answer that does not come changes nothing that was known of the topic.
-//! Another identity, or a head that went back, is told to [`NodeLog`](ankusa_commit::dual::NodeLog), which
-//! tells the shards. Runs on core 0, three tasks: one never waits for the log, one asks and waits, and
-//! one publishes probe records.
+//! Three tasks run on core 0, so that a request which hangs does not delay the other work:
+//!
+//! - `poll_status` copies the client's state to the metrics and the breaker every 100 ms. It never waits for the log.
+//! - `query_log` reads the log's first position and head every second, and checks the topic every ten seconds.
+//! - `probe` publishes a record without a hook when no hook can show that the log works again.
+//!
+//! The *head* is the position after the log's last record. The *breaker* refuses hooks after repeated failures to
+//! publish. A *carried* hook lacks one of its two copies, which the node keeps trying to make.
+//!
+//! A bad topic setting makes the node unready until a later check passes. A check that gets no answer changes
+//! nothing. If the log has another identity, or its head has moved back, it has lost records. The monitor reports
+//! that to [`NodeLog`](ankusa_commit::dual::NodeLog), which begins a new *epoch* and has the shards publish again.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -43,7 +49,7 @@ const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 /// Attempts to read the topic id after the log has lost records, before republishing without it.
 const IDENTITY_TRIES: u32 = 10;
 
-/// Starts the tasks.
+/// Starts the three tasks of the monitor. Call it once, on core 0.
 pub fn keep(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
     intake.log.will_ask();
     let (host, polling) = (core.host(), (Rc::clone(core), Arc::clone(intake)));
@@ -57,7 +63,7 @@ pub fn keep(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
     });
     let querying = (Rc::clone(core), Arc::clone(intake));
     host.start(TaskClass::Dispatch, async move {
-        question(&querying.0, &querying.1).await
+        query_log(&querying.0, &querying.1).await
     });
 }
 
@@ -182,7 +188,8 @@ async fn poll_status(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
     }
 }
 
-async fn question(core: &Rc<Core>, intake: &Arc<Intake>) {
+/// Asks the log for its bounds in every round, and for its identity and settings when those are due.
+async fn query_log(core: &Rc<Core>, intake: &Arc<Intake>) {
     let (mut round, mut lag) = (0, Lag::default());
     let mut unsure_rounds = 0;
     loop {
@@ -228,7 +235,7 @@ async fn question(core: &Rc<Core>, intake: &Arc<Intake>) {
                 .ok()
                 .map(|verified| verified.identity.clone());
             let needed = answer.as_ref().ok().map(|verified| verified.min_insync);
-            judge(core, intake, answer, epoch);
+            apply_topic_check(core, intake, answer, epoch);
             adopt_identity(core, identity).await;
             if let Some(needed) = needed
                 && let Some(in_sync) = intake.adapter.in_sync_replicas().await
@@ -392,7 +399,12 @@ fn is_refusing(readiness: Readiness) -> bool {
 
 /// Applies a check of the topic settings. Any finding makes the node unready; an unsafe one also
 /// stops acknowledgements.
-fn judge(core: &Rc<Core>, intake: &Arc<Intake>, answer: Result<Verified, AskError>, epoch: u64) {
+fn apply_topic_check(
+    core: &Rc<Core>,
+    intake: &Arc<Intake>,
+    answer: Result<Verified, AskError>,
+    epoch: u64,
+) {
     match answer {
         Ok(verified) => {
             handle_recreated_topic(core, intake, &verified.identity, epoch);

@@ -28,9 +28,9 @@ use serde::{Deserialize, Serialize};
 
 use super::recent_losses::RecentLoss;
 
-const FILE: &str = "lost-periods.json";
-
 pub use ankusa_fleet_dedupe::MARGIN_MS;
+
+const FILE: &str = "lost-periods.json";
 
 /// `lost-periods.json` could not be replaced durably.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,10 @@
 //! The losses that a node reports for a day after a restore or a repair.
 //!
-//! `lost-periods.json` is in no backup, so they are also a row of shard 0 and a part of the heartbeat. They
+//! A [`RecentLoss`] is a period in which acknowledged hooks may have been lost. It can concern all hooks or only the
+//! quarantined ones. Its times are milliseconds since 1970. A *planned replacement* restores the final backup of a
+//! clean stop, so it loses hooks only if the node has run again after that stop.
+//!
+//! `lost-periods.json` is in no backup, so the losses are also a row of shard 0 and a part of the heartbeat. They
 //! then stay visible if the node is lost again, stopped or retired. Runs on core 0.
 
 use std::collections::BTreeMap;
@@ -20,7 +24,8 @@ use super::lost_periods::MARGIN_MS;
 
 const KEY: &str = "restores";
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Until the first backup of a planned replacement, which can find a loss.
+/// The interval until a planned replacement has ended its first backup, which can show that another host has run
+/// before it.
 const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(
@@ -78,7 +83,7 @@ pub fn merge(all: impl IntoIterator<Item = RecentLoss>, now_ms: u64) -> Vec<Rece
     kinds.into_values().collect()
 }
 
-/// `state` is that of shard 0.
+/// Reads the losses that the node has stored. `state` must be that of shard 0.
 pub fn stored(state: &State) -> Vec<RecentLoss> {
     let row = state.table(table::DROPS).get(KEY.as_bytes());
     row.and_then(|row| serde_json::from_slice(row).ok())

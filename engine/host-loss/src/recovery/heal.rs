@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_back_and_what_did_not_is_named_seq_by_seq() {
+    fn the_report_lists_the_recovered_and_the_missing_seqs() {
         let mut healing = Healing::default();
         healing.lost.add(Seq(4), Seq(11));
         healing.lost.add_hook(Seq(40), HookId([1; 16]));

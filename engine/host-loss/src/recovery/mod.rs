@@ -1,12 +1,12 @@
-//! The engine's side of recovery: the node operations that [`ankusa_recovery::run`] needs.
+//! Connects [`ankusa_recovery::run`], which replays the intake log into the shards, to a node.
 //!
-//! [`ConfiguredSources`] supplies the current sinks of each source, `ankusa_storage::recover` recovers the shards, and
-//! `HomeKeeper` holds the node-wide facts. Recovery runs either at startup across the cores (`mesh`), or on a stopped store as
-//! `ankusa recover` , which first repairs damaged acknowledged frames (`heal`). Both use the
-//! same driver, adapter and per-shard code, and so does the simulation.
+//! A recovery runs at startup across the cores ([`mesh`]), or on a stopped store as `ankusa recover`, which first
+//! repairs damaged acknowledged data ([`heal`]). Both use the same driver, log client and code for each shard, and so
+//! does the simulation. This file builds their options from the configuration.
 //!
-//! The recovery crate defines the steps and their decision table, and `ankusa_commit::dual` does the
-//! publishing.
+//! [`ConfiguredSources`] supplies the current sinks of each source, `ankusa_storage::recover` recovers the shards,
+//! and `HomeKeeper` holds the store's node-wide metadata. `ankusa-recovery` defines the steps and their decision
+//! table, and `ankusa_commit::dual` does the publishing.
 
 pub mod current_sources;
 pub(crate) mod dry;

@@ -1,4 +1,7 @@
-//! Decides how many files of a backup are read at once.
+//! Decides how many files of a backup a restore reads at once.
+//!
+//! A directory is read one file at a time. A bucket is read in parallel, as far as the memory limit allows. Runs on
+//! the thread of the restore.
 
 use ankusa_config::{Config, memory};
 use ankusa_recovery::objects::BackupStore;

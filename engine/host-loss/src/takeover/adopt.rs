@@ -1,4 +1,10 @@
-//! The writes that a takeover makes in the shards of a serving node. Called on core 0.
+//! The writes that a serving node makes in its shards when another process has used its node ID.
+//!
+//! [`store`] *adopts* the hooks that the other process has published to the intake log, so that this node delivers
+//! them. It recognizes this process's own records by their writer ID. [`rewind`] lowers each shard's *offset*, the
+//! log position up to which it has all records, so that a later recovery reads the other process's records too.
+//!
+//! Called on core 0. Each shard is written on its own core.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,10 +1,11 @@
-//! Handles two live processes that use one `intake.node_id`.
+//! Handles two live processes that use one `intake.node_id`, such as a replacement and a host that was believed lost.
 //!
-//! The owner of the node's prefix in the primary backup store is the survivor. The other process
-//! stops acking and leaves a note there with the log position of its hooks (`ownership`). The
-//! survivor reads the log while it serves (`watch`) and stores the hooks it lacks (`adopt`).
+//! The node's *prefix* is its folder in the primary backup store, and an owner file there names one process. That
+//! process is the *survivor*, and the other is *superseded*. The superseded process stops acknowledging hooks, and
+//! leaves a *note* in the prefix with the log position of its hooks (`ownership`). The survivor reads the intake log
+//! while it serves (`watch`), and stores the hooks that it lacks (`adopt`).
 //!
-//! An unavailable backup store never stops acks. The tasks run on core 0.
+//! An unavailable backup store never stops acknowledgements. The tasks run on core 0.
 
 mod adopt;
 mod advice;

@@ -1,4 +1,14 @@
-//! Checks that this process owns its backup prefix, and steps down when it does not.
+//! Checks that this process still owns its backup prefix, and stops acknowledging hooks when it does not.
+//!
+//! The *prefix* is the node's folder in the backup store, and its owner file names the one process that may use the
+//! node ID. The owner is read every two seconds. When a replacement starts while this process still runs:
+//!
+//! 1. The replacement takes the prefix, and becomes the *survivor*.
+//! 2. This process finds that it is *superseded*. It refuses new hooks, and leaves a *note* in the prefix with the
+//!    position in the intake log from which the survivor may lack its hooks.
+//! 3. The survivor finds the note, reads the log from there, and deletes the note once a backup has the result.
+//!
+//! This file has both roles. An unavailable store alone never stops acknowledgements. Runs on core 0.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,8 +39,9 @@ struct Ownership {
     was_owner: bool,
     /// Whether the new owner of the prefix reads the same intake log.
     shares_log: bool,
-    /// Two heads of the log seen while this process was the owner, oldest first. A survivor may
-    /// lack the hooks from the first one on. It lags because two claims of the prefix can race.
+    /// Two heads of the log that were seen while this process was the owner, oldest first. A survivor may lack the
+    /// hooks from the first one on. The older head is used because two processes can claim the prefix at nearly the
+    /// same time, and both then believe for a moment that they own it.
     heads: [u64; 2],
     /// The log epoch of `heads`.
     epoch: u64,

@@ -2,6 +2,10 @@
 //!
 //! The blocking calls run on a thread of their own, because the backup worker can be busy with one
 //! backup for minutes.
+//!
+//! The *prefix* is the node's folder in the primary backup store. Its *owner* is the one process that may use the
+//! node ID, and any other is *superseded*. A *note* asks the owner to read the intake log again from a position. A
+//! store's *incarnation* rises with each restore.
 
 use std::error::Error;
 use std::sync::{Arc, Mutex};
@@ -107,7 +111,7 @@ impl PrefixClient {
         }
     }
 
-    /// See `last_run::register`.
+    /// Makes this node's ID known to other nodes if it has no backup yet; see [`last_run::register`].
     pub async fn register(&self, host: &dyn Host, config: Arc<Config>) -> Result<(), PrefixError> {
         let own = Arc::clone(&config);
         self.call(host, &config, move |folder, _| {

@@ -1,4 +1,8 @@
-//! Decides from the owner of the backup prefix whether this process is superseded. Pure.
+//! Decides whether this process is *superseded*, which means that another one has the right to its node ID.
+//!
+//! The decision compares this process's store with the owner file in the node's *prefix*, its folder in the backup
+//! store. A store is identified by its UUID, and each restore raises its *incarnation*. A plain copy of a data
+//! directory keeps both, so it is noticed only when it takes the prefix from a process that has owned it. Pure.
 
 use ankusa_recovery::backup::Owner;
 use ankusa_wal::data_dir::StoreFacts;

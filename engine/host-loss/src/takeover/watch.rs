@@ -1,7 +1,11 @@
-//! Reads the intake log while the node serves, to find hooks that another process acked.
+//! Reads the intake log while the node serves, to find hooks that another process with this node ID has acknowledged.
 //!
-//! While another process is suspected, every record is read and shard offsets stay below the first
-//! unread one, so a crash or a backup skips nothing. Otherwise only a periodic sample is read.
+//! While another process is suspected, the watch is *active* and reads every record. Each shard's *offset*, the
+//! position after which a recovery would begin, then stays below the first unread record, so that a crash or a backup
+//! skips nothing. Otherwise only a sample of the newest records is read every 30 seconds. If the sample has another
+//! process's hooks, the watch becomes active and lowers the offsets again.
+//!
+//! The log's *epoch* changes when it has lost records, and earlier positions then mean nothing. Runs on core 0.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,4 +1,7 @@
 //! Counts the quarantined hooks of each source, and describes those whose source is not configured.
+//!
+//! The counts come from a scan of each shard's quarantine table, which yields after every slice of rows. They also
+//! give each tenant's share of the quarantine. Each core counts its own shards, and [`of_node`] adds them up.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -55,7 +58,8 @@ pub async fn of_core(core: Rc<Core>) -> Vec<Quarantined> {
     hooks(scan(&core).await)
 }
 
-/// The same, including the hooks that are being written. It usually needs no scan.
+/// Like [`of_core`], but includes the hooks that are being written. It scans only if the core's running counts are
+/// out of date.
 pub async fn estimate(core: Rc<Core>) -> Vec<Quarantined> {
     match core.quarantine().filter(|own| !own.needs_scan()) {
         Some(own) => hooks(own.by_source()),

@@ -1,4 +1,18 @@
-//! Lists, purges, expires and releases the quarantined hooks of a core's shards.
+//! Lists, purges, expires and releases quarantined hooks.
+//!
+//! A source with `on_verify_failure: quarantine` stores the requests that fail verification, and does not deliver
+//! them. [`Quarantine`], in `ankusa-cores`, writes them. This crate does what follows:
+//!
+//! - [`start`] creates a core's quarantine, and the tasks that update its metrics and delete expired hooks.
+//! - [`scan`] lists the hooks of a shard from its *index*, a table with one row for each quarantined hook.
+//! - [`Release`] verifies hooks again, and commits those that now pass.
+//! - [`by_source`] counts the hooks of each source, and [`unprotected`] those that no backup includes.
+//!
+//! A hook for which the provider may have got a 2xx will not be sent again, so it never expires before the others. A
+//! *stray* request has nothing that its source expects in a hook. The expiry of any other adds a *gap*, a period in
+//! which an event may have been missed.
+//!
+//! Everything runs on the core that owns the shard. A scan yields after each slice of rows, so that requests go on.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 

@@ -1,4 +1,9 @@
-//! The replay job of kind `quarantine`. Its cursor is the id of the last hook that it has handled.
+//! The replay job of kind `quarantine`, which *releases* hooks: it verifies them again with the current settings of
+//! their source, and commits those that pass. The others stay in quarantine.
+//!
+//! The job runs in *steps* of a few hooks, oldest first, and ignores the hooks that arrived after it started. Its
+//! *cursor* is the ID of the last hook that it has handled. The cursor never passes a hook whose commit has failed,
+//! so the next step tries that hook again. Runs on the core that owns the shard.
 
 use std::error::Error;
 use std::rc::Rc;
@@ -137,7 +142,8 @@ impl Release {
             step.is_end = self.next_ids(&page, &step.cursor).await.is_empty();
         }
         if !page.dry_run {
-            // Needed for a duplicate, a batch, and a hook that moved to the core's home shard.
+            // A commit ends the quarantined copy only if it stores the same hook in the same shard. A duplicate, a
+            // batch, and a hook that moved to the core's home shard must be deleted here.
             let ids = Vec::from_iter(released.iter().map(|(id, _)| *id));
             (super::delete(&self.core, &self.shard, &ids, End::Moved).await)
                 .map_err(|_| NotReleased::Refused(IngestOutcome::StoreUnavailable))?;

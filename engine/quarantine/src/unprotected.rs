@@ -1,9 +1,11 @@
 //! Counts the quarantined hooks that no backup includes, and requests a backup for new ones.
 //!
 //! In `disk` mode, a backup is their only second copy. In `dual` mode, they are not published again if the intake log
-//! loses them. The count compares the seq of each with the end of
-//! the newest backups, so it needs no stored state and is the same after a restart. A rescued hook does
-//! not count, because the other node's backup has it until this node's does.
+//! loses them.
+//!
+//! The count compares each hook's *seq*, its number within the shard, with the end of the newest backups. It
+//! therefore needs no stored state, and is the same after a restart. A hook that was rescued from another node does
+//! not count, because that node's backup has it until this node's does. Each core scans its own shards.
 
 use std::collections::HashMap;
 use std::rc::Rc;

@@ -1,4 +1,8 @@
-//! The kinds of problems. To add one, add a row to the table.
+//! The table of all kinds of problems. To add one, add a row.
+//!
+//! A row has the variant of [`Code`], the word that users see, the [`Scope`], the alert rule that fires for it, and
+//! its [`Effect`] on the verdict of `ankusa report`. Acknowledgements and alert rules contain the words, so those
+//! must not change. A *gap* is a period in which an event may have been missed.
 
 use ankusa_runtime::gaps::Cause;
 

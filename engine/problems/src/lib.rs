@@ -1,5 +1,10 @@
-//! A problem is a condition that needs an operator. It is identified by its code and its subject; its
-//! text is only for people. The checks in `ankusa_admin::status` report all problems into one [`Set`].
+//! Describes the conditions that need an operator, for `ankusa status`, the alerts and the notifications.
+//!
+//! A [`Problem`] is identified by its [`Code`] and its [`Subject`]. Its text is only for people. Checks in other
+//! crates find the problems, and `ankusa_admin::status` collects them in one [`Set`], which applies the operator's
+//! acknowledgements and sorts them. [`causes`] then links each problem to the one from which it follows.
+//!
+//! This crate runs no check and does no I/O, so any thread can use it.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 

@@ -1,5 +1,8 @@
-//! Limits that the shards of a node share, the [`budget`]s, and limits on how often something repeats: [`Backoff`] for
-//! retries, and [`log_limited!`] for log messages.
+//! Limits that the shards of a node share, and limits on how often something repeats.
+//!
+//! - A [`budget::Budget`] limits a number of items and their bytes across all shards, such as the queued hooks.
+//! - [`budget::Headroom`] pauses background work before the disk or the memory is so full that hooks are refused.
+//! - [`Backoff`] computes the delays between retries, and [`log_limited!`] limits the rate of a log message.
 //!
 //! Everything here runs on any thread, and does no I/O.
 

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn place_speaks_once_per_interval_and_says_how_often_it_was_silent() {
+    fn a_site_logs_once_per_interval_and_counts_the_suppressed_messages() {
         let (site, interval) = (Site::new(), Duration::from_secs(10));
         assert_eq!(site.admit_at(0, interval), Some(None));
         for now_ms in [0, 1, 5_000, 9_999] {

@@ -4,6 +4,9 @@
 //! shard that has less than an equal share joins a queue, and freed units go to the queue first.
 //! They are granted directly, so a stalled shard does not block the waiters behind it. Once the
 //! shares are equal the queue is empty, and no lock is taken.
+//!
+//! A *budget* is a limit that all shards share, and a *lease* is the part of it that one shard holds. Each lease
+//! belongs to one core. Any thread that frees units can grant a queued request, and then raises that core's signal.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;

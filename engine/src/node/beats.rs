@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn core_without_a_beat_is_named_and_one_that_beats_is_not() {
+    fn only_a_core_without_a_recent_heartbeat_is_reported() {
         let start = Instant::now().checked_sub(Duration::from_secs(60));
         let beats = Beats {
             start: start.unwrap_or_else(Instant::now),

@@ -1,5 +1,9 @@
 //! The steps of a shutdown during which the node still serves: it copies ahead for the final backup, and it
 //! drains, so that a load balancer can remove it without failed requests. Runs on the main thread.
+//!
+//! To *copy ahead* is to upload what the open shards have so far, so that little remains for the final backup. It is
+//! repeated in *rounds*. During the *drain*, `/ready` fails but hooks are still accepted. A socket is *kept* if
+//! systemd holds it for the next process, and providers' connections then wait instead of being refused.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -90,7 +94,8 @@ impl Node<'_> {
         may_continue.then(|| self.state.system().now() - began)
     }
 
-    /// Only its changes have a meaning, because a backup omits finished segments.
+    /// The bytes written to the WAL minus those copied. Only the changes of this number have a meaning, because a
+    /// backup omits finished segments.
     fn uncopied_bytes(&self) -> i64 {
         let appended = self.registry.total(Metric::StoreAppendedBytes, 0);
         appended as i64

@@ -1,7 +1,8 @@
-//! Decides whether to give up a final backup before its timeout. Runs on the main thread.
+//! Decides whether to give up the final backup of a shutdown before its timeout. Runs on the main thread.
 //!
-//! On a kept socket, providers wait for that backup. It ends early only if it clearly cannot finish, and if an
-//! earlier backup and the intake log together have everything that it would protect.
+//! If systemd keeps the ingest socket for the next process, providers' connections wait there during that backup. The
+//! backup ends early only if it clearly cannot finish, and if an earlier backup and the intake log together have
+//! everything that it would protect. A *mark* is a reading of the copied bytes with its time.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;

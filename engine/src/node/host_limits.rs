@@ -1,4 +1,6 @@
-//! Names the limit of the host behind a failed start.
+//! Explains a start that fails at a limit of the host: on threads, on open files, or on writable paths.
+//!
+//! The operating system's error does not say which setting to change, so these functions add it. Pure.
 
 const THREADS: &str = "Raise the limit on threads (ulimit -u, TasksMax or --pids-limit) or on address space (ulimit -v), or lower node.cores";
 const FILES: &str = "Raise the limit on open files (ulimit -n or LimitNOFILE), or lower node.cores";

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn core_that_finds_the_side_thread_busy_asks_again() {
+    fn a_request_to_a_busy_log_client_is_repeated() {
         let world = SimWorld::new(1);
         let host = world.host();
         let asked = Cell::new(0);

@@ -1,5 +1,11 @@
-//! Assembles and runs the process: startup checks, cores, signals and shutdown. The main thread only
-//! waits for events from the cores and for signals.
+//! Runs the process of `ankusa serve` on the main thread, from the checks of the host to the exit.
+//!
+//! 1. `start_and_run` binds the ingest port, restores an empty data directory, and opens what the cores share.
+//! 2. `assemble` starts the services and one thread for each core. `run_core` is the life of such a thread.
+//! 3. [`Node`] waits for signals and for events from the cores. The node is ready when every core serves.
+//! 4. After a stop signal, the node drains, stops the cores and takes the final backup, in that order.
+//!
+//! The main thread handles no request. While it waits, it pings systemd's watchdog.
 
 mod acme;
 mod assemble;
@@ -396,7 +402,7 @@ impl Node<'_> {
                     tracing::warn!("reload: the node is still starting; send the signal again");
                 }
                 Event::Signal(_) => self.reload(),
-                // Of a reload that was given up.
+                // This is a late answer to a reload that was given up.
                 Event::Prepared { .. } => {}
             }
         }
@@ -541,7 +547,8 @@ impl Node<'_> {
         }
     }
 
-    /// A backup takes over the prefix, which would supersede a node that is serving.
+    /// Whether this process may take a backup. A backup makes it the owner of the node's folder in the backup store.
+    /// In `dual` mode, a process that is not serving must not take that from one that is.
     fn may_back_up(&self) -> bool {
         let is_serving = |intake: &Arc<Intake>| intake.status.phase() == Phase::Serving;
         self.services.backups.is_on() && self.intake.iter().all(is_serving)

@@ -1,4 +1,7 @@
-//! The end of a retiring process: it waits until another node has its hooks.
+//! The last step of a node that is being *retired*, which means removed from the fleet for good.
+//!
+//! After its cores have stopped, the process waits until another node has its undelivered hooks. A stop signal ends
+//! the wait, and the process then exits with a failure, because the node is not retired. Runs on the main thread.
 
 use std::time::Duration;
 

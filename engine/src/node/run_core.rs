@@ -1,4 +1,13 @@
-//! Runs one core: opens its shards, starts its services and listener, and stops them.
+//! The life of one core's thread, from opening its shards to closing them.
+//!
+//! 1. The core opens its shards, and restores their dedupe keys. Core 0 also starts the admin port.
+//! 2. In `dual` mode, it waits for the recovery from the intake log.
+//! 3. It starts its listener, its deliveries and the tasks of the services, and serves until it is told to stop.
+//! 4. It closes its shards, and reports that to the main thread.
+//!
+//! A core accepts no hook before the dedupe keys of all cores are restored, or it would store a retry again. Two
+//! tasks run from the start until the process exits: `receive` handles the messages from other threads, and `sweep`
+//! does the periodic work.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -65,7 +74,7 @@ impl Listener {
 /// Runs a core from boot to shutdown. Its outcome goes to the main thread as events.
 pub(super) async fn run_on(start: Start, listener: Listener, fleet: Option<Fleet>) {
     let (index, events) = (start.index, start.services.main_thread.clone());
-    let event = match live(start, listener, fleet).await {
+    let event = match run_until_stopped(start, listener, fleet).await {
         Ok(why) => Event::Stopped { core: index, why },
         Err(error) => Event::Failed {
             core: index,
@@ -79,7 +88,7 @@ pub(super) async fn run_on(start: Start, listener: Listener, fleet: Option<Fleet
 }
 
 /// Runs the core until shutdown. Returns the faults of an unclean shutdown, or `Err` if startup fails.
-async fn live(
+async fn run_until_stopped(
     start: Start,
     listener: Listener,
     fleet: Option<Fleet>,

@@ -1,4 +1,7 @@
-//! What the node itself keeps for each core and for the process, beside what the services see.
+//! The state that the node needs to start, reload and stop its cores, and that the services cannot reach.
+//!
+//! Each core has one [`Running`], which stays on its thread and holds its `Control`. All cores share one [`Process`].
+//! A message to a core gets only the `Core`, so [`Owners`] finds the `Running` that belongs to it.
 
 use std::cell::RefCell;
 use std::ops::Deref;

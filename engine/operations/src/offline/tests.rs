@@ -196,7 +196,7 @@ fn recover_fills_an_empty_directory_and_a_second_run_changes_nothing() {
 
 /// Regression test: recovery waited forever and printed nothing.
 #[test]
-fn log_that_confirms_nothing_ends_a_recovery_and_the_next_one_goes_on() {
+fn recovery_fails_if_the_log_confirms_nothing_and_a_later_run_completes() {
     let rig = Rig::new();
     rig.publish(1..6);
     assert_eq!(rig.recover(Request::default()).0, Exit::Ok);
@@ -214,7 +214,7 @@ fn log_that_confirms_nothing_ends_a_recovery_and_the_next_one_goes_on() {
 }
 
 #[test]
-fn dry_run_leaves_every_byte_of_the_data_directory() {
+fn dry_run_does_not_change_the_data_directory() {
     let rig = Rig::new();
     rig.publish(1..21);
     rig.recover(Request::default());
@@ -254,7 +254,7 @@ fn store_in_use_and_another_node_are_refused() {
 }
 
 #[test]
-fn dry_run_over_an_empty_directory_counts_what_the_log_would_bring_and_makes_nothing() {
+fn dry_run_on_an_empty_directory_counts_the_log_and_creates_nothing() {
     let rig = Rig::new();
     rig.publish(1..21);
     let (exit, out) = rig.recover(Request {
@@ -267,7 +267,7 @@ fn dry_run_over_an_empty_directory_counts_what_the_log_would_bring_and_makes_not
 }
 
 #[test]
-fn gap_that_is_allowed_is_written_into_the_audit_trail_and_nothing_else_is() {
+fn only_an_allowed_gap_is_recorded_in_the_audit_trail() {
     let rig = Rig::new();
     rig.publish(1..21);
     let dropped = rig.log.drop_below(partition_of(NODE, PARTITIONS), 5);

@@ -25,7 +25,7 @@ fn check(old: &str, new: &str) -> (Config, Next) {
 }
 
 #[test]
-fn what_a_reload_takes_over_is_new_and_what_needs_a_restart_keeps_its_value() {
+fn reload_applies_live_keys_and_keeps_those_that_need_a_restart() {
     let (old, next) = check(
         "http: { port: 4100, max_body_bytes: 1000 }\nlog: { level: info, format: text }",
         "http: { port: 4200, max_body_bytes: 2000 }\nlog: { level: debug, format: json }\negress: { allow_http: true }",
@@ -65,7 +65,7 @@ fn the_summary_names_an_added_or_removed_sink_once() {
 }
 
 #[test]
-fn limits_of_connections_wait_for_a_restart_and_say_so() {
+fn changed_connection_limits_are_reported_as_needing_a_restart() {
     let (old, next) = check("", "http: { limits: { head_bytes: 65000 } }");
     assert_eq!(next.diff.restart, ["http.limits.head_bytes"]);
     assert!(next.diff.live.is_empty());
@@ -73,7 +73,7 @@ fn limits_of_connections_wait_for_a_restart_and_say_so() {
 }
 
 #[test]
-fn body_that_only_a_segment_after_a_restart_can_hold_waits_for_it() {
+fn body_limit_above_the_running_segment_size_needs_a_restart() {
     let large = "http: { max_body_bytes: 60000000 }";
     let small = "wal: { segment_bytes: 32 MiB }";
     let (old, next) = check(
@@ -92,7 +92,7 @@ fn body_that_only_a_segment_after_a_restart_can_hold_waits_for_it() {
 
 /// Otherwise the node accepts a body that the intake log, still with its old limit, rejects permanently.
 #[test]
-fn body_that_only_the_intake_log_after_a_restart_takes_waits_for_it() {
+fn body_limit_above_the_running_intake_record_size_needs_a_restart() {
     let dual = |body: &str, record: &str| {
         format!(
             "wal: {{ type: dual }}\nhttp: {{ ip: 127.0.0.1, max_body_bytes: {body} }}\nintake: {{ type: memory, node_id: a, \
@@ -110,7 +110,7 @@ fn body_that_only_the_intake_log_after_a_restart_takes_waits_for_it() {
 /// A listener buffers its share of `queue.max_bytes`, and at least one body of the size configured at
 /// startup. A larger body would always be refused as overload.
 #[test]
-fn body_larger_than_a_listener_was_started_for_waits_for_a_restart_and_says_so() {
+fn body_limit_above_the_listener_buffer_needs_a_restart() {
     let queue = "queue: { max_bytes: 64 MiB }\nwal: { segment_bytes: 128 MiB }";
     let old = loaded(&format!("{queue}\nhttp: {{ max_body_bytes: 1 MiB }}")).config;
     let larger = format!("{queue}\nhttp: {{ max_body_bytes: 20 MiB }}");
@@ -144,7 +144,7 @@ fn same_file_changes_nothing() {
 
 /// A new file may move the admin port to loopback and drop its token, but the port moves only on restart.
 #[test]
-fn port_that_others_can_reach_keeps_its_token_until_the_restart_that_moves_it() {
+fn public_admin_port_keeps_its_token_until_a_restart_moves_it_to_loopback() {
     let (_, next) = check(
         "admin: { ip: 0.0.0.0, token: secret-secret-secret-secret-secret }",
         "admin: { ip: 127.0.0.1 }",

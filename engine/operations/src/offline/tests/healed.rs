@@ -87,7 +87,7 @@ fn damaged_acked_frames_are_healed_from_the_log_and_named() {
 /// The repaired shard opens, and its offset says that the log has been read. Without a record of the
 /// discarded data, the next run would start after the damage and silently lose the hooks.
 #[test]
-fn healing_that_died_after_the_repair_is_taken_up_by_the_next_run() {
+fn run_interrupted_after_the_repair_is_completed_by_the_next() {
     let rig = hurt();
     {
         let mut home = Home::open(&rig.data(), 2, |_| {}).unwrap();
@@ -117,7 +117,7 @@ fn healing_that_died_after_the_repair_is_taken_up_by_the_next_run() {
 
 /// The open does not read frames below its checkpoint, so it does not notice this damage.
 #[test]
-fn live_hook_whose_bytes_alone_are_gone_gets_them_back() {
+fn live_hook_with_unreadable_bytes_is_recovered() {
     let rig = Rig::new();
     // Use enough hooks that none is relocated to a newer segment.
     rig.publish(1..2001);
@@ -138,7 +138,7 @@ fn live_hook_whose_bytes_alone_are_gone_gets_them_back() {
 }
 
 #[test]
-fn a_shard_without_its_log_files_is_refused_and_once_started_anew_comes_back_from_the_log() {
+fn shard_without_wal_files_is_refused_until_recreated_and_then_recovers_from_the_log() {
     let rig = Rig::new();
     rig.publish(1..251);
     rig.recover(Request::default());

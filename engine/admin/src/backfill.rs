@@ -1,4 +1,7 @@
 //! `…/sources/{source}/backfill`: reports on a source's backfill, and starts a run.
+//!
+//! A *backfill* asks GitHub to send again the deliveries that never succeeded. The worker in
+//! `ankusa_operations::backfill` does the run in the background. Runs on the admin core.
 
 use std::rc::Rc;
 

@@ -1,4 +1,9 @@
 //! `details=true`: adds the dedupe key and the last failure to a page of dead or waiting deliveries.
+//!
+//! The failure comes from the history in memory, or else from the history on disk. A *decision* is a delivery whose
+//! reply from the sink answers the provider, so a replay would run it again; recognizing one requires reading the hook.
+//! All reads have a time limit, after which the remaining rows lack these details. Runs on the admin core; each shard
+//! is read on its own core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -24,7 +29,7 @@ use crate::Services;
 
 /// How long a shard may read hooks from disk for their keys. Later keys stay unknown.
 const READ_US: u64 = 100_000;
-/// The same for recognizing decisions.
+/// How long a shard may read hooks from disk to recognize decisions.
 const DECISIONS_US: u64 = 1_000_000;
 
 struct Row {

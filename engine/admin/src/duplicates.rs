@@ -1,4 +1,7 @@
-//! `POST /v1/fleet/duplicates`: another node has received duplicates of these hooks.
+//! `POST /v1/fleet/duplicates`: retries this node's dead letters of the given hooks. Runs on the admin core.
+//!
+//! With `retry.on_duplicate`, a hook's dead letters are retried when its provider resends it. The resent request can
+//! reach any node of a fleet, so the node that receives it calls this route on the others.
 
 use std::rc::Rc;
 

@@ -1,4 +1,8 @@
 //! `POST /v1/erasures`: permanently erases hooks by id. `ankusa_events::erase` turns a selection into ids.
+//!
+//! `ankusa_operations::erasure` does the erasing. This file first finds the hooks, to learn their tenants for the
+//! authorization and the audit trail, and afterwards describes what may remain. A *batch* is a request that is split
+//! into several hooks, its *elements*. Runs on the admin core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

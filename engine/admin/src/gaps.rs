@@ -1,4 +1,9 @@
-//! Puts the gaps of one node into its report. Runs on the admin core.
+//! Adds the gaps of one node to its report. Runs on the admin core.
+//!
+//! A *gap* is a period in which an event may not have been stored, such as an outage. The node's `Record` lists the
+//! gaps of the whole node and those of single sources. This file builds a `Rule` for each affected source, with which
+//! `ankusa_api::verdict` decides whether the provider sends the events again. A *watched* source sets
+//! `expect_every_ms`, and a longer time without a hook is a *silence*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -52,7 +57,8 @@ fn continuing(core: &Core, services: &Services) -> Vec<Cause> {
         .collect()
 }
 
-/// The sources that can have a gap in `period` or that set `expect_every_ms`, each with that setting.
+/// The rule of each source that can have a gap in `period` or that sets `expect_every_ms`, with the value of that
+/// setting.
 pub(super) async fn sources(
     core: &Core,
     services: &Services,
@@ -193,8 +199,9 @@ pub(super) fn watched(
     }
     let receiving = subtract(rule.created_ms..node.ran_until_ms, silent.clone());
     let mut active = receiving.clone();
-    // An outage explains a silence, and is judged by the provider's retries. Stray requests, which a gap does not
-    // count, must not hide one.
+    // A silence during an outage is not reported separately, because the outage is judged by the provider's retries. A
+    // gap of only stray requests, which have no mark of the source, explains nothing: any client could cause one, and
+    // so hide a silence.
     let is_of_strays = |gap: &Gap| gap.cause.is_unverified() && gap.requests == 0;
     let others = rule
         .judge(record)

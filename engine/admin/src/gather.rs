@@ -1,4 +1,7 @@
-//! Runs a query on every core and collects the results.
+//! Runs a query on every shard of this node, and collects the results on the calling core.
+//!
+//! A shard may be used only on its own core, so the query is sent there. The cores work concurrently, and each queries
+//! its shards one after another.
 
 use std::rc::Rc;
 use std::time::Duration;

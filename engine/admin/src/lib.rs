@@ -1,8 +1,17 @@
-//! The admin port: routes, authorization and JSON responses. It runs on core 0. The [`pull`] port has a thread of its
-//! own.
+//! The admin API of a node: its routes, their authorization, the web console, and the checks behind `GET /v1/status`.
+//!
+//! [`Admin`] serves the admin port. It reaches the rest of the node through its `Core` and the handles in [`Services`].
+//! The response types are in `ankusa_api`. The crate also has the [`pull`] port, from which consumers fetch hooks.
+//!
+//! A request passes through these modules in order. `access` identifies the caller. `compat` translates the request if
+//! `compat: reference` is set. `routes` finds its row in the route table. `fleet` passes it to other nodes if its scope
+//! includes them. The route's own module then answers it, and `audit` records each change.
 //!
 //! An error is always `{"error": code, …}`, and an unknown key is refused. A stored change is durable before it is
 //! reported as done. No response contains a secret, and a hook's body is returned only with `body=true`.
+//!
+//! The admin port runs on core 0, which the modules call the *admin core*. A shard is read or changed only on its own
+//! core; see `gather`. The pull port has a thread of its own.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 

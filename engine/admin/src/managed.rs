@@ -1,4 +1,8 @@
 //! `POST`, `PUT` and `DELETE` below `/v1/tenants/{t}/sources`: changes to managed sources.
+//!
+//! A *managed* source is created through this API and kept in the store, unlike a source of the configuration file. A
+//! source of the file with the same name *hides* it. Each change gives the source a new *revision*, with which a client
+//! can detect a concurrent change. Runs on the admin core.
 
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};

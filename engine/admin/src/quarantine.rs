@@ -1,4 +1,7 @@
 //! `/v1/quarantine`: lists, shows and purges hooks that failed verification.
+//!
+//! A quarantined hook is stored, but is delivered only if a replay job *releases* it. Runs on the admin core; each
+//! shard is read on its own core.
 
 use std::rc::Rc;
 use std::sync::Arc;

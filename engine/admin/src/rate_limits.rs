@@ -1,4 +1,7 @@
-//! `/v1/rate-limits` and `/v1/tenants/{tenant}/rate-limit`.
+//! `/v1/rate-limits` and `/v1/tenants/{tenant}/rate-limit`: shows and changes the limits of tenants.
+//!
+//! An *override* is a tenant's limit that was set through this API. It is stored, and takes precedence over the
+//! configuration file until it is deleted. Runs on the admin core.
 
 use std::rc::Rc;
 

@@ -1,4 +1,8 @@
-//! Says whether a replay would deliver hooks to an ordered sink after newer ones.
+//! Warns if a replay would deliver hooks to an ordered sink after newer ones. Pure.
+//!
+//! An *ordered* sink receives the hooks of each group in the order of their arrival. A replayed hook arrives after
+//! those that were delivered meanwhile. The exception is a sink's own dead letter under `on_dead_letter: block`,
+//! because the later hooks of its group have waited for it.
 
 use ankusa_config::Config;
 use ankusa_config::grouping::SequenceRules;
@@ -11,7 +15,7 @@ pub(super) fn of_dead_letters(config: &Config, sink: SinkId<&str>) -> Option<Str
     warning(sink, routing.sequence(sink.sink.as_bytes(), true)?, true)
 }
 
-/// The warning about the first such sink that the selection can reach.
+/// The warning about the first ordered sink whose order the job could break.
 pub(super) fn of_job(config: &Config, job: &Selection) -> Option<String> {
     let allows = |wanted: Option<&String>, name: &str| wanted.is_none_or(|wanted| wanted == name);
     let is_in_place = job.kind == Kind::Dlq && !job.has_target();

@@ -1,4 +1,7 @@
 //! Checks `to_source` and `to_sink` of a replay before the job starts.
+//!
+//! These members send dead letters to another source or sink of the same tenant, for example after a sink was renamed.
+//! Runs on the admin core.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

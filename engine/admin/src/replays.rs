@@ -1,6 +1,9 @@
 //! `/v1/replays`: starts, lists and controls [replay jobs](ankusa_jobs::redrive).
 //!
 //! A change is durable in every shard before it is reported.
+//!
+//! A job queues hooks for delivery again at a limited rate. Each shard stores and runs its own *part* of the job, and a
+//! response combines the parts. Runs on the admin core.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

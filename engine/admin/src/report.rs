@@ -1,4 +1,9 @@
 //! `GET /v1/report`: what became of the hooks of a period, by source and sink.
+//!
+//! Each shard keeps counts by hour, so a period consists of whole hours. This file adds up the shards of one node. It
+//! then adds the *gaps*, in which events may not have been stored, and the *findings*, which are possible losses that
+//! no count shows. `ankusa_api::verdict` judges the result, and `fleet/report.rs` combines several nodes. Runs on the
+//! admin core; each shard is read on its own core.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,13 +60,15 @@ pub(super) async fn show(
 ) -> Result<Reply, Refused> {
     let core = &admin.core;
     let host = core.host();
-    // This can add gaps, which must end before the time of the report.
+    // Reading the traffic can record new gaps. They must end before the time of the report, so the clock is read
+    // afterwards.
     let traffic = admin.traffic.report().await;
     let question = Question::parse(query, who, host.wall_ms())?;
     if !core.is_serving() {
         return Err(Refused::unavailable("starting"));
     }
-    // IMPORTANT: before the counts, so that a rescue that ends meanwhile is in one of them.
+    // IMPORTANT: read the findings before the counts. The hooks of a rescue that ends in between then appear in at
+    // least one of the two.
     let of_nodes = findings::of_nodes(core, &admin.services, who, &question.scope).await;
     let shards = every_shard(core, question.clone(), |core, shard, question| async move {
         let scan = Scan {
@@ -71,7 +78,8 @@ pub(super) async fn show(
             end_ms: start_ms(question.scope.hours.end),
             before_ms: question.before_ms,
         };
-        // IMPORTANT: in this order, so that a hook that is deleted meanwhile is in one of them.
+        // IMPORTANT: scan the unfinished hooks before reading the counts. A hook that is deleted in between then
+        // appears in at least one of the two.
         let unfinished = scan.run().await;
         let sum = counts::sum(core.host(), &shard, &question.scope).await;
         ankusa_health::gaps::flush(&core);
@@ -128,14 +136,15 @@ pub(super) async fn show(
     ))
 }
 
-/// The start of the period that the daily check covers.
+/// The start of the period of the daily check, which is the report on the last 24 hours.
 pub(super) fn daily_since_ms(now_ms: u64) -> u64 {
     start_ms(tally::hour_at(now_ms.saturating_sub(PERIOD_DEFAULT_MS)))
 }
 
 fn current_gaps(core: &Core, services: &Services) -> Record {
     let config = core.config();
-    // The cores serve a moment before the node notes its start.
+    // The cores begin to serve just before the node records its start. A report in between must already include the
+    // down period that has just ended.
     services.health.uptime().set_serving(&config);
     let mut record = core.gaps().record();
     ankusa_health::gaps::note_sources(&mut record, &config, core.host().wall_ms());
@@ -170,7 +179,8 @@ pub(super) async fn of_departed(
                 };
                 let mut report = question.answer(core, services, sum, node).await;
                 report.unfinished = Some(Unfinished::default());
-                // The history records a hand-over only when the node starts again.
+                // A departed node's history lacks its hand-overs, which it records only when it starts again. A filter
+                // for them would list nothing.
                 for sink in report.items.iter_mut().flat_map(|item| &mut item.sinks) {
                     sink.filters.remove("handed_over");
                 }

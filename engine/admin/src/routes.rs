@@ -1,6 +1,9 @@
 //! The route table of the admin API: every path with its methods, accepted keys, role and tenant rule.
 //!
 //! `openapi.json` is generated from this table and the descriptions in `openapi/operations.rs`.
+//!
+//! The *role* is the least one that a caller needs. The *tenant rule* says how the route is confined for a caller that
+//! is limited to some tenants; `access/rules.rs` applies both.
 
 use ankusa_config::access::Role;
 use ankusa_config::access::Role::{Admin, Operator, Viewer};

@@ -1,4 +1,8 @@
 //! `POST /v1/report/settlements`: records that the gaps which a report lists have been dealt with.
+//!
+//! A *gap* is a period in which an event may not have been stored. It fails the report's strict verdict until an
+//! operator *settles* it. The route reads the report again, and stores a `Cover` for each listed gap whose cause has
+//! ended. Settlements are settings, so they reach every node of a fleet. Runs on the admin core.
 
 use std::collections::BTreeMap;
 
@@ -73,10 +77,13 @@ impl Admin {
             .map(|fleet| named_node.unwrap_or(fleet.id.clone()));
         let (continuing, items): (Vec<_>, Vec<_>) =
             report.missed.into_iter().partition(|own| own.continues);
-        // The node may later join a fleet.
+        // A node outside a fleet names itself in each cover. If it joins a fleet later, the cover then does not apply
+        // to the gaps of other nodes.
         let lone_node = shared.is_none().then(|| self.core.config().store_prefix());
         let cover = |listed: &ListedGaps| Cover {
-            // The stamp excludes later gaps. The earlier start keeps a gap settled if a full list merges it.
+            // A gap that is recorded later has a higher stamp, so this cover does not settle it. The cover can
+            // therefore begin with the report's period, which keeps a gap settled if a full list merges it with an
+            // earlier one.
             from_ms: match listed.stamp {
                 Some(_) => listed.from.min(report.since),
                 None => listed.from,

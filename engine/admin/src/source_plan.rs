@@ -1,4 +1,7 @@
 //! What a client needs to edit a managed source: the provider presets, and the effect of a change.
+//!
+//! A *managed* source is one that is created through the admin API. A *plan* lists the keys that a request would
+//! change, and stores nothing. Runs on the admin core.
 
 use std::rc::Rc;
 

@@ -1,5 +1,5 @@
-//! The response bodies that differ from the native ones. An entry of a list is a native item with
-//! renamed members.
+//! The response bodies under `compat: reference` that differ from those of the default, *native* API. An entry of a
+//! list is a native item with renamed members.
 
 use serde::Serialize;
 use serde_json::Value;

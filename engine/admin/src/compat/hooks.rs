@@ -1,4 +1,6 @@
-//! Dead letters and quarantined hooks in the reference's form.
+//! The routes for dead letters and quarantined hooks under `compat: reference`. Runs on the admin core.
+//!
+//! They return the data of the default, *native* API in the form of the *reference*, the Elixir Ankusa.
 
 use std::collections::{BTreeMap, VecDeque};
 

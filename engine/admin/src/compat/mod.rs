@@ -1,7 +1,10 @@
-//! The admin API under `compat: reference`.
+//! The admin API under `compat: reference`. Runs on the admin core.
 //!
-//! Each translated route makes native requests with the caller's credentials and reshapes their
-//! responses. Authorization, validation and auditing therefore stay in the native routes.
+//! With this setting, some routes take the requests and give the responses of the *reference*, the Elixir Ankusa, so
+//! that its client libraries work. The *native* API is the default one.
+//!
+//! Each translated route makes native requests with the caller's credentials and reshapes their responses.
+//! Authorization, validation and auditing therefore stay in the native routes.
 
 mod bodies;
 mod hooks;

@@ -1,4 +1,6 @@
-//! Replay jobs in the reference's form.
+//! The routes for replay jobs under `compat: reference`. Runs on the admin core.
+//!
+//! They return the data of the default, *native* API in the form of the *reference*, the Elixir Ankusa.
 
 use ankusa_api::{Names, Replay, Replays};
 use ankusa_net::types::StatusCode;

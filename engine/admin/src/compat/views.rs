@@ -1,4 +1,6 @@
-//! Health, metrics, the audit trail and sources in the reference's form.
+//! The routes for health, metrics, the audit trail and sources under `compat: reference`. Runs on the admin core.
+//!
+//! They return the data of the default, *native* API in the form of the *reference*, the Elixir Ankusa.
 
 use ankusa_api::Ready;
 use ankusa_config::compat::{RENAMED_IN_SINK, sink_secret, source_entry};

@@ -1,4 +1,8 @@
 //! Sends one admin request to several nodes, this one included.
+//!
+//! A [`Question`] is the request without its scope, and an [`Asker`] sends it on behalf of the original caller. The
+//! other nodes, the *peers*, get a signed HTTP request, and this node is called directly. A node that cannot be asked
+//! is listed as *unanswered*, so that a partial result never looks complete. Runs on the admin core.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -194,7 +198,10 @@ impl Asker<'_> {
 
     /// Corrects which nodes count as unanswered. A node that holds nothing matters only to a request that
     /// reads the history.
-    pub(super) fn settle(&self, mut answers: Vec<(String, Answer)>) -> Vec<(String, Answer)> {
+    pub(super) fn correct_unanswered(
+        &self,
+        mut answers: Vec<(String, Answer)>,
+    ) -> Vec<(String, Answer)> {
         for peer in self.fleet.peers() {
             if peer.holds_nothing && !self.reads_history {
                 answers.retain(|(id, answer)| *id != peer.id || answer.is_ok());
@@ -258,7 +265,7 @@ impl Asker<'_> {
             _ if route.action == Action::Events => {
                 let limit = pages::limit(&question);
                 let questions = nodes.into_iter().map(|id| (id, question.clone()));
-                super::events::merge(self.settle(self.ask(questions).await), limit)
+                super::events::merge(self.correct_unanswered(self.ask(questions).await), limit)
             }
             Rule::Rows(..) | Rule::Totals(_) if has_cursor && route.action != Action::Erase => {
                 pages::next(self, rule, nodes, question, body).await?
@@ -266,13 +273,18 @@ impl Asker<'_> {
             _ => {
                 let limit = pages::limit(&question).filter(|_| route.query.contains(&"limit"));
                 let questions = nodes.into_iter().map(|id| (id, question.clone()));
-                merge::merge(rule, self.settle(self.ask(questions).await), limit)
+                merge::merge(
+                    rule,
+                    self.correct_unanswered(self.ask(questions).await),
+                    limit,
+                )
             }
         };
         if route.action == Action::Status && status.is_success() {
             self.add_gaps(&mut merged).await;
         }
-        // While the nodes disagree on who is live, none may have searched the objects of an absent node.
+        // The archive objects of an absent node are searched by one of the live nodes. While those disagree on who is
+        // live, none may have done so, and an erasure must then be reported as incomplete.
         if is_erasure && merged["scope"]["unanswered"][0].is_null() {
             let missed = merged["other_writers"].as_array().into_iter().flatten();
             let missed = missed.filter_map(Value::as_str).map(String::from);

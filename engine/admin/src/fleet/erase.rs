@@ -1,4 +1,7 @@
 //! `POST /v1/erasures` with filters: finds a page of hooks on the nodes in scope, and has all of them erase it.
+//!
+//! It makes two internal requests with the caller's credentials: a search with `GET /v1/events`, and an erasure of the
+//! ids that were found. The client repeats the request with the search's cursor. Runs on the admin core.
 
 use ankusa_api::{Erasure, Events, to_value};
 use ankusa_net::types::Request;
@@ -11,7 +14,8 @@ use crate::erase::IDS_MAX;
 use crate::input::invalid;
 use crate::reply::{self, Refused, Reply};
 
-/// IMPORTANT: a body without a filter must not select every hook.
+/// Whether the body selects hooks by filters instead of ids. IMPORTANT: a body without any filter is no selection,
+/// because it would match every hook.
 pub(super) fn is_selection(body: &Map<String, Value>) -> bool {
     !body.contains_key("ids") && body.keys().any(|key| key != "cursor" && key != "batches")
 }

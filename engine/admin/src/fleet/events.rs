@@ -24,7 +24,8 @@ pub(super) fn merge(answers: Vec<(String, Answer)>, limit: Option<usize>) -> (St
     let cursors = answers
         .iter()
         .filter_map(|(_, answer)| answer.as_ref().ok()?.1["next"].as_str());
-    // Below this id, some node has not searched yet.
+    // The nodes search from the newest id down. Below the highest of their cursors, some node has not searched yet, so
+    // the page must end there.
     let mut next = cursors.max().map(String::from);
     let (status, mut page) = merge::merge(merge::EVENTS, answers, None);
     let Some(items) = page.get_mut("items").and_then(Value::as_array_mut) else {

@@ -1,5 +1,8 @@
 //! Merges the responses of several nodes. Rows keep their JSON and gain the name of their node; `totals`
 //! adds up the rest. Pure.
+//!
+//! Each route that accepts `scope=fleet` has a [`Rule`], which says how its responses are combined. A node whose answer
+//! is missing or unreadable is listed in `scope.unanswered`.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

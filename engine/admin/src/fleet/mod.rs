@@ -1,5 +1,9 @@
-//! Makes one node answer for all: finds the scope of a request, asks the nodes in it, and has them
-//! apply a changed setting.
+//! Lets one node answer an admin request for its whole fleet. Runs on the admin core.
+//!
+//! A *fleet* is the nodes that share a backup store, and the other nodes are this one's *peers*. The *scope* of a
+//! request is this node, one named node (`node=ID`), or all nodes (`scope=fleet`). This file finds the scope and routes
+//! the request: [`ask`] sends it to the nodes, and [`merge`] combines their answers. A change of settings is made on
+//! one node only, which then waits for its peers to apply it.
 
 mod ask;
 mod erase;
@@ -128,7 +132,8 @@ impl Admin {
         if scope == Scope::Own || (scope != Scope::Fleet && is_own(&scope)) {
             return asker.here(route, &names, &question).await;
         }
-        // Peers trust the content type that this node sends, so it must check the caller's.
+        // This node sends the body to its peers as JSON, whatever the caller declared. It must therefore check the
+        // caller's content type itself.
         let body = read_body(request, route)?;
         // Each node adds the tenant filter itself. This refuses a foreign one before any is asked.
         rules::confine(&question.to_request(request), route, &names)?;
@@ -154,7 +159,8 @@ impl Admin {
                 let host = self.core.host();
                 question.job = Some(ReplayId::mint(host.wall_ms(), host.random()));
             }
-            // The settings log takes a pause to the other nodes.
+            // A pause is a setting, which reaches the other nodes through the settings log. Only `retry_now` must be
+            // sent to each of them.
             Action::SinkChange if body.contains_key("paused") => {
                 let reply = asker.here(route, &names, &question).await?;
                 if body.get("retry_now") != Some(&true.into()) {
@@ -223,7 +229,8 @@ impl Asker<'_> {
             && is_setting
             && core.is_serving()
         {
-            // The request is judged against the latest settings.
+            // Another node may have changed the settings, so they are brought up to date before the request is
+            // checked.
             settings.sync(core).await?;
         }
         if route.action == Action::SourceDelete && !question.query.contains_key("deliveries") {
@@ -260,7 +267,7 @@ impl Asker<'_> {
         let question = Question::get("/v1/backlog");
         let peers = self.fleet.peers().into_iter();
         let answers = self.ask(peers.map(|peer| (peer.id, question.clone())));
-        for (node, answer) in self.settle(answers.await) {
+        for (node, answer) in self.correct_unanswered(answers.await) {
             let backlogs = answer.ok().filter(|(status, _)| status.is_success());
             let backlogs = backlogs.and_then(|(_, body)| serde_json::from_value(body).ok());
             let is_waiting = |backlogs: api::Backlogs| {

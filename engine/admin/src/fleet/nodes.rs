@@ -1,4 +1,8 @@
 //! `/v1/fleet/…`: the list of nodes, rescue, retirement, and the settings log.
+//!
+//! In a *rescue*, a running node copies the undelivered hooks of a lost one. In a *retirement*, a node leaves the fleet
+//! permanently. The *settings log* carries changes of settings to all nodes. `ankusa_fleet` does that work; this file
+//! shows its state and starts it. Runs on the admin core.
 
 use std::rc::Rc;
 use std::time::Duration;

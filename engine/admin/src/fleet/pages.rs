@@ -83,7 +83,7 @@ pub(super) async fn next(
             _ => drop(cursors.remove(node)),
         }
     }
-    let (status, mut page) = merge::merge(rule, asker.settle(answers), None);
+    let (status, mut page) = merge::merge(rule, asker.correct_unanswered(answers), None);
     if status.is_success() {
         let next = BASE64_URL_SAFE_NO_PAD.encode(reply::encode(&cursors));
         page["next"] = (!cursors.is_empty()).then_some(next).into();

@@ -1,4 +1,7 @@
-//! Answers the requests of other nodes. They never cause further requests.
+//! Answers the requests of the other nodes of the fleet, the *peers*. Runs on the admin core.
+//!
+//! A peer signs its request instead of sending a token. The signed `Claim` names the caller on whose behalf it asks,
+//! and the response is signed too. Such a request is answered for this node alone, so it never causes further requests.
 
 use ankusa_config::access::Role;
 use ankusa_delivery::ReplayId;

@@ -1,4 +1,8 @@
-//! The report of a fleet, which includes the nodes that have left it.
+//! Builds the report of a fleet from those of its nodes, and judges it again as a whole. Runs on the admin core.
+//!
+//! A *departed* node has been rescued or retired. It cannot be asked, so its saved counts are read from the backup
+//! store. A *gap* is a period in which an event may not have been stored, and a *silence* is a gap in which a source
+//! received no hook on any node.
 
 use std::time::Duration;
 
@@ -95,7 +99,8 @@ impl Asker<'_> {
         mut nodes: Vec<String>,
         question: &Question,
     ) -> Result<(StatusCode, Value), Refused> {
-        // IMPORTANT: no node adds the tenant filter to the saved counts, so this one must.
+        // IMPORTANT: a running node confines the request to the caller's tenants itself. The counts of a departed node
+        // are read here, so this node must add that filter.
         let request = question.to_request(self.request);
         let request = rules::confine(&request, route, &[])?;
         let query = Query::parse(request.uri().query().unwrap_or_default(), route.query)?;
@@ -120,7 +125,11 @@ impl Asker<'_> {
             .into_iter()
             .map(|(id, report)| (id, report.map(|report| (StatusCode::OK, to_value(report)))));
         answers.extend(saved);
-        let (status, mut body) = merge::merge(rule, self.settle(answers), pages::limit(question));
+        let (status, mut body) = merge::merge(
+            rule,
+            self.correct_unanswered(answers),
+            pages::limit(question),
+        );
         if status.is_success()
             && let Ok(mut report) = Report::deserialize(&body)
         {

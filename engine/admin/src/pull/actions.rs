@@ -1,4 +1,9 @@
-//! Authenticates a request and performs its action, on this node and on the others of the fleet.
+//! Authenticates an SQS request and performs its action, on this node and on the others of the fleet. Runs on the
+//! thread of the pull port.
+//!
+//! Each node has only its own hooks, so a consumer's request is *forwarded* to the other nodes, which do not forward it
+//! again. A received message is *leased* to the consumer, and its *receipt* names the node that issued it. To *settle*
+//! a message is to delete it or to change its lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -207,7 +212,8 @@ impl<'a> Call<'a> {
                     .for_each(|at| results[at] = result_in(&reply, &entries[at]));
             }
         }
-        // Another node always gets the form of a batch.
+        // The response to a forwarded request always has the form of a batch, so that the forwarding node reads only
+        // one form.
         if !is_batch && !self.is_forwarded {
             return results.remove(0).map(|()| json!({}));
         }

@@ -1,4 +1,7 @@
 //! Counts the backlog of each pull queue, logs the warnings, and applies `discard_after_ms`. Runs on every core.
+//!
+//! A queue is *idle* if no consumer has polled it for some time. Hooks are discarded only from a queue that a *check*
+//! has found idle on every node of the fleet; `activity.rs` makes those checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -27,7 +30,8 @@ const SCAN_ROWS_MAX: usize = 4096;
 /// Runs until the core stops.
 pub(super) async fn watch(core: Rc<Core>, services: Services, port: Arc<Port>) {
     let (host, mut logged) = (core.host(), BTreeSet::new());
-    // Each check of the other nodes allows one scan.
+    // The last check that each shard and sink has used. A check allows only one scan, because a consumer may have
+    // polled another node since.
     let mut used_checks = BTreeMap::new();
     while !core.is_stopping() {
         let (config, shards) = (port.config(), core.shards());
@@ -40,7 +44,8 @@ pub(super) async fn watch(core: Rc<Core>, services: Services, port: Arc<Port>) {
                     .pull_sink(&queue.name)
                     .and_then(|own| own.discard_after)
                 else {
-                    // A reload that sets the key must not discard without a warning.
+                    // The idle time does not run while `discard_after_ms` is unset. Otherwise a reload that sets it
+                    // would discard hooks at once, before any warning.
                     lock(&queue.usage).restart(port.queues.clock.now());
                     continue;
                 };

@@ -1,4 +1,7 @@
 //! Passes deletes and changes of leases from the thread of the pull port to the core of their shard.
+//!
+//! A received message is *leased* to its consumer, and a `Settlement` deletes it or changes the length of that lease.
+//! Only the shard's core may change a delivery, so each core registers a channel here and serves it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! The connections to the pull ports of other nodes.
+//! The HTTP client with which the pull port calls the pull ports of other nodes. The fleet simulation replaces its
+//! sockets with a simulated link. Runs on the thread of the pull port.
 
 use std::error::Error;
 use std::time::Duration;

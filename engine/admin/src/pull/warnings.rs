@@ -1,4 +1,5 @@
-//! The conditions of pull queues that need an operator.
+//! Reports the pull queues that need an operator: no consumer polls, its polls are refused, or the sink has reached its
+//! limit of *leases*, the messages that were received and not yet deleted. Runs on the admin core.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,8 @@
 //! Stores the acknowledgements of problems. They are settings, so they survive a restart and reach all
 //! nodes of a fleet.
+//!
+//! An *acknowledgement* says that an operator knows of a problem. Until it ends, the problem does not make the status
+//! unhealthy. Runs on the admin core.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,4 +1,8 @@
 //! Reports an archive that competes with the WAL for the data volume.
+//!
+//! If `archive.store` is a directory on that volume, a growing archive can leave no room for new hooks. With
+//! `archive.evict_delivered`, the node then *evicts* the oldest delivered hooks from the archive. Runs on the admin
+//! core.
 
 use ankusa_config::Config;
 use ankusa_events::archive::{DAY_MS, VolumeUsage};
@@ -21,7 +25,7 @@ pub(super) fn problems(services: &Services, config: &Config, now_ms: u64) -> Vec
     both.into_iter().flatten().flatten().collect()
 }
 
-/// From the time when the archive has taken half of the space that it can have.
+/// Warns once the archive has taken half of the space that it can have.
 fn filling(usage: VolumeUsage, config: &Config) -> Option<Problem> {
     if usage.archive_bytes < usage.room_bytes.max(REPORTED_BYTES_MIN) {
         return None;
@@ -48,7 +52,7 @@ fn filling(usage: VolumeUsage, config: &Config) -> Option<Problem> {
     ))
 }
 
-/// Until the deleted hooks would have expired anyway.
+/// Warns of an eviction until the evicted hooks would have expired anyway.
 fn evicted(usage: VolumeUsage, config: &Config, now_ms: u64) -> Option<Problem> {
     let until_ms = usage
         .evicted_until_ms

@@ -1,4 +1,5 @@
-//! The problems of a source's backfill.
+//! Reports the problems of a source's *backfill*, which asks GitHub to send failed deliveries again: runs that fail or
+//! are rate-limited, events that were given up, and periods that no run has examined. Runs on the admin core.
 
 use ankusa_operations::backfill::{GIVEN_UP_MAX, Worker};
 use ankusa_problems::{Code, Problem, Severity, Subject};

@@ -1,4 +1,7 @@
-//! Reports batches that are not split, or only in part.
+//! Reports the batches that a source could not split, or could split only in part. Pure.
+//!
+//! A *batch* is a request with several events, which the source's `split` setting turns into one hook each. A batch
+//! that cannot be split is stored as a single hook.
 
 use ankusa_config::counts::SourceCounts;
 use ankusa_config::split::{Remedy, Split, Unsplit};

@@ -1,5 +1,8 @@
-//! The one list of checks, for every caller, the metrics and the notifications. A check reports all that
-//! it finds, for all tenants. The set hides what the caller may not see, and only a response is cut.
+//! Runs every check of the status, and returns the problems that they find. Runs on the admin core.
+//!
+//! A *problem* is a condition that needs an operator. The responses, the metrics and the notifications all use this one
+//! list, so they cannot disagree. A check reports everything that it finds, for all tenants. The `Set` that collects
+//! the problems hides those that the caller may not see. The list is shortened only when a response is built.
 
 use std::sync::Arc;
 

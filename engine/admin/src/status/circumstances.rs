@@ -1,4 +1,7 @@
-//! Collects what the problems of this node can have in common.
+//! Collects the facts from which `ankusa_problems::causes` decides that one problem follows from another. Runs on the
+//! admin core.
+//!
+//! For example, if the intake log is in the backup store, an outage of that store explains the problems of both.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -37,6 +40,8 @@ pub(super) async fn of(
     }
 }
 
+/// A key for the server of an HTTP sink whose last failure concerns the whole server. Sinks with the same key fail for
+/// the same reason.
 fn server_down(config: &Config, sink: &SinkStatus) -> Option<String> {
     sink.failure
         .cause

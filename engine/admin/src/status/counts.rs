@@ -1,4 +1,7 @@
-//! Reports hourly counts that do not add up.
+//! Reports the sources and sinks whose hourly counts do not add up. Runs on every core.
+//!
+//! Every accepted hook must be counted as waiting, dead or ended. A *difference* is the number of hooks for which that
+//! does not hold, and means that they may be lost.
 
 use ankusa_cores::Core;
 use ankusa_problems::{Code, Problem, Subject};

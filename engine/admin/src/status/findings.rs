@@ -1,6 +1,7 @@
-//! What `status` knows about hooks that the counts of a report do not show. Runs on the admin core.
+//! Lists possible losses that the counts of a report cannot show, such as an incomplete rescue. Runs on the admin core.
 //!
-//! An acknowledgement of a problem does not change a finding.
+//! A *finding* is a problem of the status together with the best verdict that it allows the report. One that allows
+//! `Delivered` is only a note. An operator's acknowledgement of a problem does not change its finding.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -73,7 +74,8 @@ pub(crate) async fn of_nodes(
         .collect()
 }
 
-/// While the file lacks a source or sink, the node cannot tell whether that is intended.
+/// Keeps the strict verdict pending while the configuration file lacks a source or sink that the node expects. The node
+/// cannot tell whether that is intended.
 fn of_configuration(
     core: &Core,
     services: &Services,
@@ -259,7 +261,8 @@ pub(crate) fn of_traffic(
             .get(&(format!("{tenant}/{source}"), String::new()))?;
         let requests = match problem.code.effect() {
             Effect::Counted => counts.get(WAITING),
-            // Its gap says whether a hook was kept, or has reached another node.
+            // These problems add no finding. The report lists their gap, which also knows whether the hook was kept or
+            // has reached another node.
             Effect::Gap(gaps::Cause::Silence) => 0,
             Effect::Gap(gaps::Cause::Refused) if problem.severity != Severity::Error => 0,
             _ => counts.get(REFUSED),

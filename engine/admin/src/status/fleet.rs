@@ -1,4 +1,7 @@
-//! Reports that Redis has recently lost dedupe keys, or that the nodes ignore some.
+//! Reports the faults of the dedupe keys that several nodes share in Redis. Pure.
+//!
+//! Redis may have lost keys, or the nodes may ignore those of a node that has stopped renewing its *lease*, the entry
+//! which shows that it runs. In both cases no hook is lost by that, but a provider's retry may be delivered again.
 
 use ankusa_config::Config;
 use ankusa_problems::{Code, Problem, Subject};

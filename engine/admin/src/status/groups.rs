@@ -1,4 +1,8 @@
 //! Reports hooks without a group, and groups that cannot advance.
+//!
+//! A source's `group_by` assigns each hook to a *group*, within which a sink can keep the order or debounce. With
+//! `on_dead_letter: block`, a group is *blocked* while one of its hooks is a dead letter. Each core lists its own
+//! groups, and the admin core builds the problems.
 
 use std::collections::BTreeMap;
 

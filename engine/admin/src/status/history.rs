@@ -1,4 +1,5 @@
-//! Reports the history on disk, and the deletion of old archive objects.
+//! Reports the size of the history on disk, and the failures of the background work around it: writing and archiving
+//! the history, the search index, the export of traces, and the archive's retention. Runs on the admin core.
 
 use ankusa_api::HistoryStatus;
 use ankusa_events::history;

@@ -1,4 +1,7 @@
-//! The parts of `status` about state that only backups protect: quarantined hooks and replay jobs.
+//! The parts of the status about state that only backups protect against the loss of the host.
+//!
+//! It counts the quarantined hooks that no backup has yet, and reports the replay jobs that a restore has paused. Runs
+//! on the admin core, which queries every core.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

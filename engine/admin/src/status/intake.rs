@@ -1,11 +1,13 @@
-//! What the intake log adds to the problems of `status`.
+//! Reports missing replicas of the intake log, and adds the log's explanation to problems about refused hooks.
+//!
+//! The *intake log* holds the second copy of each hook in `dual` mode. Runs on the admin core.
 
 use ankusa_cores::log::Intake;
 use ankusa_problems::{Code, Listed, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::text::size;
 
-/// An idle node would notice this only with its next hook.
+/// Warns of missing replicas before a publish fails. Otherwise an idle node would notice them only with its next hook.
 pub(super) fn missing_replicas(intake: &Intake) -> Option<Problem> {
     intake.status.lacks_replicas().then(|| {
         Problem::warning(
@@ -25,7 +27,8 @@ pub(super) fn explain(intake: &Intake, all: &mut [Listed]) {
     let upload_rate = intake.adapter.bucket().and_then(|log| log.saturated_rate());
     for Listed { problem, .. } in all {
         match (problem.code, upload_rate) {
-            // The replacement reports under the same node name.
+            // The host that replaced this one reports under the same node name, so the message must say which host is
+            // affected.
             (Code::IntakeUnavailable, _) if intake.log.overlap.is_superseded() => {
                 let host = ankusa_config::node::host_name();
                 problem.message = format!(

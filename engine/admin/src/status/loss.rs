@@ -1,4 +1,5 @@
-//! Reports acknowledged hooks that may already be lost.
+//! Reports acknowledged hooks that may already be lost, because a store was restored or repaired. Runs on the admin
+//! core.
 
 use ankusa_api::Nodes;
 use ankusa_cores::Core;
@@ -11,7 +12,8 @@ use ankusa_runtime::text::time;
 use crate::Services;
 use crate::fleet::problems::{LIKELY_LOSS, others};
 
-/// A planned replacement is no problem; only the report mentions it.
+/// The losses that the status shows. A restore after a clean stop is a planned replacement and is left out; only the
+/// report mentions it.
 pub(super) fn problems(
     core: &Core,
     services: &Services,

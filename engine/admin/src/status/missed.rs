@@ -1,5 +1,8 @@
-//! Reports the open gaps of the last day. A past outage whose events will not come again by themselves is a problem
-//! that notifies. Any other gap gets the warning of [`warnings`], unless another problem shows it.
+//! Reports the gaps of the last day that no operator has settled. Runs on the admin core.
+//!
+//! A *gap* is a period in which an event may not have been stored, and gaps that are close together form an *outage*.
+//! An outage that has ended, and whose events the provider will not resend, is a problem that sends a notification. Any
+//! other gap gets a warning from [`warnings`] that sends none, unless another problem already shows its cause.
 
 use std::ops::Range;
 
@@ -53,7 +56,8 @@ pub(super) async fn problems(
     for (rule, expect_every_ms) in
         gaps::sources(core, &admin.services, node, &record, &last_day).await
     {
-        // Any client can choose the name of a source that does not exist.
+        // Only a configured source can cause a notification, because any client can send requests to a name that does
+        // not exist.
         let mut notified = Vec::new();
         if sees_node && config.has_source(&rule.names.tenant, &rule.names.source) {
             let (mut open, _) = rule.gaps_in(&record, &(0..u64::MAX));
@@ -169,10 +173,11 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
                 }
             };
             let is_notable = match gap.cause {
-                // The last two have problems of their own.
+                // Requests wait during a restart. An expired quarantine and a missing sink have problems of their own.
                 Cause::Restart | Cause::QuarantineExpired | Cause::MissingSink => false,
                 cause if cause.is_absence() => gap.longest_ms(0) >= RESTART_MS,
-                // So do unverified requests, which must not let a stranger cause further alerts.
+                // Unverified requests have their own problems too. Any client can send them, so they must not cause a
+                // second alert.
                 cause => !cause.is_unverified(),
             };
             let needs_operator = match resend {

@@ -1,5 +1,9 @@
 //! `GET /v1/status`: the health of the node in one response. It always returns 200, and its cost
 //! does not depend on the number of stored hooks. Runs on the admin core.
+//!
+//! The response has two parts. The *view* has the figures, which this file collects from every core. A *problem* is a
+//! condition that needs an operator, with a code, a subject and a next step. `checks.rs` derives the problems from the
+//! view, and most other modules here hold the checks of one subject.
 
 mod acknowledged;
 mod archive;

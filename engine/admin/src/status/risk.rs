@@ -1,4 +1,8 @@
-//! What a 2xx response guarantees, and what the loss of this host would lose.
+//! Writes two texts of the status: `promise`, what a 2xx response guarantees, and `at_risk`, what the loss of this host
+//! would lose.
+//!
+//! Both depend on the `Placement`, which says whether the backups, the intake log and the archive are on this host too.
+//! Runs on the admin core.
 
 use ankusa_api::Status;
 use ankusa_backup::Placement;

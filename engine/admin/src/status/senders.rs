@@ -1,4 +1,7 @@
 //! Limits what the sender of a request can put into a notification. Pure.
+//!
+//! Notifications go to chat rooms and pagers, and anyone can send a request to the ingest port. A sender must therefore
+//! not be able to flood them, or to place a mention or a link in them.
 
 use ankusa_problems::{Code, Listed, Problem, Scope, Subject};
 use ankusa_runtime::advice::Advice;

@@ -1,4 +1,7 @@
-//! The backlog and breaker of every sink.
+//! Collects the backlog, the circuit breaker and the signs of failure of every sink, for the status.
+//!
+//! A sink is *active* if it is paused, has failed or has unfinished deliveries, and otherwise *idle*. Each core lists
+//! the active sinks of its shards. The admin core adds them up, and takes the idle ones from the configuration.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Says what keeps a running backup from completing.
+//! Explains why a backup has been running for more than a minute: either `backup.bytes_per_s` or the speed of the store
+//! or host limits it. Runs on the admin core.
 
 use std::sync::atomic::Ordering;
 
@@ -26,7 +27,8 @@ fn describe(seconds: u64, bytes: u64, limit: u64, place: &str) -> Option<String>
         return None;
     }
     let rate = bytes / seconds;
-    // At half of the limit, its pauses take half of the time.
+    // The limit is named as the cause from half of its rate on, because the pauses that it imposes then take at least
+    // half of the time.
     let cause = match rate >= limit / 2 {
         true => "backup.bytes_per_s limits it; raise that and reload".into(),
         false => format!("the speed of {place}, or a busy CPU or disk, limits it"),

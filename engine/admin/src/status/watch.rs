@@ -1,4 +1,7 @@
 //! Computes the status periodically, for problem notifications and for the problem and tenant metrics.
+//!
+//! The status is computed only while someone uses the result: a lifecycle sink takes problem notifications, or
+//! `/metrics` was recently scraped. Runs on the admin core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -133,7 +136,7 @@ pub(super) fn notice(node: &str, listed: Listed) -> Notice {
     }
 }
 
-/// Codes and the names of tenants need no escaping.
+/// Renders the problem and tenant metrics in Prometheus text format. Codes and the names of tenants need no escaping.
 fn metrics(
     problems: &[Listed],
     backlogs: super::TenantCounts,

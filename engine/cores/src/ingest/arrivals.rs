@@ -1,6 +1,9 @@
 //! Reports accepted, quarantined and refused requests to the history, and counts hooks by event type.
 //!
 //! Anyone can cause a refusal, so only a sample is reported. Runs on a shard core.
+//!
+//! The *history* is the shard's record of what has happened to each hook. The sample is limited for each minute, in
+//! total and for each source and reason, so that a flood of one kind does not hide the other refusals.
 
 use std::cell::RefCell;
 use std::net::IpAddr;

@@ -2,6 +2,9 @@
 //! stored target and success response.
 //!
 //! Built per core at boot and on reload.
+//!
+//! The *target* is a request's path with its query, and a *sub-path* is the part of the path after the source's own.
+//! A *handshake* is a request with which a provider validates the endpoint.
 
 use std::borrow::Cow;
 use std::net::IpAddr;

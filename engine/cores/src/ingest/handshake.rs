@@ -1,5 +1,8 @@
 //! Recognizes and answers the requests with which a provider validates an endpoint.
 //!
+//! Such a request is a *handshake*. The source's configuration gives the conditions that identify it, and the
+//! template of its response. A handshake is never stored, so a request whose fields cannot be read counts as a hook.
+//!
 //! Runs on a shard core, in the request's task.
 
 use ankusa_config::endpoint::{Condition, Handshake};

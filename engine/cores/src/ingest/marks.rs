@@ -2,6 +2,9 @@
 //!
 //! A mark is something that the source expects in every hook: a signature or credential, the dedupe key or the
 //! event type. Its value is not checked. A stray request has none.
+//!
+//! The distinction keeps scanners from raising alarms: a refused request with a mark may be a missed event, and a
+//! stray one is not. A request's *head* is its request line and its headers. Runs on the request's core.
 
 use ankusa_config::VerifyConfig;
 use ankusa_config::routing::TypePart;
@@ -39,7 +42,7 @@ impl Origin {
 
 /// The marks of one source.
 pub(super) struct Marks {
-    /// Each of these is enough.
+    /// The fields of which a single one marks a request.
     any: Vec<Field>,
     /// The key and the type in the body. Names such as `id` are common, so these count only together.
     of_event: Vec<Field>,

@@ -72,7 +72,7 @@ fn copy_of(
     let skips_verification = !is_signed && source.verify != VerifyConfig::None;
     if skips_verification {
         source.verify = VerifyConfig::None;
-        // A handshake can respond with a signature.
+        // The response to a handshake can contain a signature, which an unverified request must not get.
         source.handshakes.clear();
     }
     let source = resolved::Source::new(source, counts, egress);

@@ -1,5 +1,8 @@
 //! Writes the records of operator actions and waits until they are durable.
 //!
+//! A record is first *applied* to the shard's state in memory, and then synced. After a failed write, the store is
+//! *fenced* and rolls back what was not durable, so a caller must not report success before this wait has ended.
+//!
 //! Runs on a shard core, outside the request path.
 
 use std::time::Duration;

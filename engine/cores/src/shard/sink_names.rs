@@ -2,6 +2,9 @@
 //!
 //! IMPORTANT: a freed number may go to a sink of another tenant. Anything that keeps a number must either
 //! count as a user here, or forget the number in [`Shard::free_sink_names`].
+//!
+//! A shard's records refer to a sink by a 16-bit *number*, and its table of *names* maps the numbers to sinks. A
+//! number is free only when no hook, source in memory or recent history event refers to it. Runs on the shard's core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

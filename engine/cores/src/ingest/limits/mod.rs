@@ -2,6 +2,9 @@
 //!
 //! A client address is charged before verification, which limits forged requests too. A source,
 //! tenant and node are charged after it, so that forged requests cannot use up their rates.
+//!
+//! A tenant's *backlog* is its undelivered hooks, and its *quota* limits them. A *lease* counts a new hook in that
+//! backlog until the store does. Each core has its own [`Limiter`], and all share the node's [`RateLimits`].
 
 mod addresses;
 mod bucket;
@@ -92,7 +95,8 @@ impl Limiter {
             .map(Lease::new)
     }
 
-    /// The same for the tenant's mismatches.
+    /// An empty lease of the room for the tenant's mismatches, if it has a quota. A mismatch is a request that has
+    /// the dedupe key of another hook, but another body or URL.
     pub(super) fn mismatches(&self, source: &Source) -> Option<Lease> {
         let budget = self.node.of_source(source, &*self.host).mismatches.clone();
         budget.map(Lease::new)

@@ -2,6 +2,9 @@
 //!
 //! A core looks up the limits of a source on its first request after a change and caches them in the
 //! source. Other requests take no lock.
+//!
+//! An *override* is a tenant's limit that was set through the admin API, and it takes precedence over the file. A
+//! *bucket* holds the tokens of one rate limit, and all cores share it.
 
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};

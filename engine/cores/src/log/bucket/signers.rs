@@ -18,7 +18,8 @@ use super::Job;
 use super::format::Body;
 use super::prefix::{Prefix, failed, path};
 
-/// Without SHA instructions, a large hook takes a signer about a fifth of the time that its core spends on it.
+/// One signer serves this many cores. Without SHA instructions, signing a large hook takes about a fifth of the time
+/// that its core spends on it.
 const CORES_PER_THREAD: usize = 4;
 
 /// An object that has not been created yet.

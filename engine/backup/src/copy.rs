@@ -1,10 +1,14 @@
-//! Copies the shards into a backup: requests a checkpoint from each core in turn, keeps the segments
-//! pinned during the copy, and limits the rate. Small copies run in parallel, and so do the files of a large
-//! one to a bucket, if the rate limit has been raised. With an ordered sink, all checkpoints are taken first.
-//! Blocking; runs on backup threads.
+//! Copies the shards into a backup, within the rate limit.
 //!
-//! A *pin* keeps the WAL from reusing a shard's segments. Each pin must be released, also after a failed copy, or the
-//! shard's disk use would only grow.
+//! For each shard, the worker asks its core for a checkpoint and a *pin*, which keeps the WAL from reusing the
+//! shard's segments. A thread of its own then copies the files. Each pin must be released, also after a failed copy,
+//! or the shard's disk use would only grow. A shard that has not changed since the previous backup is not copied
+//! again.
+//!
+//! Small shards are copied in parallel. So are the files of a large one to a bucket, if the rate limit has been
+//! raised. If a sink is ordered, all checkpoints are taken first, so that a restore keeps the order across shards.
+//!
+//! A *run* is one attempt at a backup. Blocking; runs on the backup threads.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -31,9 +35,10 @@ use super::worker::{Parts, RunError};
 /// How long a shard may take for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// No other shard's copy starts during a larger one, whose own files take all the memory for transfers.
+/// The largest copy of a shard that runs beside others. A larger one runs alone, because its files can take all the
+/// memory for transfers.
 const PARALLEL_BYTES_MAX: u64 = 4 << 20;
-/// The files of a smaller copy are sent in turn.
+/// Up to this size, the files of a shard are sent one after another.
 const SERIAL_BYTES_MAX: Size<u64> = Size {
     real: PARALLEL_BYTES_MAX,
     small: 0,
@@ -104,8 +109,9 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         self.finish(started)
     }
 
-    /// Takes all checkpoints during `pause`. A hook that is finished in one of them then has its group's earlier
-    /// hooks finished in the others, so a restore repeats no hook without those that followed it.
+    /// Takes the checkpoints of all shards while `pause` stops the ordered groups. If one checkpoint shows a hook as
+    /// finished, the others then show the earlier hooks of its group as finished too. A restore therefore repeats no
+    /// hook without those that followed it.
     fn start_together(
         &mut self,
         ends: &mut [Option<ShardEnd>],
@@ -116,7 +122,7 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
             .zip(&*ends)
             .map(|(id, end)| request(self.parts, id, end.map(|end| end.lsn)));
         let requests = Vec::from_iter(requests);
-        // Every answer is taken, even after an error, because it may have a pin.
+        // Every answer is received, even after an error, because it may have a pin that must be released.
         let prepared = Vec::from_iter(ids().zip(requests).zip(ends).map(|((id, request), end)| {
             self.prepare_unless_same(id, receive(self.parts, id, &request)?, end)
         }));

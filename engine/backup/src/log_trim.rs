@@ -1,6 +1,13 @@
-//! Trims the intake log in `backup.store` behind the node's backups. Blocking; runs on its own thread.
+//! Deletes the records of the intake log in `backup.store` that no restore needs any more.
 //!
-//! The log keeps every record that a restore of any backup in either store would replay.
+//! A restore replays the log from the position in its backup. The *floor*, the first position that is kept, is
+//! therefore the lowest that any backup in either store needs.
+//!
+//! A replacement of this node reads the log before it has a backup of its own. It announces that with a *pin*, a file
+//! named after its *incarnation*, the number that each restore raises. Nothing is trimmed while a pin is newer than
+//! every backup, for at most twice `backup.max_age_ms`.
+//!
+//! Blocking; runs on its own thread.
 
 use std::error::Error;
 use std::sync::atomic::Ordering;
@@ -21,10 +28,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Trimmer {
-    /// The identity and the floor of the last complete trim.
-    done: (String, u64),
-    /// The incarnation of a replacement without a backup, and when it was first seen.
-    pin: Option<(u64, Instant)>,
+    /// The last complete trim.
+    done: Trim,
+    /// The replacement without a backup for which the trim waits.
+    pin: Option<SeenPin>,
+}
+
+#[derive(Default, PartialEq)]
+struct Trim {
+    /// The identity of the log, which changes if it is created again.
+    identity: String,
+    floor: u64,
+}
+
+struct SeenPin {
+    incarnation: u64,
+    first_seen: Instant,
 }
 
 /// The first position of the log `identity` that a restore of this backup reads.
@@ -55,7 +74,7 @@ pub fn run(system: &System, log: &BucketLog, backups: &Backups) {
             backups
                 .shared
                 .log_floor
-                .store(trimmer.done.1, Ordering::SeqCst);
+                .store(trimmer.done.floor, Ordering::SeqCst);
             if let Some(error) = &error {
                 tracing::warn!("cannot trim the intake log: {error}");
             }
@@ -117,18 +136,23 @@ impl Trimmer {
             floor = floor.min(needed.into_iter().min().unwrap_or(0));
         }
         let floor = limit(floor);
-        let target = (identity, floor);
+        let target = Trim { identity, floor };
         if floor == 0 || self.done == target {
             return Ok(());
         }
-        // IMPORTANT: list the pins after the backups. A replacement whose pin comes later replays at least
-        // to `floor`, or refuses to start. One that never takes a backup is waited for as long as the
-        // retention of a topic must be.
+        // IMPORTANT: list the pins after the backups. A replacement whose pin comes later replays at least to
+        // `floor`, or refuses to start. A replacement may never take a backup, so the wait for it ends after twice
+        // `backup.max_age_ms`, which is also the retention that a topic must have.
         let timeout = Duration::from_millis(config.backup.max_age_ms.unwrap_or_default()) * 2;
         for pin in prefix.pins()?.into_iter().rev() {
             if pin > incarnation && !planted!(BucketTrimIgnoresPin) {
-                self.pin.take_if(|(seen, _)| *seen != pin);
-                if system.now() < self.pin.get_or_insert((pin, system.now())).1 + timeout {
+                self.pin.take_if(|seen| seen.incarnation != pin);
+                let now = system.now();
+                let seen = self.pin.get_or_insert(SeenPin {
+                    incarnation: pin,
+                    first_seen: system.now(),
+                });
+                if now < seen.first_seen + timeout {
                     return Err(
                         "a replacement of this node has started and has no backup yet".into(),
                     );

@@ -1,5 +1,11 @@
-//! The thread that takes the backups of one store: waits until one is due, copies the shards
-//! and writes the manifest. Blocking; runs at a lower priority than the cores.
+//! The thread that takes the backups of one store: it waits until one is due, copies the shards and writes the
+//! manifest.
+//!
+//! A backup is due every `backup.interval_ms`, or earlier on a [`BackupRequest`]. A *run* is one attempt, and its
+//! result goes to [`Shared`]. The *manifest* lists the files of a backup. It is written last, so a failed run leaves
+//! no incomplete backup. The *prefix* is the node's folder in the store.
+//!
+//! Blocking; runs at a lower priority than the cores.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -144,7 +150,7 @@ struct Worker {
     prefix: Prefix,
     /// Where each shard ended in the last backup of this process.
     last_ends: Vec<Option<ShardEnd>>,
-    /// The successful runs whose backups will outlast the next one.
+    /// The successful runs whose backups are still within `backup.keep` after the next one.
     kept_runs: VecDeque<u64>,
     early: EarlyBackups,
     /// The next backup is the final one of a clean stop.
@@ -206,7 +212,8 @@ impl Worker {
         let mut due: Option<Instant> = None;
         let interval = Duration::from_millis(self.parts.config.backup.interval_ms);
         loop {
-            // The backup that `Begin` starts covers earlier requests.
+            // A requested backup can make the next one due earlier. Before `Begin`, nothing is due, and the first
+            // backup covers all earlier requests.
             due = due.map(|due| self.early.due().map_or(due, |early| early.min(due)));
             let left = due.map_or(interval, |due| {
                 due.saturating_duration_since(self.parts.system.now())

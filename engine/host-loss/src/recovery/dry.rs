@@ -1,4 +1,7 @@
 //! The dry run of an offline recovery: counts what would be applied to a stopped store, and writes nothing.
+//!
+//! The recovery acts on a node only through the trait [`NodePort`]. [`DryPort`] implements it on the shards' states
+//! in memory, and answers every write with success. Runs on the thread of the command.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,5 +1,8 @@
-//! Takes a backup after the intake log was recreated or lost records. Older backups hold positions
-//! of the previous log, so a replacement host could not start from them. Runs on core 0.
+//! Takes a backup after the intake log was recreated or lost records.
+//!
+//! Older backups hold positions of the previous log, so a replacement host could not start from them. Each such loss
+//! begins a new *epoch*, in which the shards drop their *offsets*, their positions in the log. The backup must wait
+//! until that is durable, or it would have the old positions too. Runs on core 0.
 
 use std::rc::Rc;
 use std::sync::Arc;

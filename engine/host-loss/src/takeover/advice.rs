@@ -1,4 +1,8 @@
-//! Explains a refused recovery with what the backup prefix says about the node's last run. Pure.
+//! Words the message for a refused recovery, with the operator's next step.
+//!
+//! A recovery is refused if the intake log lacks records that the store needs, or is another log. The node's newest
+//! backup can show why: whether it is from a clean stop, after which no hook is missing, and which topic the node
+//! used. The *prefix* is the node's folder in the backup store. Pure.
 
 use ankusa_backup::last_run::RunInfo;
 use ankusa_cores::log::Topic;

@@ -2,6 +2,10 @@
 //!
 //! The starting node writes a random question to the node's prefix, and a ready owner copies it to the answer.
 //! No clocks are compared, and the owner writes nothing while nobody asks.
+//!
+//! The *prefix* is the node's folder in the backup store, and the *owner* is the process that its owner file names.
+//! The starting node takes over the ID when the owner has not answered for [`SILENCE`]. Time in which the store fails
+//! does not count, because the owner may then be unable to answer.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
-//! Authenticates admin requests: the tokens of the file, local users, cross-site requests and DNS rebinding. Pure.
+//! Authenticates an admin request by a token of the configuration file or, without `admin.token`, by the local user who
+//! opened the connection. Pure.
+//!
+//! A web page must not be able to use an operator's browser to reach the port. Cross-site requests are therefore
+//! refused, and a node without a token also checks `Host` against DNS rebinding.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,8 @@
 //! `/v1/hooks/{id}/preview`: what each sink would receive for a stored or archived hook, with the current
 //! settings or with unsaved ones.
+//!
+//! Nothing is sent. The hook is found from the admin core, and its expressions are evaluated on another thread, because
+//! that can block.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! `POST /v1/config/reload`, and `GET /v1/backlog`, which shows what a reload would affect.
+//!
+//! The main thread does the reload. This route queues a request for it and waits for the result. Runs on the admin
+//! core.
 
 use std::rc::Rc;
 use std::sync::mpsc::TryRecvError;
@@ -35,7 +38,8 @@ impl Admin {
         let result = wait_for_reload(core, &self.services)
             .await
             .map_err(Refused::from);
-        // The audit record follows the reload, which must also work if the store takes no writes.
+        // Unlike other actions, a reload is audited after it has run, because it must also work while the store
+        // accepts no writes.
         if core.is_serving() {
             let audited = AuditedAction {
                 action: "config.reload",

@@ -1,4 +1,7 @@
 //! `GET /v1/traffic`: the last hour of requests, by source and over time. It is kept in memory.
+//!
+//! A task on the admin core takes a *sample* of the node's counters every 10 seconds. Clients derive rates from the
+//! differences between samples.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;

@@ -2,6 +2,9 @@
 //!
 //! [`Admin::identify`] adds a [`Principal`] to the request. [`rules`] compares it with the route's row in
 //! the route table, on the node that received the request and again on each node that answers it.
+//!
+//! A caller has a *role*: viewer, operator or admin. A *limited* caller may see only some tenants, and nothing about
+//! the node as a whole. Runs on the admin core.
 
 mod oidc;
 pub(super) mod rules;

@@ -1,4 +1,8 @@
 //! Verifies the bearer tokens of `admin.oidc`, and derives the caller's access from their claims.
+//!
+//! A token is a JWT that is signed with one of the issuer's keys, which are downloaded and cached. A *grant* in the
+//! configuration gives a role and tenants to the members of a group, and the token's `groups_claim` lists the caller's
+//! groups. Runs on the admin core.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

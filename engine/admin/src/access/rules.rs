@@ -1,4 +1,8 @@
 //! Applies the role and the tenant rule of a route to a request. Pure.
+//!
+//! Each row of the route table names the least role that may call it, and a *tenant rule* for callers that are limited
+//! to some tenants. Such a caller is either denied, or must have the tenant in the path, or is *confined*: its tenant
+//! is added to the request as a filter.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -1,4 +1,8 @@
 //! `GET /v1/events`: lists and searches the history on disk.
+//!
+//! This file turns the query into a `Search`, which `ankusa_events::history` runs. A search's *reach* says whether it
+//! reads this node's history, the archive or both. A *writer* is a node that has stored objects in the archive. A page
+//! ends at a time limit, so a short page can still have a cursor. Runs on the admin core.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -72,7 +72,7 @@ pub(super) async fn show(
         }
     }
     if !who.sees_owner(view.tenant.as_deref()) {
-        // The response for an unknown id, after which clients try it as a dedupe key.
+        // Another tenant's hook gets the same response as an unknown id. A client then tries the text as a dedupe key.
         let unknown = HookHistory {
             id: view.id,
             state: "unknown".into(),
@@ -128,7 +128,8 @@ async fn lookup(
     with_body: bool,
     who: &Principal,
 ) -> Result<(HookHistory, Option<Vec<u8>>), Refused> {
-    // The disk first: later events are then in the store or in memory.
+    // A hook can change while it is looked up. The history on disk is read first, so that any later event is then
+    // found in the store or in the history in memory.
     let search = compile(core, Selection::of_ids([id].into()), who, Purpose::Lookup)?;
     let mut found = search
         .find(core, &services.events, None, 1, TIME_LIMIT)
@@ -140,7 +141,8 @@ async fn lookup(
         core,
         (id, with_body),
         |core, shard, (id, with_body)| async move {
-            // The store first: a hook that leaves it meanwhile is in the history by then.
+            // The store is read before the history in memory, because a hook that leaves the store in between is in
+            // that history by then.
             let stored = match hooks::find(core.host(), &shard, id, with_body).await {
                 Some((hook, body)) => Some((HookHistory::of_stored(id, hook), body)),
                 None => quarantine::find(&shard, id, with_body)
@@ -166,7 +168,7 @@ async fn lookup(
         .max_by_key(|(view, _)| is_unfinished(view))
         .unwrap_or_default();
     view.id = id.to_string();
-    // The lookup of the request reports a failing archive.
+    // An error of the archive is left out here, because `show` reports it when it looks for the request.
     view.history_error = found.history_error.map(|error| error.to_string());
     let trace = found.rows.pop().map(|row| row.trace);
     if let Some(trace) = trace.filter(|trace| trace.has_lines) {

@@ -1,4 +1,5 @@
-//! `GET /v1/search`: finds hooks by the provider's event id.
+//! `GET /v1/search`: finds hooks by the provider's event id, which the node stores as their dedupe key. Runs on the
+//! admin core.
 
 use std::rc::Rc;
 

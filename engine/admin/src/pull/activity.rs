@@ -1,5 +1,7 @@
-//! Asks the other nodes whether a queue that is idle here has consumers there. A receive stops at the first
-//! node that has a message, so the others do not see it. Runs on the thread of the pull port.
+//! Asks the other nodes whether a queue that is idle here has consumers there. Runs on the thread of the pull port.
+//!
+//! A receive stops at the first node that has a message, so the other nodes do not see that poll. Without this check,
+//! they would take the queue for abandoned, warn about it, and discard its hooks after `discard_after_ms`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! Reports the limits that the node is about to reach, or that shorten a window. Pure.
+//! Reports the limits that the node is about to reach, or that make it keep data for less time than configured. Pure.
+//!
+//! The store can reach `wal.max_live_hooks`, the dedupe keys can be evicted before their TTL, and the history can reach
+//! its size limit before its retention ends.
 
 use ankusa_api::Status;
 use ankusa_config::{Config, DedupeScope};
@@ -25,7 +28,8 @@ pub(super) enum Limit {
     Hooks,
 }
 
-/// The limit that a full store has reached. The gauges lag, and shards reserve room for hooks in advance.
+/// The limit that a full store has most likely reached. The comparisons are approximate, because the gauges lag, and
+/// shards reserve room for hooks in advance.
 pub(super) fn nearest_limit(
     config: &Config,
     is_memory_low: bool,
@@ -42,7 +46,7 @@ pub(super) fn nearest_limit(
     }
 }
 
-/// From 80 % of `wal.max_live_hooks`.
+/// Warns once the store holds 80 % of `wal.max_live_hooks`.
 pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
     let (hooks, limit) = (status.store.as_ref()?.hooks, config.wal.max_live_hooks);
     if hooks < limit - limit / 5 {
@@ -66,7 +70,8 @@ pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
     ))
 }
 
-/// `evicted` is the newest hook whose key was evicted. With fleet scope, Redis still has such keys.
+/// Warns if dedupe keys are evicted before their TTL. `evicted` is the newest hook whose key was evicted. With fleet
+/// scope there is no warning, because Redis still has such keys.
 pub(super) fn dedupe(evicted: Option<HookId>, config: &Config, now_ms: u64) -> Option<Problem> {
     let (ttl_s, limit) = (config.longest_ttl_seconds().into(), config.dedupe.max_keys);
     let kept_s = window_s(evicted, ttl_s, now_ms);

@@ -1,4 +1,7 @@
 //! Reports settings of a source that have no effect, such as filters that match nothing or cannot be evaluated.
+//!
+//! The check visits every source once, so it also collects the other problems of a source's settings, such as those of
+//! `closed.rs` and `mismatches.rs`. Runs on the admin core.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;

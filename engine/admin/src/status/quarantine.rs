@@ -1,4 +1,5 @@
-//! Reports the quarantined hooks of each source. Pure.
+//! Reports the sources that have hooks in *quarantine*, where requests that failed verification are kept, and the
+//! sources whose latest requests have all been quarantined. Pure.
 
 use ankusa_health::traffic::Report;
 use ankusa_problems::{Code, Problem, Subject};
@@ -26,7 +27,8 @@ pub(super) fn problem(count: &Quarantined) -> Problem {
     )
 }
 
-/// It has its own code, so that an acknowledgement of stray requests does not cover a wrong secret.
+/// Reports a source that quarantines every request. This problem has its own code, so that an operator who acknowledges
+/// a few stray requests does not also hide a wrong secret.
 pub(super) fn failing_source(names: SourceId<&str>, traffic: &Report) -> Option<Problem> {
     let key = SourceId::owned(names.tenant, names.source);
     let requests = traffic.quarantining.get(&key)?;

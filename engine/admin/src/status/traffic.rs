@@ -1,4 +1,7 @@
 //! Shows refused requests and silent sources in the status view, and as problems. Pure.
+//!
+//! The input is the traffic monitor's report on the last hour. A source is *silent* if it has received no hook for
+//! longer than its `expect_every_ms`.
 
 mod connects;
 

@@ -1,4 +1,8 @@
-//! The problems of a consumer that its breaker does not show. Pure.
+//! Reports a sink whose consumer fails in a way that does not open its circuit breaker. Pure.
+//!
+//! The *consumer* is the application behind the sink, and the breaker opens only if it fails as a whole. This file
+//! covers a consumer that rejects or redirects hooks, fails for some event types, responds too slowly, or misses
+//! replies.
 
 use ankusa_api::SinkStatus;
 use ankusa_delivery::dispatch::AttemptCause;
@@ -32,7 +36,7 @@ pub(super) fn problems(view: &SinkStatus, now_ms: u64) -> impl Iterator<Item = P
         .flatten()
 }
 
-/// A paused or failing sink has a problem already.
+/// Whether the sink is neither paused nor stopped by its breaker. Otherwise it already has a problem for that.
 fn is_active(view: &SinkStatus) -> bool {
     view.breaker == SinkBreaker::Closed && !view.paused
 }
@@ -54,7 +58,8 @@ fn rejecting(view: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// It has its own code, so that an acknowledgement of one bad hook does not cover a broken handler.
+/// Reports deliveries that keep failing. This problem has its own code, so that an operator who acknowledges one bad
+/// hook does not also hide a broken handler.
 fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
     if (view.repeatedly_failed == 0 && !view.has_failed_retry) || !is_active(view) {
         return None;
@@ -87,7 +92,8 @@ fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// One redirect is reported, because each retry of an intended one runs the handler again.
+/// Reports a redirect from its first occurrence. If the handler redirects on purpose after it has processed a hook,
+/// each retry runs it again.
 fn redirecting(view: &SinkStatus) -> Option<Problem> {
     let AttemptCause::Redirect(status) = view.failure.cause? else {
         return None;
@@ -126,7 +132,8 @@ fn rejected_test(view: &SinkStatus, now_ms: u64) -> Option<Problem> {
     })
 }
 
-/// While most hooks fail, their types explain nothing.
+/// Reports the event types that fail while others succeed. It is left out while most hooks fail, because the type is
+/// then not the cause.
 fn failing_event_types(view: &SinkStatus) -> Option<Problem> {
     if view.failing_event_types.is_empty()
         || view.waiting + view.dead == 0

@@ -1,5 +1,10 @@
-//! Runs a reload on the main thread, and reports its result to the log, the metrics and the senders
-//! of reload requests.
+//! Reloads the configuration file, and reports the result to the log, the metrics and whoever requested the reload.
+//!
+//! A configuration is applied on every core or on none. Each core first *prepares* its sources and sinks, which can
+//! fail. Only when all have succeeded are they told to switch.
+//!
+//! New credentials of a store are on *trial*: the old ones stay in use until the store has accepted the new ones. A
+//! trial that passes after its reload has ended is applied later in the same way. Runs on the main thread.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -148,7 +153,7 @@ impl Node<'_> {
             config.set_credentials(key, self.trials[key].credentials.clone());
             config.runtime.stores_on_trial.retain(|own| own != key);
         }
-        // Otherwise a core would resolve the sources.
+        // Resolve the sources now, on the main thread. Otherwise the first core that needs them would do that work.
         config.catalog();
         if let Err(error) = self.apply(config) {
             tracing::error!("cannot apply the new credentials of a store: {error}");

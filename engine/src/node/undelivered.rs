@@ -1,4 +1,10 @@
-//! Reports hooks that the node will not deliver without the operator. Runs on the main thread.
+//! Reports hooks that the node will not deliver without the operator.
+//!
+//! After a start or a reload, those are the hooks of sinks and sources that are no longer configured. At a stop, they
+//! are all waiting hooks, dead letters and quarantined hooks. A node without any is *drained*, which it tells fleet
+//! dedupe.
+//!
+//! Runs on the main thread, which asks each core for its counts and pings the watchdog while it waits.
 
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -85,7 +91,8 @@ impl Node<'_> {
                 "stopped; no undelivered hooks remain"
             );
         }
-        // No sink is owed a mismatch, so the keys of the fleet can stay valid without this node.
+        // A mismatch is a dead letter that no sink waits for. If only those remain, the node's dedupe keys can stay
+        // valid in the fleet without it.
         let mismatches = self
             .ask_cores(count_mismatches)
             .map(|parts| parts.iter().sum());

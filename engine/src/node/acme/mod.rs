@@ -1,4 +1,11 @@
-//! Gets and renews the certificate of the ingest port. Runs on the thread that reloads it.
+//! Gets and renews the certificate of the ingest port from a certificate authority (CA), with the ACME protocol.
+//!
+//! An *order* is one request for a certificate. The CA checks it by connecting to the port, which must present a
+//! *proof* for each domain. Any node of a fleet can get that connection, so one node orders and the others present
+//! its proofs.
+//!
+//! [`schedule`] decides when to order, [`order`] talks to the CA, and [`shared`] and [`stored`] pass the order and
+//! the certificate through the backup store. Blocking; runs on the thread that reloads the certificate.
 
 mod order;
 mod schedule;
@@ -29,7 +36,8 @@ use shared::{Proofs, Shared};
 
 const SCHEDULE_FILE: &str = "schedule.json";
 const REASON_CHARS_MAX: usize = 500;
-/// The delay after a certificate that was issued in vain. Let's Encrypt issues five per week for the same names.
+/// The delay after the CA has issued a certificate that the node cannot use. Let's Encrypt issues only five per week
+/// for the same names.
 const REISSUE_DELAY_S: u64 = 36 * 3600;
 
 #[derive(Debug, thiserror::Error)]

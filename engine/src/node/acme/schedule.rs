@@ -1,4 +1,7 @@
 //! Decides when to order a certificate. Pure. Times are in seconds since 1970.
+//!
+//! An *order* is one request to the certificate authority (CA). It is due when a third of the certificate's lifetime
+//! remains. After a failure, a growing *pause* keeps the node within the CA's rate limits, also across restarts.
 
 use std::ops::Range;
 

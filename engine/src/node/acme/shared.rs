@@ -2,6 +2,9 @@
 //!
 //! The nodes have one certificate, so it is due on all of them at once. Each then reads the order in the store
 //! every second, and presents its proofs.
+//!
+//! An *order* is one node's request to the certificate authority (CA). A *proof* is what the ingest port must present
+//! for a domain when the CA connects to it. Runs on the thread that reloads the certificate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Gives the data directory and the backup store the newer of their two certificates. Blocking.
+//!
+//! A replacement host, or another node of the fleet, then has a certificate without asking the certificate authority.
+//! The two are compared every hour and around each order, on the thread that reloads the certificate.
 
 use std::time::{Duration, Instant};
 
@@ -79,7 +82,7 @@ impl Renewal {
                 .and(files.validity_s())
                 .map(|validity| validity.start)
         };
-        // The file can be for other domains.
+        // The file counts only if it was issued for the current settings. Otherwise it can be for other domains.
         let own = std::fs::read_to_string(&self.paths.cert)
             .ok()
             .filter(|_| self.schedule.is_issued);

@@ -22,16 +22,22 @@ pub const WARNINGS_MAX: usize = 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct Backlog {
+    /// The tenant that owns the source.
     pub tenant: String,
+    /// The source that received the hooks.
     pub source: String,
+    /// The name of the sink when the hooks were stored. The configuration may no longer have it.
     pub sink: String,
+    /// The number of deliveries that are running or wait for an attempt.
     pub waiting: u64,
+    /// The number of dead letters.
     pub dead: u64,
     /// Whether all waiting hooks can be delivered at once, so that a removal of the sink would wait for them.
     pub keeps_up: bool,
 }
 
 impl Backlog {
+    /// The number of undelivered hooks, whether they wait or are dead letters.
     pub fn hooks(&self) -> u64 {
         self.waiting + self.dead
     }

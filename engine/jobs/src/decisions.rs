@@ -22,8 +22,10 @@ pub enum Handling {
     Skip,
 }
 
+/// Counts the decisions among the dead letters that have been examined.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
+    /// The dead letters that are known to be decisions.
     pub found: u64,
     /// The dead letters that may be decisions, and were not read.
     pub unread: u64,
@@ -84,10 +86,12 @@ pub struct Finder<'a, D: Disk> {
     config: Arc<Config>,
     store: &'a Store<D>,
     sinks: BTreeMap<SinkNo, bool>,
+    /// What [`Finder::admits`] has counted so far.
     pub tally: Tally,
 }
 
 impl<'a, D: Disk> Finder<'a, D> {
+    /// Creates a finder that judges by `config`. It caches its results for each sink, so do not keep it across reloads.
     pub fn new(config: &Arc<Config>, store: &'a Store<D>) -> Self {
         Finder {
             config: Arc::clone(config),
@@ -117,6 +121,7 @@ impl<'a, D: Disk> Finder<'a, D> {
             .collect()
     }
 
+    /// Whether a dead letter of this sink can be a decision: its source has `decisions`, or the sink is not configured.
     pub fn may_decide(&mut self, sink: SinkNo) -> bool {
         *self.sinks.entry(sink).or_insert_with(|| {
             let state = self.store.state();

@@ -23,6 +23,7 @@ const MISMATCH_KEPT_MS: u64 = 91 * 24 * 3_600_000;
 /// Rows that are deleted in one round.
 const ROWS_MAX: usize = 256;
 
+/// The setting under which hooks were dropped, and the source or sink that they belonged to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
@@ -35,16 +36,20 @@ pub enum Cause {
     Mismatched(SourceId, String),
 }
 
+/// The hooks that were dropped for one [`Cause`]. Times are in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dropped {
+    /// How many were dropped.
     pub hooks: u64,
     /// The period in which the hooks were received.
     pub from_ms: u64,
+    /// The end of the period that begins at `from_ms`.
     pub until_ms: u64,
     /// When the last one was dropped.
     pub at_ms: u64,
 }
 
+/// The dropped hooks, summed for each cause and subject.
 pub type Drops = BTreeMap<Cause, Dropped>;
 
 impl Dropped {
@@ -62,6 +67,7 @@ impl Dropped {
     }
 }
 
+/// Adds up the entries that have the same cause, for example those of several shards.
 pub fn sum(parts: impl IntoIterator<Item = (Cause, Dropped)>) -> Drops {
     let mut all = Drops::new();
     for (cause, part) in parts {

@@ -22,6 +22,7 @@ use crate::revive::Reviver;
 /// Limit on the rows that one step moves.
 const STEP_ROWS: u64 = 256;
 
+/// The [`Replayer`] that sends the dead letters of one shard to their own sinks again.
 pub struct DeadLetters<D: Disk> {
     shard: Handles<D>,
     /// Without it, hooks whose source was unknown are skipped.
@@ -113,6 +114,7 @@ impl<D: Disk> Replayer for DeadLetters<D> {
 }
 
 impl<D: Disk> DeadLetters<D> {
+    /// Creates the state of one job. Without a `reviver`, it skips the hooks whose source was unknown.
     pub fn new(shard: Handles<D>, reviver: Option<Reviver>) -> DeadLetters<D> {
         DeadLetters {
             shard,

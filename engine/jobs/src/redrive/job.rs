@@ -33,6 +33,7 @@ const WITH_TEXT: &str = "with_text";
 
 /// The input of one step of a job.
 pub struct Page {
+    /// The kind and the filters of the job.
     pub selection: Rc<Selection>,
     /// Hooks that arrived later are not part of the job.
     pub started_at_ms: u64,
@@ -51,10 +52,12 @@ pub struct Page {
 }
 
 impl Page {
+    /// Whether this step may move the hook, because it is not after [`Page::until`].
     pub fn reaches(&self, id: HookId) -> bool {
         self.until.is_none_or(|until| id <= until)
     }
 
+    /// Whether this step sends, counts or skips the dead letters that are decisions.
     pub fn decisions(&self) -> Handling {
         match (self.selection.skips_decisions, self.counts_decisions) {
             (true, _) => Handling::Skip,
@@ -67,16 +70,21 @@ impl Page {
 /// The result of one step. The batch, the cursor and the counts are committed in one group.
 #[derive(Default)]
 pub struct Step {
+    /// The records and rows that the job's task commits for this step.
     pub batch: Batch,
+    /// Where the next step continues. Only the kind of job that wrote it can interpret it.
     pub cursor: Vec<u8>,
+    /// How many hooks or deliveries the step has queued for delivery.
     pub moved: u64,
     /// Those of `moved` that a release has dropped, because their event was already accepted.
     pub duplicates: u64,
+    /// How many match the filters but cannot be sent, for example because their sink is not configured.
     pub skipped: u64,
     /// The decisions that match the other filters. With `skip_decisions`, they are in no other count.
     pub decisions: Tally,
     /// A batch counts once in `moved`. Its further elements count here, against the job's rate.
     pub extra_hooks: usize,
+    /// Whether the job has nothing left to do in this shard.
     pub is_end: bool,
     /// The job could not examine some hooks, which may match.
     pub has_gap: bool,
@@ -118,6 +126,7 @@ pub(super) fn gap_key(id: ReplayId) -> Vec<u8> {
     [&key(id)[..], b"gap"].concat()
 }
 
+/// Whether a step of the job could not examine some hooks, so that the job may have missed matches.
 pub fn has_gap(state: &State, id: ReplayId) -> bool {
     state
         .table(table::REPLAY_CURSORS)
@@ -130,6 +139,7 @@ pub(super) fn duplicates_key(id: ReplayId) -> Vec<u8> {
     [&key(id)[..], b"duplicates"].concat()
 }
 
+/// How many of the hooks that the job has released in this shard were dropped as duplicates.
 pub fn duplicates_of(state: &State, id: ReplayId) -> u64 {
     let row = state.table(table::REPLAY_CURSORS).get(&duplicates_key(id));
     row.and_then(|row| row.try_into().ok())

@@ -81,6 +81,7 @@ impl Replayer for Redirect {
 }
 
 impl Redirect {
+    /// Creates the state of a job in `shard`. The copies go to the core's home shard, or else to `shard` itself.
     pub fn new(core: Rc<Core>, shard: Rc<Shard<NodeDisk>>) -> Redirect {
         Redirect {
             home: core.home().unwrap_or_else(|_| Rc::clone(&shard)),

@@ -53,6 +53,7 @@ pub struct Handles<D: Disk> {
 }
 
 impl<D: Disk> Handles<D> {
+    /// Clones the handles of `shard`, so that a task can keep them.
     pub fn of(shard: &Shard<D>) -> Handles<D> {
         Handles {
             id: shard.id,

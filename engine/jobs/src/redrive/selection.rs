@@ -53,9 +53,12 @@ pub const OUTCOMES: [&str; 11] = [
 /// Where a job takes its hooks from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
+    /// The dead letters.
     #[default]
     Dlq,
+    /// The quarantine, from which the job releases hooks.
     Quarantine,
+    /// The archived requests.
     Archive,
     /// The hooks that a search of the history finds.
     Events,
@@ -72,6 +75,7 @@ impl Kind {
         matches!(self, Kind::Archive | Kind::Events)
     }
 
+    /// The value of `kind` in requests, in responses and in the stored row.
     pub fn word(self) -> &'static str {
         match self {
             Kind::Dlq => "dlq",
@@ -99,30 +103,41 @@ pub struct InvalidFilter(pub &'static str);
 /// The hooks that a job applies to. All filters that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
+    /// Where the job takes its hooks from.
     pub kind: Kind,
+    /// Only the hooks of this tenant.
     pub tenant: Option<String>,
+    /// Only the hooks of sources with this name.
     pub source: Option<String>,
+    /// Only the deliveries to sinks with this name.
     pub sink: Option<String>,
+    /// Only these hooks. An empty set excludes none.
     pub ids: BTreeSet<HookId>,
     /// The first and last time of receipt, in milliseconds.
     pub since: Option<u64>,
+    /// The last time of receipt, which is included.
     pub until: Option<u64>,
     /// The first and last time at which a delivery became a dead letter.
     pub died_since: Option<u64>,
+    /// The last time at which a delivery became a dead letter, which is included.
     pub died_until: Option<u64>,
     /// The first and last time of a successful delivery, to `sink` or to any sink.
     pub delivered_since: Option<u64>,
+    /// The last time of a successful delivery, which is included.
     pub delivered_until: Option<u64>,
+    /// Why a delivery became a dead letter, or why a request was quarantined or refused. See [`Kind::reasons`].
     pub reason: Option<String>,
     /// The last failure of a dead letter.
     pub status: Option<StatusFilter>,
     /// The source and the sink that get the dead letters in place of their own, in the same tenant.
     pub to_source: Option<String>,
+    /// The sink that gets the dead letters in place of their own.
     pub to_sink: Option<String>,
     /// Leaves out the delivery of a decision to the sink that decides it.
     pub skips_decisions: bool,
     /// Patterns of event types, separated by commas.
     pub event_type: Option<String>,
+    /// Only the hooks with this key of an ordering group.
     pub group: Option<String>,
     /// The id of a request that was split.
     pub batch: Option<String>,
@@ -166,6 +181,7 @@ pub fn is_sink_name(text: &str) -> bool {
     is_name(text) || text.as_bytes() == NO_SOURCE
 }
 
+/// The string in `value`, if [`is_sink_name`] accepts it.
 pub fn sink_name(value: &Value) -> Option<String> {
     let name = value.as_str().filter(|text| is_sink_name(text));
     name.map(String::from)
@@ -208,6 +224,7 @@ pub fn time_ms(value: &Value) -> Option<u64> {
 }
 
 impl Selection {
+    /// Selects these hooks, without any other filter. An empty set selects all hooks.
     pub fn of_ids(ids: BTreeSet<HookId>) -> Selection {
         Selection {
             ids,
@@ -410,6 +427,7 @@ impl Selection {
                         || element_id::set_has_element_of(&self.ids, id))))
     }
 
+    /// The period in which a delivery must have succeeded. `None` if neither of its ends is set.
     pub fn delivered_period(&self) -> Option<std::ops::RangeInclusive<u64>> {
         self.delivered_since.or(self.delivered_until)?;
         Some(self.delivered_since.unwrap_or(0)..=self.delivered_until.unwrap_or(u64::MAX))
@@ -419,6 +437,7 @@ impl Selection {
         self.died_since.unwrap_or(0)..=self.died_until.unwrap_or(u64::MAX)
     }
 
+    /// Whether the filters by tenant and source match, and the caller may see the tenant.
     pub fn has_source(&self, tenant: &[u8], source: &[u8]) -> bool {
         let has_tenant = |all: &BTreeSet<String>| all.iter().any(|name| name.as_bytes() == tenant);
         self.visible.as_ref().is_none_or(has_tenant)
@@ -426,10 +445,12 @@ impl Selection {
             && matches(self.source.as_deref(), source)
     }
 
+    /// Whether the `sink` filter is unset or has this name.
     pub fn has_sink(&self, sink: &[u8]) -> bool {
         matches(self.sink.as_deref(), sink)
     }
 
+    /// Whether the `reason` filter is unset or has this word.
     pub fn has_reason(&self, reason: &[u8]) -> bool {
         matches(self.reason.as_deref(), reason)
     }

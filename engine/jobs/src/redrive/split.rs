@@ -25,8 +25,10 @@ const GROUP_BYTES: usize = 128 << 10;
 /// The step must be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum Interrupted {
+    /// The shard could not commit the elements, or the end of the batch's deliveries.
     #[error("cannot store the elements of a batch: {0}")]
     Store(#[from] RowError),
+    /// Hooks were erased during the step, and its elements may be among them.
     #[error("an erasure interrupted the replay of a batch")]
     Erasure,
 }
@@ -55,6 +57,7 @@ pub struct Splitter<'a> {
 }
 
 impl<'a> Splitter<'a> {
+    /// Begins a step of the job `replay`. After any later erasure, its writes fail with [`Interrupted::Erasure`].
     pub fn new(
         core: &'a Core,
         erased: &Arc<ErasedIds>,
@@ -179,6 +182,7 @@ impl<'a> Splitter<'a> {
         is_same.then_some(()).ok_or(Interrupted::Erasure)
     }
 
+    /// Commits the hooks in `batch` and adds their deliveries to `step`, unless an erasure has run since the start.
     pub async fn write(&self, batch: Batch, step: &mut Step) -> Result<(), Interrupted> {
         self.check_erasures()?;
         step.deliveries

@@ -22,6 +22,7 @@ use super::pace::{self, AUTO_TICK, AutoPace, Pace, RATE_AUTO, ROW_WAIT_US, TICK,
 use super::runner::Handles;
 use super::{Part, Pause, ReplayState, part_of};
 
+/// The limit on the hooks that a job may move in one tick.
 pub const STEP_HOOKS_MAX: usize = 1000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a part looks again for a round that is overdue.

@@ -7,6 +7,7 @@ pub fn has_part(stored: &[u8], key: &[u8]) -> bool {
             && parts(stored).any(|part| part == key || unescape(part) == key))
 }
 
+/// Splits a composite key at its colons. The parts are still escaped; see [`unescape`].
 pub fn parts(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = Some(key);
     std::iter::from_fn(move || {

@@ -21,20 +21,29 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 const BUSY_US: u64 = 2_000_000;
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A cancellation is incomplete, and must be repeated.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub enum CancelError {
+    /// The dispatcher could not cancel some deliveries within the time limit.
     #[error("the node has not scheduled all of these deliveries yet; repeat the request")]
     Busy,
+    /// The shard did not confirm in time that the cancellations are durable.
     #[error("the cancellation may not be stored; repeat the request")]
     NotDurable,
 }
 
+/// What one call of [`run`] has found and done.
 #[derive(Default)]
 pub struct Progress {
+    /// The number of waiting deliveries that the selection matches.
     pub matched: u64,
+    /// How many of them have become dead letters at once.
     pub cancelled: u64,
+    /// How many of them have an attempt in flight, and are cancelled only after it.
     pub running: u64,
+    /// The time of receipt of the newest matching hook.
     pub newest_ms: Option<u64>,
+    /// In a dry run, the first matches, up to [`EXAMPLES_MAX`].
     pub examples: Vec<Waiting>,
     /// The hook slot at which to continue.
     pub next: Option<u32>,

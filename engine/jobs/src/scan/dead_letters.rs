@@ -16,12 +16,15 @@ const SLICE: usize = 256;
 /// Selects dead letters.
 #[derive(Clone)]
 pub struct DeadFilter {
+    /// The tenant, source and sink whose deliveries are selected.
     pub wanted: Wanted,
     /// Bounds of the time of receipt, inclusive, in milliseconds.
     pub since: Option<u64>,
+    /// The last time of receipt, which is included.
     pub until: Option<u64>,
     /// The last time at which a delivery became a dead letter.
     pub died_until: Option<u64>,
+    /// How the last attempt must have failed.
     pub status: Option<StatusFilter>,
 }
 
@@ -31,6 +34,7 @@ impl DeadFilter {
         [self.since, self.until, self.died_until] == [None; 3] && self.status.is_none()
     }
 
+    /// Whether the delivery `row` of `hook` is a dead letter that passes every filter.
     pub fn matches(&self, state: &State, hook: &Hook, row: &Row) -> bool {
         let Some(DeadLetter { reason, at_s }) = row.state.dead_letter() else {
             return false;
@@ -63,7 +67,9 @@ pub fn count(state: &State, wanted: &Wanted) -> u64 {
 
 /// One shard's candidates for a page.
 pub struct Offer<T> {
+    /// The number of the shard that was scanned.
     pub shard: u16,
+    /// The cursor at which the scan began.
     pub from: u64,
     /// Newest first: the time of the final failure, the cursor after the entry, and its view.
     pub letters: Vec<(u32, u64, T)>,

@@ -12,31 +12,46 @@ use crate::redrive::Wanted;
 #[schemars(rename = "HistoryEvent")]
 #[serde(default)]
 pub struct EventView {
+    /// The value of `id`, in binary form.
     #[serde(skip)]
     pub hook: HookId,
     /// How many sinks the hook has.
     #[serde(skip)]
     pub sinks: u16,
+    /// Whether the hook left the quarantine by a purge or by expiry.
     #[serde(skip)]
     pub is_quarantine_purge: bool,
+    /// The ID of the hook.
     pub id: String,
+    /// The tenant that owns the source. Null if it is no longer known.
     pub tenant: Option<String>,
+    /// The source that received the hook. Null if it is no longer known.
     pub source: Option<String>,
+    /// The sink of the delivery. Null if the event concerns no sink, or if the name is no longer known.
     pub sink: Option<String>,
+    /// The key by which retries of the hook are recognized. Null if none is recorded.
     pub dedupe_key: Option<String>,
+    /// The size of the hook's body in bytes. Null if the event does not record it.
     pub size: Option<u32>,
+    /// When the event occurred, in milliseconds since 1970.
     pub at: u64,
     /// Set if `at` is approximate, because the event occurred on a host that was lost. It was at most this much earlier.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within_ms: Option<u32>,
+    /// The result of the attempt, or how the hook or its delivery ended without one.
     #[schemars(extend("enum" = ["delivered", "failed", "purged", "skipped", "superseded", "discarded", "expired", "handed_over"]))]
     pub result: String,
+    /// The number of the delivery attempt.
     pub attempt: u16,
+    /// How long the attempt took, in milliseconds. Null if that is not known.
     pub duration_ms: Option<u32>,
+    /// The status code of the sink's response. Null if there was no response.
     pub status: Option<u16>,
+    /// The cause of the failure, if the attempt failed.
     pub failure: Option<String>,
     /// The first 256 bytes of the response body. Null for the read-only token.
     pub response: Option<String>,
+    /// The error message of an attempt that got no response.
     pub error: Option<String>,
     /// The newer hook that `debounce` delivers in place of this one.
     #[serde(skip_serializing_if = "Option::is_none")]

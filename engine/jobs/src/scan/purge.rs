@@ -20,9 +20,11 @@ const SLICE: usize = 256;
 /// The deliveries of a purge or a cancellation.
 #[derive(Clone)]
 pub struct Selection {
+    /// The filters by name, time and status.
     pub filter: DeadFilter,
     /// Only these hooks, sorted. Empty: any hook.
     pub ids: Vec<HookId>,
+    /// Limits a purge to the dead letters that are decisions.
     pub only_decisions: bool,
     /// Only count.
     pub dry_run: bool,
@@ -37,8 +39,11 @@ impl Selection {
 
 /// The progress of a purge in one shard.
 pub struct Done {
+    /// The number of the shard that was scanned.
     pub shard: u16,
+    /// How many dead letters were discarded, or would be in a dry run.
     pub matched: u64,
+    /// The cursor at which to continue. It is 0 at the end of the shard.
     pub to: DeadCursor,
 }
 

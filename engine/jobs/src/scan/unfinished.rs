@@ -28,6 +28,7 @@ pub struct Unfinished {
     pub running: u64,
     /// The other deliveries that wait.
     pub delayed: u64,
+    /// Deliveries that have become dead letters.
     pub dead: u64,
     /// Without stray requests.
     pub in_quarantine: u64,
@@ -45,12 +46,17 @@ impl Unfinished {
     }
 }
 
+/// The parameters of one count of a shard's unfinished hooks.
 pub struct Scan<'a, D: Disk> {
+    /// The clock and the scheduler of the shard's core.
     pub host: &'a dyn Host,
+    /// The shard whose hooks are counted.
     pub shard: &'a Shard<D>,
+    /// The tenant, source and sink to which the count is limited.
     pub wanted: &'a Wanted,
     /// The end of the report's period.
     pub end_ms: u64,
+    /// Leaves out the hooks that were received from this time until now. Without it, the scan gives up sooner.
     pub before_ms: Option<u64>,
 }
 

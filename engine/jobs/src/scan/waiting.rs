@@ -18,16 +18,22 @@ const SLICE: usize = 1024;
 
 /// A pending delivery.
 pub struct Waiting {
+    /// The id of the hook, which also gives its time of receipt.
     pub id: HookId,
+    /// The hook's sequence number in its shard.
     pub seq: Seq,
+    /// The shard's number for the sink.
     pub sink: SinkNo,
+    /// The number of attempts that have been made.
     pub attempts: u16,
+    /// When the next attempt is due, in milliseconds since 1970.
     pub due_ms: u64,
 }
 
 /// The pending deliveries of one shard, ordered by the receive time of their hooks.
 pub type Oldest = BTreeMap<(u64, u32), Waiting>;
 
+/// Finds the `limit` oldest waiting deliveries to the `wanted` sinks. After [`TIMEOUT`], it returns those found so far.
 pub async fn oldest<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,

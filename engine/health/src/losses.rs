@@ -15,7 +15,9 @@ pub const WARNING_MS: u64 = 24 * 3600 * 1000;
 /// A restore in `dual` mode of a backup from before 0.13.0. The hooks that were quarantined after it are in no log.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct QuarantineLoss {
+    /// The time of the restored backup, in milliseconds since 1970.
     pub backup_ms: u64,
+    /// The time of the restore, in milliseconds since 1970.
     pub restored_ms: u64,
     /// When the newest quarantined hook of the backup was received.
     #[serde(default)]

@@ -40,7 +40,9 @@ pub struct Whole {
 
 /// The same as [`Whole`], with typed states.
 pub struct Checked {
+    /// Whether the node is in service, and every core would commit a hook now.
     pub is_ready: bool,
+    /// The worst store state of any core. A core that has not answered counts as down.
     pub store: StoreState,
     is_starting: bool,
     cores: Vec<Result<StoreState, NoAnswer>>,
@@ -82,6 +84,7 @@ pub async fn for_response(core: &Rc<Core>, health: &Health) -> Whole {
     check(core, health, true).await.into_words()
 }
 
+/// Checks every core. With `is_response`, the result goes to a balancer, so unreadiness is noted as a possible gap.
 pub async fn check(core: &Rc<Core>, health: &Health, is_response: bool) -> Checked {
     let answers = ask::every_core(core, timeout(core), {
         let health = health.clone();

@@ -156,6 +156,7 @@ impl State {
 /// Finds the latest time that the other files of a data directory show, or 0. It is asked if the uptime has no file.
 pub type LastSeen = fn(&Path) -> u64;
 
+/// Knows when the node has served, and advances its trusted time. All threads share it.
 pub struct Uptime {
     system: System,
     /// Never locked during I/O, so a core may use it.
@@ -330,6 +331,7 @@ impl Uptime {
         lock(&self.state).certificate_s = Some(validity_s);
     }
 
+    /// Whether the ingest port uses TLS and had no valid certificate at the last tick.
     pub fn lacks_certificate(&self) -> bool {
         lock(&self.state).lacks_certificate_since_ms.is_some()
     }
@@ -371,6 +373,7 @@ impl Uptime {
         }
     }
 
+    /// A warning if the wall clock has jumped in the last day, or is ahead of the trusted time and still in doubt.
     pub fn clock_problem(&self) -> Option<Problem> {
         let wall_ms = self.system.wall_ms();
         let state = lock(&self.state);

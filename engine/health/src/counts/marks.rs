@@ -30,17 +30,24 @@ const ALL_HOURS: Range<u32> = 0..u32::MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
+    /// The process ended without a clean stop, and lost the counts that it had not stored.
     Crash = 40,
+    /// The store was restored after a loss of hooks, and lacks the counts since its backup.
     HostLoss = 41,
+    /// The shard did not keep counts yet.
     NotCounted = 42,
+    /// Stored data was damaged, and hooks may have been lost together with their counts.
     DataLoss = 43,
 }
 
 /// Hours whose counts are inexact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Gap {
+    /// What made the counts inexact.
     pub cause: Cause,
+    /// The first affected hour, counted from 1970.
     pub first: u32,
+    /// The last affected hour, which is included.
     pub last: u32,
 }
 

@@ -30,7 +30,9 @@ type Rows = Vec<(SinkId, Vec<(u32, u8, u64)>)>;
 /// The counts of one shard of a node that has left the fleet.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Saved {
+    /// Since when the shard has counts, and which hours are inexact.
     pub marks: Marks,
+    /// The hourly counts of each source and sink.
     pub rows: Rows,
     /// The gaps of the node, in its first shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -20,6 +20,7 @@ pub(super) const RESTORED: u8 = REFUSED + 1;
 
 const COUNTERS: usize = EXPIRED_STRAY as usize + 1;
 
+/// The values of all counters of a source or sink, over some hours.
 #[derive(Clone, Copy, Debug)]
 pub struct Counts {
     by_counter: [u64; COUNTERS],
@@ -30,22 +31,28 @@ pub struct Counts {
 /// Which counts to read.
 #[derive(Clone)]
 pub struct Scope {
+    /// The hours to add up, counted from 1970.
     pub hours: Range<u32>,
+    /// The tenant, source and sink to which the counts are limited.
     pub wanted: Wanted,
 }
 
+/// The counts within a [`Scope`], added up over shards.
 #[derive(Default)]
 pub struct Sum {
     /// By `tenant/source` and sink. The source's own counts have an empty sink.
     pub rows: BTreeMap<(String, String), Counts>,
     /// The counts of all sources, and of all sinks.
     pub hours: BTreeMap<u32, [Counts; 2]>,
+    /// The hours with inexact counts, also those outside the scope. See [`Sum::gaps_in`].
     pub gaps: BTreeSet<Gap>,
+    /// The first hour for which every shard still has its counts.
     pub kept_from: u32,
     /// The counts of the sinks before the period. Only `WAITING` and `DEAD` are complete.
     pub older: Counts,
     /// The gaps that are stored with the counts, also those before the period.
     pub record: Record,
+    /// The requests and connections that ended before they could be verified, by kind.
     pub unverified: BTreeMap<Unverified, u64>,
 }
 
@@ -59,14 +66,17 @@ impl Default for Counts {
 }
 
 impl Counts {
+    /// The value of a counter, such as `tally::ACCEPTED`. Panics if the number is above that of the last counter.
     pub fn get(&self, counter: u8) -> u64 {
         self.by_counter[usize::from(counter)]
     }
 
+    /// How many deliveries have ended in this way.
     pub fn ended(&self, end: End) -> u64 {
         self.get(end.counter())
     }
 
+    /// Adds each counter of `other`, and its difference.
     pub fn add(&mut self, other: &Counts) {
         for (own, other) in self.by_counter.iter_mut().zip(other.by_counter) {
             *own += other;
@@ -109,6 +119,7 @@ impl Scope {
         }
     }
 
+    /// Whether the scope includes this sink. An empty sink name stands for the counts of the source itself.
     pub fn has(&self, names: SinkId<&[u8]>) -> bool {
         let is = |wanted: &Option<String>, name| {
             wanted.as_ref().is_none_or(|own| own.as_bytes() == name)
@@ -121,6 +132,7 @@ impl Scope {
 }
 
 impl Sum {
+    /// Adds what a shard has noted about itself. Call it once for each shard.
     pub fn add_marks(&mut self, scope: &Scope, marks: &Marks) {
         for (hour, kind, count) in &marks.unverified {
             if scope.hours.contains(hour) {

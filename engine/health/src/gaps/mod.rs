@@ -25,6 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Short enough to show whether requests still arrive.
 const UNREADY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Starts the task that keeps the record of gaps current. It does nothing on any core but core 0.
 pub fn start(core: &Rc<Core>, health: &Health) {
     if core.index() == 0 {
         core.host()

@@ -21,10 +21,12 @@ const EXPIRED_MAX: usize = 200;
 /// A key, and its new value or `None` to delete it.
 type Change = (String, Option<Value>);
 
+/// The stored statement of an operator that some gaps of one source need no further action.
 #[derive(Serialize, Deserialize)]
 pub struct Settlement {
     /// Release 0.9.0 reads only these three members, and applies them to every cause.
     pub from_ms: u64,
+    /// The end of the period, in milliseconds since 1970. The settlement expires by this time.
     pub until_ms: u64,
     /// Set if it applies to only one node of a fleet.
     pub node: Option<String>,
@@ -36,9 +38,13 @@ pub struct Settlement {
 /// The gaps that a settlement covers. A member that is `None` excludes no gap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cover {
+    /// The start of the settled period, in milliseconds since 1970.
     pub from_ms: u64,
+    /// The end of the settled period, which is not included.
     pub until_ms: u64,
+    /// The node whose gaps are settled.
     pub node: Option<String>,
+    /// The cause of the gaps that are settled.
     pub cause: Option<Cause>,
     /// The highest stamp of the gaps that were listed.
     pub stamp: Option<u64>,

@@ -43,6 +43,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A problem. Its JSON is stored in the lifecycle table under `sink/id`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Notice {
+    /// Whether the problem is an error, and not only a warning.
     pub is_error: bool,
     /// It is not raised, but keeps an earlier alert open.
     #[serde(skip)]
@@ -138,6 +139,7 @@ struct Subscriber {
     last_error: RefCell<String>,
 }
 
+/// Keeps track of what each subscribed sink has been told, and sends it the changes.
 #[derive(Default)]
 pub struct Notifier {
     /// By the name of the sink. They outlast a reload.
@@ -162,6 +164,7 @@ pub fn subscribed(config: &Config) -> impl Iterator<Item = &str> {
 }
 
 impl Notifier {
+    /// Starts the task that sends the notifications until the core stops. `ask` queries the other nodes of a fleet.
     pub fn start(self: &Rc<Self>, core: &Rc<Core>, ask: AskPeers) {
         let (host, core, notifier) = (core.host(), Rc::clone(core), Rc::clone(self));
         host.start(TaskClass::Dispatch, async move {

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 /// What a node has told a sink about a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Notification {
+    /// How far the node is with telling the sink about the problem.
     pub stage: NotificationStage,
+    /// True if the problem is an error, and false if it is a warning.
     pub is_error: bool,
     /// The `data.node` of its events.
     pub node: String,

@@ -11,10 +11,13 @@ use crate::lifecycle;
 /// The limit on each of the two attempts, so that the command gets its response.
 const TIMEOUT_MS_MAX: u64 = 10_000;
 
+/// What became of the test events at one sink.
 pub enum Outcome {
+    /// The sink has confirmed each event that its filters select.
     Delivered,
     /// The sink's `events` or `when` match neither event.
     Skipped,
+    /// The sink cannot be used or an attempt failed, for this reason.
     Failed(String),
 }
 

@@ -22,9 +22,13 @@ const NAMED_MAX: usize = 8;
 /// Failures with one cause.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Run {
+    /// How the connections failed.
     pub cause: ConnectFailure,
+    /// The number of failed connections.
     pub connections: u64,
+    /// When the first failure was collected, by the steady clock.
     pub first_ms: u64,
+    /// When the last failure was collected, by the steady clock.
     pub last_ms: u64,
     /// The client that failed last.
     pub client: IpAddr,

@@ -96,9 +96,11 @@ impl Incident {
 /// Refusals of one cause that need an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finding {
+    /// The kind of fault that the refusals have in common.
     pub cause: Cause,
     /// The most frequent refusal of this cause.
     pub reason: Refusal,
+    /// The number of requests that were refused for this cause.
     pub refused: u64,
     /// All requests in the window; `None` if `refused` counts from before the window.
     pub requests: Option<u64>,

@@ -49,9 +49,11 @@ pub struct Report {
     pub sources: Vec<SourceReport>,
     /// Most requests first.
     pub unknown_paths: Vec<UnknownPath>,
+    /// The requests of the last hour that ended before a source could handle them.
     pub unserved: UnservedCounts,
     /// The causes that keep senders from connecting.
     pub failed_connects: Vec<FailedRun>,
+    /// The sources that have received no hook within their `expect_every_ms`.
     pub silent: Vec<Silent>,
     /// The sources that quarantine everything, with the number of requests since their last accepted hook.
     pub quarantining: BTreeMap<SourceId, u64>,
@@ -61,17 +63,25 @@ pub struct Report {
     pub accepted: u64,
 }
 
+/// The recent traffic of a source that has refused requests.
 #[derive(Debug)]
 pub struct SourceReport {
+    /// The tenant and the name of the source.
     pub name: SourceId,
+    /// Its requests in the last hour, by outcome.
     pub window: Counts,
+    /// The causes of refusals that need an operator. Empty if all are harmless.
     pub findings: Vec<Finding>,
 }
 
+/// A path that has received requests, and that no source has.
 #[derive(Debug)]
 pub struct UnknownPath {
+    /// The path as it was requested.
     pub path: String,
+    /// The number of requests for it. The count ends an hour after the last one.
     pub requests: u64,
+    /// Whether the requests are so many that a provider probably uses a wrong URL.
     pub is_problem: bool,
     /// The node responds 503, because the path may belong to a managed source that it has not read yet.
     pub may_be_unread: bool,
@@ -86,6 +96,7 @@ pub struct TrafficMonitor {
     had_fault: Cell<bool>,
     /// Locked for a whole collection, which yields.
     histories: Mutex<BTreeMap<SourceId, History>>,
+    /// The requests of each source by minute, under the key `tenant/source`.
     pub minutes: RefCell<Minutes>,
     unknown_paths: RefCell<UnknownPaths>,
     unserved: RefCell<UnservedHistory>,
@@ -367,6 +378,7 @@ impl TrafficMonitor {
         (deltas, paths)
     }
 
+    /// For each tenant, the accepted and the refused requests since the start, in this order.
     pub fn tenant_totals(&self) -> BTreeMap<String, [u64; 2]> {
         self.tenants.borrow().clone()
     }

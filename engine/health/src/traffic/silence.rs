@@ -13,8 +13,11 @@ const STEP_MS_MIN: u64 = 10_000;
 /// A source that has been silent for too long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Silent {
+    /// The tenant and the name of the source.
     pub name: SourceId,
+    /// The time since its last hook, or since it has been watched.
     pub silent_ms: u64,
+    /// The longest silence that its configuration allows.
     pub expect_every_ms: u64,
 }
 

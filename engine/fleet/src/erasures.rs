@@ -30,14 +30,19 @@ const POLL_HEARTBEATS: u32 = 3;
 /// How often a node reads a list that only it writes.
 const OWN_POLL_INTERVAL: Duration = Duration::from_secs(86_400);
 
+/// Why the list of erased hooks cannot be read, written or applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ErasuresError {
+    /// A request to the backup store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The object at this location cannot be verified or decoded.
     #[error("{0} cannot be used: {1}")]
     Invalid(String, Invalid),
+    /// A core or a thread of the fleet did not answer in time.
     #[error(transparent)]
     Timeout(#[from] Timeout),
+    /// The listed hooks could not be removed from this node's shards.
     #[error("cannot remove the hooks from the store: {0}")]
     Apply(#[from] Box<EraseError>),
 }

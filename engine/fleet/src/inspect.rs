@@ -13,7 +13,9 @@ use super::place::Place;
 use super::registry::directory::Directory;
 use super::{erasures, settings};
 
+/// What [`inspect`] has found in the backup store.
 pub struct Inspection {
+    /// The number of nodes that the registry lists.
     pub nodes: usize,
     /// How long the listing of the heartbeats took.
     pub listing: Duration,
@@ -21,16 +23,21 @@ pub struct Inspection {
     pub faults: Vec<String>,
 }
 
+/// Why the fleet's objects cannot be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
+    /// The configuration does not give a usable backup store and signing key.
     #[error(transparent)]
     Setup(#[from] SetupError),
+    /// A request for the shared objects failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The backups of another node cannot be listed or read.
     #[error("cannot read the backups of the other nodes: {0}")]
     Backups(#[from] io::Error),
 }
 
+/// Verifies the settings log, the erasures and the objects of each node. An unusable one is a fault in the result.
 pub fn inspect(config: &Config) -> Result<Inspection, InspectError> {
     let place = Place::open(&System::REAL, config)?;
     let (directory, mut faults) = (Directory::of(&place), Vec::new());

@@ -56,10 +56,13 @@ const REQUESTS_MAX: usize = 8;
 /// Why the fleet's threads cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The configuration does not give a usable backup store and signing key.
     #[error(transparent)]
     Store(#[from] SetupError),
+    /// The certificates for requests to other nodes cannot be loaded.
     #[error("admin.tls.ca: {0}")]
     Trust(#[from] peers::TrustError),
+    /// The operating system refused a new thread.
     #[error("cannot start a fleet thread: {0}")]
     Thread(#[from] std::io::Error),
 }
@@ -71,14 +74,23 @@ pub struct Timeout;
 
 /// The parts of the node that the fleet uses.
 pub struct NodeParts {
+    /// Keeps the facts of the node's store, such as its incarnation and where it was backed up.
     pub keeper: HomeKeeper,
+    /// Carries work from the fleet's threads to the cores.
     pub mesh: Mesh<Message>,
+    /// The number of cores that run shards.
     pub cores: usize,
+    /// Accounts for the free disk space, from which a rescue takes its scratch files.
     pub headroom: Arc<ankusa_limits::budget::Headroom>,
+    /// The node's own backups, which make rescued hooks safe.
     pub backups: Backups,
+    /// The intake log, in `dual` mode.
     pub intake: Option<Arc<Intake>>,
+    /// The archive, the history and the ids of erased hooks.
     pub events: ankusa_events::Events,
+    /// The readiness and the uptime, which the node reports to its peers.
     pub health: ankusa_health::Health,
+    /// The recent possible losses of hooks, which the node reports to its peers.
     pub losses: ankusa_host_loss::Losses,
     /// Keeps old hooks until the newest configuration is known.
     pub retention: Arc<ankusa_runtime::retention::RetentionHold>,
@@ -92,6 +104,7 @@ pub struct NodeParts {
 pub struct Fleet {
     /// This node's id.
     pub id: String,
+    /// Whether `fleet.shared` is set, so that the node sends heartbeats and shares its settings.
     pub is_shared: bool,
     /// Set before the first thread starts.
     this: std::sync::OnceLock<std::sync::Weak<Fleet>>,
@@ -104,13 +117,19 @@ pub struct Fleet {
     is_new: bool,
     node: NodeParts,
     current: Mutex<(Arc<Config>, Arc<Place>)>,
+    /// Follows the settings log. `None` unless `fleet.shared` is set or the node has an intake log.
     pub settings: Option<settings::Service>,
+    /// Stores this node's configuration, and compares it with the stored ones.
     pub configuration: configuration::Service,
     /// Until then, another host with this ID counts as waiting.
     replacement_waits: Mutex<Option<Deadline>>,
+    /// The nodes that this one knows, and their states.
     pub registry: registry::Registry,
+    /// Follows the list of erased hooks in the backup store.
     pub erasures: erasures::Service,
+    /// The rescues of other nodes' hooks that this node works on.
     pub rescues: rescue::Service,
+    /// The state of the signed admin requests to and from other nodes.
     pub peers: peers::Peers,
     startup: startup::Gate,
     retirement: retire::Progress,
@@ -232,6 +251,7 @@ impl Fleet {
         self.config().sharing.clone()
     }
 
+    /// The backup stores and the keys in use. A reload can replace them.
     pub fn place(&self) -> Arc<Place> {
         Arc::clone(&lock(&self.current).1)
     }

@@ -43,14 +43,18 @@ const TTL_DEFAULT_S: u32 = 259_200;
 /// Why a change failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
+    /// The store has no free number for a new sink.
     #[error(transparent)]
     TooManySinks(#[from] TooManySinks),
+    /// The change could not be logged or stored.
     #[error(transparent)]
     Settings(#[from] SettingsError),
+    /// A core did not answer in time.
     #[error(transparent)]
     Core(#[from] NoAnswer),
 }
 
+/// A shard cannot number another sink, because too many sink names are still in use.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the store has reached its limit of {SINK_NUMBERS_MAX} sink names; delete unused sources and purge the dead letters of removed sinks"
@@ -60,9 +64,13 @@ pub struct TooManySinks;
 /// The creation, update or deletion of a source.
 #[derive(Clone)]
 pub struct Change {
+    /// The tenant that owns the source.
     pub tenant: String,
+    /// The name of the source within its tenant.
     pub name: String,
+    /// The revision that is replaced. `None` for a creation.
     pub old: Option<Arc<ManagedSource>>,
+    /// The revision that takes effect. `None` for a deletion.
     pub new: Option<Arc<ManagedSource>>,
 }
 

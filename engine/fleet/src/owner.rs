@@ -33,6 +33,7 @@ pub(super) fn run(fleet: &Fleet) {
     }
 }
 
+/// A warning if another host has recently asked to take over this node's id.
 pub fn problem(fleet: &Fleet) -> Option<Problem> {
     lock(&fleet.replacement_waits)
         .as_ref()

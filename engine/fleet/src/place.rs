@@ -17,7 +17,9 @@ use super::keys::{Invalid, Keys, signer};
 /// The prefix of the objects that all nodes use. `=` is not valid in a node name.
 pub const SHARED: &str = "fleet=shared";
 
+/// The open backup stores of a node, with the keys that sign and encrypt the fleet's objects in them.
 pub struct Place {
+    /// The primary store, which has the fleet's objects, and the secondary one if it is configured.
     pub stores: Stores,
     pub(super) keys: Keys,
     /// See [`Config::peer_keys`].
@@ -26,19 +28,25 @@ pub struct Place {
 
 /// The content of an encrypted and signed object.
 pub struct Sealed<T> {
+    /// The verified and decrypted content.
     pub value: T,
+    /// Whether the current signing key has signed it. If not, it must be written again before the old key is removed.
     pub has_current_key: bool,
 }
 
+/// Why an encrypted and signed object cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SealedError {
+    /// The request to the backup store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The object at this location cannot be verified, decrypted or decoded.
     #[error("{0} cannot be used: {1}")]
     Invalid(String, Invalid),
 }
 
 impl SealedError {
+    /// Whether the object is signed with a key that this node does not have.
     pub fn is_unknown_key(&self) -> bool {
         matches!(self, SealedError::Invalid(_, Invalid::UnknownKey))
     }
@@ -105,6 +113,7 @@ impl Place {
         Objects(self.folder(0, prefix))
     }
 
+    /// Reads, verifies and decrypts the object `prefix/name` of the primary store. `None` if it does not exist.
     pub fn read_sealed<T: DeserializeOwned>(
         &self,
         prefix: &str,
@@ -124,6 +133,7 @@ impl Place {
         }))
     }
 
+    /// Encrypts and signs `value`, and replaces the object `prefix/name` of the primary store with it.
     pub fn write_sealed(
         &self,
         prefix: &str,

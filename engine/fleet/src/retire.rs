@@ -45,18 +45,25 @@ pub(crate) struct Retirement {
     pub(super) is_automatic: bool,
 }
 
+/// Why a node cannot be retired.
 #[derive(Debug, thiserror::Error)]
 pub enum RetireError {
+    /// A request for the fleet's objects failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The backups cannot be read, or the mark in the data directory cannot be changed.
     #[error("{0}")]
     Io(#[from] io::Error),
+    /// The node's newest backup is not that of a clean stop.
     #[error("the final backup did not complete, so no other node can take over all hooks")]
     NoFinalBackup,
+    /// The rescue has ended with these faults, so hooks may be missing.
     #[error("the rescue is incomplete: {0}")]
     Incomplete(String),
+    /// The process was told to exit while it waited for the rescue.
     #[error("the node was stopped before its hooks were rescued")]
     Interrupted,
+    /// The other node has no complete rescue, or has made a backup since.
     #[error("its hooks have not been rescued")]
     NotRescued,
 }
@@ -64,10 +71,15 @@ pub enum RetireError {
 /// How far this node's retirement is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// The node reports that it is unready, and waits for its deliveries.
     Draining,
+    /// The node shuts down and takes its final backup.
     Stopping,
+    /// The node waits until a peer has copied the remaining hooks.
     AwaitingRescue,
+    /// The retirement is stored, and the host can be removed.
     Done,
+    /// The node has stopped, but is not retired, for this reason.
     Failed(String),
 }
 

@@ -15,6 +15,7 @@ const PREFIX: &str = "ankusa-encrypted 1 ";
 /// Ends the key ID of a row that is encrypted with `backup.signing_key`.
 const OF_SIGNING_KEY: &str = "-backup";
 
+/// The stored row of a managed source cannot be decrypted with any configured key.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error(
     "cannot decrypt the managed source {name}; add its key to secrets.kek. If the key is lost, set \

@@ -80,6 +80,7 @@ impl Fleet {
         self.startup.serving.get_or_init(|| ());
     }
 
+    /// Whether [`Fleet::set_serving`] has been called.
     pub fn is_serving(&self) -> bool {
         self.startup.serving.get().is_some()
     }

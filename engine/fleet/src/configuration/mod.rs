@@ -28,6 +28,7 @@ use self::record::{OBJECT, RELEASE, Record, is_shared};
 use super::Fleet;
 use super::place::{Place, SealedError};
 
+/// The file in the data directory that has the number of the configuration that the node last ran with.
 pub const NUMBER_FILE: &str = "configuration-number";
 const TICK: Duration = Duration::from_secs(1);
 /// Finds an object that was deleted.
@@ -38,6 +39,7 @@ const RETRIES: Backoff = Backoff {
 };
 const DIFFERENCES_SHOWN_MAX: usize = 50;
 
+/// What the `fleet-config` thread has found, for `status` and the heartbeats.
 #[derive(Default)]
 pub struct Service {
     retention: Arc<RetentionHold>,
@@ -69,6 +71,7 @@ impl Service {
         }
     }
 
+    /// The current warnings: that this node's configuration is outdated, and that it cannot be stored.
     pub fn problems(&self) -> impl Iterator<Item = Problem> {
         [&self.outdated, &self.failure]
             .into_iter()

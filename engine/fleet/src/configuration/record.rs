@@ -14,8 +14,10 @@ pub(super) const OBJECT: &str = "configuration";
 pub const FLEET_CERTIFICATE: &str = "ankusa.fleet-certificate";
 pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
+/// A node's configuration as it is kept in the backup store.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Record {
+    /// The id of the node that stored it.
     pub node: String,
     /// Counts the changes. A node that follows the change of another keeps its number.
     pub number: u64,
@@ -23,33 +25,43 @@ pub struct Record {
     pub(super) release: String,
     /// `admin.ip`.
     pub address: IpAddr,
+    /// The settings, and the files and secrets if the node stores those too.
     pub snapshot: Snapshot,
 }
 
+/// Why the backup store has no configuration that a new host can use.
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
+    /// The store with this description cannot be listed.
     #[error("cannot list {0}: {1}")]
     List(String, std::io::Error),
+    /// An object cannot be read, verified or decrypted.
     #[error(transparent)]
     Object(#[from] SealedError),
+    /// No prefix of the store with this description belongs to a node.
     #[error("{0} has no node. Check the bucket and the prefix, which is that of --dual")]
     NoNodes(String),
+    /// The store has these nodes, and the operator must name one.
     #[error("the store has the nodes {0}. Choose one of them with --node-id")]
     Choose(String),
+    /// This node has no stored configuration that includes its files.
     #[error(
         "node {0} has not stored its configuration. Run `ankusa config push` on its host, or copy its files"
     )]
     NotStored(String),
+    /// No node was named, and no stored configuration is shared.
     #[error(
         "no node in the store shares its configuration. Run `sudo ankusa config share --address IP` on the first host"
     )]
     NotShared,
+    /// This release stored the configuration. Its major or minor version is higher than that of the running one.
     #[error(
         "the configuration is from release {0}, and this is release {RELEASE}. Install the newer release"
     )]
     Newer(String),
 }
 
+/// Whether the nodes follow each other's changes of this configuration, because it has the [`FLEET_CERTIFICATE`].
 pub fn is_shared(snapshot: &Snapshot) -> bool {
     snapshot
         .bundle

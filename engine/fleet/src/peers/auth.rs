@@ -22,14 +22,18 @@ pub(super) struct Clock {
 /// The signed parts of a request.
 #[derive(Clone, Copy, PartialEq)]
 pub struct Message<'a> {
+    /// The HTTP method, such as `GET`.
     pub method: &'a str,
+    /// The path and the query.
     pub target: &'a str,
+    /// The whole body, which is empty if the request has none.
     pub body: &'a [u8],
 }
 
 /// The header of a request, without its signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
+    /// Whether the request has admin access. Otherwise it may only read.
     pub is_admin: bool,
     /// The caller as the admin API encodes it, without commas.
     pub principal: Option<String>,

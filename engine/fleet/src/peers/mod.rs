@@ -28,6 +28,7 @@ use super::registry::Heartbeat;
 use super::{Fleet, within};
 use crate::Membership;
 
+/// The HTTP header that carries the signature of a request between nodes, and that of its response.
 pub const HEADER: &str = "x-ankusa-peer";
 /// The limit on concurrent requests for one admin request.
 pub const CONCURRENCY: usize = 32;
@@ -42,34 +43,46 @@ const HEALTH_CHECK: Message<'static> = Message {
     body: b"",
 };
 
+/// Why the certificates in `admin.tls.ca` cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
+    /// The file cannot be read.
     #[error("{0}")]
     Read(#[from] std::io::Error),
+    /// The file has no usable certificates.
     #[error("{0}")]
     Parse(#[from] TlsError),
 }
 
+/// Why a request to another node has no trusted response. In the messages, "it" is that node.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
+    /// The URL in its heartbeat cannot be parsed, or no valid request can be built for it.
     #[error("its fleet.advertise_url is not valid")]
     Url,
+    /// The host in its URL has no address.
     #[error("its host name does not resolve")]
     Dns,
+    /// The connection or the HTTP exchange failed.
     #[error(transparent)]
     Call(#[from] CallError),
+    /// The caller's time limit has passed.
     #[error("it did not answer in time")]
     Timeout,
+    /// The response exceeds the size limit.
     #[error("its response is larger than 128 MiB")]
     TooLarge,
+    /// A response with this status arrived, but without a valid signature.
     #[error(
         "the response ({0}) is not signed by it; check backup.signing_key and fleet.advertise_url"
     )]
     Unsigned(StatusCode),
+    /// No request was sent, because anyone could forge a signature with this node's key.
     #[error("this node trusts no other, because its backup.signing_key is a placeholder")]
     GuessableKey,
 }
 
+/// What a node keeps between requests to and from other nodes: their clocks, and the nonces that it has seen.
 pub struct Peers {
     /// The trusted certificates if `admin.tls.ca` is set.
     tls: Option<TlsClient>,
@@ -82,6 +95,7 @@ pub struct Peers {
 /// A node that can be asked.
 #[derive(Clone, Debug)]
 pub struct Peer {
+    /// Its id in the registry. A request is signed for this id, so no other node accepts it.
     pub id: String,
     url: String,
     /// It has stopped cleanly and empty, so nothing but its history is missing while it does not answer.
@@ -136,6 +150,7 @@ impl Fleet {
             .tag(&[b"settings fingerprint", &config.fingerprint(prefix)])
     }
 
+    /// The value of [`HEADER`] for the response to the request that carried `claim`.
     pub fn sign_response(&self, claim: &Claim, status: StatusCode, body: &[u8]) -> String {
         claim.sign_response(&self.place().keys, &self.clock(), status.as_u16(), body)
     }

@@ -37,6 +37,7 @@ const NODES_MAX: usize = 10_000;
 /// By id.
 pub type View = BTreeMap<String, Node>;
 
+/// This node's view of the fleet, and the state of its own heartbeats.
 #[derive(Default)]
 pub struct Registry {
     view: Mutex<Arc<View>>,

@@ -23,13 +23,17 @@ const SILENCE_MIN: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Heartbeat {
+    /// The URL at which other nodes reach its admin port.
     pub url: String,
+    /// The URL at which other nodes reach its pull port, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pull_url: Option<String>,
     /// The nodes whose hooks its consumers could not pull in the last minute.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pull_unreached: Vec<String>,
+    /// The release that it runs.
     pub version: String,
+    /// The time between its heartbeats, by which the other nodes judge its silence.
     pub interval_ms: u64,
     /// The id of the signing key, and the signature of the sources in the configuration file.
     pub sources: (String, String),
@@ -42,23 +46,31 @@ pub struct Heartbeat {
     pub(crate) is_unready: bool,
     /// The partition of the intake log, in `dual` mode.
     pub partition: Option<u32>,
+    /// When it made this heartbeat, in milliseconds since 1970.
     pub at_ms: u64,
     /// Since when it has run without interruption. `None` up to release 0.6.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) running_since_ms: Option<u64>,
+    /// The number of its deliveries that wait.
     pub waiting: u64,
+    /// The number of its dead letters.
     pub dead: u64,
+    /// The number of hooks in its quarantine.
     pub quarantined: u64,
+    /// How many of the quarantined hooks no backup has yet.
     pub quarantined_not_backed_up: u64,
     /// Whether the node may quarantine hooks without writing them to an intake log. `None` in release 0.3.0, like `unfinished`.
     pub may_quarantine: Option<bool>,
+    /// Its work in progress apart from deliveries, which a rescue does not take over.
     pub unfinished: Option<Unfinished>,
     /// The number of the newest backup in the primary store, and when it began.
     pub backup: Option<(u64, u64)>,
+    /// How long its intake log keeps records, if that is known.
     pub log_retention_ms: Option<u64>,
     /// `None` up to release 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<Profile>,
+    /// The possible losses of hooks that it still reports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<RecentLoss>,
 }
@@ -73,6 +85,7 @@ pub struct BackupSummary {
     pub is_dual: bool,
 }
 
+/// What this node has read and observed about one node of the fleet.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     /// The highest heartbeat number that was seen, or 0.
@@ -80,18 +93,23 @@ pub struct Node {
     pub(super) digest: String,
     /// The number and digest of its newest announcement.
     pub(super) announced: Option<(u64, String)>,
+    /// Its last valid heartbeat that was read. `None` if there was none.
     pub heartbeat: Option<Heartbeat>,
     /// The number of the heartbeat that was read last.
     pub(super) read_beat: u64,
     /// How long this node has seen no new heartbeat while it could list them.
     pub silent_for: Duration,
+    /// Its newest backup, if the node was found by its backups and not by a heartbeat.
     pub backup: Option<BackupSummary>,
     /// The newest backup in each store, valid or not, if the node has no heartbeat.
     pub(super) backups: Vec<Option<u64>>,
     pub(super) activity: Option<Activity>,
     pub(super) presence: Option<Presence>,
+    /// The number of its newest rescue record, or 0. The next record must follow this one.
     pub rescue_number: u64,
+    /// Its newest rescue record, which may be outdated. See [`Node::current_rescue`].
     pub rescue: Option<Record>,
+    /// The number of its newest retirement, or 0.
     pub retirement_number: u64,
     pub(super) retirement: Option<Retirement>,
     /// Why the newest heartbeat, rescue record, retirement or backup cannot be used.
@@ -132,6 +150,7 @@ impl Heartbeat {
         self.unfinished.is_none()
     }
 
+    /// The sum of its waiting deliveries, dead letters and quarantined hooks.
     pub fn hooks(&self) -> u64 {
         self.waiting + self.dead + self.quarantined
     }
@@ -150,6 +169,7 @@ impl Heartbeat {
 }
 
 impl Node {
+    /// The node's state. A retirement or a rescue counts only until the node has a later heartbeat or backup.
     pub fn state(&self) -> PeerState {
         let is_current = |beat: u64, backups: &[Option<u64>]| {
             beat >= self.beat && !has_newer(backups, &self.backups)

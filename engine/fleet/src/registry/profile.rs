@@ -28,13 +28,18 @@ pub struct Profile {
 /// A setting that all nodes need alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
+    /// Whether hooks are archived.
     Archive,
+    /// Whether consumers can pull hooks.
     PullPort,
+    /// Which intake log the node writes to, if any.
     IntakeLog,
+    /// Whether dedupe keys are shared in Redis, and in which namespace.
     Dedupe,
 }
 
 impl Setting {
+    /// Every setting that is compared, in the order in which differences are reported.
     pub const ALL: [Setting; 4] = [
         Setting::Archive,
         Setting::PullPort,
@@ -42,6 +47,7 @@ impl Setting {
         Setting::Dedupe,
     ];
 
+    /// Its key in the configuration file.
     pub fn key(self) -> &'static str {
         match self {
             Setting::Archive => "archive",
@@ -51,6 +57,7 @@ impl Setting {
         }
     }
 
+    /// Tells the operator what goes wrong on a node that differs in this setting.
     pub fn effect(self) -> &'static str {
         match self {
             Setting::Archive => {

@@ -41,44 +41,63 @@ pub use record::Stage;
 pub(super) use signs::has_records;
 pub(super) use worker::run;
 
+/// Why a rescue cannot begin or continue. The *rescuer* is the node that copies the hooks.
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {
+    /// A request for the fleet's objects failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The backups of the rescued node cannot be listed or downloaded.
     #[error("cannot read the backups: {0}")]
     Backups(io::Error),
+    /// The backup is invalid or damaged, for this reason.
     #[error("the backup cannot be used: {0}")]
     Unusable(String),
+    /// The intake log cannot be read.
     #[error(transparent)]
     Log(#[from] AskError),
+    /// The downloaded files cannot be written or read.
     #[error("cannot use the scratch space in the data directory: {0}")]
     Scratch(io::Error),
+    /// The download needs this many bytes, which the disk cannot spare.
     #[error("the scratch files need {}, which is more than half of the free disk space", size(*.0))]
     Space(u64),
+    /// The rescuer keeps the other half of this limit for the hooks that it receives itself.
     #[error("the rescuer is at half of {0}")]
     Limit(store::Limit),
+    /// The rescuer lacks the room for more hooks.
     #[error("on the rescuer, {0}")]
     Shortage(#[from] ankusa_limits::budget::Shortage),
+    /// A shard of the rescuer could not commit the copies.
     #[error("cannot store a hook: {0}")]
     Wal(#[from] RowError),
+    /// The rescuer has no free number for a sink of the copied hooks.
     #[error("the store has reached its limit of sink names")]
     SinkNames,
+    /// Redis could not be told that the dedupe keys of possibly lost hooks are invalid.
     #[error(
         "cannot write the lost period to Redis, so resent events would be dropped as duplicates: {0}"
     )]
     Redis(#[from] ankusa_fleet_dedupe::FleetError),
+    /// The rescuer may not know the current managed sources.
     #[error("the rescuer cannot read the settings log")]
     Settings,
+    /// A core of the rescuer did not answer in time.
     #[error(transparent)]
     Timeout(#[from] Timeout),
+    /// Another node has written the next rescue record first.
     #[error("another node has taken over the rescue")]
     LeaseLost,
+    /// The node that was being rescued has shown that it runs.
     #[error("the node is live again")]
     Returned,
+    /// The request names the node that received it.
     #[error("a node cannot rescue itself; run the command on another node")]
     OwnId,
+    /// The request names a node of which the store has no trace.
     #[error("the backup store has no heartbeat, backup or intake log of that node")]
     UnknownNode,
+    /// This live node has the lease, and has not paused.
     #[error("node {0} is already rescuing it")]
     Held(String),
 }
@@ -86,11 +105,13 @@ pub enum RescueError {
 /// What this node's thread knows about a rescue beyond the stored record.
 #[derive(Clone, Debug, Default)]
 pub struct Activity {
+    /// The number of hooks that have been copied, which can be ahead of the stored record.
     pub copied: u64,
     /// Why the rescue makes no progress or does not begin.
     pub paused: Option<String>,
 }
 
+/// The handle of the `fleet-rescue` thread.
 #[derive(Default)]
 pub struct Service {
     wake: Signal,
@@ -111,6 +132,7 @@ impl Service {
         self.wake.set();
     }
 
+    /// The latest report of this node's thread about the rescue of the node `id`, if it has one.
     pub fn activity(&self, id: &str) -> Option<Activity> {
         lock(&self.activity).get(id).cloned()
     }

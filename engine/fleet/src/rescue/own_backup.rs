@@ -16,6 +16,7 @@ use crate::place::Place;
 
 /// The live hooks of one shard of a backup, in the order of their seqs.
 pub struct BackupHooks {
+    /// Describes the backup from which the hooks are read.
     pub manifest: Manifest,
     /// False if a hook that was read was damaged, or if the node has run in `disk` mode since.
     pub is_complete: bool,

@@ -14,12 +14,14 @@ use crate::place::Backup;
 
 const FAULTS_MAX: usize = 20;
 
+/// How far a rescue is, or why its result no longer holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
     /// A retiring node asks any other node to rescue it.
     #[default]
     Requested,
+    /// The holder of the lease is copying hooks, or has paused.
     Running,
     /// Everything that could be read is in a backup of the holder.
     Complete,

@@ -66,26 +66,36 @@ pub(super) fn verify(place: &Place) -> Result<(), SettingsError> {
 /// Why settings were not read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
+    /// A request to the backup store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The thread that follows the log is busy, or did not answer in time.
     #[error(transparent)]
     Timeout(#[from] Timeout),
+    /// The object at this location cannot be verified or decoded.
     #[error("{0} cannot be used: {1}")]
     Invalid(String, Invalid),
+    /// The store has another entry with this number than the one that this node has applied.
     #[error(
         "the settings log has forked: its entry {0} differs from the one that this node applied"
     )]
     Fork(u64),
+    /// The directory of the backup store has lost both the log and this node's backups.
     #[error("{0} is missing, and so are this node's backups; check that the directory is mounted")]
     Missing(String),
+    /// The source no longer has the revision that the change replaces.
     #[error("another node has changed this source meanwhile; read it and try again")]
     Concurrent,
+    /// The log has a setting that this node cannot apply. The fields are its key and the reason.
     #[error("this release cannot apply the setting {0}: {1}")]
     Unusable(String, String),
+    /// The store has no free number for a new sink.
     #[error(transparent)]
     Sinks(#[from] TooManySinks),
+    /// Shard 0 could not store the node's own copy.
     #[error(transparent)]
     Wal(#[from] RowError),
+    /// A core did not answer in time.
     #[error(transparent)]
     Core(#[from] NoAnswer),
 }
@@ -93,8 +103,11 @@ pub enum SettingsError {
 /// What kind of fault keeps the node from following the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
+    /// The log cannot be reached or applied at the moment.
     Unavailable,
+    /// The log has content that this node cannot use.
     Invalid,
+    /// The log differs from what this node has applied. [`Service::rejoin`] ends that.
     Fork,
 }
 
@@ -105,7 +118,9 @@ pub struct Report {
     pub was_read: bool,
     /// The last entry that is in effect.
     pub number: u64,
+    /// Why the last attempt failed, with the message of its error.
     pub fault: Option<(Fault, String)>,
+    /// The keys for which this node keeps its own value, because the log had another one when the node joined it.
     pub conflicts: Vec<String>,
 }
 
@@ -133,6 +148,7 @@ impl Service {
         (Service { requests, report }, inbox)
     }
 
+    /// The result of the last attempt to read the log. It sends no request.
     pub fn report(&self) -> Report {
         lock(&self.report).clone()
     }

@@ -27,8 +27,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Why a pause or a resume was not confirmed.
 #[derive(Debug, thiserror::Error)]
 pub enum PauseError {
+    /// The change could not be stored, or its outcome is not known.
     #[error(transparent)]
     Failed(#[from] SettingsError),
+    /// The pause is in effect on this node only, because the settings log could not be written.
     #[error(
         "the sink is paused on this node, which adds the pause to the settings log as soon as it can: {0}"
     )]

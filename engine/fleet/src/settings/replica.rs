@@ -46,6 +46,7 @@ pub(super) struct Position {
 /// Changes that take effect together.
 #[derive(Default)]
 pub struct Proposal {
+    /// The key of each setting, with its new value or `None` to delete it.
     pub changes: Vec<Change>,
     /// The key of a source, and the revision that the changes replace.
     pub expected: Option<(String, Option<u64>)>,

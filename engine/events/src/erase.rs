@@ -29,14 +29,19 @@ const SLICE_HOOKS: usize = 1024;
 /// An erasure is incomplete and must be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum EraseError {
+    /// The markers that hide the hooks in the archive could not be stored.
     #[error("cannot store the marker in the archive: {0}")]
     Archive(#[from] ArchiveError),
+    /// A core did not answer in time.
     #[error(transparent)]
     Core(#[from] ask::NoAnswer),
+    /// A shard could not make the removal durable.
     #[error(transparent)]
     Store(#[from] RowError),
+    /// The history's writer is busy, or did not answer.
     #[error(transparent)]
     History(#[from] HistoryError),
+    /// The history's writer could not make the record of the erasure durable.
     #[error("cannot write the history")]
     HistoryWrite,
 }
@@ -45,6 +50,7 @@ pub enum EraseError {
 pub struct Erased {
     /// The hooks that were waiting, dead, quarantined or not yet archived.
     pub stored: BTreeSet<HookId>,
+    /// Whether markers were stored in the archive. False if the node has no archive.
     pub has_markers: bool,
 }
 
@@ -83,8 +89,11 @@ pub async fn erase(
 
 /// An unfinished delivery to a sink with `debounce`, which may stand for hooks that it has superseded.
 pub struct Debounced {
+    /// The hook that waits for the delivery.
     pub id: HookId,
+    /// The sink that debounces it.
     pub sink: ankusa_wal::SinkName,
+    /// The longest time over which the sink combines hooks into one delivery.
     pub burst_ms_max: u64,
 }
 

@@ -15,8 +15,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most mismatches that a core names. One command erases as many.
 const NAMED_MAX: usize = 100;
 
+/// The result of [`find`].
 #[derive(Default)]
 pub struct Mismatches {
+    /// The ids of the mismatches, sorted.
     pub ids: Vec<HookId>,
     /// There may be others.
     pub has_gap: bool,

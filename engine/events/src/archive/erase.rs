@@ -31,10 +31,12 @@ pub(crate) fn mark(store: &dyn BackupStore, ids: &[HookId]) -> io::Result<()> {
     hours.try_for_each(|ids| layout::put_markers(store, ids))
 }
 
+/// The outcome of one call of [`rewrite`].
 #[derive(Debug, PartialEq)]
 pub enum Rewrite {
     /// The object has no content of an erased hook.
     Needless,
+    /// The object has been replaced by one in which the erased hooks are blank.
     Done,
     /// Another node has changed the object since it was read.
     Conflict,

@@ -19,8 +19,11 @@ use aws_lc_rs::digest;
 
 use super::read_ahead::Objects;
 
+/// An hour in milliseconds. The archive has one directory for each UTC hour.
 pub const HOUR_MS: u64 = 3_600_000;
+/// A day in milliseconds.
 pub const DAY_MS: u64 = 24 * HOUR_MS;
+/// The period that contains every time.
 pub const ALWAYS: Period = 0..=u64::MAX;
 /// Starts the name of a copy of a history object. Shell patterns and query engines skip names with a
 /// leading dot, so they read only hooks.
@@ -155,6 +158,7 @@ impl Listing {
         }
     }
 
+    /// Lists the directory of `hour`, which is counted from 1970, with the size of each file.
     pub fn of(store: &dyn BackupStore, hour: u64) -> io::Result<Listing> {
         let dir = hour_dir(hour * HOUR_MS);
         let files = store.folder("").list(&dir)?;

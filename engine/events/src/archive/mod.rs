@@ -57,16 +57,26 @@ pub use volume::VolumeUsage;
 /// The archive cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
+    /// The node has no archive.
     #[error("archive.store is not set")]
     Disabled,
+    /// The queue of the reader threads is full.
     #[error("too many archive reads are waiting")]
     Busy,
+    /// The read did not end within its time limit.
     #[error("the archive read timed out")]
     Timeout,
+    /// A request to the directory or bucket failed.
     #[error("cannot read the archive: {0}")]
     Store(#[from] io::Error),
+    /// An object was read, but its content is not valid.
     #[error("archive object {path} cannot be decoded: {cause}")]
-    Damaged { path: String, cause: String },
+    Damaged {
+        /// The path of the object, relative to the root of the store.
+        path: String,
+        /// What is wrong with it.
+        cause: String,
+    },
 }
 
 impl ArchiveError {
@@ -80,6 +90,7 @@ impl ArchiveError {
 #[derive(Clone, Default)]
 pub struct Archive {
     store: Option<Arc<SharedStore>>,
+    /// The search index of the archived hooks. `None` without `archive.store`.
     pub index: Option<Arc<Index>>,
     readers: Option<ArchiveReaders>,
     /// One for each core.
@@ -170,6 +181,7 @@ impl Archive {
         self.writers.get(core.index())?.last_error().get()
     }
 
+    /// The directory or bucket of the archive. `None` without `archive.store`.
     pub fn store(&self) -> Option<Arc<SharedStore>> {
         self.store.clone()
     }

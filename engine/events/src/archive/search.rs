@@ -19,17 +19,24 @@ const PARALLEL: usize = 16;
 
 /// What to find.
 pub enum Wanted {
+    /// The hook with this id.
     Id(HookId),
+    /// A hook that has exactly this dedupe key.
     Key {
+        /// The tenant of the source, or `None` for any tenant.
         tenant: Option<String>,
+        /// The name of the source that received the hook.
         source: String,
+        /// The whole key. A part of a composite key does not match.
         key: String,
     },
 }
 
 /// A hook and the path of its object.
 pub struct Match {
+    /// The archived request.
     pub line: Line<'static>,
+    /// The path of the object, relative to the root of the store.
     pub object: String,
 }
 

@@ -16,6 +16,7 @@ pub struct SharedStore {
 }
 
 impl SharedStore {
+    /// Wraps an open store, so that all threads follow a later [`SharedStore::replace`].
     pub fn new(store: Arc<dyn BackupStore>) -> Arc<SharedStore> {
         Arc::new(SharedStore {
             store: Mutex::new(store),
@@ -24,10 +25,12 @@ impl SharedStore {
         })
     }
 
+    /// The current store. Call it again for each task, so that new keys take effect.
     pub fn get(&self) -> Arc<dyn BackupStore> {
         Arc::clone(&lock(&self.store))
     }
 
+    /// Makes later calls of [`SharedStore::get`] return `store`. Running requests keep the old one.
     pub fn replace(&self, store: Arc<dyn BackupStore>) {
         *lock(&self.store) = store;
     }
@@ -46,7 +49,9 @@ impl SharedStore {
 /// A store, and the threads that read it.
 #[derive(Clone)]
 pub struct ArchiveReaders {
+    /// The threads that run the blocking reads, so that a core never waits for the store.
     pub pool: Pool,
+    /// The store that they read.
     pub store: Arc<SharedStore>,
 }
 
@@ -55,6 +60,7 @@ pub struct ArchiveReaders {
 pub struct LastUploadError(Arc<Mutex<Option<String>>>);
 
 impl LastUploadError {
+    /// The message of the last error, or `None` if the last attempt succeeded.
     pub fn get(&self) -> Option<String> {
         self.0
             .lock()
@@ -62,6 +68,7 @@ impl LastUploadError {
             .clone()
     }
 
+    /// Records the outcome of an attempt. `None` clears the error.
     pub fn set(&self, error: Option<String>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = error;
     }

@@ -25,8 +25,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Holds [`VolumeUsage::evicted_until_ms`] in decimal, so that `status` has it after a restart.
 const EVICTED_FILE: &str = ".evicted-until";
 
+/// The last measurement of an archive that shares its volume with the data directory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VolumeUsage {
+    /// The disk space that the files of the archive take.
     pub archive_bytes: u64,
     /// The free space above what the WAL and the history need.
     pub room_bytes: u64,

@@ -91,16 +91,22 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// The history cannot be searched.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
+    /// The configuration gives the history no disk space.
     #[error("the history is not kept on disk; see history.max_bytes and history.max_disk_bytes")]
     Disabled,
+    /// The queue of the reader threads or of the writer is full.
     #[error("too many searches are waiting")]
     Busy,
+    /// A reader thread or the writer did not answer in time.
     #[error("reading the history timed out")]
     Timeout,
+    /// The history's files in the data directory cannot be read.
     #[error("cannot read the history: {0}")]
     Disk(io::Error),
+    /// The archive cannot be read, or an object is damaged.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
+    /// A core did not answer in time.
     #[error(transparent)]
     Core(#[from] ask::NoAnswer),
 }
@@ -141,6 +147,7 @@ struct Shared {
 /// The state of the history, for operators.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
+    /// The disk space that the history takes now.
     pub disk_bytes: u64,
     /// The highest `disk_bytes` since the start.
     pub peak_bytes: u64,
@@ -335,12 +342,14 @@ pub enum Place {
 /// The nodes whose objects in the archive a node searches besides its own disk.
 #[derive(Clone, Debug)]
 pub enum Writers {
+    /// Only the node with this id.
     Only(String),
     /// All but these, which search their own.
     AllExcept(Vec<String>),
 }
 
 impl Writers {
+    /// Every node that writes to the archive.
     pub const ALL: Writers = Writers::AllExcept(Vec::new());
 
     /// `writer` is a node as the name of an object has it.

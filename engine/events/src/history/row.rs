@@ -32,7 +32,9 @@ pub const PRECEDENCE: [&str; 8] = [
 
 /// A listed hook.
 pub struct Row {
+    /// What has happened to the hook so far.
     pub trace: Trace,
+    /// The state of the whole hook, such as `waiting`, `delivered` or `quarantined`.
     pub state: &'static str,
     /// The outcome of each sink that is known by name.
     pub outcomes: BTreeMap<String, &'static str>,
@@ -79,6 +81,7 @@ impl Row {
         }
     }
 
+    /// Whether the history or the archive shows that the hook was accepted, and not only quarantined or refused.
     pub fn is_accepted(&self) -> bool {
         self.trace.sinks.is_some() || self.trace.is_archived
     }

@@ -56,8 +56,11 @@ pub enum Purpose {
     /// To show the hooks of an id or a key. It reads the archive only if the node has no match, and does without
     /// a failing history. By id it reads no archived request, which `archive::search` fetches at less cost.
     Lookup,
+    /// To list the hooks, without changing them.
     List,
+    /// To deliver the hooks again.
     Resend,
+    /// To erase the hooks.
     Erase,
 }
 
@@ -86,8 +89,10 @@ pub enum Reach {
 /// A filter that does not compile.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSearch {
+    /// The `where` expression has a syntax error.
     #[error(transparent)]
     Where(#[from] SyntaxError),
+    /// The `text` filter cannot be compiled into a pattern.
     #[error(transparent)]
     Text(#[from] regex::Error),
 }
@@ -181,6 +186,7 @@ impl Search {
         })
     }
 
+    /// Sets where the search reads. A new search has [`Reach::Node`].
     pub fn with_reach(self, reach: Reach) -> Search {
         Search { reach, ..self }
     }

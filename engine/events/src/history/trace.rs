@@ -17,6 +17,7 @@ const QUARANTINE_ENDS: [&str; 2] = ["purged", "expired"];
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Trace {
+    /// The id of the hook, which also gives its time of receipt.
     #[serde(skip)]
     pub id: HookId,
     /// A search has found its request in the archive, so it was accepted.
@@ -31,16 +32,22 @@ pub struct Trace {
     /// The dedupe table has it.
     #[serde(skip)]
     pub holds_key: bool,
+    /// The tenant of its source, if a line names it.
     pub tenant: Option<String>,
+    /// The source that received it, if a line names it.
     pub source: Option<String>,
+    /// Its dedupe key, if it has one.
     pub key: Option<String>,
+    /// Its event type, if it has one.
     #[serde(rename = "type")]
     pub event_type: Option<String>,
+    /// The key of the group within which its deliveries are ordered.
     pub group: Option<String>,
     /// The id of the request, for an element of a batch.
     pub batch: Option<String>,
     /// For a decision, the sink that decides it.
     pub decided_by: Option<String>,
+    /// The size of its body in bytes.
     pub size: Option<u64>,
     /// How many sinks the hook has. Unknown until it is accepted.
     pub sinks: Option<u16>,
@@ -48,9 +55,12 @@ pub struct Trace {
     pub quarantined: Option<String>,
     /// The reason, if the request was refused.
     pub refused: Option<String>,
+    /// The address of the client that sent a refused request.
     pub client: Option<String>,
+    /// The path of a refused request.
     pub path: Option<String>,
     pub(crate) erased_at: Option<u64>,
+    /// When it was released from the quarantine, in milliseconds since 1970.
     pub released_at: Option<u64>,
     /// A [`ReleasedAs::state`].
     pub(crate) released_as: Option<String>,
@@ -194,6 +204,8 @@ impl Trace {
         last
     }
 
+    /// Whether the hook has been released from the quarantine. One that was quarantined and has sinks counts as
+    /// released.
     pub fn is_released(&self) -> bool {
         self.released_at.is_some() || (self.quarantined.is_some() && self.sinks.is_some())
     }

@@ -11,8 +11,11 @@ pub struct ServerInfo {
     pub member: Option<String>,
     /// Changes at each restart, and differs between a primary and its replicas.
     pub(crate) run_id: Option<String>,
+    /// How many keys the server has dropped to stay within `maxmemory`.
     pub evicted_keys: Option<u64>,
+    /// Its `maxmemory-policy`. Any policy but `noeviction` can drop dedupe keys early.
     pub eviction_policy: Option<String>,
+    /// Whether it logs writes to an append-only file, so that keys survive a restart.
     pub has_append_only_file: Option<bool>,
 }
 

@@ -17,6 +17,7 @@ const RESTORE_BIT: u32 = 1 << 19;
 /// What has given up the hooks of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Successor {
+    /// A restore of the node from one of its backups.
     Restore,
     /// Also the lapse of a lease.
     Rescue,
@@ -27,7 +28,9 @@ pub enum Successor {
 pub struct Period {
     /// Identifies the loss; its range can grow. Random, except for the mark of [`Period::id_for`].
     pub id: u32,
+    /// The first time at which a lost hook may have been received.
     pub from_ms: u64,
+    /// The last time at which a lost hook may have been received.
     pub to_ms: u64,
 }
 

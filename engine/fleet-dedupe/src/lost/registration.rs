@@ -14,6 +14,7 @@ pub type RecordComparison = Box<dyn FnOnce(bool) -> Periods + Send>;
 
 /// The name and store of this node.
 pub struct Registration {
+    /// The node, its store, and the leases of its earlier processes.
     pub holder: Holder,
     /// Present until the store has been compared with the one in Redis.
     pub record: RefCell<Option<RecordComparison>>,

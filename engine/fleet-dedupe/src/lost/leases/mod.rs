@@ -84,6 +84,7 @@ impl State {
 /// A node that stores hooks, and what it knows about the earlier processes on its store.
 #[derive(Clone, Debug)]
 pub struct Holder {
+    /// The name under which the node takes its lease.
     pub node: String,
     /// The UUID of the store.
     pub store: String,

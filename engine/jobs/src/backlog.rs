@@ -1,4 +1,8 @@
 //! Counts the undelivered hooks of each sink, and describes those whose sink was removed or renamed.
+//!
+//! A sink's *backlog* is its waiting deliveries and dead letters. They are stored under the sink's name, so they
+//! outlast a change of the configuration. [`of_core`] reads the shards of the calling core, and [`of_node`] asks all
+//! cores.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

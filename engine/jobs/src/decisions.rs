@@ -1,7 +1,11 @@
-//! Finds the decisions among dead letters, so that a replay can leave them out.
+//! Finds the decisions among dead letters, so that a replay can leave them out. Runs on the shard's core.
 //!
-//! Only the stored request shows that a hook is a decision. It is read only if its source has `decisions` or its sink is no
-//! longer configured, and the sink has not retried it.
+//! A *decision* is a request whose provider acts on the answer, such as a card authorization. One sink *decides* it,
+//! and the other sinks get it as an ordinary event. A replay cannot answer the provider any more, so an operator may
+//! not want it to reach the deciding sink again.
+//!
+//! Only the stored request shows that a hook is a decision, and reading it is slow. A dead letter is therefore read
+//! only if it has had at most one attempt, and its source has `decisions` or its sink is no longer configured.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,6 +89,7 @@ async fn deciders_by_rule(
 pub struct Finder<'a, D: Disk> {
     config: Arc<Config>,
     store: &'a Store<D>,
+    /// The cached results of [`Finder::may_decide`].
     sinks: BTreeMap<SinkNo, bool>,
     /// What [`Finder::admits`] has counted so far.
     pub tally: Tally,
@@ -101,7 +106,7 @@ impl<'a, D: Disk> Finder<'a, D> {
         }
     }
 
-    /// Those of `sinks` for which a hook that is stored again is no decision.
+    /// Removes from `sinks` those that would decide the hook in `envelope`, and returns the others.
     pub async fn without_deciders(
         &self,
         host: &dyn Host,
@@ -140,7 +145,7 @@ impl<'a, D: Disk> Finder<'a, D> {
         row.state.is_dead_letter().then_some(row)
     }
 
-    /// A dead letter can be replayed or purged while others are read.
+    /// Whether the delivery is still a dead letter. Another task can replay or purge it while this one reads a hook.
     pub fn is_dead(&self, seq: Seq, sink: SinkNo) -> bool {
         self.dead_row(seq, sink).is_some()
     }
@@ -152,7 +157,7 @@ impl<'a, D: Disk> Finder<'a, D> {
                 .is_some_and(|row| row.attempts <= 1)
     }
 
-    /// `None` if the hook cannot be read.
+    /// Whether a dead letter is a decision for its sink. `None` if the hook cannot be read.
     pub async fn is_decision(&mut self, seq: Seq, sink: SinkNo) -> Option<bool> {
         if !self.is_candidate(seq, sink) {
             return Some(false);

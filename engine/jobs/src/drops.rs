@@ -1,6 +1,9 @@
 //! Stores what the node has dropped by itself, so that `status` shows it for a day, also after a restart.
 //!
 //! Each shard has at most one row for each cause and subject. Both its key and its value are JSON.
+//!
+//! A *drop* is a hook that a setting has removed without a delivery, such as `discard_after_ms`. Runs on the shard's
+//! core.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -121,7 +124,7 @@ pub fn of_core(core: &Core) -> Vec<(Cause, Dropped)> {
     all
 }
 
-/// Like [`of_core`], with the older mismatches.
+/// All stored drops of this core's shards. Unlike [`of_core`], it includes those that are older than a day.
 pub fn kept_by(core: &Core) -> Vec<(Cause, Dropped)> {
     let mut all = Vec::new();
     for shard in core.shards().iter() {
@@ -166,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_holds_the_names_as_an_array() {
+    fn the_row_key_of_a_drop_stores_its_names_as_a_json_array() {
         let discarded = Cause::Discarded(SinkId::owned("t", "s", "out"));
         let expired = Cause::Expired(SourceId::owned("t", "s"));
         for (cause, text) in [

@@ -1,6 +1,11 @@
-//! Makes the dead letters that died before a job started due again, in the order of a [`Walk`].
+//! The replay of dead letters to their own sinks: makes them due again, oldest first. Runs on the shard's core.
 //!
-//! The job stores no cursor: a moved delivery is no longer dead, and one that dies again is too new.
+//! A job takes only the deliveries that were dead when it started. It therefore needs no stored cursor: a delivery that
+//! it has resent is no longer dead, and one that fails again has died too late.
+//!
+//! Two kinds of dead letter are not simply made due. A hook that was recovered without its source goes to the
+//! [`Reviver`]. A *whole batch*, a request with several events that was stored without being split, is replaced by its
+//! elements if the source can split it now.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -147,7 +152,8 @@ impl<D: Disk> DeadLetters<D> {
         walk
     }
 
-    /// A page ends at a hook that may be a whole batch. That is returned with the sinks of its selected dead letters.
+    /// Selects the dead letters of the next step. If it meets a hook that may be a whole batch, the step ends there,
+    /// and the second result has that hook's seq and the sinks of its selected dead letters.
     async fn next_page(&self, page: &Page) -> (Step, Option<(Seq, Vec<SinkNo>)>) {
         let (shard, mut walk) = (&self.shard, self.look_ahead(page).await);
         let (state, mut whole) = (shard.store.state(), None);

@@ -1,25 +1,29 @@
-//! The keyed rows of a replay job, and the interface to its kinds.
+//! The interface that each kind of replay job implements, and the rows in which a shard stores a job.
 //!
-//! A job that resends dead letters by name fits in its [`Part`] and has no rows, so it does not
+//! A job advances in *steps*. Its task gives a [`Page`] to the job's [`Replayer`], and commits the resulting [`Step`].
+//! The *cursor* says where the next step continues. It is committed together with the step, so a job continues after a
+//! crash. All of this runs on the shard's core.
+//!
+//! A job that selects dead letters only by tenant, source and sink fits in its [`Part`] and has no rows, so it does not
 //! change the store format. Any other job has [`Filter::Nothing`] there, and its [`Selection`] in a row.
 
 use std::error::Error;
 use std::rc::Rc;
 
+use ankusa_commit::rows::{Batch, table};
+use ankusa_delivery::ReplayId;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::{HookId, Seq, SinkNo, State};
 use serde_json::Value;
-
-pub use super::selection::{
-    Kind, OUTCOMES, STATES, Selection, is_sink_name, parse_field, sink_name, time_ms,
-};
-use ankusa_commit::rows::{Batch, table};
-use ankusa_delivery::ReplayId;
 
 use super::{Filter, Part, ReplayState, slot_for_new};
 use crate::decisions::Handling;
 use crate::decisions::Tally;
 use crate::scan::dead_letters::received_ms;
+
+pub use super::selection::{
+    Kind, OUTCOMES, STATES, Selection, is_sink_name, parse_field, sink_name, time_ms,
+};
 
 /// A selection with `field` is stored inside this member. Release 0.4.0 then cannot run the job; it would
 /// otherwise ignore the filter and resend every hook.

@@ -6,6 +6,9 @@
 //!
 //! `runner` starts a `task` for each job. The task runs the steps of a `Replayer`, such as `dead_letters`,
 //! or `redirect`, which sends dead letters to another source or sink.
+//!
+//! Operators know these jobs as *replays*. A shard has room for [`PARTS_MAX`] parts, each in a numbered *slot* of its
+//! counters. This file encodes the parts, and does no I/O. The tasks run on the shard's core.
 
 pub mod dead_letters;
 mod filters;
@@ -39,6 +42,7 @@ pub const PARTS_MAX: u16 = 16;
 const FIELDS: u16 = 8;
 
 const ID: u16 = 0;
+/// The counter that packs the state (bits 0 to 7), the rate (bits 8 to 23) and the filter (from bit 24).
 const PLAN: u16 = 1;
 const STARTED_MS: u16 = 2;
 const MOVED: u16 = 3;

@@ -1,4 +1,10 @@
-//! The rate of a job, and the rule by which it pauses itself. Pure.
+//! The rate of a job, and the rule by which it pauses itself.
+//!
+//! A job with a fixed rate gets a *budget* of deliveries in each *tick* of 100 ms. A job with [`RATE_AUTO`] follows the
+//! speed of its sinks. If a job has parts in several shards, they send in common *rounds*, and the rate decides when
+//! the next round begins and how large it is. A *row* is one delivery.
+//!
+//! This file does no I/O and reads no clock. The job's task calls it on the shard's core.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

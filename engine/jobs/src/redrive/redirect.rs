@@ -2,6 +2,9 @@
 //!
 //! A hook's sinks are fixed when it is stored, so a step stores a copy with the same id for the new
 //! sinks and then discards the dead letters.
+//!
+//! The copies must be durable before the dead letters are discarded, or a failed write would lose the hooks. They go to
+//! the core's *home shard*, the one that takes its new hooks. Runs on the shard's core.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -122,7 +125,9 @@ impl Redirect {
                 step.skipped += from.len() as u64;
                 continue;
             };
-            // A mismatch that was recovered without its source has another reason, so a job can select it unawares.
+            // A mismatch has the dedupe key of another hook but other content, and is sent only if the operator names
+            // it. One that was recovered without its source has another reason as a dead letter, so a job can select it
+            // by accident. Its copy then stays a mismatch.
             if !is_unrouted || page.selection.names_mismatch(envelope::peek(&copy).0) {
                 mismatch::release(&mut copy);
             }
@@ -138,7 +143,8 @@ impl Redirect {
             {
                 super::apply_filters(&self.core, &self.home, &mut copy, &mut to).await;
             }
-            // The archive does not have the hook under its new source, so it stays a dead letter.
+            // No sink of the target wants the hook. It stays a dead letter, because the archive does not have it under
+            // its new source.
             if to.is_empty() {
                 step.skipped += from.len() as u64;
                 continue;

@@ -1,4 +1,7 @@
-//! Starts one task for each unfinished job of a shard. Runs on the shard's core.
+//! Starts one task for each unfinished replay job of a shard. Runs on the shard's core.
+//!
+//! [`supervise`] reads the shard's jobs at every tick, so whoever stores a job need not notify it. The archive, the
+//! history and the backups are in other crates, and a job reaches them through [`Environment`].
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -73,11 +76,11 @@ impl<D: Disk> Handles<D> {
 /// The core and the shard on which a job runs, and the services of their node.
 #[derive(Clone)]
 pub struct Site {
-    /// The core.
+    /// The core that owns the shard.
     pub core: Rc<Core>,
-    /// The shard.
+    /// The shard that stores this part of the job.
     pub shard: Rc<Shard<NodeDisk>>,
-    /// The services.
+    /// Gives the job the kinds of replay, the erasures and the backups of other crates.
     pub environment: Rc<dyn Environment>,
 }
 

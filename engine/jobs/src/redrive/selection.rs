@@ -1,4 +1,12 @@
-//! The kind and filters of a replay job, as they are requested, stored and shown.
+//! The kind and the filters of a replay job or a search, as they are requested, stored and shown. This file does no
+//! I/O.
+//!
+//! A [`Selection`] is parsed from the JSON of an admin request, and a job stores it in the same form, so the names of
+//! its members must not change.
+//!
+//! A hook has one *state*, such as `waiting`. Each of its deliveries has an *outcome*. A *mismatch* is a request that
+//! has the dedupe key of another hook but other content. It is stored as a dead letter, and a job sends it only if the
+//! operator names it.
 
 use std::collections::BTreeSet;
 
@@ -367,7 +375,8 @@ impl Selection {
         self.to_source.is_some() || self.to_sink.is_some()
     }
 
-    /// Only a job that resends dead letters to their own sinks stores none.
+    /// Whether the job stores its cursor. One that resends dead letters to their own sinks needs none, because a
+    /// delivery that it has resent is no longer selected.
     pub fn stores_cursor(&self) -> bool {
         self.kind != Kind::Dlq || self.has_target()
     }

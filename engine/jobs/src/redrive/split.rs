@@ -1,6 +1,11 @@
-//! Replays a batch that was stored whole as its elements, if the current settings can split it.
+//! Replays a whole batch as its elements, if the current settings can split it. Runs on the shard's core.
 //!
-//! The elements are durable before the job moves on, so an interrupted step repeats them under the same ids.
+//! A *batch* is a request with several events, which the source's `split` setting divides into *elements*. It is
+//! *whole* if it was stored as one hook, for example before that setting existed. The type `Batch` is unrelated: it
+//! holds the records of one commit.
+//!
+//! The elements are durable before the job moves on, so an interrupted step repeats them under the same ids. An erased
+//! element must not be stored again, so a step fails if an erasure has run since it began.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -135,7 +140,8 @@ impl<'a> Splitter<'a> {
         if !self.store(&hook, sinks, step).await? {
             return Ok(false);
         }
-        // IMPORTANT: in a later group. A failed write takes back its hooks, but not its delivery records.
+        // IMPORTANT: the dead letters end in a later commit than the one that stores the elements. A failed write takes
+        // back its hooks but not its delivery records, so a single commit could lose the batch.
         let mut ends = Batch::default();
         for sink in sinks {
             ends.record(Record::Delivery(End::Moved.delivery(

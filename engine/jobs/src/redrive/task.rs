@@ -1,8 +1,15 @@
-//! Runs one job in one shard: paces its steps, commits each with its counts, and pauses the job if most
-//! of its deliveries become dead letters again.
+//! Runs one replay job in one shard: paces its steps, commits each with its counts, and pauses the job if most of its
+//! deliveries become dead letters again. Runs on the shard's core.
 //!
-//! If the job has a part in several shards, the parts send their hooks in common rounds, so that the oldest hooks of
-//! the node go first. [`ankusa_routing::order::Replays`] forms those rounds.
+//! A *part* is one shard's share of a job, and a *step* moves some of its hooks in one commit. A part that works alone
+//! gets a budget of hooks in each tick.
+//!
+//! A job with parts in several shards is *merged*, so that the oldest hooks of the node go first. Hooks are ordered by
+//! the *stamp* in their IDs. The parts meet in [`ankusa_routing::order::Replays`], and send in *rounds*:
+//!
+//! 1. Each part offers its next hooks.
+//! 2. The round grants each part its hooks up to a common limit.
+//! 3. The part sends them, waits until their deliveries have started, and offers again.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -108,14 +115,14 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// `None` unless the job has parts in other shards.
-    fn board(&self) -> Option<&Replays> {
+    /// Where the parts of a merged job form their rounds. `None` unless the job has parts in other shards.
+    fn rounds(&self) -> Option<&Replays> {
         (self.shard.dispatch.replays()).filter(|_| !self.selection.kind.stores_copies())
     }
 
     /// Lets the other shards deliver the hooks that they have replayed, up to those of this one.
     fn report(&self) {
-        if self.board().is_some() {
+        if self.rounds().is_some() {
             self.shard.dispatch.report_replay(self.id, self.reached);
         }
     }
@@ -140,10 +147,11 @@ impl<D: Disk> Task<D> {
                 return;
             }
             if !self.keeps_running(slot, part) {
-                // A resume can come before the next tick.
+                // The operator can resume the job before the next tick. It must then not be paused again for the same
+                // dead letters.
                 (self.watched, budget) = (Watched::default(), 0);
                 self.turn.upcoming = None;
-            } else if self.board().is_some() {
+            } else if self.rounds().is_some() {
                 let wait = self.take_turn(&part).await;
                 next_tick_us = host.mono_us() + wait.as_micros() as u64;
             } else if budget == 0 && part.per_second == RATE_AUTO {
@@ -168,7 +176,7 @@ impl<D: Disk> Task<D> {
     /// Pauses a running part if most of the deliveries of any part become dead letters again.
     fn keeps_running(&self, slot: u16, mut part: Part) -> bool {
         let (id, shard) = (self.id.0, self.shard.id);
-        let is_asked = (self.board()).is_some_and(|board| board.take_pause(id, shard));
+        let is_asked = (self.rounds()).is_some_and(|rounds| rounds.take_pause(id, shard));
         if part.state != ReplayState::Running {
             return false;
         }
@@ -177,7 +185,8 @@ impl<D: Disk> Task<D> {
             if !self.watched.keeps_dying(&self.shard.store.state()) {
                 return true;
             }
-            self.board().inspect(|board| board.pause_others(id, shard));
+            self.rounds()
+                .inspect(|rounds| rounds.pause_others(id, shard));
             tracing::warn!(replay = %part.id, %shard,
                 "replay paused: the resent hooks became dead letters again; fix the sink and resume");
         }
@@ -219,14 +228,15 @@ impl<D: Disk> Task<D> {
             return self.poll_interval(ROUND_POLL);
         }
         self.turn.has_sent_batch = false;
-        // The rate must make up for a batch before the part sends another.
+        // A batch counts as one hook in a round, but can store many elements. They are added to the round, so that they
+        // count against the rate before the part sends another batch.
         if let Some(Used {
             elements: elements @ 1..,
             ..
         }) = self.try_step(part, limit).await
         {
-            self.board()
-                .inspect(|board| board.add_to_round(self.id.0, elements));
+            self.rounds()
+                .inspect(|rounds| rounds.add_to_round(self.id.0, elements));
             if part.per_second == RATE_AUTO {
                 // The part must keep the rest of its share. The later hooks of this round wait for that rest at an
                 // ordered sink, and the next round waits for them.
@@ -252,11 +262,11 @@ impl<D: Disk> Task<D> {
             _ => self.has_unstarted_row(),
         };
         let (now_ms, poll) = (now_us / 1000, self.poll_interval(ROUND_POLL));
-        let Some(board) = self.board().filter(|_| !is_behind) else {
+        let Some(rounds) = self.rounds().filter(|_| !is_behind) else {
             return poll;
         };
         let size = |last| pace::next_round(last, per_second, now_ms);
-        match board.offer(self.id.0, self.shard.id, upcoming, now_ms, size) {
+        match rounds.offer(self.id.0, self.shard.id, upcoming, now_ms, size) {
             Grant::Until(id) => {
                 self.turn.until = Some(id);
                 Duration::ZERO
@@ -279,7 +289,8 @@ impl<D: Disk> Task<D> {
         Duration::from_micros((self.host.mono_us() - self.stepped_us) / 20).clamp(least, TICK)
     }
 
-    /// Whether the job has waited for its last rows as long as it does. A row may fail permanently.
+    /// Whether the job has waited long enough for the deliveries of its last step. The wait is limited, because a
+    /// delivery may never succeed.
     fn has_waited_enough(&self) -> bool {
         self.host.mono_us() - self.stepped_us >= ROW_WAIT_US
     }
@@ -431,7 +442,7 @@ impl<D: Disk> Task<D> {
         self.schedule(&step.made_due);
         drop(sink_names);
         written?;
-        if step.moved > 0 && self.board().is_some() {
+        if step.moved > 0 && self.rounds().is_some() {
             // Copies go to the core's home shard.
             match home.filter(|_| stores_cursor) {
                 Some(home) => home.dispatch.until_published(self.id).await,

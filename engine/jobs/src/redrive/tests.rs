@@ -63,7 +63,7 @@ fn part_reads_back_as_written_whatever_its_state_and_filter() {
 }
 
 #[test]
-fn order_and_count_written_at_once_do_not_undo_each_other() {
+fn concurrent_state_and_count_records_do_not_overwrite_each_other() {
     let (mut counters, mut moved) = (Counters::default(), part());
     counters.apply(moved.record(0));
     let paused = Part {
@@ -97,7 +97,7 @@ fn new_part_takes_a_free_slot_then_the_one_that_ended_longest_ago_and_never_a_ru
 }
 
 #[test]
-fn id_is_sixteen_digits_and_nothing_else() {
+fn replay_id_parses_only_as_sixteen_digits_that_are_not_all_zero() {
     let id = part().id;
     assert_eq!(ReplayId::parse(&id.to_string()), Some(id));
     for text in [
@@ -113,7 +113,7 @@ fn id_is_sixteen_digits_and_nothing_else() {
 }
 
 #[test]
-fn filter_survives_as_a_sink_number_of_the_shard() {
+fn filter_by_name_converts_to_a_sink_number_and_back() {
     let mut state = ankusa_wal::State::new(1);
     for (source, name) in [("a", "x"), ("b", "x"), ("b", "y")] {
         let parts = [source, name].map(str::as_bytes);

@@ -1,7 +1,10 @@
-//! Visits the dead letters of a shard by their time of receipt.
+//! Visits the dead letters of a shard by their time of receipt, with limited memory. Runs on the shard's core.
 //!
-//! The store lists dead letters by their time of death. A walk therefore reads that list once, only to find the oldest
-//! letter in each block of the store's slots. The blocks are then the runs of a [`Merge`].
+//! The store lists dead letters by their time of death. A *walk* therefore reads that list once, only to find the
+//! oldest letter in each *block* of 128 hook slots. A [`Merge`] then reads a block again when its oldest letter is the
+//! next to be sent.
+//!
+//! A *letter* is one dead delivery. A hook's *stamp* is the number in its ID that orders the hooks of all shards.
 
 use std::collections::VecDeque;
 

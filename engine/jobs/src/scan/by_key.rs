@@ -1,4 +1,7 @@
-//! Compares dedupe keys and their parts. Pure.
+//! Compares dedupe keys and their parts, for the searches by key. This file does no I/O.
+//!
+//! A *composite key* is made of several values of a request. Its *parts* are joined with `:`, and within a part `:` is
+//! written as `%3A` and `%` as `%25`.
 
 /// Whether `stored` is `key`, or a composite key that has `key` as a part.
 pub fn has_part(stored: &[u8], key: &[u8]) -> bool {

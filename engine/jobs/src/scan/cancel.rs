@@ -1,4 +1,7 @@
 //! Turns the selected waiting deliveries of one shard into dead letters.
+//!
+//! The scan visits the shard's hook slots in *slices*, and makes the cancellations of each durable before it continues.
+//! It stops at a time limit, and returns the slot at which the caller can continue. Runs on the shard's core.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! Lists the dead letters of one shard.
+//! Lists and counts the dead letters of one shard, the most recent failure first. Runs on the shard's core.
+//!
+//! For one page of the admin API, each shard makes an [`Offer`] of its next matches, and the caller merges the offers.
+//! A *cursor* is a position in the shard's list of dead letters, and is 0 at its end.
 
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::retry::dead_code::StatusFilter;

@@ -1,4 +1,7 @@
-//! Reads events from the history of one shard.
+//! Reads events from the history that one shard keeps in memory. Runs on the shard's core.
+//!
+//! An *event* is a delivery attempt, or another end of a delivery or a quarantined hook. The shard keeps the most
+//! recent ones in *rings*, which overwrite their oldest entries. The history on disk is in `ankusa-events`.
 
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::history::{Entry, EventKind};

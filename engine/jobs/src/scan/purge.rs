@@ -1,4 +1,8 @@
 //! Permanently discards dead letters of one shard.
+//!
+//! The scan reads the shard's list of dead letters in *slices*, and makes the purge of each durable before it
+//! continues. It stops at a time limit, and returns the cursor at which the caller can continue. Runs on the shard's
+//! core.
 
 use std::time::Duration;
 

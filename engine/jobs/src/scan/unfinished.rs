@@ -1,4 +1,8 @@
 //! Counts what is unfinished among the hooks that one shard received before a given time.
+//!
+//! `ankusa report` shows these counts. A hook is *unfinished* while it is quarantined, or has a delivery that waits or
+//! is a dead letter. A *stray* request is one that has nothing that its source expects, and is probably not from the
+//! provider. Runs on the shard's core.
 
 use std::ops::Range;
 

@@ -1,4 +1,7 @@
 //! Finds the oldest waiting deliveries of one shard.
+//!
+//! The store has no index by age, so the scan visits every hook, and keeps only the oldest matches so far. Runs on the
+//! shard's core.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

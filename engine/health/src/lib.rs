@@ -1,4 +1,14 @@
-//! What a node reports about itself: readiness, traffic, lifecycle events, problems and their notifications.
+//! What a node knows about its own condition, and how it tells others.
+//!
+//! - [`readiness`] decides whether the node can commit a hook now, for `/ready`.
+//! - [`traffic`] finds the sources that refuse their provider's hooks or receive none.
+//! - [`counts`] keeps the hourly counts behind `ankusa report`.
+//! - [`gaps`] and [`uptime`] record the *gaps*: the periods in which an event may not have been stored.
+//! - [`memory`] keeps the backlog within the memory limit.
+//! - [`lifecycle`] and [`notifications`] tell the lifecycle sinks about changed sources and about problems.
+//!
+//! [`Health`] is the handle that the cores and the other services share. The uptime and the memory watch each have a
+//! thread. The readiness check and the counts run on every core, and the other tasks on core 0.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 

@@ -1,4 +1,8 @@
 //! What the counts and the uptime need to know about hooks that were lost with a host.
+//!
+//! A restore *loses* the hooks that are neither in its backup nor in the intake log. The counts of the hours since that
+//! backup are then inexact. This file only judges whether that has probably happened; `ankusa-host-loss` reports the
+//! loss. It does no I/O.
 
 use ankusa_cores::Core;
 use ankusa_runtime::metrics::Metric;

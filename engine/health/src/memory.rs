@@ -2,6 +2,9 @@
 //!
 //! The limit normally follows the calculated size of the index, so it is the same after a restart. The
 //! measured usage is a second bound, for what that calculation misses.
+//!
+//! A *live* hook is one that the store still holds, and each has an entry in the store's *index* in memory. The thread
+//! `memory` measures the process four times per second.
 
 use std::io;
 use std::sync::{Arc, Mutex};

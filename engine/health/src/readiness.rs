@@ -2,6 +2,10 @@
 //!
 //! A failed or stalled commit shows at once. For the sake of an idle node, the cores also take turns to test the
 //! disk with a synced write.
+//!
+//! A core's *home shard* is the one that takes its new hooks. The node is ready if each home shard admits hooks, the
+//! intake log and the backups allow it to serve, and it is not *draining* before a stop. Anyone can request `/ready`,
+//! so the results are cached for a second.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,7 +21,7 @@ use ankusa_wal::Host;
 use ankusa_wal::host::LocalFuture;
 
 use crate::Health;
-use crate::ready_cache::Own;
+use crate::ready_cache::CoreReadiness;
 
 /// How long a result is cached.
 const CACHE_US: u64 = 1_000_000;
@@ -79,7 +83,7 @@ pub async fn whole(core: &Rc<Core>, health: &Health) -> Whole {
     check(core, health, false).await.into_words()
 }
 
-/// The same for a response of `/ready`, on which a balancer may act.
+/// Like [`whole`], for a response of `/ready`. A balancer may act on that, so unreadiness is noted as a possible gap.
 pub async fn for_response(core: &Rc<Core>, health: &Health) -> Whole {
     check(core, health, true).await.into_words()
 }
@@ -133,8 +137,8 @@ fn has_log(core: &Core) -> bool {
     (core.intake()).is_none_or(|intake| intake.state() == LogState::Up)
 }
 
-/// Asks the node, for the ingest port: anybody may reach it, so one question is open at a time, and
-/// meanwhile the last answer is given, unless it is of another time.
+/// Answers `/ready` on the ingest port. Anyone can reach that port, so each core runs only one check at a time.
+/// Meanwhile it repeats its last answer, unless that is too old.
 pub fn ask(core: &Rc<Core>, health: &Health) -> LocalFuture<Readiness> {
     let (core, health) = (Rc::clone(core), health.clone());
     Box::pin(async move {
@@ -220,7 +224,7 @@ fn answer(core: &Core, health: &Health, whole: &Whole) -> Readiness {
 }
 
 /// The cached or newly probed readiness of this core.
-async fn own(core: Rc<Core>, health: Health) -> Own {
+async fn own(core: Rc<Core>, health: Health) -> CoreReadiness {
     let now_us = core.host().mono_us();
     if let Some((at_us, own)) = health.ready.get(&core).own.get()
         && now_us.saturating_sub(at_us) < CACHE_US
@@ -229,7 +233,7 @@ async fn own(core: Rc<Core>, health: Health) -> Own {
         return own;
     }
     let store = probe(&core, &health).await;
-    let own = Own {
+    let own = CoreReadiness {
         serves: core.is_serving() && !core.is_stopping(),
         store,
     };
@@ -275,7 +279,8 @@ async fn probe(core: &Rc<Core>, health: &Health) -> StoreState {
     }
 }
 
-/// Prefers an empty frame, which causes neither a second frame nor a checkpoint for the next backup.
+/// Whether a synced write completes `within` this time. It writes an empty frame if it can, because that causes neither
+/// a second frame nor a checkpoint for the next backup.
 async fn test_disk(shard: &Shard<NodeDisk>, within: Duration) -> bool {
     let store = &shard.store;
     if !store.write_empty_frame() {

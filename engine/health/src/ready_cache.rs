@@ -1,4 +1,6 @@
-//! The cached readiness results of a core.
+//! The readiness state of each core: its cached results, and whether it drains before a stop.
+//!
+//! Each core has its own [`ReadyCache`], and only that core uses it. The checks that fill it are in `readiness`.
 
 use std::cell::{Cell, RefCell};
 
@@ -11,10 +13,13 @@ use crate::Health;
 /// A core's last readiness results, for itself and for the node.
 #[derive(Default)]
 pub(crate) struct ReadyCache {
-    pub(crate) own: Cell<Option<(u64, Own)>>,
+    /// The last result for this core, with its monotonic time in microseconds.
+    pub(crate) own: Cell<Option<(u64, CoreReadiness)>>,
     /// The number of the period in which this core last tested the disk.
     pub(crate) probed_in: Cell<u64>,
+    /// The last response for the whole node, with its monotonic time in microseconds.
     pub(crate) node: RefCell<Option<(u64, Readiness)>>,
+    /// Whether a task of this core is checking the whole node.
     pub(crate) is_checking: Cell<bool>,
     /// Set when the drain period of a shutdown begins.
     pub(crate) draining: Flag,
@@ -59,7 +64,7 @@ impl Health {
 
 /// The readiness of one core.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Own {
+pub(crate) struct CoreReadiness {
     pub(crate) serves: bool,
     pub(crate) store: StoreState,
 }

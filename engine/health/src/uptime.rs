@@ -1,4 +1,11 @@
 //! Keeps `uptime.json`, which has the node's trusted time and its gaps, and adds the gaps in which the node was down.
+//!
+//! A *gap* is a period in which an event may not have been stored. The *trusted time* is the time by which data
+//! expires. It follows a large step of the wall clock only after some hours, so that a wrong clock deletes nothing.
+//!
+//! The thread `uptime` ticks every second, and saves the file every minute and after a new gap. While the node serves,
+//! each save records a crash at that time, and only a clean stop replaces that cause. The next start turns the time
+//! since into a gap.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -66,7 +73,7 @@ impl Stored {
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
     trusted: TrustedTime,
-    /// When the node last accepted hooks, and the cause if that was its end.
+    /// When the node last accepted hooks, and the cause of the gap that begins then if the node has not served since.
     served: Option<(u64, Cause)>,
     /// Whether the sources of the previous run are unknown.
     #[serde(skip)]
@@ -235,8 +242,8 @@ pub fn start(
     Ok(uptime)
 }
 
-/// Usually only the times at the start have changed. A disk writes one sector atomically, and a new file would
-/// cost several blocks of metadata.
+/// Replaces the file atomically. Usually only the times at its start have changed, and then the first sector is written
+/// in place: a disk writes one sector atomically, and a new file would cost several blocks of metadata.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let (head, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES));
     if fs::read(path).is_ok_and(|old| old.get(head.len()..) == Some(rest))

@@ -1,4 +1,10 @@
 //! What a shard notes about its own counts: since when it has them, and which hours are inexact.
+//!
+//! These *marks* are stored like the hourly counts, as counters of the shard itself, and so reach the disk and the
+//! backups with them. A mark can only be raised. Hours are numbered from 1970.
+//!
+//! A [`Gap`] here is a range of hours with inexact counts. It is not the gap of `ankusa_runtime::gaps`, in which events
+//! may have been missed. The functions change only the shard's state in memory, and run on its core.
 
 use std::ops::Range;
 
@@ -124,7 +130,7 @@ fn highest(own: &Hourly, counter: u8) -> u64 {
         .unwrap_or(0)
 }
 
-/// A later mark comes from a clock that was wrong.
+/// The first hour whose counts are kept. A mark after `now` is ignored, because a wrong clock has written it.
 fn kept_from(own: &Hourly, now: u32) -> Option<u32> {
     entries(own, KEPT_FROM)
         .map(|(hour, _)| hour)
@@ -162,7 +168,8 @@ pub(super) fn start(state: &mut State, now: u32, incarnation: u32, is_new: bool,
     run(state, now);
 }
 
-/// Call it in every hour. It repeats the values that must outlast the retention.
+/// Notes that the node runs in the hour `now`. Call it in every hour, because it also repeats the marks that the
+/// retention would otherwise delete.
 pub(super) fn run(state: &mut State, now: u32) {
     let own = tally::of_shard(state);
     if kept_from(&own, now).is_none() {

@@ -1,11 +1,24 @@
-//! The hourly counts behind `ankusa report`. The store keeps them (`ankusa_wal::state::tally`); this
-//! module reads, checks and expires them.
+//! The hourly counts behind `ankusa report`. The store keeps them (`ankusa_wal::state::tally`); this module reads,
+//! checks and expires them. Runs on the shard's core.
+//!
+//! Each source and each sink has a *series*: a value for each hour and *counter*, such as the accepted hooks. A hook
+//! counts in the hour of its receipt, and hours are numbered from 1970. A shard's *marks* say since when it has counts,
+//! and which hours are inexact.
+//!
+//! [`sum()`] adds up the counts of a shard, and [`upkeep`] saves and expires them. [`Saved`] carries them to the backup
+//! store when a node leaves its fleet.
 
 pub(crate) mod marks;
 mod refusals;
 mod sum;
 pub mod upkeep;
 
+use ankusa_cores::ingest::{Entry, REFUSAL_MINUTES};
+use ankusa_cores::shard::Shard;
+use ankusa_delivery::End;
+use ankusa_routing::yield_if_due;
+use ankusa_runtime::gaps::Record;
+use ankusa_runtime::names::SinkId;
 use ankusa_wal::state::tally;
 use ankusa_wal::{Disk, HookId, Host, Seq, State, TableId};
 use serde::{Deserialize, Serialize};
@@ -13,12 +26,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::marks::Marks;
 pub use self::marks::{Cause, Gap, RETENTION_HOURS};
 pub use self::sum::{Counts, Scope, Sum};
-use ankusa_cores::ingest::{Entry, REFUSAL_MINUTES};
-use ankusa_cores::shard::Shard;
-use ankusa_delivery::End;
-use ankusa_routing::yield_if_due;
-use ankusa_runtime::gaps::Record;
-use ankusa_runtime::names::SinkId;
 
 /// Quarantined hooks that are read without a yield.
 const SLICE_ROWS: usize = 256;
@@ -140,7 +147,7 @@ async fn sum_by<D: Disk>(
             sum.add(scope, &marks, &rows);
             yield_if_due(host).await;
         }
-        // Otherwise some of these hours were deleted meanwhile.
+        // The sum yields, so the retention may have deleted some of its hours meanwhile. In that case it starts again.
         if read_marks().kept_from <= marks.kept_from.max(scope.hours.start) {
             return sum;
         }

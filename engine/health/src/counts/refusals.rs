@@ -1,4 +1,7 @@
-//! Reads the minutes in which release 0.7.0 has refused verified requests. Pure.
+//! Reads the minutes in which release 0.7.0 has refused verified requests.
+//!
+//! That release stored a bit mask for each hour among a source's counts. This file converts such a mask into *gaps*,
+//! the periods in which an event may have been missed. It does no I/O.
 
 use ankusa_cores::ingest::MINUTE_MS;
 use ankusa_runtime::gaps::{Cause, Gap};

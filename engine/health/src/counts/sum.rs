@@ -1,4 +1,10 @@
-//! Adds up counts, and compares what entered a sink with what ended or is still stored. Pure.
+//! Adds up counts, and compares what entered a sink with what ended or is still stored.
+//!
+//! Every delivery that has entered a sink must have ended, or still be stored. The amount by which an hour's counts
+//! break that rule is its *difference*. For a source, the difference is the number of hooks that were acknowledged but
+//! not stored. Both are 0 unless hooks or counts were lost.
+//!
+//! Hours are numbered from 1970. `marks` are a shard's notes on which hours are inexact. This file does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

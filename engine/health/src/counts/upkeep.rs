@@ -1,4 +1,8 @@
 //! Saves, expires and checks the counts of a core's shards. Runs on that core.
+//!
+//! The hourly counts change in memory, and are saved with the shard's commits. The *check* compares what has entered
+//! each sink with what has ended or is still stored, and gives any *difference* to `status`. Each start and clean stop
+//! is noted, so that the next start can mark the hours that a crash has left inexact.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -81,7 +85,8 @@ fn note_loss(core: &Core, state: &mut State) {
 
 /// Call it before the final checkpoint.
 pub fn stop<D: Disk>(core: &Core, shard: &Shard<D>) {
-    // A node that has not served has not examined the previous run.
+    // A node that has not served has not checked whether the previous run crashed. A note of a clean stop would hide
+    // that crash.
     if core.ingest().is_some() {
         marks::stop(
             &mut shard.store.state_mut(),

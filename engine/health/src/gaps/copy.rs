@@ -1,5 +1,8 @@
-//! The copy of the node's gaps in its first shard, through which they outlive the host. It is written before
-//! each backup.
+//! Copies the node's record of gaps into shard 0 before each backup, so that it outlives the host. Runs on that shard's
+//! core.
+//!
+//! A *gap* is a period in which an event may not have been stored. The record is normally kept in `uptime.json`, which
+//! is in no backup. A failed copy must not stop a backup, so it only leaves a row that marks the copy as incomplete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MARK_TIMEOUT: Duration = Duration::from_millis(500);
 const BATCH_BYTES: usize = 32 << 10;
 
-/// `None` if the shard has no copy, or if its first is incomplete.
+/// Reads the copy. `None` if the shard has none, or if the first attempt to write one did not complete.
 pub(crate) fn read(state: &State) -> Option<Record> {
     let rows = state.table(table::GAPS);
     rows.get(b"node")?;

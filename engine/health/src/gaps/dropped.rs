@@ -1,4 +1,8 @@
-//! Requests that were dropped before their verification are a gap if their client is verified soon after. Pure.
+//! Decides whether requests that were dropped before their verification are a *gap*, a period in which an event may
+//! have been missed.
+//!
+//! Such a request may be from a provider or from a scanner. It counts as a provider's if a request from the same
+//! address is verified within a minute. This file does no I/O, and runs on core 0.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,9 @@
-//! Keeps the node's record of gaps current: collects the refusals of all cores, follows unreadiness, and notes
-//! new sources. Runs on core 0.
+//! Keeps the node's record of gaps current. A *gap* is a period in which an event may not have been stored, so that its
+//! provider may have to send it again.
+//!
+//! A task on core 0 takes a sample of all cores every second. It collects their refusals, and notes new sources.
+//! `unready` decides whether a failing `/ready` is a gap, and `dropped` whether unverified requests were those of a
+//! provider. [`copy`] puts the record into the backups, and [`settled`] stores which gaps an operator has dealt with.
 
 pub mod copy;
 mod dropped;
@@ -45,6 +49,7 @@ pub fn flush(core: &Core) {
     }
 }
 
+/// Whether the node drains before a stop, and no other node is known to take over its requests.
 fn is_draining_alone(core: &Core, health: &Health) -> bool {
     health.reports_drain(core) && !core.gaps().has_successor.load(Relaxed)
 }

@@ -1,5 +1,12 @@
-//! The periods whose gaps an operator has dealt with. They are settings, so they are in the backups, reach all nodes
-//! of a fleet, and also apply to a node that has left. Runs on core 0.
+//! Stores which gaps an operator has dealt with. Runs on core 0.
+//!
+//! A *gap* is a period in which an event may not have been stored. After the provider has sent those events again, the
+//! operator *settles* it. A [`Settlement`] belongs to one source, and each of its [`Cover`]s selects some gaps. A gap's
+//! *stamp* orders the gaps of a node by when they last grew, so that a settlement does not hide a gap that is recorded
+//! later.
+//!
+//! Settlements are stored as settings. They are therefore in the backups, reach all nodes of a fleet, and also apply to
+//! a node that has left.
 
 use std::ops::Range;
 
@@ -24,7 +31,8 @@ type Change = (String, Option<Value>);
 /// The stored statement of an operator that some gaps of one source need no further action.
 #[derive(Serialize, Deserialize)]
 pub struct Settlement {
-    /// Release 0.9.0 reads only these three members, and applies them to every cause.
+    /// The start of the period, in milliseconds since 1970. Release 0.9.0 reads only this member and the next two, and
+    /// applies them to every cause.
     pub from_ms: u64,
     /// The end of the period, in milliseconds since 1970. The settlement expires by this time.
     pub until_ms: u64,

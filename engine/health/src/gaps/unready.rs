@@ -1,8 +1,11 @@
-//! Decides whether a period in which `/ready` fails is a gap. Pure.
+//! Decides whether a period in which `/ready` fails is a gap.
 //!
 //! The period begins when `/ready` answers someone with 503, and lasts as long as its cause. It is a gap, because
 //! a balancer may withhold requests, unless they kept arriving throughout. A balancer takes
 //! time to react, so the pause at the end of the period matters most.
+//!
+//! A *gap* is a period in which an event may have been missed. A task on core 0 passes in a [`Sample`] at short
+//! intervals. This file does no I/O.
 
 use ankusa_runtime::gaps::{Cause, Gap, Record};
 
@@ -109,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadiness_of_which_nobody_was_told_is_no_gap() {
+    fn unreadiness_is_no_gap_unless_a_response_reported_it() {
         let mut record = Record::default();
         let mut unready = Unready::new(0);
         for second in 1..10 {

@@ -1,4 +1,7 @@
-//! The text with which a problem is cleared: what works again, and what does not. Pure.
+//! The text with which a problem is cleared: what works again, and what does not.
+//!
+//! The event that clears a problem is its *all-clear*. It must not suggest that all is well while the same source or
+//! sink, its *owner*, has other open problems. This file does no I/O, and runs on core 0.
 
 use std::collections::BTreeMap;
 

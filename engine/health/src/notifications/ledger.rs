@@ -1,7 +1,12 @@
-//! Decides what one sink must be told next about the node's problems. Pure.
+//! Decides what one sink must be told next about the node's problems.
 //!
 //! There is no queue. The ledger compares the current problems with those that the sink knows of, so an
 //! outage of the sink needs no memory, and a refused event does not block others.
+//!
+//! Each difference is a [`Change`]: an *alert* that raises a problem, or an *all-clear* that clears it. A problem is
+//! *redundant* if the alert of its cause says enough, and *shared* if one node of a fleet can report it for all.
+//!
+//! This file does no I/O and reads no clock. The sink's task calls it on core 0.
 
 mod neighbors;
 
@@ -111,7 +116,9 @@ impl Ledger {
         let mut earlier = std::mem::take(&mut self.changes);
         let gone = self.known.keys().filter(|id| !current.contains_key(*id));
         for id in current.keys().chain(gone) {
-            // A sink whose last failure is still the server's may only be waiting for its next attempt.
+            // An alert that names other sinks is sent again when they have recovered, but only if its own sink now
+            // fails for another cause. While its last failure is still the server's, it may only be waiting for its
+            // next attempt.
             let has_own_cause = current.get(id).is_some_and(|new| new.server.is_none());
             let outdated = (self.known.get(id).map(|(old, _)| old))
                 .filter(|old| has_own_cause && !old.named.is_empty())

@@ -2,6 +2,13 @@
 //!
 //! These events bypass the outbox, because a store that cannot write is a problem to report. What a sink
 //! has confirmed is stored afterwards, if possible, so that a problem is also cleared after a restart.
+//!
+//! A problem is *raised* with an *alert*, and *cleared* with an *all-clear*. The *outbox* is the durable queue of the
+//! other lifecycle events. A problem is *redundant* if the alert of its cause says enough, so that a sink's filter can
+//! skip it.
+//!
+//! [`Notifier`] keeps a `ledger` for each sink, which decides what to send next. In a fleet, `sharing` decides which
+//! node sends an event that concerns all of them.
 
 mod all_clear;
 mod ledger;
@@ -81,7 +88,8 @@ impl Notice {
         self.data["redundant"] == true
     }
 
-    /// Whether the sink's filter may have skipped `old` only because of a cause that has ended.
+    /// Whether this problem remains after its cause has ended. The sink's filter may have skipped `old` as redundant,
+    /// so it must be offered again.
     fn has_outlasted(&self, old: &Notice) -> bool {
         old.is_skipped && old.is_redundant() && !self.is_redundant()
     }
@@ -329,8 +337,9 @@ fn stored(core: &Core, sink: &str) -> Notices {
         .collect()
 }
 
-/// The first row of a store needs several syncs for its format. If they began only after a notification, a stop or
-/// [`WRITE_TIMEOUT`] could cut them short, and the next start would send that notification again.
+/// Lets the store take keyed rows before the first notification. The first row changes the store's format, which takes
+/// several syncs. If they began only after a notification, a stop or [`WRITE_TIMEOUT`] could cut them short, and the
+/// next start would send that notification again.
 fn prepare_store(core: &Core) {
     if let Ok(home) = core.home() {
         core.host().start(TaskClass::Dispatch, async move {

@@ -1,8 +1,10 @@
-//! Decides which node of a fleet tells a sink about a problem that several nodes have. Pure.
+//! Decides which node of a fleet tells a sink about a problem that several nodes have.
 //!
 //! The node with the lowest ID that has the problem raises it, and the others adopt that event. It is
 //! cleared when none of them has it any more. A node that does not answer counts as having raised
 //! nothing, and delays the clearing for about a minute.
+//!
+//! To *adopt* an event is to record it as sent, without sending it. This file does no I/O, and runs on core 0.
 
 use serde::{Deserialize, Serialize};
 

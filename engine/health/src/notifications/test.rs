@@ -1,4 +1,7 @@
 //! Raises and clears a test problem, through the filters, transforms and clients of the real ones.
+//!
+//! This is the operator's test of the lifecycle sinks, and not a unit test. It runs on the core that handles the admin
+//! request.
 
 use ankusa_cores::Core;
 use ankusa_wal::Host;

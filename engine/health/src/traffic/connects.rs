@@ -1,7 +1,10 @@
-//! Decides whether the connections that fail before their first request are those of senders. Pure.
+//! Decides whether the connections that fail before their first request are those of senders.
 //!
 //! Scanners cause such failures on every public port. A sender differs in that it fails in the same way again and again,
 //! while a scanner tries one thing after another, or comes once. Only the failures since the last accepted hook count.
+//!
+//! A *run* is the failures of one client with one cause. It is *lasting* once it has ten failures over at least 30
+//! seconds, and is then reported. This file does no I/O, and runs on core 0.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_or_a_quiet_hour_ends_it() {
+    fn failed_connections_are_forgotten_after_an_accepted_hook_or_a_quiet_hour() {
         let [mut accepted, mut quiet] =
             [(); 2].map(|()| after(1_000, |_| (1, CertificateRejected)));
         accepted.note_hook();

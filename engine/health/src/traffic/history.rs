@@ -1,4 +1,14 @@
-//! The recent requests of a source, and whether its refusals need an operator. Pure.
+//! The recent requests of a source, and whether its refusals need an operator. This file does no I/O, and runs on core
+//! 0.
+//!
+//! Scanners cause refusals at every public port, so the rules must tell them from a provider whose hooks fail:
+//!
+//! - The *window* is the last hour, counted in *slots* of five minutes.
+//! - The *streak* is the refusals since the last accepted hook. It can be older than the window.
+//! - A refusal is *plausible* if the request may be the provider's, usually because it is *marked*: it has a signature
+//!   or something else that the source expects. A request without a mark is a *stray*.
+//! - An *incident* is the refusals of one cause since its last repair.
+//! - A [`Finding`] is a cause that is reported. It is *ongoing* if the provider's hooks still fail.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -76,7 +86,8 @@ impl Incident {
         self.plausible += plausible;
     }
 
-    /// Ends the incident. One that was too short for a notification first remains a warning.
+    /// Ends the incident. If it has not been reported for `notice_ms` yet, it remains a warning, so that a notification
+    /// is still sent.
     fn end(&mut self, now_ms: u64, notice_ms: u64) {
         if now_ms >= self.reported.map_or(now_ms, |own| own.since_ms) + notice_ms {
             *self = Incident::default();
@@ -176,8 +187,8 @@ impl History {
         self.incidents[cause as usize] = Incident::default();
     }
 
-    /// The period of the requests since the last accepted hook, and the causes that are errors only because stray
-    /// requests are all that arrives. Those requests have made no gap.
+    /// The causes that are errors only because the source receives nothing but strays, each with the period of the
+    /// streak. A stray records no gap, so the caller must add one.
     pub(super) fn failing_strays(
         &self,
         window: &Counts,
@@ -302,18 +313,28 @@ fn judge(
 /// Hooks for paths that no source has. A path is forgotten a window after its last request.
 #[derive(Debug, Default)]
 pub(super) struct UnknownPaths {
-    /// The number of requests and the time of the last, by path.
-    paths: BTreeMap<String, (u64, u64)>,
+    paths: BTreeMap<String, PathRequests>,
+}
+
+/// The requests for one unknown path.
+#[derive(Debug, Default)]
+struct PathRequests {
+    count: u64,
+    last_ms: u64,
 }
 
 impl UnknownPaths {
     /// If the table is full, the path with the fewest requests is dropped, so that a scan of many
     /// paths does not displace a provider's.
     pub(super) fn record(&mut self, now_ms: u64, path: String, requests: u64) {
-        let (count, last_ms) = self.paths.entry(path).or_default();
-        (*count, *last_ms) = (*count + requests, now_ms);
+        let seen = self.paths.entry(path).or_default();
+        seen.count += requests;
+        seen.last_ms = now_ms;
         if self.paths.len() > PATHS_MAX {
-            let rarest = self.paths.iter().min_by_key(|(_, counted)| **counted);
+            let rarest = self
+                .paths
+                .iter()
+                .min_by_key(|(_, seen)| (seen.count, seen.last_ms));
             if let Some(path) = rarest.map(|(path, _)| path.clone()) {
                 self.paths.remove(&path);
             }
@@ -327,9 +348,11 @@ impl UnknownPaths {
         has_source: impl Fn(&str) -> bool,
     ) -> Vec<(String, u64)> {
         self.paths
-            .retain(|path, (_, last_ms)| now_ms < *last_ms + WINDOW_MS && !has_source(path));
+            .retain(|path, seen| now_ms < seen.last_ms + WINDOW_MS && !has_source(path));
         let counts = self.paths.iter();
-        let mut list: Vec<_> = counts.map(|(path, (n, _))| (path.clone(), *n)).collect();
+        let mut list: Vec<_> = counts
+            .map(|(path, seen)| (path.clone(), seen.count))
+            .collect();
         list.sort_by_key(|(_, requests)| std::cmp::Reverse(*requests));
         list
     }

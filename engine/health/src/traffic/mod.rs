@@ -2,6 +2,13 @@
 //!
 //! Collects the request counts of all cores and runs on core 0. Anyone can cause a refusal, so
 //! nothing here affects readiness.
+//!
+//! [`TrafficMonitor`] takes the counts every two seconds, and keeps those of the last hour, the *window*. A request is
+//! *marked* if it has something that its source expects, such as a signature. Otherwise it is a *stray*, and probably
+//! from a scanner. A *finding* is a cause of refusals that needs an operator.
+//!
+//! The monitor also records *gaps*, the periods in which an event may have been missed, where no single request shows
+//! one. A gap is *settled* once an operator has dealt with it.
 
 mod connects;
 mod history;
@@ -29,12 +36,13 @@ use futures_util::lock::Mutex;
 use super::gaps::{self, settled};
 use crate::Health;
 use connects::FailedConnects;
-pub use connects::Run as FailedRun;
-pub use history::{Finding, WINDOW_MS};
 use history::{History, UnknownPaths};
-pub use silence::Silent;
 use silence::Watches;
 use unserved::UnservedHistory;
+
+pub use connects::Run as FailedRun;
+pub use history::{Finding, WINDOW_MS};
+pub use silence::Silent;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The requests of one collection are at most this old.
@@ -49,7 +57,7 @@ pub struct Report {
     pub sources: Vec<SourceReport>,
     /// Most requests first.
     pub unknown_paths: Vec<UnknownPath>,
-    /// The requests of the last hour that ended before a source could handle them.
+    /// The dropped requests and failed handshakes of the last hour.
     pub unserved: UnservedCounts,
     /// The causes that keep senders from connecting.
     pub failed_connects: Vec<FailedRun>,
@@ -149,7 +157,7 @@ impl TrafficMonitor {
     pub async fn report(&self) -> Report {
         let mut histories = self.histories.lock().await;
         let (core, mut report) = (&self.core, Report::default());
-        // Before that, the managed sources and the stored times may not be loaded.
+        // Until the core accepts requests, the managed sources and the stored times may not be loaded.
         let Some(ingest) = core.ingest() else {
             return report;
         };
@@ -187,7 +195,8 @@ impl TrafficMonitor {
                 self.add_gap(&name, Cause::MissingSink, RECENT_MS, delta.all.accepted);
             }
             self.count(&config, &name, &delta.all);
-            // A request with 503 was kept or has its own gap. A scanner must not hide a silence.
+            // Only a request that is probably the provider's ends a silence, so that a scanner cannot hide one. That
+            // includes a request that got 503, because it was kept or has its own gap.
             let unavailable = delta.all.refused(RefusalCause::Unavailable);
             if delta.all.accepted + delta.all.quarantined_plausible + unavailable > 0 {
                 self.watches.borrow_mut().record_hook(&name, wall_ms);
@@ -246,7 +255,8 @@ impl TrafficMonitor {
         for (path, requests) in self.unknown_paths.borrow_mut().list(now_ms, has_source) {
             let name = sources.intended(path.as_bytes());
             let mut is_problem = history::is_misdirected(requests, report.accepted);
-            // A request with a mark has made its gap. These can be hooks whose marks the node cannot see.
+            // A marked request to an unknown path has already recorded its gap. But the node cannot see the marks of a
+            // source that it lacks, or those in a body, so these requests may be hooks too.
             if let Some(&new) = new_paths.get(&path)
                 && (missing.sources.contains(&name.source)
                     || is_problem && sources.all.iter().any(|own| !own.marks_heads()))

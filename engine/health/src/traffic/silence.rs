@@ -1,7 +1,10 @@
-//! Detects sources that have received no hook for longer than their `expect_every_ms`. Pure.
+//! Detects sources that have received no hook for longer than their `expect_every_ms`.
 //!
 //! A restart must not reset the silence, so each watched source has a stored time at or after its
 //! last hook. The stored time runs ahead by a tenth of the interval, which limits the writes.
+//!
+//! A source is *watched* if it has that setting. This file does no I/O. The traffic monitor on core 0 reads and writes
+//! the stored times.
 
 use std::collections::BTreeMap;
 

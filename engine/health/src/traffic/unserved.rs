@@ -1,4 +1,7 @@
-//! The requests and handshakes of the last hour that ended before their source was known. Pure.
+//! The requests and handshakes of the last hour that ended before their source was known.
+//!
+//! The counts are kept in *slots* of five minutes, and old slots are dropped whole. This file does no I/O, and runs on
+//! core 0.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,11 @@
-//! Lets one alert name all sinks that cannot reach the same server. Pure.
+//! Lets one alert name all sinks that cannot reach the same server.
 //!
 //! Each sink keeps its own events. They are redundant only while an open alert has named that sink, so one
 //! that fails later or for longer gets an alert of its own.
+//!
+//! An *alert* is the event that raises a problem, and the failing sinks that share a server are *neighbors*. An event
+//! that is marked as *redundant* is still offered, and the filter of the lifecycle sink can skip it. This file does no
+//! I/O, and runs on core 0.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,10 @@
 //! Keeps the counts of rescued and retired nodes in `fleet=shared/counts/`, so that the fleet's report
-//! still has them. An object is named `ID=SHARD-MS` and holds one shard. Blocking.
+//! still has them. An object is named `ID=SHARD-MS` and holds one shard.
+//!
+//! A node has *departed* once it is rescued or retired. A retiring node saves its own counts. A rescuer takes them from
+//! the other node's backup, and adds the later hooks in its intake log.
+//!
+//! The functions that read or write the backup store block, so they must not run on a core.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Mutex;
@@ -40,10 +45,17 @@ struct Object {
     ranges: Vec<Range>,
 }
 
-/// The node, the shard and the time of an object.
-type Key = (String, u16, u64);
+/// The parts of an object's name. Keys sort by their fields, in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// The id of the node.
+    id: String,
+    shard: u16,
+    /// The value of [`Object::at_ms`].
+    at_ms: u64,
+}
 
-fn path((id, shard, at_ms): &Key) -> String {
+fn path(Key { id, shard, at_ms }: &Key) -> String {
     format!("{DIR}/{id}={shard}-{at_ms}")
 }
 
@@ -52,7 +64,11 @@ fn list(objects: &Objects) -> Result<Vec<Key>, StoreError> {
     let parse = |name: String| {
         let (id, rest) = name.split_once('=')?;
         let (shard, at_ms) = rest.split_once('-')?;
-        Some((id.to_owned(), shard.parse().ok()?, at_ms.parse().ok()?))
+        Some(Key {
+            id: id.to_owned(),
+            shard: shard.parse().ok()?,
+            at_ms: at_ms.parse().ok()?,
+        })
     };
     let mut keys = Vec::from_iter(objects.list(DIR)?.into_iter().filter_map(parse));
     keys.sort();
@@ -80,16 +96,22 @@ pub(super) fn retry_unsaved(fleet: &Fleet) {
     };
     let objects = std::mem::take(&mut *lock(unsaved));
     for ((id, shard), object) in objects {
-        let is_newer = |key: &Key| key.0 == id && key.1 == shard && key.2 > object.at_ms;
+        let is_newer = |key: &Key| key.id == id && key.shard == shard && key.at_ms > object.at_ms;
         if !stored.iter().any(is_newer) {
             save(fleet, &id, shard, object);
         }
     }
 }
 
-/// A failure does not delay the hooks. The report marks the node's counts as missing until a retry succeeds.
+/// Stores the counts of one shard. A failure must not delay the rescue, so the object is kept for [`retry_unsaved`].
+/// Until then, the report marks the node's counts as missing.
 fn save(fleet: &Fleet, id: &str, shard: u16, object: Object) {
-    let (place, key) = (fleet.place(), (id.to_owned(), shard, object.at_ms));
+    let place = fleet.place();
+    let key = Key {
+        id: id.to_owned(),
+        shard,
+        at_ms: object.at_ms,
+    };
     let objects = place.objects(SHARED);
     let oldest_ms = fleet
         .system
@@ -98,7 +120,7 @@ fn save(fleet: &Fleet, id: &str, shard: u16, object: Object) {
     let write = || -> Result<(), StoreError> {
         // The old objects go first, so that a failure cannot leave them as the current ones.
         for old in list(&objects)? {
-            if old.2 < oldest_ms || (old.0 == id && old.1 == shard) {
+            if old.at_ms < oldest_ms || (old.id == id && old.shard == shard) {
                 objects.remove(&path(&old))?;
             }
         }
@@ -225,7 +247,7 @@ impl<'a> RescuedCounts<'a> {
     fn read_earlier(&self) -> Result<Option<Object>, StoreError> {
         let place = self.fleet.place();
         let objects = place.objects(SHARED);
-        let is_own = |key: &&Key| key.0 == self.id && key.1 == self.shard;
+        let is_own = |key: &&Key| key.id == self.id && key.shard == self.shard;
         let Some(path) = list(&objects)?.iter().rfind(is_own).map(path) else {
             return Ok(None);
         };
@@ -290,7 +312,7 @@ pub fn departed(fleet: &Fleet, scope: &Scope) -> Vec<(String, Node)> {
 pub fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Result<Sum, StoreError> {
     let (place, mut sum) = (fleet.place(), Sum::default());
     let (objects, last) = (place.objects(SHARED), hour_at(ran_until_ms(fleet, node)));
-    let own = list(&objects)?.into_iter().filter(|key| key.0 == id);
+    let own = list(&objects)?.into_iter().filter(|key| key.id == id);
     let seen_ms = node.heartbeat.as_ref().map_or(0, |beat| beat.at_ms);
     let has_all_hooks = |record: &&Record| {
         record.faults.is_empty()
@@ -303,7 +325,7 @@ pub fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Result<Sum, 
     let mut recorded_until_ms = None;
     // A node that had neither a backup nor a hook has no counts.
     let mut shards = usize::from(complete.is_none_or(|record| record.cursor.backup.is_some()));
-    for path in BTreeMap::from_iter(own.map(|key| (key.1, path(&key)))).values() {
+    for path in BTreeMap::from_iter(own.map(|key| (key.shard, path(&key)))).values() {
         let bytes = objects.get(path)?.unwrap_or_default();
         let Ok(object) = place.keys.open::<Object>(path, &bytes) else {
             continue;

@@ -3,6 +3,9 @@
 //!
 //! Each object is a set of ids. Objects are merged by writing their union before deleting them, so
 //! concurrent writers lose no id.
+//!
+//! The thread `fleet-erasures` reads the list, and removes the listed hooks from the shards. The list is in the shared
+//! prefix if `fleet.shared` is set, and otherwise in the node's own. It only grows.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

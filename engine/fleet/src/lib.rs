@@ -1,10 +1,22 @@
-//! What lets a node survive the loss of its host ([`host_loss`]), and what nodes share: [`dedupe`] keys in Redis, and
-//! in the primary backup store their [`settings`], the [`registry`] of nodes, their erasures and the [`rescue`] of a
-//! node's hooks. [`peers`] carries admin requests between nodes.
+//! What the nodes of a fleet share in the primary backup store, and how they take over each other's hooks.
 //!
-//! Only [`dedupe`] is on a hook's path. Requests to the store block, so they run on the fleet's own threads, which reach
-//! the cores through the mesh. An unavailable store or peer stops neither ingest nor delivery.
-//! `engine/formats.md` describes the objects.
+//! A *fleet* is the nodes that use one backup store and have `fleet.shared` set. Each node has its own *prefix* in that
+//! store, and the common objects are under [`SHARED`]. A single node with backups uses this crate too, for its
+//! configuration, its erasures and manual rescues.
+//!
+//! - [`registry`] knows the nodes from their heartbeats, and [`peers`] carries signed admin requests between them.
+//! - [`settings`] replicates the [`managed`] sources, the rate limit [`overrides`] and the pauses of sinks.
+//! - [`configuration`] stores the node's configuration, and `erasures` the ids of erased hooks.
+//! - [`rescue`] copies the undelivered hooks of another node, [`retire`] takes a node out of service, and [`counts`]
+//!   keeps the counts of the nodes that have left.
+//! - [`startup`] applies all of this before the node serves.
+//!
+//! [`start`] returns a [`Membership`], the handle of the node's [`Fleet`]. [`Place`] gives access to the stores, and
+//! `engine/formats.md` describes the objects. Shared dedupe keys are in `ankusa-fleet-dedupe`.
+//!
+//! Requests to the store block, so they run on threads whose names begin with `fleet-`. Those threads send work to the
+//! cores as messages. No hook waits for them: once the node serves, an unavailable store or peer stops neither ingest
+//! nor delivery.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 
@@ -106,7 +118,7 @@ pub struct Fleet {
     pub id: String,
     /// Whether `fleet.shared` is set, so that the node sends heartbeats and shares its settings.
     pub is_shared: bool,
-    /// Set before the first thread starts.
+    /// A reference to this value, from which a thread makes a [`Membership`]. It is set before the first thread starts.
     this: std::sync::OnceLock<std::sync::Weak<Fleet>>,
     system: System,
     /// A random id of this process.
@@ -121,7 +133,7 @@ pub struct Fleet {
     pub settings: Option<settings::Service>,
     /// Stores this node's configuration, and compares it with the stored ones.
     pub configuration: configuration::Service,
-    /// Until then, another host with this ID counts as waiting.
+    /// Set when another host has asked to take over this id. That host is reported as waiting until the deadline.
     replacement_waits: Mutex<Option<Deadline>>,
     /// The nodes that this one knows, and their states.
     pub registry: registry::Registry,
@@ -157,7 +169,8 @@ impl Membership {
         self.get().is_none_or(|fleet| fleet.is_leader())
     }
 
-    /// Whose objects in the archive this node searches. The first live node covers the absent.
+    /// The nodes whose objects in the archive this node searches. Each live node searches its own, and the one with the
+    /// lowest id also those of the nodes that are not live.
     pub fn history_writers(&self, core: &Core) -> Writers {
         match self.shared().map(|fleet| (fleet.live_nodes(), fleet)) {
             Some((live, fleet)) if live.first() == Some(&fleet.id) => {

@@ -1,8 +1,15 @@
 //! Stores managed sources in shard 0, loads them at startup, and applies changes on every core.
 //!
-//! [`settings`] logs and writes a change. On this node it has three steps, so that a crash at any point leaves the old or the new revision:
-//! every core makes the numbers of new sinks durable; the row is written in one group with its
-//! audit record and lifecycle event; the catalog is updated and every core drops its cached copy.
+//! A *managed source* is one that was created through the admin API, and is not in the configuration file. The
+//! *catalog* has all sources in memory. A source of the file *hides* a managed one with the same path. A shard stores a
+//! sink as a *number*, which must be durable before a hook refers to it.
+//!
+//! Core 0 makes one change at a time, and [`settings`] logs and writes it. On this node it has three steps, so that a
+//! crash at any point leaves the old or the new revision:
+//!
+//! 1. Every core makes the numbers of the new sinks durable.
+//! 2. The source's row is committed together with its audit record and its lifecycle event.
+//! 3. The catalog is updated, and every core drops its cached copy.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -185,7 +192,8 @@ pub async fn make_room_for_sinks(core: &Core) {
 
 /// Frees the unused sink names of the home shard. Their numbers become reusable in the background.
 async fn free_sink_names(core: &Core, home: &Rc<Shard<NodeDisk>>) {
-    // Until then, recovery holds numbers, and the sources have not claimed theirs.
+    // Before the core serves, a name can look unused although it is needed: recovery still holds numbers, and the
+    // sources have not claimed theirs.
     if !core.is_serving() {
         return;
     }

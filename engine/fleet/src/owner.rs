@@ -1,4 +1,8 @@
-//! The thread that tells a starting node with the same ID that this one accepts hooks.
+//! The thread `fleet-owner`, which tells a starting node with the same ID that this one still accepts hooks.
+//!
+//! Only one host may run under an ID. A replacement therefore asks through the backup store before it takes over, and
+//! waits while the current *owner* answers. This node answers only while it is ready. The exchange itself is in
+//! `ankusa_host_loss::takeover::liveness`.
 
 use ankusa_health::readiness;
 use ankusa_host_loss::takeover::liveness::{self, ANSWER_INTERVAL, SILENCE};

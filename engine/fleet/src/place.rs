@@ -1,5 +1,9 @@
 //! The backup stores as the fleet uses them: the shared prefix, and the backups of other nodes.
-//! Blocking.
+//!
+//! A [`Place`] holds the open stores and the keys. Each node has a *prefix* in each store, named by its id. Store 0 is
+//! the *primary* one, and only it has the fleet's objects. An object is *sealed* if it is encrypted as well as signed.
+//!
+//! Requests to a store block, so they must not run on a core.
 
 use std::io;
 
@@ -22,7 +26,7 @@ pub struct Place {
     /// The primary store, which has the fleet's objects, and the secondary one if it is configured.
     pub stores: Stores,
     pub(super) keys: Keys,
-    /// See [`Config::peer_keys`].
+    /// The keys for requests between nodes. `None` if the signing key is a placeholder, which anyone could guess.
     pub(super) peer_keys: Option<Keys>,
 }
 

@@ -1,5 +1,11 @@
 //! Takes a node out of service: it drains, stops, waits until a peer has rescued what is left, and
 //! leaves a signed retirement.
+//!
+//! A *retirement* is an object in the backup store that says that other nodes have all undelivered hooks of a node. A
+//! *rescue* is the copying of those hooks. The *mark* is a file in the retired node's data directory, which makes its
+//! next start drop the hooks that were taken over.
+//!
+//! [`begin`] runs on a core. [`finish`] and [`other`] block, so they must not.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -244,7 +250,7 @@ pub fn other(fleet: &Fleet, id: &str) -> Result<(), RetireError> {
     }
 }
 
-/// See the fields of [`Retirement`].
+/// How a retirement came about, which decides the flags of [`Retirement`].
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
     Final,

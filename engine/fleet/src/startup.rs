@@ -1,5 +1,13 @@
 //! The steps between opening the shards and serving: apply the settings log and the erasures, find out
 //! which hooks other nodes have taken over, and end a retirement.
+//!
+//! Core 0 takes these steps in [`pass`], and the other cores wait for it. The wait for an unavailable backup store is
+//! limited, except where serving without it would be wrong: on a new node of a fleet, and on one that is or may be
+//! retired.
+//!
+//! A *retirement* is an object in that store that says that other nodes have all hooks of this one. The *mark* is its
+//! counterpart in the data directory. The *cover* is what other nodes have taken over, which a replay of the intake log
+//! can skip.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,13 @@
-//! The thread that stores the node's configuration in its prefix, unless the store has a newer one.
+//! The thread `fleet-config`, which stores the node's configuration in the backup store, so that a replacement host can
+//! start from it.
 //!
-//! The data directory records the number of the configuration that it last ran with. That file is in no
-//! backup, so a restored node has only its content to show that it is current.
+//! Each stored configuration has a *number*, which counts the changes. A configuration is *shared* if the nodes of a
+//! fleet follow each other's changes. A node is *behind* if the store has a newer configuration that differs from its
+//! own. It then stores nothing, warns, and applies the longer of the two retentions, so that an outdated file deletes
+//! no data.
+//!
+//! The data directory records the number of the configuration that it last ran with. That file is in no backup, so a
+//! restored node has only its content to show that it is current.
 
 pub mod record;
 
@@ -31,7 +37,7 @@ use super::place::{Place, SealedError};
 /// The file in the data directory that has the number of the configuration that the node last ran with.
 pub const NUMBER_FILE: &str = "configuration-number";
 const TICK: Duration = Duration::from_secs(1);
-/// Finds an object that was deleted.
+/// How often an unchanged configuration is compared again, in case its object was deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const RETRIES: Backoff = Backoff {
     first_ms: 200,
@@ -241,7 +247,8 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
     // A retention that a reload has raised may be in effect only after a restart.
     service.retention.set(Hold::Days(snapshot.held_days()));
     lock(&service.outdated).take();
-    // With this file, a replacement would not find the hooks.
+    // A reload has changed a key that takes effect only at a restart. A replacement that started from this
+    // configuration would not find the hooks, so it is not stored.
     if !config.runtime.pending_restart.unsafe_keys.is_empty() {
         return Ok(());
     }

@@ -1,4 +1,8 @@
 //! The object `configuration` in a node's prefix, and the comparison of a node with it.
+//!
+//! The object is encrypted and signed. Its *bundle* has the configuration's files and secrets, which a new host needs.
+//! A configuration is *shared* if the nodes of a fleet follow each other's changes, and the one with the highest number
+//! is then the newest. The functions that take a [`Place`] block, so they must not run on a core.
 
 use std::net::IpAddr;
 
@@ -82,12 +86,12 @@ impl std::fmt::Display for Record {
 }
 
 impl Record {
-    /// The ID decides between two changes that were made at the same time.
+    /// Orders the stored configurations. If two nodes have stored the same number, the higher node ID wins.
     fn rank(&self) -> (u64, &str) {
         (self.number, &self.node)
     }
 
-    /// Blocking.
+    /// Reads the stored configuration of `node`. `None` if it has none. Blocking.
     pub fn read(place: &Place, node: &str) -> Result<Option<Record>, SealedError> {
         Ok(place.read_sealed(node, OBJECT)?.map(|sealed| sealed.value))
     }

@@ -3,6 +3,9 @@
 //! A request names the receiver's process and the time by the receiver's monotonic clock, which every
 //! response reports, and carries a nonce. It therefore cannot be replayed, and no wall clocks are
 //! compared.
+//!
+//! A [`Claim`] is what the sender states in its header: its access, its caller, that time and the nonce. It is
+//! unrelated to the claim of a dedupe key.
 
 use std::collections::{HashSet, VecDeque};
 

@@ -1,5 +1,8 @@
-//! Admin requests to other nodes. They go only to the URL in a signed heartbeat, and carry no token.
-//! Runs on core 0.
+//! Admin requests to the other nodes of a fleet, its *peers*. Runs on core 0.
+//!
+//! A request goes only to the URL in a signed heartbeat, and carries no token. Instead, the request and its response
+//! are signed with a key that is derived from `backup.signing_key`. A request must name the receiver's process and
+//! clock, so the first one to a peer is refused with 401, and is repeated with the values in that response.
 
 mod auth;
 

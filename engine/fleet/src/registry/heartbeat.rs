@@ -1,11 +1,16 @@
-//! The thread that writes this node's heartbeats and lists the others'.
+//! The thread `fleet-heartbeat`, which writes this node's heartbeats and lists those of the others. It runs only with
+//! `fleet.shared`.
+//!
+//! A *heartbeat* is a signed object in the backup store, with the node's URL, counts and settings. Its number is the
+//! time in milliseconds, raised if necessary so that it exceeds all earlier ones. After the heartbeat of a clean stop,
+//! no further one is sent.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ankusa_host_loss::recent_losses;
-use ankusa_jobs::backlog;
+use ankusa_host_loss::recent_losses::{self, RecentLoss};
+use ankusa_jobs::backlog::{self, Backlog};
 use ankusa_quarantine::unprotected;
 use ankusa_ring::lock;
 use ankusa_runtime::metrics::Metric;
@@ -15,7 +20,7 @@ use ankusa_runtime::objects::StoreError;
 use super::directory::Directory;
 use super::node::must_announce;
 use super::profile::{LogName, Profile};
-use super::{Heartbeat, Unfinished, absence};
+use super::{Heartbeat, LastSent, Unfinished, absence};
 use crate::rescue::record::Stage;
 use crate::{Fleet, peers};
 
@@ -132,16 +137,17 @@ fn send(fleet: &Fleet, is_stopped: bool) -> Result<(), StoreError> {
     };
     let listed = fleet.registry.view().get(&fleet.id).map_or(0, |n| n.beat);
     let mut sent = fleet.system.lock(&fleet.registry.sent);
-    if sent.1 {
+    if sent.is_final {
         return Ok(());
     }
-    *sent = (
-        (sent.0.max(listed) + 1).max(fleet.system.wall_ms()),
-        is_stopped,
-    );
+    let number = (sent.number.max(listed) + 1).max(fleet.system.wall_ms());
+    *sent = LastSent {
+        number,
+        is_final: is_stopped,
+    };
     let view = fleet.registry.view();
-    let announces = must_announce(&view, &fleet.id, sent.0, &heartbeat.digest());
-    Directory::of(&fleet.place()).add_heartbeat(&fleet.id, sent.0, &heartbeat, announces)?;
+    let announces = must_announce(&view, &fleet.id, number, &heartbeat.digest());
+    Directory::of(&fleet.place()).add_heartbeat(&fleet.id, number, &heartbeat, announces)?;
     Ok(())
 }
 
@@ -171,39 +177,52 @@ impl Fleet {
     }
 }
 
+/// The parts of a heartbeat that must be read on a core.
+struct CoreReport {
+    sinks: Vec<Backlog>,
+    quarantined: u64,
+    quarantined_not_backed_up: u64,
+    unfinished: Unfinished,
+    losses: Vec<RecentLoss>,
+    /// The sources with an ordered sink that have recently accepted a hook.
+    ordered_sources: BTreeSet<SourceId>,
+}
+
+/// Builds this node's heartbeat. `None` if a core does not answer.
 fn describe(fleet: &Fleet, is_stopped: bool) -> Option<Heartbeat> {
-    // Read first, so that the counts include it.
+    // The newest backup is read before the counts, so that the counts are never older than the backup that the
+    // heartbeat names.
     let backup = fleet.node.backups.newest();
-    let counts = fleet.on_core(backlog::TIMEOUT, {
-        let health = fleet.node.health.clone();
-        {
-            let backups = fleet.node.backups.clone();
-            {
-                let losses = fleet.node.losses.clone();
-                move |core| {
-                    Box::pin(async move {
-                        let (sinks, registry) = (backlog::of_node(&core).await, core.registry());
-                        let quarantined = registry.total(Metric::QuarantineHooks, 0);
-                        let not_backed_up = match registry.total(Metric::QuarantineNotBackedUp, 0) {
-                            gauge if gauge == 0 || core.intake().is_some() => 0,
-                            gauge => unprotected::recount(&core, &backups).await.unwrap_or(gauge),
-                        };
-                        let recent = health.ordered_sources();
-                        Some((
-                            sinks.ok()?,
-                            quarantined,
-                            not_backed_up,
-                            Unfinished::of_core(&core),
-                            recent_losses::of_core(&core, &losses),
-                            recent,
-                        ))
-                    })
-                }
-            }
-        }
+    let health = fleet.node.health.clone();
+    let backups = fleet.node.backups.clone();
+    let losses = fleet.node.losses.clone();
+    let report = fleet.on_core(backlog::TIMEOUT, move |core| {
+        Box::pin(async move {
+            let (sinks, registry) = (backlog::of_node(&core).await, core.registry());
+            let quarantined = registry.total(Metric::QuarantineHooks, 0);
+            let quarantined_not_backed_up = match registry.total(Metric::QuarantineNotBackedUp, 0) {
+                gauge if gauge == 0 || core.intake().is_some() => 0,
+                gauge => unprotected::recount(&core, &backups).await.unwrap_or(gauge),
+            };
+            let ordered_sources = health.ordered_sources();
+            Some(CoreReport {
+                sinks: sinks.ok()?,
+                quarantined,
+                quarantined_not_backed_up,
+                unfinished: Unfinished::of_core(&core),
+                losses: recent_losses::of_core(&core, &losses),
+                ordered_sources,
+            })
+        })
     });
-    let (sinks, quarantined, quarantined_not_backed_up, unfinished, losses, mut active) =
-        counts.ok()??;
+    let CoreReport {
+        sinks,
+        quarantined,
+        quarantined_not_backed_up,
+        unfinished,
+        losses,
+        ordered_sources: mut active,
+    } = report.ok()??;
     let waiting = sinks.iter().filter(|sink| sink.waiting > 0);
     active.extend(waiting.map(|sink| SourceId::owned(&sink.tenant, &sink.source)));
     let (config, place, intake) = (fleet.config(), fleet.place(), fleet.node.intake.as_ref());

@@ -1,5 +1,11 @@
-//! The nodes of the fleet. Each node writes heartbeats and lists everyone's with the same few
-//! requests, whatever the size of the fleet.
+//! The nodes of the fleet, as this node knows them.
+//!
+//! Each node regularly writes a *heartbeat*, a signed object in the backup store. The *listing* of those objects takes
+//! the same few requests whatever the size of the fleet, and only the objects that have changed are read. The result is
+//! the [`View`], which also has each node's rescue and retirement.
+//!
+//! The thread `fleet-heartbeat` writes and lists, and `fleet-search` finds the nodes that send no heartbeats. Any
+//! thread may read the view. The methods that list block, so a core must not call them.
 
 mod absence;
 pub(super) mod directory;
@@ -15,7 +21,6 @@ pub use heartbeat::stop;
 pub(crate) use node::has_newer;
 pub use node::{Heartbeat, Node};
 pub use profile::Setting;
-
 pub(crate) use unfinished::Unfinished;
 
 use std::collections::BTreeMap;
@@ -34,7 +39,7 @@ use super::Fleet;
 /// The limit on the nodes that are tracked.
 const NODES_MAX: usize = 10_000;
 
-/// By id.
+/// What is known about each node, by its id.
 pub type View = BTreeMap<String, Node>;
 
 /// This node's view of the fleet, and the state of its own heartbeats.
@@ -43,18 +48,26 @@ pub struct Registry {
     view: Mutex<Arc<View>>,
     /// When the last successful listing began. Held during requests, so a core must not lock it.
     listed_at: Mutex<Option<Instant>>,
-    /// The number of this node's last heartbeat, and whether that was its final one.
-    sent: Mutex<(u64, bool)>,
+    /// Held while a heartbeat is written, so that none follows the final one.
+    sent: Mutex<LastSent>,
     has_listed: AtomicBool,
     /// Held during a search for nodes without a heartbeat.
     searching: Mutex<()>,
     /// When the last successful search began.
     searched_at: Mutex<Option<Instant>>,
     is_unready: AtomicBool,
-    /// For the next heartbeat.
+    /// The nodes whose hooks this node's consumers could not pull. The next heartbeat reports them.
     pub pull_unreached: Mutex<Vec<String>>,
     error: Mutex<Option<String>>,
     wake: Signal,
+}
+
+/// The last heartbeat that this process has tried to write.
+#[derive(Default)]
+struct LastSent {
+    number: u64,
+    /// It was the heartbeat of a clean stop.
+    is_final: bool,
 }
 
 impl Registry {
@@ -116,7 +129,8 @@ impl Registry {
             let node = known.get(id);
             id == fleet.id || node.is_none_or(|n| announcement.number > n.beat || n.may_run())
         })?;
-        // While this node could not list heartbeats, the others may have been unable to write them.
+        // A node's silence grows only between two successful listings, and by a limited time. While this node could not
+        // list heartbeats, the others may have been unable to write them.
         let elapsed = previous.map_or(Duration::ZERO, |at| now - at);
         let elapsed = elapsed.min(fleet.sharing().heartbeat * 3);
         let mut view = View::clone(&known);
@@ -152,28 +166,32 @@ fn read_changes(
 ) -> Result<(), StoreError> {
     if let Some(beat) = names.beats.last().filter(|b| b.number > node.read_beat)
         && (counts || beat.digest != node.digest || node.is_silent())
-        && let Some(heartbeat) = take(directory.heartbeat(beat), "heartbeat", &mut node.invalid[0])?
+        && let Some(heartbeat) = take(
+            directory.heartbeat(beat),
+            "heartbeat",
+            &mut node.invalid.heartbeat,
+        )?
     {
         (node.read_beat, node.digest) = (beat.number, beat.digest.clone());
         node.heartbeat = heartbeat.or(node.heartbeat.take());
     }
     if names.unverified.last() > names.beats.last() {
         let why = "its heartbeat is forged, or signed with a key that is not in backup.signing_key";
-        (node.invalid[0], node.digest) = (Some(why.into()), String::new());
+        (node.invalid.heartbeat, node.digest) = (Some(why.into()), String::new());
     } else if names.beats.is_empty() {
-        node.invalid[0] = None;
+        node.invalid.heartbeat = None;
     }
     let number = names.rescues.last().copied().unwrap_or(0);
     if number != node.rescue_number
         && let Some(record) = match number {
             0 => {
-                node.invalid[1] = None;
+                node.invalid.rescue = None;
                 Some(None)
             }
             _ => take(
                 directory.rescue(id, number),
                 "rescue record",
-                &mut node.invalid[1],
+                &mut node.invalid.rescue,
             )?,
         }
     {
@@ -181,10 +199,14 @@ fn read_changes(
     }
     let number = names.retirements.last().copied().unwrap_or(0);
     if number == 0 {
-        (node.retirement_number, node.retirement, node.invalid[2]) = (0, None, None);
+        (
+            node.retirement_number,
+            node.retirement,
+            node.invalid.retirement,
+        ) = (0, None, None);
     } else if number != node.retirement_number {
         let read = directory.retirement(id, number);
-        if let Some(retirement) = take(read, "retirement", &mut node.invalid[2])? {
+        if let Some(retirement) = take(read, "retirement", &mut node.invalid.retirement)? {
             (node.retirement_number, node.retirement) = (number, retirement);
         }
     }

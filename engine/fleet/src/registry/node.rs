@@ -1,4 +1,12 @@
-//! What is known about one node, and the state that follows from it. Pure.
+//! What is known about one node, and the state that follows from it.
+//!
+//! A node is *live* while its heartbeats arrive, and *silent* once it has missed several or has stopped. It is
+//! *rescued* when another node has copied its undelivered hooks, and *retired* when it has left the fleet. Silence is
+//! measured by this node's clock, so the clocks need not agree.
+//!
+//! An *announcement* is a heartbeat that every listing shows; in a bucket, the others are only found through it. A
+//! heartbeat's *digest* is a hash of the members that rarely change, by which a listing shows whether it must be read.
+//! This file does no I/O.
 
 use std::time::Duration;
 
@@ -35,7 +43,7 @@ pub struct Heartbeat {
     pub version: String,
     /// The time between its heartbeats, by which the other nodes judge its silence.
     pub interval_ms: u64,
-    /// The id of the signing key, and the signature of the sources in the configuration file.
+    /// The id of the signing key, and the signature of the sources in the configuration file. It is stored as a pair.
     pub sources: (String, String),
     /// The number of its stored configuration, if it shares that.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,8 +120,29 @@ pub struct Node {
     /// The number of its newest retirement, or 0.
     pub retirement_number: u64,
     pub(super) retirement: Option<Retirement>,
-    /// Why the newest heartbeat, rescue record, retirement or backup cannot be used.
-    pub(super) invalid: [Option<String>; 4],
+    pub(super) invalid: InvalidObjects,
+}
+
+/// Why the newest object of each kind cannot be used. `None` if it is valid or does not exist.
+#[derive(Clone, Debug, Default)]
+pub(super) struct InvalidObjects {
+    pub(super) heartbeat: Option<String>,
+    pub(super) rescue: Option<String>,
+    pub(super) retirement: Option<String>,
+    pub(super) backup: Option<String>,
+}
+
+impl InvalidObjects {
+    /// The first reason that is set, in the order of the fields.
+    pub(super) fn first(&self) -> Option<&String> {
+        let reasons = [
+            &self.heartbeat,
+            &self.rescue,
+            &self.retirement,
+            &self.backup,
+        ];
+        reasons.into_iter().flatten().next()
+    }
 }
 
 impl Heartbeat {
@@ -145,7 +174,8 @@ impl Heartbeat {
         began_ms < self.at_ms && number <= self.backup.map(|(number, _)| number)
     }
 
-    /// Such a node lists only announcements, and starts without the backup store after any absence.
+    /// Whether release 0.3 has sent this heartbeat. Such a node lists only announcements, and starts without the backup
+    /// store after any absence.
     pub(crate) fn is_of_release_0_3(&self) -> bool {
         self.unfinished.is_none()
     }
@@ -250,7 +280,7 @@ impl Node {
     /// keep the signature of a key that may have been removed since.
     pub fn error(&self) -> Option<&String> {
         let has_left = matches!(self.state(), PeerState::Rescued | PeerState::Retired);
-        let first = self.invalid.iter().flatten().next();
+        let first = self.invalid.first();
         first.filter(|_| !has_left || self.beat > 0)
     }
 

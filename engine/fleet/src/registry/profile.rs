@@ -1,4 +1,7 @@
-//! The part of a heartbeat that the nodes compare with each other. Pure.
+//! The part of a heartbeat that the nodes compare with each other.
+//!
+//! The nodes of a fleet must agree on a few settings, or a rescue, a pull or a retry would go wrong. Each heartbeat
+//! therefore has a [`Profile`], and `status` names the nodes that differ. This file does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -130,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_with_another_log_is_named_and_of_two_nodes_both_are() {
+    fn a_node_differs_unless_a_majority_has_its_intake_log() {
         let [usual, other] = ["ankusa.default", "ankusa.typo"].map(|topic| Profile {
             intake_log: Some((topic.into(), None)),
             ..Profile::default()

@@ -1,5 +1,11 @@
-//! Finds the nodes that have backups or an intake log in the backup store but no heartbeat, and decides
-//! whether their hooks are stranded. Blocking, except for the methods of [`Activity`].
+//! Finds the nodes that have backups or an intake log in the backup store but no heartbeat, and decides whether their
+//! hooks are stranded.
+//!
+//! Such a node runs without `fleet.shared`, or has been replaced under another id. Its *presence* follows from its
+//! writes: it runs if its backups continue, and is absent if they have stopped. The hooks of an absent node are
+//! *stranded* until it returns or is rescued.
+//!
+//! The thread `fleet-search` repeats the search. A search blocks, so it must not run on a core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -29,8 +35,10 @@ const MISSED_BACKUPS: u64 = 3;
 /// What the searches have seen of a node's writes. Times are by this node's clock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Activity {
-    /// Its newest backup in each store, and the head of its log.
-    position: (Vec<Option<u64>>, u64),
+    /// The number of its newest backup in each store.
+    backups: Vec<Option<u64>>,
+    /// The position after the last record of its intake log, or 0 if that has not been read.
+    log_head: u64,
     searched_ms: u64,
     written_ms: u64,
     /// Whether a recent write counts as a sign of life.
@@ -52,8 +60,8 @@ impl Activity {
     fn after(mut self, earlier: Option<&Activity>) -> Activity {
         self.written_ms = self.written_ms.min(self.searched_ms);
         if let Some(earlier) = earlier {
-            let has_written = self.position.1 > earlier.position.1
-                || super::has_newer(&earlier.position.0, &self.position.0);
+            let has_written = self.log_head > earlier.log_head
+                || super::has_newer(&earlier.backups, &self.backups);
             self.is_confirmed = earlier.is_confirmed || has_written;
             self.written_ms = match has_written {
                 true => self.searched_ms,
@@ -161,10 +169,10 @@ impl Registry {
                 .unwrap_or_default();
             node.backup = found.backup;
             node.backups = found.backups;
-            node.invalid[3] = found.invalid;
+            node.invalid.backup = found.invalid;
             node.activity = found.activity;
             node.presence = found.presence;
-            let is_invalid = node.invalid.iter().any(Option::is_some);
+            let is_invalid = node.invalid.first().is_some();
             let has_objects = node.rescue.is_some() || node.retirement.is_some();
             let has_data = node.backup.is_some() || node.presence.is_some();
             node.beat > 0 || has_data || has_objects || is_invalid
@@ -214,10 +222,11 @@ impl Search<'_> {
         let earlier = known.activity.as_ref();
         let head = bounds
             .map(|bounds| bounds.head)
-            .or(earlier.map(|earlier| earlier.position.1));
+            .or(earlier.map(|earlier| earlier.log_head));
         let now_ms = fleet.system.wall_ms();
         let activity = Activity {
-            position: (backups.numbers.clone(), head.unwrap_or(0)),
+            backups: backups.numbers.clone(),
+            log_head: head.unwrap_or(0),
             searched_ms: now_ms,
             written_ms: backup.map_or(now_ms, |backup| backup.manifest.made_at_ms),
             is_confirmed: has_backups && !fleet.is_new,
@@ -301,7 +310,8 @@ mod tests {
             (3, 1501, 0, true, Presence::Absent),
         ] {
             let activity = Activity {
-                position: (vec![Some(number)], 0),
+                backups: vec![Some(number)],
+                log_head: 0,
                 searched_ms,
                 written_ms,
                 is_confirmed: false,

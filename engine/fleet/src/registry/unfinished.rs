@@ -1,4 +1,7 @@
 //! The work of a node, apart from hooks, that a rescue does not take over.
+//!
+//! A *rescue* copies a node's undelivered hooks to another node. Undelivered lifecycle events and unfinished replay
+//! jobs stay behind, so heartbeats report them, and the rescue warns the operator.
 
 use ankusa_config::Config;
 use ankusa_cores::Core;

@@ -1,4 +1,8 @@
-//! Finds and trims the intake logs of absent nodes in `backup.store`, which may hold erased hooks. Blocking.
+//! Finds and trims the intake logs of absent nodes in `backup.store`, which may hold erased hooks.
+//!
+//! An erasure cannot reach the log of a node that does not run, so the operator is told of it. After a rescue, the
+//! rescuer normally *watches* that log for two days before it deletes the copied records. Once a hook has been erased,
+//! it deletes them as soon as every backup has the copies. The functions block, so they must not run on a core.
 
 use ankusa_recovery::backup::catalog;
 use ankusa_runtime::states::PeerState;

@@ -1,5 +1,9 @@
 //! The deliveries that the rescuer already has. Copying them again would multiply hooks whenever nodes
 //! rescue each other in turn.
+//!
+//! The *rescuer* is this node, which copies the hooks of another. [`Held`] is read from all shards before each pass,
+//! and then also records the new copies. A *group* is the hooks that an ordered sink delivers in order. Runs on the
+//! thread `fleet-rescue`.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;

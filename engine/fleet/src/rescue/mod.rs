@@ -1,8 +1,12 @@
-//! Copies the undelivered hooks of another node into this one.
+//! A *rescue* copies the undelivered hooks of another node into this one, from that node's backup and intake log.
 //!
-//! A rescue only copies. It writes nothing to the other node's backups or log, so a rescue of a node
-//! that still runs causes repeated deliveries and nothing else. For the same reason the lease only
-//! saves work: two nodes that both think they have it lose no hook.
+//! Its state is a numbered *record* in the backup store. The node that has created the newest record holds the *lease*,
+//! the right to continue. The thread `fleet-rescue` decides when to rescue (`worker`), reads the hooks (`pass`), and
+//! stores the copies (`writer`).
+//!
+//! A rescue only copies. It writes nothing to the other node's backups or log, so a rescue of a node that still runs
+//! causes repeated deliveries and nothing else. For the same reason the lease only saves work: two nodes that both
+//! think they have it lose no hook.
 
 pub mod absent_logs;
 mod held;
@@ -65,7 +69,7 @@ pub enum RescueError {
     /// The rescuer keeps the other half of this limit for the hooks that it receives itself.
     #[error("the rescuer is at half of {0}")]
     Limit(store::Limit),
-    /// The rescuer lacks the room for more hooks.
+    /// The rescuer is short of disk space or memory.
     #[error("on the rescuer, {0}")]
     Shortage(#[from] ankusa_limits::budget::Shortage),
     /// A shard of the rescuer could not commit the copies.

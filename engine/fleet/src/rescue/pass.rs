@@ -1,4 +1,13 @@
-//! One pass of a rescue: reads the other node's hooks and hands them to the [`Writer`]. Blocking.
+//! One *pass* of a rescue: reads one backup of the other node and the later part of its intake log, and hands their
+//! hooks to the [`Writer`]. Runs on the thread `fleet-rescue`, and blocks.
+//!
+//! 1. [`run`] chooses the backup and the ranges of the log. It records a *fault* for each reason why hooks may be
+//!    missing, and a *warning* for other possible losses.
+//! 2. The log is *spooled* to scratch files, before its retention can delete more of it.
+//! 3. Each shard of the backup is read, followed by the log records that it lacks.
+//! 4. The writer stores the copies in the order of their receipt, and waits until a backup of this node has them.
+//!
+//! A backup is *final* if the node took it at a clean stop, so that it has every hook.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -311,11 +320,13 @@ fn copy_all(
     }
     writer.copy_in_order()?;
     let published = match writer.has_faults() {
-        // Otherwise Redis would make all nodes drop the events that the providers send again.
+        // Hooks may be missing, so their dedupe keys are declared lost. Otherwise all nodes would drop the events that
+        // the providers send again as duplicates.
         true => lost_periods::publish_of_peer(&fleet.system, &config, &id, loss),
         false => Ok(()),
     };
-    // Without Redis, the hooks are still delivered. The next pass continues after them.
+    // The copies are saved before an error of Redis is returned, so that they are delivered anyway. The next pass
+    // continues after them.
     writer.save_copies()?;
     published?;
     writer.finish()

@@ -1,5 +1,10 @@
 //! Applies the other node's progress records to a rescue, so that it copies only the deliveries that are left. The
-//! others go into this node's history. Blocking.
+//! others go into this node's history.
+//!
+//! A *progress record* in the intake log says that some deliveries have ended. If an ordered sink gets a hook again, it
+//! must also get the later hooks of the same *group* again, or it would end on an old state. A [`Survey`] therefore
+//! first reads all deliveries to such sinks, and then becomes the [`Progress`] that the pass applies. Runs on the
+//! thread `fleet-rescue`, and blocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,11 @@
-//! The stored state of a rescue, and the plan of a pass. Pure.
+//! The stored state of a rescue, and the plan of a pass. This file does no I/O.
 //!
-//! A *pass* reads one backup and some ranges of the intake log, shard by shard: first the shard's
-//! live hooks by seq, then its records by partition and position. It copies them by their time of receipt.
+//! A *rescue* copies the undelivered hooks of another node. Its [`Record`] is an object in the backup store that other
+//! releases read too, so the names of its fields must not change. A *fault* is a reason why hooks may be missing, and
+//! the *cursor* says which hooks have been copied.
+//!
+//! A *pass* reads one backup and some ranges of the intake log, shard by shard: first the shard's live hooks by seq,
+//! then its records by partition and position. It copies them by their time of receipt.
 
 use ankusa_host_loss::recent_losses::RecentLoss;
 use ankusa_intake::Bounds;

@@ -1,4 +1,8 @@
-//! Chooses the sinks of a log record in the same way as a recovery. Blocking.
+//! Chooses the sinks of a log record in the same way as a recovery.
+//!
+//! A rescue reads such records from the intake log of another node. A record gets the sinks that its source has on this
+//! node and whose filters want it, and those that the record itself names. If the source is not configured, it gets a
+//! placeholder sink. Runs on the thread `fleet-rescue`, and blocks.
 
 use std::sync::Arc;
 

@@ -1,5 +1,9 @@
-//! Local copies of another node's log records and backup, in `rescue/` of the data directory. A restart
-//! reads it all again. Blocking.
+//! The temporary files of a rescue, in `rescue/` of the data directory. The functions block, so they must not run on a
+//! core.
+//!
+//! The directory has one shard of the other node's backup at a time, a *spool* of log records for each shard, the
+//! *chunks* of copies that wait to be sorted, and the *deferred* hooks that a limit keeps out for now. It may take at
+//! most half of the free space. Nothing in it must survive a crash, because a restart reads it all again.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::{self, DirBuilder, File};
@@ -41,10 +45,16 @@ pub(super) struct Scratch {
     reserved: u64,
     /// The log records of each shard.
     spools: BTreeMap<u16, BufWriter<SyncedFile>>,
-    /// The envelopes of deferred hooks, and their total size.
-    deferred: (SyncedFile, u64),
-    /// The chunks of the copies that wait to be sorted, and their total size.
-    chunks: (SyncedFile, u64),
+    /// The envelopes of deferred hooks.
+    deferred: AppendFile,
+    /// The chunks of the copies that wait to be sorted.
+    chunks: AppendFile,
+}
+
+/// A file to which pieces are appended, and from which each is read again by its range.
+struct AppendFile {
+    file: SyncedFile,
+    bytes: u64,
 }
 
 /// A file that is synced in small steps. A large writeback would delay the syncs of the WAL.
@@ -104,8 +114,14 @@ impl Scratch {
         let deferred = SyncedFile::create(&dir.join("deferred")).map_err(RescueError::Scratch)?;
         let chunks = SyncedFile::create(&dir.join("chunks")).map_err(RescueError::Scratch)?;
         Ok(Scratch {
-            deferred: (deferred, 0),
-            chunks: (chunks, 0),
+            deferred: AppendFile {
+                file: deferred,
+                bytes: 0,
+            },
+            chunks: AppendFile {
+                file: chunks,
+                bytes: 0,
+            },
             dir,
             reserve_bytes,
             headroom: Arc::default(),
@@ -166,12 +182,12 @@ impl Scratch {
     }
 
     pub(super) fn read_deferred(&self, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {
-        read(&self.deferred.0, place)
+        read(&self.deferred.file, place)
     }
 
     /// Saves a chunk of copies, and returns its place. `None` unless there is room to defer all of them too.
     pub(super) fn add_chunk(&mut self, chunk: &[u8]) -> Result<Option<Range<u64>>, RescueError> {
-        let spare = self.chunks.1 + chunk.len() as u64;
+        let spare = self.chunks.bytes + chunk.len() as u64;
         match self.take(chunk.len() as u64 + spare) {
             Err(RescueError::Space(_)) => return Ok(None),
             taken => taken?,
@@ -181,12 +197,12 @@ impl Scratch {
     }
 
     pub(super) fn read_chunk(&self, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {
-        read(&self.chunks.0, place)
+        read(&self.chunks.file, place)
     }
 
     pub(super) fn clear_chunks(&mut self) -> Result<(), RescueError> {
         let file = SyncedFile::create(&self.dir.join("chunks")).map_err(RescueError::Scratch)?;
-        self.written -= std::mem::replace(&mut self.chunks, (file, 0)).1;
+        self.written -= std::mem::replace(&mut self.chunks, AppendFile { file, bytes: 0 }).bytes;
         Ok(())
     }
 
@@ -250,10 +266,12 @@ impl Drop for Scratch {
     }
 }
 
-fn append((file, end): &mut (SyncedFile, u64), bytes: &[u8]) -> Result<Range<u64>, RescueError> {
-    file.write_all(bytes).map_err(RescueError::Scratch)?;
-    *end += bytes.len() as u64;
-    Ok(*end - bytes.len() as u64..*end)
+/// Appends a piece, and returns its range in the file.
+fn append(to: &mut AppendFile, bytes: &[u8]) -> Result<Range<u64>, RescueError> {
+    to.file.write_all(bytes).map_err(RescueError::Scratch)?;
+    let start = to.bytes;
+    to.bytes += bytes.len() as u64;
+    Ok(start..to.bytes)
 }
 
 fn read(file: &SyncedFile, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {

@@ -1,5 +1,7 @@
 //! Looks for signs that a node without heartbeats still runs: backups, and records in the intake log.
-//! Blocking.
+//!
+//! A [`Mark`] notes the node's newest backups and the end of its log, and anything later is a sign of life. A sign
+//! prevents an automatic rescue, or reopens a complete one. The functions block, so they must not run on a core.
 
 use std::time::Instant;
 

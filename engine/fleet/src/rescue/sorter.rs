@@ -1,7 +1,10 @@
-//! Puts the copies of all shards of the other node in the order of their receipt. Blocking.
+//! Puts the copies of all shards of the other node in the order of their receipt.
 //!
 //! A pass reads one shard at a time, so the copies wait in a scratch file. The chunks of that file are the runs of a
 //! [`Merge`].
+//!
+//! A *copy* is a hook that a rescue takes over, with its unfinished deliveries. The merge reads a chunk again when its
+//! oldest copy is the next, which limits the memory. Runs on the thread `fleet-rescue`, and blocks.
 
 use std::io;
 use std::ops::Range;
@@ -30,13 +33,13 @@ const MERGED_CHUNKS: usize = 64;
 struct Head {
     step: Step,
     envelope_bytes: usize,
-    deliveries: Vec<Owed>,
+    deliveries: Vec<UnfinishedDelivery>,
     needs_archive: bool,
     quarantine: Option<Vec<u8>>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Owed {
+struct UnfinishedDelivery {
     sink: Box<[u8]>,
     attempts: u16,
     #[serde(with = "StoredState")]
@@ -94,7 +97,7 @@ impl Sorter {
         if Some(place) <= done {
             return Ok(true);
         }
-        let owed = |(sink, attempts, state)| Owed {
+        let unfinished = |(sink, attempts, state)| UnfinishedDelivery {
             sink,
             attempts,
             state,
@@ -102,7 +105,7 @@ impl Sorter {
         let head = Head {
             step,
             envelope_bytes: copy.envelope.len(),
-            deliveries: copy.deliveries.into_iter().map(owed).collect(),
+            deliveries: copy.deliveries.into_iter().map(unfinished).collect(),
             needs_archive: copy.needs_archive,
             quarantine: copy.quarantine,
         };
@@ -152,10 +155,10 @@ impl Sorter {
                 .ok_or(io::ErrorKind::UnexpectedEof)?;
             let place = place_of(head.step, envelope);
             if place >= from {
-                let owed = head.deliveries.into_iter();
+                let unfinished = head.deliveries.into_iter();
                 self.merge.add(run, place, end + envelope.len(), || Copy {
                     envelope: envelope.to_vec(),
-                    deliveries: owed
+                    deliveries: unfinished
                         .map(|own| (own.sink, own.attempts, own.state))
                         .collect(),
                     needs_archive: head.needs_archive,

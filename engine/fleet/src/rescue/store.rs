@@ -1,4 +1,10 @@
 //! Stores copies of another node's hooks in a core's home shard, within half of this node's limits.
+//!
+//! The other half stays free for the hooks that this node receives itself. A copy that exceeds the limit of its tenant
+//! or of the quarantine is *deferred*, and the later ones continue. At the limit of the node, the write stops.
+//!
+//! [`write()`] runs on a core, for the thread `fleet-rescue`. The *home shard* is the one that takes that core's new
+//! hooks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,7 +26,7 @@ use super::RescueError;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A hook with everything that the other node still owed it.
+/// A hook of the other node, with its unfinished deliveries and whether it is quarantined or still to be archived.
 #[derive(Clone)]
 pub(super) struct Copy {
     pub(super) envelope: Vec<u8>,
@@ -105,7 +111,7 @@ pub(super) async fn write(
     let gauge = |metric| core.registry().total(metric, 0);
     let capacity = (gauge(Metric::StoreFreeBytes) + gauge(Metric::StoreDiskBytes))
         .saturating_sub(gauge(Metric::StoreMinFreeBytes));
-    // Each core judges its share, which needs no message to the others.
+    // Each core multiplies its own usage by the number of cores, so that it need not ask the others.
     let cores = core.cores() as u64;
     // Mismatches may hold the same half for ever, so they do not count.
     let own = {

@@ -1,5 +1,15 @@
-//! The thread that decides when to rescue a node, runs one rescue at a time, and watches those that are
-//! complete.
+//! The thread `fleet-rescue`, which decides when to rescue a node, runs one rescue at a time, and watches those that
+//! are complete.
+//!
+//! In each round, this node has at most one [`Duty`] towards each other node:
+//!
+//! - It *probes* a silent node for signs of life, and rescues it if there are none within `fleet.rescue_after_ms`.
+//! - It *rescues* a node by copying its undelivered hooks. It does so while it holds the *lease*, which is to have
+//!   written the newest rescue record.
+//! - It *watches* a rescued node. A later backup or log record reopens the rescue, and two days without one retire the
+//!   node.
+//!
+//! The live nodes step in one after another, in the order of their *rank*. A *step* is three heartbeats.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,9 +46,9 @@ enum Duty {
     Watch,
 }
 
-/// This node's place in the fleet.
+/// This node, as a possible rescuer of one other node.
 #[derive(Clone, Copy)]
-struct Own<'a> {
+struct Rescuer<'a> {
     id: &'a str,
     is_shared: bool,
     /// The ids of the live nodes, in order.
@@ -67,7 +77,7 @@ fn rank(id: &str, live: &[String], view: &View, node: &Node) -> usize {
 }
 
 /// Decides what to do about a node. Pure.
-fn duty(own: Own<'_>, node: &Node) -> Option<Duty> {
+fn duty(own: Rescuer<'_>, node: &Node) -> Option<Duty> {
     let rank = own.rank;
     let is_free = |record: &Record| {
         record.holder == own.id || (own.is_shared && !own.live.contains(&record.holder))
@@ -167,7 +177,7 @@ fn round(fleet: &Fleet, view: &View, memories: &mut BTreeMap<String, Memory>, st
     let own_log = fleet.intake_log();
     let after = fleet.sharing().rescue_after;
     for (id, node) in view.iter().filter(|(id, _)| **id != fleet.id) {
-        let own = Own {
+        let own = Rescuer {
             id: &fleet.id,
             is_shared: fleet.is_shared,
             live: &live,
@@ -419,7 +429,7 @@ mod tests {
     #[test]
     fn one_live_node_at_a_time_takes_each_duty() {
         let live = ["a".to_owned(), "b".to_owned()];
-        let a = Own {
+        let a = Rescuer {
             id: "a",
             is_shared: true,
             live: &live,
@@ -428,7 +438,7 @@ mod tests {
             after: Some(MINUTE * 10),
             step: MINUTE,
         };
-        let b = Own {
+        let b = Rescuer {
             id: "b",
             rank: 1,
             ..a
@@ -451,8 +461,8 @@ mod tests {
         let mut without_heartbeat = node(60, None);
         without_heartbeat.beat = 0;
         assert_eq!(duty(a, &without_heartbeat), None);
-        assert_eq!(duty(Own { after: None, ..a }, &node(60, None)), None);
-        let alone = Own {
+        assert_eq!(duty(Rescuer { after: None, ..a }, &node(60, None)), None);
+        let alone = Rescuer {
             is_shared: false,
             ..a
         };

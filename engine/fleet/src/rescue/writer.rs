@@ -1,11 +1,15 @@
 //! Hands copies to the cores at a limited rate, and advances the stored cursor once a backup of this
-//! node has them. Blocking.
+//! node has them.
 //!
 //! A hook that the limit of its tenant or of the quarantine keeps out is *deferred* to the end, so that
 //! it delays no other tenant. The cursor does not pass a deferred hook.
 //!
 //! The copies are stored by their time of receipt. Those of one group go to one core if a sink keeps their order, because
 //! a shard delivers a group in the order in which it has stored it.
+//!
+//! The *cursor* in the rescue's record says which hooks another rescuer may skip, so it must never pass a copy that
+//! could be lost with this host. The field `group` is not an ordering group: it holds the few copies that are written
+//! together. Runs on the thread `fleet-rescue`, and blocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

@@ -1,4 +1,7 @@
 //! Stores settings in shard 0 and puts them into effect. Runs on core 0.
+//!
+//! A *setting* is a managed source, a rate limit override or the pause of a sink. The prefix of its key selects its
+//! table. A change takes effect only after it is durable, and the numbers of its new sinks are durable before that.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

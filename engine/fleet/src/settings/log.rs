@@ -1,8 +1,12 @@
-//! The settings log in the backup store: reads it, appends to it and repairs it. Blocking.
+//! The settings log in the backup store: reads it, appends to it and repairs it.
 //!
 //! Entry `n` holds changes and the hash of entry `n - 1`. It is created only if absent, so of two
 //! nodes that append at once, one succeeds and the other reads its entry first. A snapshot holds all
 //! values up to one entry. Neither is ever deleted.
+//!
+//! The *head* is the last entry that a node has applied. The log has *forked* if the store has another entry with that
+//! number. Each node keeps the last entries, and uploads them again if the store has lost them. The functions block, so
+//! they must not run on a core.
 
 use std::collections::{BTreeMap, BTreeSet};
 

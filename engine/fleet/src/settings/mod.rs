@@ -1,8 +1,12 @@
-//! Managed sources, rate limit overrides and sink pauses.
+//! The *settings* that the admin API changes while a node runs: managed sources, rate limit overrides and sink pauses.
 //!
-//! A node serves from its own copy in shard 0 (`local`). In `dual` mode or with `fleet.shared`, a
-//! change first goes into a `log` in the backup store, and one thread keeps the copy equal to that
-//! log (`replica`).
+//! A node serves from its own copy in shard 0, which core 0 writes (`local`). In `dual` mode or with `fleet.shared`, a
+//! change first goes into the *settings log* in the backup store (`log`). The thread `fleet-settings` keeps the copy
+//! equal to that log (`replica`, `worker`).
+//!
+//! When a node first meets a log, it *imports* its own settings into it. A setting that the log has with another value
+//! is a *conflict*, and keeps its local value until it is changed. The log has *forked* if the store has other entries
+//! than those that this node has applied.
 
 mod local;
 mod log;

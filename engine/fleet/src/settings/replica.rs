@@ -1,4 +1,4 @@
-//! Keeps a node's own copy of the settings equal to the log. Blocking.
+//! Keeps a node's own copy of the settings equal to the log.
 //!
 //! The copy is a set of rows:
 //!
@@ -8,6 +8,10 @@
 //! | `head` | The last applied entry |
 //! | `entry/<number>` | One of the last entries |
 //! | `conflict/<key>` | The log's value, if the import found another one on this node |
+//!
+//! The first time that a node reads a log, it *imports* the local settings that the log lacks. A setting that the log
+//! has with another value is a *conflict*: the local value stays in effect until the log changes it. The functions
+//! block, so they must not run on a core.
 
 use std::collections::{BTreeMap, BTreeSet};
 

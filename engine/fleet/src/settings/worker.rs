@@ -1,4 +1,10 @@
-//! The thread that follows the settings log and appends to it.
+//! The thread `fleet-settings`, which follows the settings log in the backup store and appends to it.
+//!
+//! It handles one request of the admin API at a time, and polls the log between them. An ordinary read only fetches new
+//! entries. A *thorough* one also checks that the store still has the entries that this node has applied, and repairs
+//! it. Core 0 stores the result and puts it into effect.
+//!
+//! A *pending* pause is in effect on this node but not in the log yet. The thread appends it as soon as it can.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -199,7 +205,7 @@ impl Worker<'_> {
         let written = self.replica.write(fleet.is_shared, incarnation, &mut write);
         self.publish(written.as_ref().err());
         written?;
-        // The log now has the latest word on these sinks.
+        // The log now has the pauses of these sinks, so they are no longer pending.
         let pending = fleet.config().managed.pauses().pending();
         let sinks = proposal.changes.iter().filter_map(|(key, value)| {
             let sink = key.strip_prefix(PAUSE)?;

@@ -3,6 +3,9 @@
 //!
 //! Every step can be repeated. The marker in the archive comes first, so that no replay
 //! stores a new copy behind the step that clears the shards.
+//!
+//! An erasure runs on the core that handles the admin request, and asks the others. A *marker* is an empty object that
+//! makes every reader of the archive skip a hook. An *element* is one event of a request that was split.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -93,7 +96,7 @@ pub struct Debounced {
     pub id: HookId,
     /// The sink that debounces it.
     pub sink: ankusa_wal::SinkName,
-    /// The longest time over which the sink combines hooks into one delivery.
+    /// The longest time for which the sink holds a hook back to wait for a newer one.
     pub burst_ms_max: u64,
 }
 
@@ -149,7 +152,8 @@ pub async fn remove(
             let mut stored = Vec::new();
             for shard in shards {
                 let mut copies = copies(core.host(), &shard, ids.as_deref()).await;
-                // A release adds elements until their request has left the quarantine.
+                // A release from the quarantine can store elements of a request until that request has left it. The
+                // quarantined copies therefore go first, and the shard is then searched again.
                 let is_quarantined = |copy: &mut (HookId, Seq)| {
                     ids.is_some() && shard.store.state().quarantined(copy.0) == Some(copy.1)
                 };
@@ -159,7 +163,8 @@ pub async fn remove(
                     stored.extend(quarantined.into_iter().map(|(id, _)| id));
                     copies = self::copies(core.host(), &shard, ids.as_deref()).await;
                 }
-                // Also without copies, because an earlier attempt may not be durable yet.
+                // The last, empty chunk waits for durability even if no copy is left, because an earlier attempt may
+                // have removed the copies without becoming durable.
                 for copies in copies.chunks(SLICE_HOOKS).chain([&[][..]]) {
                     clear(&core, &shard, copies, end).await?;
                 }

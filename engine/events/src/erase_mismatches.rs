@@ -1,5 +1,8 @@
-//! Finds the mismatches of erased hooks. One may be a retry with the same content, or another event, so an erasure only
-//! names them.
+//! Finds the mismatches of erased hooks. Each core reads those in its own shards, for a limited time.
+//!
+//! A *mismatch* is a request that has the dedupe key of an earlier hook, its *first hook*, but another body or URL. It
+//! may be a retry with the same content, or another event. An erasure therefore only names it, and the operator
+//! decides.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,7 +23,7 @@ const NAMED_MAX: usize = 100;
 pub struct Mismatches {
     /// The ids of the mismatches, sorted.
     pub ids: Vec<HookId>,
-    /// There may be others.
+    /// Whether there may be others, because a core has reached a limit, could not read a hook, or did not answer.
     pub has_gap: bool,
 }
 

@@ -1,8 +1,14 @@
-//! Past events: the [`archive`] of their bodies, the [`history`] of their deliveries, the search in both, and their
+//! Past events: the [`archive`] of their requests, the [`history`] of their deliveries, the search in both, and their
 //! erasure.
 //!
-//! Tasks on the cores collect the data. The archive, the history and the search index write and read it on threads of
-//! their own.
+//! The store forgets a hook once it is delivered. The *archive* keeps its request in a directory or bucket. The
+//! *history* keeps what happened to it, without its content, on the node's disk and as copies in the archive.
+//! [`history::Search`] finds hooks in all three, with the help of an index. [`mod@erase`] removes hooks from all of
+//! them.
+//!
+//! [`Events`] is the handle that the cores and the other services share. Tasks on the cores only copy the data. The
+//! archive, the history and the index encode, write and read it on threads of their own, so no acknowledgement waits
+//! for them.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 

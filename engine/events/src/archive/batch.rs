@@ -1,4 +1,7 @@
-//! Reads many archived hooks by id, with one pass over each object. Blocking.
+//! Reads many archived hooks by id, with one pass over each object.
+//!
+//! An *object* holds hooks of one hour in compressed *frames*. Its index has a fingerprint of each id, so only the
+//! frames that may have a wanted hook are read. Runs on a reader thread, and blocks.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;

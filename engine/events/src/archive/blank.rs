@@ -1,7 +1,10 @@
-//! Blanks the erased hooks in one frame of an archive object. Pure.
+//! Blanks the erased hooks in one frame of an archive object.
 //!
 //! The new frame has the size of the old one, and as many lines. The object's index, the search index and the position
 //! of a running replay therefore stay valid, and a reader may get either version of the frame.
+//!
+//! A *frame* is a zstd frame with one line of JSON for each hook. A *blank* line keeps the hook's id, source and
+//! method, but none of the request's own values. This file does no I/O.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,8 @@
 //! The archive's task on each core: it runs the feeders, or expires holds if there is no store.
+//!
+//! A *hold* keeps a hook in the WAL until it is archived, and a shard's *feeder* passes the held hooks to the archive's
+//! threads. If `archive.store` has been removed, nothing releases the remaining holds, so they expire after
+//! `archive.discard_after_ms`.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //! The shards know the seqs that they have archived, and this module knows the objects that were written. While all
 //! objects from some hour on exist, so do the archived hooks from that hour on. `archived.json` in the data directory
 //! carries both across a restart. If it is lost or outdated, a search only reads more hooks.
+//!
+//! A *run* is a range of archived seqs of one shard. A task on each core saves them, and the reader threads do the I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,4 +1,8 @@
-//! A thread that encodes, indexes and compresses hooks into objects.
+//! The thread `archive-encode`, which turns batches of hooks into compressed objects and their search terms.
+//!
+//! An object holds hooks of one hour, so several can be *open* at once. To *roll* is to finish all open objects and
+//! hand them to the uploaders, which happens at `archive.roll_bytes` or after `archive.roll_ms`. Each hook carries the
+//! *receipt* of its batch, through which the uploader tells the core that it is stored.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,4 +1,8 @@
 //! Marks archived hooks as erased, so that every reader skips them, and then removes their content from the objects.
+//!
+//! A *marker* is an empty object that is named after the hook, in the directory of its hour. A *blank* line has the
+//! hook's id, but none of its content. The marker must be durable before the line is blanked, or a reader would take
+//! that line for a hook. The functions that take a store block, so they must not run on a core.
 
 use std::io;
 

@@ -1,8 +1,10 @@
-//! Deletes the oldest delivered hooks from the archive, to free disk space. Blocking.
+//! Deletes the oldest delivered hooks from the archive, to free disk space.
 //!
 //! IMPORTANT: the archive can hold the only copy of a hook that was filtered, superseded or discarded. So a hook
 //! is deleted only if the history records a successful delivery of it. An object that also has other hooks
 //! is replaced with one that has only those. Erasure markers are never deleted.
+//!
+//! This applies only to an archive on the data volume. It runs on the thread `archive-volume`, and blocks.
 
 use std::collections::{HashMap, HashSet};
 use std::io;

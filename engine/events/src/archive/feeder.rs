@@ -3,6 +3,9 @@
 //! New hooks are found by following the shard's seqs. Any other held hook, such as one from before
 //! a restart, shows as a difference in the counts and is then found by a scan. Code that stores a
 //! hook therefore never has to notify the archive. Runs on the shard's core.
+//!
+//! A *hold* keeps a hook in the WAL until an `Archived` record releases it. That record is queued only when the batch's
+//! [`Receipt`] shows that all its hooks are stored.
 
 use std::collections::{BTreeMap, BinaryHeap, HashSet};
 use std::rc::Rc;

@@ -1,8 +1,11 @@
-//! Names, lists and stores objects. Blocking.
+//! Names, lists and stores objects.
 //!
 //! An object holds hooks of one UTC hour, by the time in their ids, so an id determines its
 //! directory. The name contains the SHA-256 of the content: writers need no coordination, and a
 //! write can only replace an identical object. Only an erasure changes an object, and it keeps the name.
+//!
+//! An hour's directory also has the copies of the history, and a *marker* for each erased hook. An object's *writer* is
+//! the node that its name gives. The functions that take a store block, so they must not run on a core.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,7 @@
-//! One archived hook as a line of JSON. Pure.
+//! One archived hook as a line of JSON.
+//!
+//! A [`Line`] has the whole request except its credentials, and converts to and from the *envelope* in which the WAL
+//! stores a hook. Other tools read these lines, so their format must not change. This file does no I/O.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

@@ -1,9 +1,12 @@
 //! The archive: every accepted hook, in compressed objects in a directory or bucket.
 //!
-//! A hook is committed with an archive hold, which keeps it in the WAL. On each core, a [`Feeder`]
-//! copies held hooks to the `writer` threads, and releases a hold only after its object is stored.
-//! The hold is the only durable state, so a crash or restore can archive a hook twice but cannot
-//! skip one. `engine/formats.md` specifies the object format.
+//! A hook is committed with an archive *hold*, which keeps it in the WAL. On each core, a [`Feeder`] copies the held
+//! hooks of a shard. The `encoder` threads compress them into *objects*, and the `uploader` threads store those. A hold
+//! is released only after its object is stored. The hold is the only durable state, so a crash or restore can archive a
+//! hook twice but cannot skip one.
+//!
+//! [`Archive`] starts and owns these threads, and those of [`readers`], on which every read runs. `engine/formats.md`
+//! specifies the object format.
 
 pub(crate) mod batch;
 mod blank;

@@ -1,7 +1,10 @@
-//! Lists parts of an hour, or all its parts at once. Blocking.
+//! Lists parts of an hour, or all its parts at once.
 //!
 //! A busy hour has tens of pages of names. They sort in this order: the markers of erasures, the copies of the
 //! history, and the objects of hooks by their first time. An hour of one page takes one request.
+//!
+//! A bucket returns one page of names for each request, so ranges of names are listed in parallel. The functions block,
+//! so they must not run on a core.
 
 use std::io;
 

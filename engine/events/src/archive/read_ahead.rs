@@ -1,7 +1,11 @@
-//! What a job keeps of the archive between its steps: a listing, its markers, and whole objects. Blocking.
+//! What a replay job keeps of the archive between its steps: a listing, its markers, and whole objects.
 //!
-//! A path changes only in its erased hooks, so only the listing and the markers can become outdated. Of a
-//! directory, only the markers are kept. No lock is held during a request.
+//! A *marker* is an empty object that says that a hook is erased. An object changes only when its erased hooks are
+//! blanked, so only the listing and the markers can become outdated. If the archive is a directory, only the markers
+//! are kept.
+//!
+//! The methods that take a store block, and run on the reader threads. No lock is held during a request, so a core may
+//! call the others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

@@ -1,4 +1,7 @@
-//! Runs blocking reads of the archive on side threads.
+//! The *reader threads*, which run the blocking reads of the archive or the history, so that no core waits for a store.
+//!
+//! Each store has a small pool with a limited queue. A core calls [`read`], and gets an error if the queue is full or
+//! the time is up.
 
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,10 @@
 //! The replay kind `archive`: stores archived hooks again, oldest first, for the current sinks of their source.
 //!
 //! Runs on shard 0, which is the home shard of core 0. A reader thread decodes each page.
+//!
+//! A *page* is the hooks that one step of the job stores. The job's cursor is the position of its [`Walk`]. A page is
+//! read again if an erasure has run meanwhile, so that no erased hook is stored. The replay kind `events` uses
+//! [`Target`] too.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,7 @@
 //! Deletes objects that are older than `archive.retention_days`, on a thread of its own.
+//!
+//! Without `fleet.shared`, a node deletes only its own objects. The *marker* of an erased hook is deleted only with the
+//! last object of its hour, because any of them may contain that hook.
 
 use std::io;
 use std::ops::Range;

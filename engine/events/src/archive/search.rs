@@ -1,4 +1,8 @@
-//! Finds archived hooks by id or dedupe key, newest first, within a time limit. Blocking.
+//! Finds archived hooks by id or dedupe key, newest first, within a time limit.
+//!
+//! An id gives the hour of its hook, so a lookup by id reads one directory. Each object's index has a *fingerprint*, a
+//! short hash, of every id and key, so only the frames with a matching one are read. The functions block, and run on
+//! the reader threads.
 
 use std::cmp::Reverse;
 

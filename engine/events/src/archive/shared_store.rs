@@ -1,4 +1,7 @@
-//! A core's access to the threads that read and write the archive.
+//! The handles that the cores and the archive's threads share: the store in use, its reader threads, and the last
+//! errors.
+//!
+//! Any thread may use them. No lock is held during a request to the store.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 

@@ -1,4 +1,8 @@
 //! The threads that store objects and their index tables. A write is retried until it succeeds.
+//!
+//! An encoder hands over each finished object with the *receipts* of its hooks. They are confirmed only after the
+//! object and its table are stored, and the cores then let those hooks leave the WAL. Before each attempt, the hooks
+//! that have been erased meanwhile are removed from the object.
 
 use std::io;
 use std::sync::Arc;

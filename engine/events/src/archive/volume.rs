@@ -1,4 +1,8 @@
 //! Watches an archive that is on the data volume: measures it, and evicts hooks when space is low.
+//!
+//! The *data volume* is the file system of the data directory, where the archive competes with the WAL for space. To
+//! *evict* is to delete delivered hooks from the archive before their retention ends. Runs on the thread
+//! `archive-volume`, which ends at once if the archive is on another device.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -84,7 +88,8 @@ impl Archive {
                 return;
             }
             index.is_on_data_volume.store(true, Ordering::Relaxed);
-            // No hook is evicted for space that an erasure has borrowed.
+            // An erasure takes disk space for a short time. That space counts as free, so that no hook is evicted for
+            // it.
             let room = || {
                 headroom
                     .usable(free_bytes(&data_dir).unwrap_or(u64::MAX))

@@ -1,7 +1,9 @@
-//! Reads the hooks of a period by their time of receipt, from a position that can be saved. Blocking.
+//! Reads the archived hooks of a period by their time of receipt, from a position that can be saved. Runs on a reader
+//! thread, and blocks.
 //!
-//! The objects of an hour overlap if several cores or nodes have written them, and their lines are not sorted. Their
-//! frames are therefore the runs of a [`Merge`].
+//! The objects of an hour overlap if several cores or nodes have written them, and their lines are not sorted. A
+//! [`Walk`] therefore sorts them with a [`Merge`], which reads an object's index, and then each of its compressed
+//! *frames*, when it may have the next hook. It skips the hooks that have the *marker* of an erasure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

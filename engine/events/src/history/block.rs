@@ -1,4 +1,8 @@
-//! A block: one zstd frame of lines about the hooks of one hour, with its index entries. Pure.
+//! A block: one zstd frame of lines about the hooks of one hour, with its index entries.
+//!
+//! The history's *open file* is a sequence of blocks, which later become the frames of sealed objects. Each block can
+//! be decoded alone, so damage loses only that block. Its *terms* are what the search index needs of its lines. This
+//! file does no I/O.
 
 use std::io;
 use std::sync::OnceLock;

@@ -1,4 +1,9 @@
-//! One round of a search: merges the stored hooks into a scan, and keeps the hooks that may match. Blocking.
+//! One *round* of a search: merges the hooks in the store with a scan of the history and the archive, and keeps those
+//! that may match. Runs on a reader thread, and blocks.
+//!
+//! A *trace* is what is known about one hook, and an *outline* is the trace that the store's index gives without a
+//! read. A *candidate* is a hook that no filter has excluded so far. Its *verdict* says whether the filters on its
+//! content match. A *needle* is text that every wanted line contains, which saves parsing the others.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

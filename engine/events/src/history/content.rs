@@ -1,7 +1,11 @@
-//! The filters of a search that depend on the content of a request. Blocking.
+//! The filters of a search that depend on the content of a request.
 //!
 //! The history has the key, the event type, the group and the batch of most hooks. What it lacks is read
 //! from the request, with the current settings of the source.
+//!
+//! A *trace* is what is known about a hook so far. A *whole batch* is a request with several events that was stored
+//! without being split. If a filter cannot be evaluated, the hook is [`Undecided`], and the search reports it.
+//! Evaluating a filter can take long, so it does not run on a core.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

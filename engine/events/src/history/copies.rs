@@ -1,5 +1,9 @@
 //! The thread that copies sealed objects to the archive, without the responses of sinks. On a new
 //! host, it first downloads the node's earlier copies.
+//!
+//! An object is *sealed* when the history's writer has made it immutable, and its name has that time. Objects are
+//! copied in that order, and the file `uploaded` records the last time that is complete. The thread is
+//! `history-upload`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,7 @@
-//! Finds the hooks that a sink has confirmed, in the history on disk and its copies in the archive. Blocking.
+//! Finds the hooks that a sink has confirmed, in the history on disk and its copies in the archive.
+//!
+//! The archive evicts only these hooks when its disk is full, so a hook without a recorded success must never be among
+//! them. Runs on the thread `archive-volume`, and blocks.
 
 use std::collections::HashSet;
 

@@ -1,6 +1,9 @@
-//! Encodes a batch as blocks, with one line for each hook. Pure.
+//! Encodes a batch as blocks, with one line for each hook.
 //!
 //! This runs for every hook, so it writes the JSON directly. `trace` reads the same lines with serde.
+//!
+//! A *batch* is the *facts* that a shard has collected, such as a hook's arrival or an attempt. A *block* is a zstd
+//! frame of lines about the hooks of one hour. Runs on the threads `history-encode`, and does no I/O.
 
 use std::io;
 

@@ -4,6 +4,12 @@
 //! compressed blocks. The `writer` thread appends them to one file, and seals that file into objects of
 //! the archive's format. Nothing waits for the history: when it cannot keep up, events are dropped and
 //! counted. `engine/formats.md` specifies the files.
+//!
+//! To *seal* is to turn the *open file* into immutable objects, one for each hour, and to delete it. `copies` uploads
+//! those objects to the archive. Searches run on reader threads, and read the sealed objects and the open file's blocks
+//! in memory.
+//!
+//! [`History`] is the handle of these threads. The functions here that take a core run on it.
 
 mod block;
 mod bodies;
@@ -441,7 +447,8 @@ pub async fn off_core<T: Send + 'static>(
     }
 }
 
-/// The connections of the admin port limit the number of these threads.
+/// Runs `work` on a thread of its own. The limit on the admin port's connections also limits the number of these
+/// threads.
 async fn on_new_thread<T: Send + 'static>(
     core: &Core,
     work: impl FnOnce() -> T + Send + 'static,
@@ -455,7 +462,8 @@ async fn on_new_thread<T: Send + 'static>(
 }
 
 impl History {
-    /// No key of the history is live, but its index would keep the previous configuration in memory.
+    /// Passes a reloaded configuration to the index. No setting of the history changes at a reload, but the index would
+    /// otherwise keep the previous configuration in memory.
     pub fn reload(&self, config: &Arc<Config>) {
         self.shared
             .index
@@ -463,6 +471,8 @@ impl History {
             .for_each(|index| index.reload(config));
     }
 
+    /// The blocks that are not sealed yet.
+    ///
     /// IMPORTANT: call it before the objects are listed. A concurrent seal then repeats events and hides none.
     fn open_blocks(&self) -> Vec<Arc<Block>> {
         lock(&self.shared.open).clone()

@@ -1,7 +1,11 @@
-//! Reads the history on the disk, its copies in the archive, and the archived requests. Blocking.
+//! Reads the history on the disk, its copies in the archive, and the archived requests.
 //!
 //! The lines of one hook can be in several objects, but all of them are in the hour of its id. A damaged
 //! object or frame is skipped and counted.
+//!
+//! A [`Reader`] serves one query on a reader thread, and blocks. It opens the data as [`Part`]s, from an hour to its
+//! objects and then to their compressed frames, so that a scan reads only what it needs. It also collects the erasures
+//! that it meets.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::ErrorKind;

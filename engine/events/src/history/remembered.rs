@@ -1,5 +1,8 @@
 //! Finds hooks by id or dedupe key in the history in memory and in the dedupe table. They can know a hook
 //! that no other place has.
+//!
+//! The *dedupe table* has the key and the id of each recent hook, in order to recognize retries. Each core searches its
+//! own share.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -52,8 +52,14 @@ pub(super) fn period_of(text: &str) -> Option<Period> {
 /// An object whose frames are read from the last to the first, with few requests.
 pub(crate) struct OpenObject {
     pub(crate) entry: Entry,
-    /// The offset and the bytes of the last read.
-    buffer: RefCell<(u64, Vec<u8>)>,
+    buffer: RefCell<LastRead>,
+}
+
+/// The part of an object that the last request has returned.
+#[derive(Default)]
+struct LastRead {
+    offset: u64,
+    bytes: Vec<u8>,
 }
 
 impl OpenObject {
@@ -68,7 +74,7 @@ impl OpenObject {
         frame: &Frame,
     ) -> Result<Vec<u8>, ArchiveError> {
         let (mut buffer, wanted) = (self.buffer.borrow_mut(), frame.bytes());
-        let (start, size) = (buffer.0, buffer.1.len() as u64);
+        let (start, size) = (buffer.offset, buffer.bytes.len() as u64);
         if wanted.start < start || wanted.end > start + size {
             let is_sequential = (start..=start + size).contains(&wanted.end);
             let ahead = if is_sequential {
@@ -78,9 +84,12 @@ impl OpenObject {
             };
             let start = wanted.start.saturating_sub(ahead);
             let size = u32::try_from(wanted.end - start).unwrap_or(u32::MAX);
-            *buffer = (start, self.entry.read(store, start, size)?);
+            *buffer = LastRead {
+                offset: start,
+                bytes: self.entry.read(store, start, size)?,
+            };
         }
-        let [from, to] = [wanted.start, wanted.end].map(|at| (at - buffer.0) as usize);
-        self.entry.decompress(frame, &buffer.1[from..to])
+        let [from, to] = [wanted.start, wanted.end].map(|at| (at - buffer.offset) as usize);
+        self.entry.decompress(frame, &buffer.bytes[from..to])
     }
 }

@@ -1,4 +1,8 @@
 //! Retries the dead letters that one step of a resend has found, in whichever shard they are.
+//!
+//! A *resend* is the replay job that sends the hooks of a search again. It runs on core 0, and asks every core to make
+//! its own dead letters due. A *decision* is a request whose provider has acted on the answer, which a job can leave
+//! out. A *mismatch* has the dedupe key of another hook but other content.
 
 use std::collections::HashSet;
 use std::rc::Rc;

@@ -2,6 +2,10 @@
 //!
 //! A step commits a few hooks, so that new ones do not wait behind it. A search and a read of bodies therefore
 //! serve many steps. Erasures are checked for each step.
+//!
+//! A *resend* is the replay job that sends the hooks of a search again, and a *row* is one hook that the search has
+//! found. The [`Stream`] is only a cache: it is dropped after an erasure or a failed step, and the job continues from
+//! its stored cursor. Runs on core 0.
 
 use std::collections::HashMap;
 use std::rc::Rc;

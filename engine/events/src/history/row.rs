@@ -1,4 +1,8 @@
 //! The state of a found hook, from its history and from what the shards know.
+//!
+//! A [`Row`] is one result of a search. Each of the hook's deliveries has an *outcome*, and those give the hook's
+//! *state*. Only the shards know which deliveries still wait or are dead letters, so their answer overrides the
+//! history. Runs on the core of the search, which asks the others.
 
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
@@ -203,7 +207,7 @@ async fn live<D: Disk>(
         }
         host.yield_now().await;
     }
-    // The store first: a hook that has left it in the meantime is in the history in memory by now.
+    // The store was read first, so a hook that has left it meanwhile is in the history in memory by now.
     let is_listed = |id: HookId| ids.binary_search_by(|own| id.cmp(own)).is_ok();
     for event in events_since(host, shard, since_ms, is_listed).await {
         found.entry(event.hook).or_default().recent.push(event);

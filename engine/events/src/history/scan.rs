@@ -1,7 +1,11 @@
-//! Merges the lines of all places of a [`Reader`] into hooks, newest first. Blocking.
+//! Merges the lines of the history and the archive into hooks, newest first. Runs on a reader thread, and blocks.
 //!
-//! All places advance together, so nothing that a page has read from one is discarded because another is
-//! behind.
+//! The lines of one hook can be in several *parts*: hours, objects and frames. A scan always opens the unread part that
+//! may have the latest hook. Lines are *pending* until no unread part can have another line of their hook. If too many
+//! are pending, the older half is dropped, and a further *pass* reads them again.
+//!
+//! The disk and the archive advance together, so nothing that a page has read from one is discarded because the other
+//! is behind.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

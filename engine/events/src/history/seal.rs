@@ -1,4 +1,8 @@
 //! Builds, lists and selects for deletion the sealed objects of the history.
+//!
+//! To *seal* is to turn the compressed *blocks* of the open file into immutable objects, one for each hour. An object's
+//! name has the time of its seal, and objects are deleted in that order. The functions run on the history's threads,
+//! and [`list`] blocks.
 
 use std::collections::BTreeMap;
 use std::io;

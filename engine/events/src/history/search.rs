@@ -3,6 +3,12 @@
 //! Candidates come from the store, the history and the archived requests, and any one of them is enough
 //! to find a hook. The shards then say which are waiting, dead or quarantined, because only the store
 //! knows that.
+//!
+//! A result is a *page* of hooks, newest first. The page is filled in *rounds*, each of which examines a limited number
+//! of *candidates*, the hooks that may match. A hook is *undecided* if a filter cannot be evaluated for it, for example
+//! because its request is gone. The page reports such hooks, and never silently omits them.
+//!
+//! A search runs on a core, and gives all reading of files to the reader threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -441,7 +447,7 @@ impl Search {
             remembered = remembered::list(core, self.filter(core)).await?;
         }
         let mut stored = Stored::default();
-        // The holder of a whole key makes a pass over the store unnecessary.
+        // If the dedupe table has the whole key, it names the hook, and no pass over the store is needed.
         if !remembered.iter().any(|trace| trace.holds_key) {
             stored = stored::list(
                 core,
@@ -537,7 +543,7 @@ impl Search {
                 }
             }
         }
-        // An operator can act on the others.
+        // The hooks without a request go last, because an operator can do something about the others.
         page.undecided
             .sort_by_key(|(_, why)| matches!(why, Undecided::NoRequest));
         page.undecided.truncate(NAMED_MAX);

@@ -1,4 +1,7 @@
 //! Lists the stored hooks for a search, from the index of each shard. It reads no request.
+//!
+//! Each core scans its own shards. For each hook it returns an *outline*, a trace with only what the shard's index in
+//! memory knows. A core keeps only its newest hooks, and the *floor* is the id below which some may have been left out.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

@@ -1,4 +1,6 @@
-//! A set of milliseconds, which limits a scan to the times at which it can find something. Pure.
+//! A set of milliseconds, which limits a scan to the times at which it can find something.
+//!
+//! A hook's id begins with its time of receipt, so a set of times also selects ids. This file does no I/O.
 
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_wal::HookId;

@@ -1,4 +1,8 @@
-//! What the history knows about one hook, merged from its lines. Pure.
+//! What the history knows about one hook, merged from its lines.
+//!
+//! A *line* is one JSON object of the history, with some facts about one hook. Each batch of a shard adds another, so a
+//! [`Trace`] must merge them in any order, and tolerate repeated ones. Its *steps* are the hook's attempts and other
+//! ends. This file does no I/O.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -62,7 +66,7 @@ pub struct Trace {
     pub(crate) erased_at: Option<u64>,
     /// When it was released from the quarantine, in milliseconds since 1970.
     pub released_at: Option<u64>,
-    /// A [`ReleasedAs::state`].
+    /// How a hook that was not stored under its own id left the quarantine, as a word of [`ReleasedAs::state`].
     pub(crate) released_as: Option<String>,
     /// Oldest first, after `Trace::sort`.
     pub events: Vec<Step>,

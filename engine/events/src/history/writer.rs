@@ -2,6 +2,10 @@
 //!
 //! The blocks of the open file also stay in memory, where queries and the seal read them. The file is
 //! read only after a crash.
+//!
+//! A *block* is a zstd frame of lines. To *seal* is to store the blocks as immutable objects, and to delete the open
+//! file. An object's *stamp* is the time of its seal, which always increases. The history yields to the WAL: it does
+//! not sync while the WAL is slow, and gives up disk space first. The thread is `history-write`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};

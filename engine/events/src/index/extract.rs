@@ -1,4 +1,8 @@
-//! Extracts the terms of the hooks in one object. Pure.
+//! Extracts the terms of the hooks in one object.
+//!
+//! A *term* is a hash of a value that a search can ask for. A *posting* says that some hook within a period has a term,
+//! and nearby occurrences share one. A request is *opaque* if its terms cannot be known, so that every search by
+//! content must read it. This file does no I/O.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
-//! Looks a query up in the tables of the history and the archive, one day at a time. Blocking.
+//! Looks a query up in the tables of the history and the archive, one day at a time.
+//!
+//! A *table* maps terms, the hashes of values, to the times of the hooks that have them. It *covers* the objects from
+//! which it was built. The *hits* are the times that satisfy every clause of the query. A scan must also read all of
+//! each object that no table covers, so a failed lookup only costs time. Runs on a reader thread, and blocks.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

@@ -2,6 +2,10 @@
 //!
 //! Nodes that share an archive may do all of this at once: a table is deleted only after its replacement is
 //! stored. A lease only saves them from doing the same work.
+//!
+//! A *table* is an immutable file of the search index for one day, and *covers* the objects from which it was built.
+//! The *lease* is an empty file among the tables, whose name has a time and a node. Each index has one such thread,
+//! named `index`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};

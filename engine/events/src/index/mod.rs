@@ -3,6 +3,10 @@
 //! A table maps hashed terms to the *times* of their hooks, and names the objects that it covers. A search
 //! scans those times, and all of any object that no table covers. So every hit is confirmed against its
 //! record, and a missing or damaged table costs only time.
+//!
+//! A *term* is a hash of something that a search can ask for, such as a source or a part of a dedupe key. The archive's
+//! uploaders add a table for each new object. One thread for each [`Index`] builds the missing tables and merges small
+//! ones (`maintain`), and searches read them on the reader threads (`lookup`).
 
 mod extract;
 mod lookup;
@@ -20,20 +24,21 @@ use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-pub(crate) use self::extract::Extractor;
-pub(crate) use self::lookup::Lookup;
-pub(crate) use self::query::Query;
-pub(crate) use self::table::Contents;
-use crate::archive::SharedStore;
 use ankusa_config::Config;
 use ankusa_limits::budget::{Headroom, Shortage};
 use ankusa_ring::lock;
 use ankusa_runtime::system::{Signal, System};
 
 use self::table::{Table, TableFile};
+use crate::archive::SharedStore;
 use crate::archive::coverage::Coverage;
 use crate::archive::layout::DAY_MS;
 use crate::history::Place;
+
+pub(crate) use self::extract::Extractor;
+pub(crate) use self::lookup::Lookup;
+pub(crate) use self::query::Query;
+pub(crate) use self::table::Contents;
 
 /// The limit on tables whose headers stay in memory.
 const OPEN_TABLES_MAX: usize = 128;

@@ -1,4 +1,7 @@
-//! A file of pages with checksums, so that any part of it can be read and verified. Blocking.
+//! A file of pages with checksums, so that any part of it can be read and verified.
+//!
+//! The tables of the search index are such files. A lookup reads only a few pages of a table, and must not mistake a
+//! damaged one for the absence of a term. The functions block, so they must not run on a core.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;

@@ -1,4 +1,7 @@
-//! Postings, and their encoding as blocks of bit-packed columns. Pure.
+//! Postings, and their encoding as blocks of bit-packed columns.
+//!
+//! A *posting* is one entry of the search index. It says that some hook within a period has a *term*, the hash of a
+//! value. The encoding is part of the format of a table. This file does no I/O.
 
 use std::io;
 use std::ops::Range;

@@ -1,4 +1,8 @@
-//! Turns the filters of a search into terms. Pure.
+//! Turns the filters of a search into terms.
+//!
+//! A *term* is the hash of a value in the search index. A [`Query`] is a list of *clauses*, and a matching hook has at
+//! least one term of each. A query may select too much, because each hit is confirmed, but it must never exclude a
+//! match. A filter without a reliable term therefore adds no clause. This file does no I/O.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

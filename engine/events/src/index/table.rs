@@ -1,4 +1,9 @@
-//! An immutable table from terms to the times at which hooks have them, within one UTC day. Blocking.
+//! An immutable table from terms to the times at which hooks have them, within one UTC day.
+//!
+//! A *term* is the hash of a value, and a *posting* is a term with a period. The file has the sorted postings, then a
+//! compressed header, then the header's size. The header names the objects that the table covers, and divides the
+//! postings into *sections*, so that a lookup needs one read. The functions that use the store block, so they must not
+//! run on a core.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

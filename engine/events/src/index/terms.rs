@@ -1,4 +1,8 @@
-//! The terms of the index. They are part of the format of a table. Pure.
+//! The terms of the index. They are part of the format of a table.
+//!
+//! A *term* is a 40-bit hash of a value that a search can ask for, such as a source or an event type. Some values
+//! depend on the source's settings, so a table also records the *versions*, or hashes, of those settings. A search can
+//! then tell that a table is outdated. This file does no I/O.
 
 use std::hash::Hasher;
 

@@ -3,6 +3,9 @@
 //! A batch of claims is whatever the ready tasks queue before the sending task gets its turn. No timer
 //! delays it. No request waits for a promotion or release, so under load those are sent at intervals.
 //! Runs on a shard core.
+//!
+//! A request *claims* its dedupe key before its commit. The claim is then *promoted* if the hook was committed, and
+//! *released* otherwise. The code calls both of these *settlements*.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

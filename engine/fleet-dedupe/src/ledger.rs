@@ -2,6 +2,10 @@
 //!
 //! Promotions and releases are retried until they succeed, so keys accepted during an outage reach
 //! the other nodes afterwards. Pure; runs on the Redis thread.
+//!
+//! A *claim* reserves a dedupe key while its hook is committed. It is *open* until a *promotion* makes it a committed
+//! key, or a *release* frees it. Redis expires an open claim, so a slow one is *renewed*. The *backlog* is the queue of
+//! these writes.
 
 use std::collections::{HashMap, VecDeque};
 

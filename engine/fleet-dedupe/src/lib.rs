@@ -1,11 +1,16 @@
-//! `dedupe.scope: fleet`: shares claims between nodes through Redis or Valkey.
+//! `dedupe.scope: fleet`: shares dedupe keys between nodes through Redis or Valkey.
 //!
-//! A request claims its key on the node first, and in Redis only if the node grants it. That
-//! second claim is the only round trip on the ack path; renewal, promotion and release run in the
-//! background. A lost write to Redis can cause a duplicate or a delay, never the loss of a hook.
+//! A request *claims* its key on the node first, and in Redis only if the node grants it. The claim is *promoted* when
+//! the hook is committed, so that a retry is a duplicate, and *released* if the commit fails. An open claim expires
+//! unless it is *renewed*.
 //!
-//! `client` runs on each shard core and sends batches to one thread per node. There, `ledger`
-//! decides what to write, `worker` writes it, and `supervisor` keeps a healthy connection.
+//! The claim in Redis is the only round trip before an acknowledgement; renewal, promotion and release run in the
+//! background. A lost write to Redis can cause a duplicate or a delay, never the loss of a hook. `lost` makes the keys
+//! of hooks that were lost with a host invalid.
+//!
+//! A [`FleetClient`] runs on each core, and sends batches to the *Redis thread*, of which a node has one. [`Fleet`] is
+//! the handle of that thread. There, `ledger` decides what to write, `worker` writes it, and `supervisor` keeps a
+//! healthy connection.
 
 #![warn(unreachable_pub, clippy::print_stderr)]
 

@@ -13,13 +13,27 @@ use super::protocol::{Action, Digest, Op};
 /// keys thus gets little extra load.
 const PAUSE_FACTOR: u64 = 10;
 
+/// A key that this process has promoted, and the hook that holds it.
+struct PromotedKey {
+    digest: Digest,
+    id: HookId,
+    expiry_ms: u64,
+}
+
+/// One pass that writes all remembered keys to Redis again.
+#[derive(Clone, Copy)]
+struct RunningRewrite {
+    started_ms: u64,
+    /// How many of the oldest keys it has not taken yet.
+    remaining: usize,
+}
+
 pub(super) struct RecentKeys {
-    /// Each with its hook and expiry, oldest first.
-    keys: VecDeque<(Digest, HookId, u64)>,
+    /// Oldest first.
+    keys: VecDeque<PromotedKey>,
     keys_max: usize,
     is_requested: bool,
-    /// The start time of the running rewrite, and the number of keys that it has not taken yet.
-    running: Option<(u64, usize)>,
+    running: Option<RunningRewrite>,
     next_start_ms: u64,
 }
 
@@ -39,15 +53,19 @@ impl RecentKeys {
     pub(super) fn remember(&mut self, ops: &[Op], now_ms: u64) {
         for op in ops {
             if let Action::Promote { expiry_ms } = op.action {
-                self.keys.push_back((op.digest, op.id, expiry_ms));
+                self.keys.push_back(PromotedKey {
+                    digest: op.digest,
+                    id: op.id,
+                    expiry_ms,
+                });
             }
         }
         while (self.keys.front())
-            .is_some_and(|key| key.2 <= now_ms || self.keys.len() > self.keys_max)
+            .is_some_and(|key| key.expiry_ms <= now_ms || self.keys.len() > self.keys_max)
         {
             self.keys.pop_front();
-            if let Some((_, remaining)) = &mut self.running {
-                *remaining = remaining.saturating_sub(1);
+            if let Some(running) = &mut self.running {
+                running.remaining = running.remaining.saturating_sub(1);
             }
         }
     }
@@ -65,17 +83,30 @@ impl RecentKeys {
     pub(super) fn take(&mut self, count_max: usize, now_ms: u64) -> Vec<Op> {
         if self.running.is_none() && self.is_requested && now_ms >= self.next_start_ms {
             self.is_requested = false;
-            self.running = Some((now_ms, self.keys.len()));
+            self.running = Some(RunningRewrite {
+                started_ms: now_ms,
+                remaining: self.keys.len(),
+            });
         }
-        let Some((started_ms, end)) = self.running else {
+        let Some(RunningRewrite {
+            started_ms,
+            remaining: end,
+        }) = self.running
+        else {
             return Vec::new();
         };
         let start = end.saturating_sub(count_max);
-        self.running = (start > 0).then_some((started_ms, start));
+        self.running = (start > 0).then_some(RunningRewrite {
+            started_ms,
+            remaining: start,
+        });
         self.next_start_ms = now_ms + (now_ms - started_ms) * PAUSE_FACTOR;
         let keys = self.keys.range(start..end).rev();
-        keys.map(|&(digest, id, expiry_ms)| Op::new(Action::Rewrite { expiry_ms }, digest, id))
-            .collect()
+        keys.map(|key| {
+            let expiry_ms = key.expiry_ms;
+            Op::new(Action::Rewrite { expiry_ms }, key.digest, key.id)
+        })
+        .collect()
     }
 }
 

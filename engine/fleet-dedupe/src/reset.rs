@@ -1,4 +1,8 @@
-//! Detects that Redis may have lost keys, by comparing each check with the previous one. Pure.
+//! Detects that Redis may have lost keys, by comparing each check with the previous one.
+//!
+//! The supervisor *checks* Redis every second, on the Redis thread. A check reads the *markers*, keys with random
+//! values that are written only if they are absent. It also writes its own number to this process's *counters*, and
+//! reads `INFO`. This file only compares the results, and does no I/O.
 
 use ankusa_wal::HookId;
 

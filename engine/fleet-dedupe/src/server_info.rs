@@ -1,4 +1,6 @@
 //! What `INFO` says about a server's ability to keep keys.
+//!
+//! The supervisor compares successive results to detect a restart or an eviction, either of which can lose dedupe keys.
 
 use redis::{InfoDict, RedisResult, Value};
 

@@ -2,6 +2,10 @@
 //!
 //! Claims are sent on arrival, without waiting for earlier calls. Other writes follow from the
 //! ledger's backlog. Runs on the Redis thread.
+//!
+//! A *claim* reserves a dedupe key, and a request waits for its answer. Nothing waits for the other writes, which
+//! promote, release or renew a claim. A *rewrite* stores the recent keys again after Redis has lost them. A *session*
+//! is a connection that the supervisor has tested.
 
 use std::time::Duration;
 

@@ -3,13 +3,13 @@
 
 #![allow(clippy::unwrap_used)]
 
+use ankusa_commit::testing::Mode;
 use ankusa_intake::record::OVERHEAD_BYTES_MAX;
 use ankusa_wal::Host;
 use ankusa_wal::disk::sim::{Fault, OpKind};
 
 use super::rig::{rig, settings};
 use crate::ack_tests::rig::{UNAVAILABLE, rig_with};
-use ankusa_commit::testing::Mode;
 
 #[test]
 fn no_ack_without_intake_confirm() {
@@ -263,7 +263,7 @@ fn refused_by_the_breaker_nothing_is_written_and_the_claim_is_released() {
 }
 
 #[test]
-fn refused_by_the_ceiling_of_records_and_by_that_of_bytes() {
+fn new_hooks_are_refused_at_the_limit_of_pending_records_or_bytes() {
     for by_bytes in [false, true] {
         let mut small = settings();
         match by_bytes {
@@ -351,7 +351,7 @@ fn retry_after_reaches_the_provider() {
 }
 
 #[test]
-fn one_refused_record_leaves_the_others_of_its_group_unaffected_once_it_travels_alone() {
+fn a_record_that_the_log_refuses_does_not_block_the_others_of_its_group() {
     let rig = rig().serve();
     rig.log_down();
     let keys = ["a", "b", "c"];
@@ -374,7 +374,7 @@ fn one_refused_record_leaves_the_others_of_its_group_unaffected_once_it_travels_
 }
 
 #[test]
-fn a_step_of_the_clock_neither_ends_a_key_nor_stretches_it() {
+fn dedupe_keys_survive_a_step_of_the_wall_clock() {
     for shift_ms in [-3_600_000, 90 * 86_400_000] {
         let rig = rig().serve();
         let first = rig.posted("a").id();

@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use ankusa_commit::claims::{Asked, Claim, ClaimStore, Claimed, KeyHash};
+use ankusa_commit::testing::Script;
 use ankusa_wal::HookId;
 use ankusa_wal::disk::sim::{Fault, SimDisk, SimDiskConfig};
 use ankusa_wal::sim::SimWorld;
 
 use super::rig::{Answered, Rig, settings};
-use ankusa_commit::testing::Script;
 
 #[derive(Clone, Copy)]
 struct Row {

@@ -1,11 +1,11 @@
 //! Tests `on_intake_down: keep`.
 
 use ankusa_commit::dual::{BreakerState, DualSettings};
+use ankusa_commit::testing::Mode;
 use ankusa_intake::Readiness;
 use serde_json::{Value, json};
 
 use super::rig::{Answered, Rig, rig_with, settings};
-use ankusa_commit::testing::Mode;
 
 fn in_outage(pending_max_records: u64) -> Rig {
     let rig = rig_with(DualSettings {

@@ -4,12 +4,12 @@
 
 use ankusa_commit::claims::{Attached, CarriedClaim, Claim, KeyHash};
 use ankusa_commit::group::LogHalf;
+use ankusa_commit::testing::Mode;
 use ankusa_intake::{Class, PermanentAbout};
 use ankusa_wal::disk::sim::{Fate, Fault};
 use ankusa_wal::{HookExtra, HookId, Outcome, Seq};
 
 use super::rig::{self, Rig, UNAVAILABLE, rig, rig_with, settings};
-use ankusa_commit::testing::Mode;
 
 #[test]
 fn completes_the_log_half_after_the_log_returns() {
@@ -249,7 +249,7 @@ fn a_topic_that_is_gone_loses_no_record() {
 }
 
 #[test]
-fn a_throttled_log_is_left_alone_for_as_long_as_it_asks() {
+fn a_throttled_log_gets_no_retry_before_its_requested_delay() {
     let rig = rig().serve();
     rig.log_down();
     rig.posted("a");

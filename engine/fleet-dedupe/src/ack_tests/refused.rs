@@ -3,10 +3,10 @@
 #![allow(clippy::unwrap_used)]
 
 use ankusa_commit::dual::{BreakerState, DualSettings, Event, NodeLog};
+use ankusa_commit::testing::Mode;
 use ankusa_intake::{Class, PermanentAbout, Readiness};
 
 use super::rig::{Rig, UNAVAILABLE, rig_with, settings};
-use ankusa_commit::testing::Mode;
 
 fn three() -> Rig {
     rig_with(DualSettings {
@@ -44,7 +44,7 @@ fn the_breaker_opens_refuses_before_anything_is_written_and_closes_on_the_republ
 }
 
 #[test]
-fn with_nothing_carried_one_group_is_let_in_and_its_confirm_closes_the_breaker() {
+fn a_half_open_breaker_admits_one_group_and_closes_when_the_log_confirms_it() {
     let rig = three();
     rig.node.set_readiness(Readiness::NoLeader);
     assert_eq!(rig.node.breaker(), BreakerState::Open);
@@ -75,7 +75,7 @@ fn with_nothing_carried_one_group_is_let_in_and_its_confirm_closes_the_breaker()
 /// Two cores time the same open breaker. The slower core's timeout must not apply to the probe that
 /// the faster core has admitted meanwhile, or a second probe would be admitted.
 #[test]
-fn time_that_passed_for_an_open_breaker_says_nothing_of_the_probe_that_is_out() {
+fn an_outdated_breaker_timer_does_not_end_a_running_probe() {
     let node = NodeLog::new(settings(), 2);
     node.breaker_on(Event::NotReady);
     let seen = node.breaker_value();
@@ -86,7 +86,7 @@ fn time_that_passed_for_an_open_breaker_says_nothing_of_the_probe_that_is_out() 
 }
 
 #[test]
-fn a_probe_that_fails_reopens_it_and_its_hook_is_carried_like_any_other() {
+fn a_failed_probe_reopens_the_breaker_and_its_hook_is_carried() {
     let rig = three();
     rig.node.set_readiness(Readiness::NoLeader);
     rig.node.set_readiness(Readiness::Up);
@@ -142,7 +142,7 @@ fn a_refusal_of_access_opens_the_breaker_at_once_and_claims_are_kept_until_the_d
 }
 
 #[test]
-fn records_that_the_log_refuses_for_good_are_no_probe_so_a_new_hook_is() {
+fn a_new_hook_probes_the_log_if_all_carried_records_are_stuck() {
     let rig = three();
     rig.script
         .set(Mode::Fail(Class::Permanent(PermanentAbout::Record), 1));

@@ -21,6 +21,7 @@ use ankusa_wal::sim::{SimHost, SimWorld};
 use ankusa_wal::{HookId, Host, TaskClass};
 
 use crate::testing::Member;
+
 pub(super) use ankusa_commit::testing::{UNAVAILABLE, settings};
 
 const CONFIG: &str = "\

@@ -26,18 +26,17 @@ mod renewal;
 
 use std::cell::{Cell, LazyCell, OnceCell, RefCell};
 
+use ankusa_runtime::system::System;
 use ankusa_wal::HookId;
 use futures_util::future::{try_join, try_join_all};
 use redis::RedisResult;
 
+use self::leases::Leases;
+use super::connection::Connection;
+
 pub use leases::Holder;
 pub use periods::{Period, Periods, Successor, wall_ms};
 pub use registration::{RecordComparison, Registration};
-
-use ankusa_runtime::system::System;
-
-use self::leases::Leases;
-use super::connection::Connection;
 
 /// Sets `KEYS[1]` to `ARGV[2]` if it holds `ARGV[1]`. An empty string stands for no value.
 const COMPARE_AND_SET: &str = "if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end \

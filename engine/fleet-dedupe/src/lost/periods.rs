@@ -1,4 +1,11 @@
-//! The list of periods from which hooks may be lost. Pure, except for the clock.
+//! The list of periods from which hooks may be lost. Apart from [`wall_ms`], this file reads no clock and does no I/O.
+//!
+//! The dedupe key of a hook that was received in such a period counts as absent, so that the provider can send the
+//! event again. A hook that is committed after the loss can fall into the period too. Its *confirmation* lists the IDs
+//! of the periods that were known at its commit, and those do not make its key invalid.
+//!
+//! A period's ID has a hash of the lost node's name in its upper 12 bits, and `RESTORE_BIT` below them. Nodes of
+//! different releases share the list, so its encoding must not change.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -14,12 +21,12 @@ const RETENTION_MS: u64 = 366 * 24 * 3600 * 1000;
 /// Set in the ID of a restore's period. In IDs of 0.10.0 and earlier it is random.
 const RESTORE_BIT: u32 = 1 << 19;
 
-/// What has given up the hooks of a host.
+/// The event that has declared the hooks of a host lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Successor {
     /// A restore of the node from one of its backups.
     Restore,
-    /// Also the lapse of a lease.
+    /// A rescue by another node, or the lapse of the node's lease.
     Rescue,
 }
 

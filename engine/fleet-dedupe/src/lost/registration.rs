@@ -2,6 +2,8 @@
 //!
 //! `<namespace>:node:<name>` holds the UUID of the node's store. Each data directory compares it
 //! once and then only writes it, so two running nodes with one name do not keep reporting losses.
+//!
+//! A loss is recorded as a *period* of receive times, whose dedupe keys then count as absent. Runs on the Redis thread.
 
 use std::cell::RefCell;
 

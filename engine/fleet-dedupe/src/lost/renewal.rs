@@ -1,4 +1,7 @@
 //! Renews this node's lease in Redis, and reads those of the others. [`super::leases`] decides what to write.
+//!
+//! A *lease* is a Redis key that shows that a node still runs. It has *lapsed* if the key has expired, and the node's
+//! hooks may then be lost. The supervisor runs one *round* in each of its checks, on the Redis thread.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,7 +66,8 @@ impl LostKeys {
             let list = self.leases.borrow().encode();
             let update = compare_and_set(connection, &key, &stored, &list);
             if within(system, timeout, update).await? {
-                // Only now, so that a listed lease covers the hooks at every moment.
+                // The replaced leases end only after the list has the new one, so that a listed lease covers the hooks
+                // at every moment.
                 let ends = self.write_states(connection, writes.end, State::Ended);
                 return within(system, timeout, ends).await;
             }

@@ -1,16 +1,20 @@
-//! Decides from the nodes' leases whose hooks may be lost. Pure.
+//! Decides from the nodes' leases whose hooks may be lost. This file does no I/O, and runs on the Redis thread.
 //!
-//! A key in Redis does not name its node, and a node can hold hooks of any age. While a lease has lapsed, it
-//! therefore counts as a lost period for all earlier keys. That period is not published at first, because a
-//! published one cannot be withdrawn. A node that returns with all its hooks takes a new lease and ends the old
-//! one, and the keys are valid again.
+//! Each node that stores hooks holds a *lease*, a Redis key that it renews in every *round*. The lease has *lapsed* if
+//! that key has expired. A *lost period* is a range of receive times whose dedupe keys count as absent, so that a
+//! provider can send those events again.
+//!
+//! A key in Redis does not name its node, and a node can hold hooks of any age. While a lease has lapsed, it therefore
+//! counts as a lost period for all earlier keys. That period is not *published* in the shared list at first, because a
+//! published one cannot be withdrawn. A node that returns with all its hooks takes a new lease and ends the old one,
+//! and the keys are valid again.
 
 use std::collections::BTreeMap;
 
-use crate::MARGIN_MS;
 use serde::{Deserialize, Serialize};
 
 use super::periods::{Period, Periods, Successor};
+use crate::MARGIN_MS;
 
 /// How much further than [`MARGIN_MS`] a lease reaches ahead, so that most renewals need not change the list.
 const EXTENSION_MS: u64 = 60_000;

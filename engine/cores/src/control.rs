@@ -195,10 +195,10 @@ impl Control {
             ingest.set_limits(IngestLimits::of(&config));
         }
         if let Some(direct) = core.direct() {
-            direct.configure(&config, core.deliveries(&config, &sinks, true));
+            direct.configure(&config, core.deliveries(&config, &sinks));
         }
-        for (place, shard) in core.shards().iter().enumerate() {
-            let (table, limits) = core.deliveries(&config, &sinks, place == 0);
+        for shard in core.shards() {
+            let (table, limits) = core.deliveries(&config, &sinks);
             shard.dispatch.set_table(table);
             shard.dispatch.set_limits(limits);
         }

@@ -70,7 +70,6 @@ impl Core {
         &self,
         config: &Config,
         sinks: &Rc<CoreSinks>,
-        _is_home: bool,
     ) -> (Rc<dyn SinkTable>, Limits) {
         let limits = dispatch::limits(&config.dispatch, self.outside.shares.inflight(config), 1);
         (Rc::clone(sinks) as Rc<dyn SinkTable>, limits)

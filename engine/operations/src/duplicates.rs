@@ -25,8 +25,6 @@ use serde_json::json;
 
 /// The admin route through which a node passes the IDs to the other nodes of its fleet.
 pub const ROUTE: &str = "/v1/fleet/duplicates";
-/// The node asks with the rights of an admin, and on behalf of no caller.
-const OWN_ACCESS: peers::Access<'static> = (true, None);
 /// The limit on the IDs that wait on one core.
 const QUEUED_MAX: usize = 100_000;
 /// The most IDs in a search, and the most records in a write.
@@ -90,7 +88,10 @@ async fn retry_on_peers(core: &Core, membership: &Membership, ids: &[HookId]) {
         .into_iter()
         .filter(|peer| live.contains(&peer.id));
     let tell = |peer: peers::Peer| async move {
-        match peer.call(core, fleet, OWN_ACCESS, message, TIMEOUT).await {
+        match peer
+            .call(core, fleet, peers::Access::OWN_ADMIN, message, TIMEOUT)
+            .await
+        {
             Ok((status, _)) if status.is_success() => {}
             Ok((status, _)) => log_failure(format!("node {} answers {status}", peer.id)),
             Err(error) => log_failure(format!("node {}: {error}", peer.id)),

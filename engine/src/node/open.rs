@@ -67,7 +67,7 @@ async fn open_shard(
         }
     })?;
     let log = core.log.borrow().clone();
-    let (sinks, deliveries) = core.deliveries(&config, sinks, core.shards().is_empty());
+    let (sinks, deliveries) = core.deliveries(&config, sinks);
     let shard = Shard::open(ShardParts {
         disk,
         host: core.shared_host(),

@@ -179,7 +179,7 @@ async fn open(start: &Start) -> Result<(Rc<Running>, Rc<Flag>), StartError> {
     let sinks = Rc::new(sinks.map_err(StartError::Message)?);
     let lines = match core.direct() {
         Some(direct) => {
-            direct.configure(&config, core.deliveries(&config, &sinks, true));
+            direct.configure(&config, core.deliveries(&config, &sinks));
             Vec::new()
         }
         None => open_shards(&core, &start.parts.facts, &sinks).await?,

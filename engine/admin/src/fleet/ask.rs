@@ -130,7 +130,10 @@ impl Asker<'_> {
         (peer.call(
             &self.admin.core,
             self.fleet,
-            (self.principal.reads_content(), Some(&principal)),
+            ankusa_fleet::peers::Access {
+                is_admin: self.principal.reads_content(),
+                principal: Some(&principal),
+            },
             message,
             timeout,
         ))

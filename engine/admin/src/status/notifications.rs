@@ -67,7 +67,13 @@ pub(super) fn of_peers(core: Rc<Core>, services: Services, sink: String) -> Loca
         others.retain(|peer| live.contains(&peer.id));
         let calls = others.into_iter().map(|peer| async move {
             let answer = peer
-                .call(core, fleet, (false, None), message, PEER_TIMEOUT)
+                .call(
+                    core,
+                    fleet,
+                    peers::Access::OWN_READER,
+                    message,
+                    PEER_TIMEOUT,
+                )
                 .await;
             // An error response is read as an empty list.
             let problems = answer.ok().map(|(_, body)| {

@@ -105,8 +105,27 @@ pub struct Peer {
     pub holds_nothing: bool,
 }
 
-/// The access of a request: [`Claim::is_admin`] and [`Claim::principal`].
-pub type Access<'a> = (bool, Option<&'a str>);
+/// The rights with which a node asks a peer.
+#[derive(Clone, Copy, Debug)]
+pub struct Access<'a> {
+    /// Whether the request has the rights of an admin.
+    pub is_admin: bool,
+    /// The encoded caller on whose behalf the node asks, if there is one.
+    pub principal: Option<&'a str>,
+}
+
+impl Access<'static> {
+    /// The node asks for itself, and may change something.
+    pub const OWN_ADMIN: Self = Access {
+        is_admin: true,
+        principal: None,
+    };
+    /// The node asks for itself, and only reads.
+    pub const OWN_READER: Self = Access {
+        is_admin: false,
+        principal: None,
+    };
+}
 
 impl Peers {
     pub(super) fn new(config: &Config, started: Instant) -> Result<Peers, TrustError> {
@@ -225,7 +244,10 @@ impl Peer {
         core: &Core,
         fleet: &Fleet,
         (authority, destination): &(String, Rc<Destination>),
-        (is_admin, principal): Access<'_>,
+        Access {
+            is_admin,
+            principal,
+        }: Access<'_>,
         message: Message<'_>,
         timeout: Duration,
     ) -> Result<(StatusCode, Bytes), PeerError> {
@@ -322,7 +344,7 @@ pub async fn synchronize(core: &Core, membership: &Membership) -> Vec<String> {
     };
     let calls = fleet.peers().into_iter().map(|peer| async move {
         let answer = peer
-            .call(core, fleet, (true, None), message, SYNC_TIMEOUT)
+            .call(core, fleet, Access::OWN_ADMIN, message, SYNC_TIMEOUT)
             .await;
         let is_applied = answer.map_or(peer.holds_nothing, |(status, _)| status.is_success());
         (!is_applied).then_some(peer.id)
@@ -345,7 +367,7 @@ pub(super) async fn answers(core: &Core, membership: &Membership, id: &str, url:
         url,
         holds_nothing: false,
     }
-    .call(core, fleet, (false, None), HEALTH_CHECK, SYNC_TIMEOUT)
+    .call(core, fleet, Access::OWN_READER, HEALTH_CHECK, SYNC_TIMEOUT)
     .await;
     answer.is_ok_and(|(status, _)| status.is_success())
 }

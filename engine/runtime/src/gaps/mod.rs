@@ -1,5 +1,5 @@
 //! Gaps: the periods in which an event may not have been stored. Whatever notices a cause adds it to the node's
-//! [`Record`]. `records::uptime` saves that, `ankusa_health::gaps` copies it into the backups, and `ankusa_api::verdict` judges it.
+//! [`Record`]. `ankusa_health::uptime` saves that, `ankusa_health::gaps` copies it into the backups, and `ankusa_api::verdict` judges it.
 
 mod cause;
 mod challenges;

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use ankusa_api as api;
-use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::replay::Wanted;
 use ankusa_net::types::StatusCode;
 use ankusa_operations::backfill::{Run, Worker};
 use ankusa_wal::Host;

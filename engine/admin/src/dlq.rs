@@ -12,7 +12,7 @@ use std::rc::Rc;
 use ankusa_api::{DeadLetter, DeadLetters, Names};
 use ankusa_cores::Core;
 use ankusa_delivery::dispatch::retry::dead_code::StatusFilter;
-use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::replay::Wanted;
 use ankusa_jobs::scan::dead_letters::{DeadFilter, Offer, count, offer, received_ms};
 use ankusa_wal::State;
 use ankusa_wal::state::{DeadCursor, Hook, Row};

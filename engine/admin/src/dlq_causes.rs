@@ -12,7 +12,7 @@ use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::retry::dead_code;
 use ankusa_jobs::Finder;
-use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::replay::Wanted;
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::state::{DeadCursor, DeadLetter};

@@ -12,7 +12,7 @@ use ankusa_api::{DebouncedDelivery, Erasure, lossy};
 use ankusa_cores::Core;
 use ankusa_events::erase::{Debounced, debounced};
 use ankusa_events::history::{Purpose, Reach, Row, Trace};
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_operations::erasure::{self, Incomplete};
 use ankusa_runtime::element_id;

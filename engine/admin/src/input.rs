@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 
 pub(super) use super::invalid::invalid;
 use ankusa_config::is_name;
-use ankusa_jobs::redrive::Wanted;
-use ankusa_jobs::redrive::job::is_sink_name;
+use ankusa_jobs::replay::Wanted;
+use ankusa_jobs::replay::job::is_sink_name;
 
 use super::invalid::out_of_range;
 use super::reply::Refused;

@@ -1,6 +1,6 @@
 //! The `invalid_value` error, with the valid values of each key. Pure.
 
-use ankusa_jobs::redrive::job::Kind;
+use ankusa_jobs::replay::job::Kind;
 
 use super::reply::Refused;
 

@@ -12,7 +12,7 @@ use ankusa_cores::Core;
 use ankusa_cores::ingest::{Entry, Usage, is_kept};
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::End;
-use ankusa_jobs::redrive::job::{Kind, Selection};
+use ankusa_jobs::replay::job::{Kind, Selection};
 use ankusa_net::types::{Request, StatusCode};
 use ankusa_quarantine::Direction;
 use ankusa_wal::{Disk, HookId, Host};

@@ -6,7 +6,7 @@
 
 use ankusa_config::Config;
 use ankusa_config::grouping::SequenceRules;
-use ankusa_jobs::redrive::job::{Kind, Selection};
+use ankusa_jobs::replay::job::{Kind, Selection};
 use ankusa_runtime::names::SinkId;
 
 /// The warning about the dead letters of one sink.

@@ -11,7 +11,7 @@ use ankusa_config::access::Role;
 use ankusa_config::resolved::Source;
 use ankusa_cores::Core;
 use ankusa_jobs::backlog::{self, Backlog};
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_net::types::StatusCode;
 
 use super::invalid::invalid_because;

@@ -1,4 +1,4 @@
-//! `/v1/replays`: starts, lists and controls [replay jobs](ankusa_jobs::redrive).
+//! `/v1/replays`: starts, lists and controls [replay jobs](ankusa_jobs::replay).
 //!
 //! A change is durable in every shard before it is reported.
 //!
@@ -15,9 +15,9 @@ use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::ReplayId;
 use ankusa_events::history::{self, HistoryError, Purpose};
-use ankusa_jobs::redrive::job::{self, Kind, Selection};
-use ankusa_jobs::redrive::runner::Environment;
-use ankusa_jobs::redrive::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
+use ankusa_jobs::replay::job::{self, Kind, Selection};
+use ankusa_jobs::replay::runner::Environment;
+use ankusa_jobs::replay::{self, Filter, Part, Pause, ReplayState, Wanted, part_of, restored};
 use ankusa_net::types::{HeaderValue, StatusCode};
 use ankusa_operations::replayers;
 use ankusa_runtime::is_within_share;
@@ -95,11 +95,7 @@ async fn check_share(core: &Rc<Core>, who: &Principal) -> Result<(), Refused> {
     let mut active = jobs(core, &Principal::unlimited("system", Role::Viewer)).await?;
     active.retain(|_, job| job.parts.iter().any(|part| !part.state.is_ended()));
     let own = active.values().filter(|job| job.is_visible_to(who)).count() as u64;
-    if is_within_share(
-        own + 1,
-        active.len() as u64 - own,
-        redrive::PARTS_MAX.into(),
-    ) {
+    if is_within_share(own + 1, active.len() as u64 - own, replay::PARTS_MAX.into()) {
         return Ok(());
     }
     let reason = format!(
@@ -226,7 +222,7 @@ fn per_second(body: &Map<String, Value>) -> Result<Option<u16>, Refused> {
     match body.get("per_second").map(Value::as_u64) {
         None => Ok(None),
         Some(Some(rate @ 1..=PER_SECOND_MAX)) => Ok(Some(rate as u16)),
-        Some(_) if body["per_second"] == "auto" => Ok(Some(redrive::RATE_AUTO)),
+        Some(_) if body["per_second"] == "auto" => Ok(Some(replay::RATE_AUTO)),
         Some(_) => Err(out_of_range("per_second", PER_SECOND_MAX)),
     }
 }
@@ -398,7 +394,7 @@ async fn jobs(core: &Rc<Core>, who: &Principal) -> Result<BTreeMap<u64, Job>, Re
     let answers = try_every_shard(core, |core, shard| async move {
         let parts: Vec<_> = {
             let state = shard.store.state();
-            redrive::parts(&state)
+            replay::parts(&state)
                 .map(|(slot, part)| {
                     (
                         part,

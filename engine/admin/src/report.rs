@@ -21,7 +21,7 @@ use ankusa_cores::ingest::{
 use ankusa_delivery::End;
 use ankusa_fleet::Fleet;
 use ankusa_health::counts::{self, Counts, Scope, Sum};
-use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::replay::Wanted;
 use ankusa_jobs::scan::unfinished::{Scan, Unfinished};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::gaps::{Record, UNNAMED};

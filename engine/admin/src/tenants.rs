@@ -11,7 +11,7 @@ use ankusa_commit::rows::table;
 use ankusa_cores::Core;
 use ankusa_cores::ingest::Entry;
 use ankusa_cores::shard::Shard;
-use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::replay::Wanted;
 use ankusa_routing::yield_if_due;
 use ankusa_wal::{Disk, Host};
 

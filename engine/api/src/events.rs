@@ -52,7 +52,7 @@ responses! {
         /// When the request was received, in milliseconds since 1970.
         pub received_at: u64,
         /// What has become of the hook or request as a whole.
-        #[schemars(extend("enum" = ankusa_jobs::redrive::job::STATES))]
+        #[schemars(extend("enum" = ankusa_jobs::replay::job::STATES))]
         pub state: String,
         /// The tenant that owns the source. Null if it is not known.
         pub tenant: Option<String>,

@@ -4,7 +4,7 @@
 //! longer retried. The *quarantine* keeps requests that failed verification. In `dual` mode, the write to disk and the
 //! publish to the intake log are the two *halves* of a hook's commit.
 
-use ankusa_jobs::redrive::job::Kind;
+use ankusa_jobs::replay::job::Kind;
 use ankusa_jobs::scan::history::EventView as HistoryEvent;
 
 use super::Names;

@@ -373,7 +373,7 @@ pub(super) fn source_name(text: &str) -> Result<String, InvalidArgument> {
 
 /// The value of `--sink` in a filter.
 pub(super) fn sink_name(text: &str) -> Result<String, InvalidArgument> {
-    match ankusa_jobs::redrive::job::is_sink_name(text) {
+    match ankusa_jobs::replay::job::is_sink_name(text) {
         true => Ok(text.to_string()),
         false => name(text),
     }

@@ -23,7 +23,7 @@ use ankusa_cores::ask::{self, NoAnswer};
 use ankusa_cores::ingest::{Binding, Source, SourceTable, Verifier};
 use ankusa_cores::shard::{CoreObserver, Shard};
 use ankusa_delivery::sinks::SinkError;
-use ankusa_jobs::{backlog, redrive};
+use ankusa_jobs::{backlog, replay};
 use ankusa_routing::dedupe::KeyPlan;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::{Host, SinkNo, State, TaskClass};
@@ -197,11 +197,11 @@ async fn free_sink_names(core: &Core, home: &Rc<Shard<NodeDisk>>) {
     if !core.is_serving() {
         return;
     }
-    let of_job = |(_, part): (_, redrive::Part)| match part.filter {
-        redrive::Filter::Like { sink, .. } => Some(sink),
+    let of_job = |(_, part): (_, replay::Part)| match part.filter {
+        replay::Filter::Like { sink, .. } => Some(sink),
         _ => None,
     };
-    let kept = redrive::parts(&home.store.state())
+    let kept = replay::parts(&home.store.state())
         .filter_map(of_job)
         .collect();
     let names = home.store.state().names().len();

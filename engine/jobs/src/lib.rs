@@ -3,8 +3,8 @@
 //! A *delivery* is one hook's way to one sink. The store keeps each as a *row*, which waits, has finished, or is a
 //! *dead letter*: it has failed for good, and stays until it is replayed or purged.
 //!
-//! - [`redrive`] runs the replay jobs, which are durable and paced. A job is a [`redrive::Part`] in each shard, and
-//!   each kind of job implements [`redrive::job::Replayer`]. The kinds that read the archive or the history are in
+//! - [`redrive`] runs the replay jobs, which are durable and paced. A job is a [`replay::Part`] in each shard, and
+//!   each kind of job implements [`replay::job::Replayer`]. The kinds that read the archive or the history are in
 //!   `ankusa-events`.
 //! - [`scan`] lists, cancels and purges the deliveries of one shard for an admin request.
 //! - [`backlog`] counts the undelivered hooks of each sink, and [`drops`] those that the node has dropped by itself.
@@ -19,7 +19,7 @@
 pub mod backlog;
 mod decisions;
 pub mod drops;
-pub mod redrive;
+pub mod replay;
 pub mod revive;
 pub mod scan;
 

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
-use ankusa_events::archive::Redrive;
+use ankusa_events::archive::ArchiveReplay;
 use ankusa_events::history::Resend;
 use ankusa_fleet::within;
 use ankusa_jobs::Tally;
-use ankusa_jobs::redrive::job::{Kind, Page, Replayer, Selection, start_time};
-use ankusa_jobs::redrive::runner::{Environment, Handles};
-use ankusa_jobs::redrive::{DeadLetters, Redirect, STEP_HOOKS_MAX};
+use ankusa_jobs::replay::job::{Kind, Page, Replayer, Selection, start_time};
+use ankusa_jobs::replay::runner::{Environment, Handles};
+use ankusa_jobs::replay::{DeadLetters, Redirect, STEP_HOOKS_MAX};
 use ankusa_jobs::revive::{Reviver, Sources};
 use ankusa_quarantine::Release;
 use ankusa_runtime::disk::NodeDisk;
@@ -53,7 +53,7 @@ impl Environment for JobServices {
                     shard,
                 }))
             }
-            Kind::Archive => Some(Rc::new(Redrive::new(core, events, shard)?)),
+            Kind::Archive => Some(Rc::new(ArchiveReplay::new(core, events, shard)?)),
             Kind::Events => {
                 let writers = self.membership.history_writers(&core);
                 Some(Rc::new(Resend::new(
@@ -114,7 +114,7 @@ pub async fn count(
         false => {
             let reviver = Reviver::new(core.shared_host(), source_exists(core));
             let mut own = DeadLetters::new(Handles::of(shard), Some(reviver));
-            own.site = Some(ankusa_jobs::redrive::runner::Site {
+            own.site = Some(ankusa_jobs::replay::runner::Site {
                 core: Rc::clone(core),
                 shard: Rc::clone(shard),
                 environment: Rc::new(jobs.clone()),

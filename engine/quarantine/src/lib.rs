@@ -32,7 +32,7 @@ use ankusa_cores::ingest::{Entry, Quarantine, QuarantineLimits, Usage};
 use ankusa_cores::shard::Shard;
 use ankusa_delivery::End;
 use ankusa_jobs::drops::{self, Cause, Dropped, Drops};
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::gaps::{self, Gap};
 use ankusa_runtime::metrics::Metric;

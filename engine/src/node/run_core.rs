@@ -247,7 +247,7 @@ async fn begin(
         .ok_or(StartError::IngestTask)??;
     start_dispatch(core);
     for shard in core.shards().iter() {
-        let jobs = ankusa_jobs::redrive::runner::supervise(
+        let jobs = ankusa_jobs::replay::runner::supervise(
             Rc::clone(core),
             Rc::clone(shard),
             Rc::new(core.services.for_jobs()),

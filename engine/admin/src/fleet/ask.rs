@@ -12,7 +12,7 @@ use ankusa_events::archive::DAY_MS;
 use ankusa_fleet::Fleet;
 use ankusa_fleet::peers::{self, Message, Peer, PeerError};
 use ankusa_fleet::registry::Heartbeat;
-use ankusa_jobs::redrive::job::time_ms;
+use ankusa_jobs::replay::job::time_ms;
 use ankusa_net::types::{HeaderValue, Request, StatusCode};
 use ankusa_runtime::states::PeerState;
 use ankusa_wal::Host;

@@ -13,7 +13,7 @@ use ankusa_cores::Core;
 use ankusa_events::history::{
     self, HistoryError, InvalidSearch, Purpose, Reach, Row, Search, Writers,
 };
-use ankusa_jobs::redrive::job::{Kind, Selection};
+use ankusa_jobs::replay::job::{Kind, Selection};
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_net::types::StatusCode;
 use ankusa_wal::HookId;

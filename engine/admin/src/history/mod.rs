@@ -25,8 +25,8 @@ use ankusa_api::HookHistory;
 use ankusa_cores::Core;
 use ankusa_events::history;
 use ankusa_events::history::Purpose;
-use ankusa_jobs::redrive::Wanted;
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::Wanted;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_jobs::scan::history::EventView;
 use ankusa_jobs::scan::history::events;
 

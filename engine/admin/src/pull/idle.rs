@@ -13,7 +13,7 @@ use ankusa_cores::shard::Shard;
 use ankusa_delivery::dispatch::LaneState;
 use ankusa_delivery::sinks::pull::{Queue, idle_time};
 use ankusa_jobs::drops::{self, Cause, Dropped};
-use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::replay::Wanted;
 use ankusa_jobs::scan::waiting;
 use ankusa_problems::{Code, Problem};
 use ankusa_ring::lock;

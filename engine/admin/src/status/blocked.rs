@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ankusa_api::TenantAtQuota;
 use ankusa_cores::Core;
-use ankusa_jobs::redrive::{ReplayState, job, parts};
+use ankusa_jobs::replay::{ReplayState, job, parts};
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::names::SinkId;
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use ankusa_api::Status;
 use ankusa_cores::{Core, ask};
-use ankusa_jobs::redrive::restored;
+use ankusa_jobs::replay::restored;
 use ankusa_problems::{Code, Problem, Subject};
 use ankusa_quarantine::unprotected;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ankusa_api::{Names, Status};
 use ankusa_config::parse_duration_ms;
 use ankusa_delivery::dispatch::retry::dead_code::StatusFilter;
-use ankusa_jobs::redrive::job::{OUTCOMES, STATES, parse_field};
+use ankusa_jobs::replay::job::{OUTCOMES, STATES, parse_field};
 use ankusa_routing::Condition;
 use ankusa_runtime::eprint;
 use ankusa_runtime::text::counted;

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use ankusa_api::{DryRun, Replay, Replays};
-use ankusa_jobs::redrive::{RATE_AUTO, restored};
+use ankusa_jobs::replay::{RATE_AUTO, restored};
 use ankusa_runtime::eprintln;
 use ankusa_runtime::text::counted;
 use clap::{Args, Subcommand};

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use ankusa_config::Config;
 use ankusa_config::routing::RoutingConfig;
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_jobs::scan::by_key::has_part;
 use ankusa_ring::lock;
 use ankusa_routing::dedupe::KeyPlan;

@@ -45,7 +45,7 @@ impl BackupStore for Counting {
 fn round(config: Arc<Config>, key: Option<String>, condition: Option<&str>) -> Round {
     Round {
         filter: Arc::new(ContentFilter {
-            selection: Arc::new(ankusa_jobs::redrive::job::Selection {
+            selection: Arc::new(ankusa_jobs::replay::job::Selection {
                 condition: condition.map(String::from),
                 ..Default::default()
             }),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;
-use ankusa_jobs::redrive::job::{Page, Replayer, Selection, Step};
+use ankusa_jobs::replay::job::{Page, Replayer, Selection, Step};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_wal::host::LocalFuture;
 use ankusa_wal::state::RowState;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_cores::Core;
-use ankusa_jobs::redrive::job::{Page, Selection};
+use ankusa_jobs::replay::job::{Page, Selection};
 use ankusa_runtime::element_id;
 use ankusa_runtime::system::Deadline;
 use ankusa_wal::HookId;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_jobs::scan::history::{EventView, events_since};
 use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, HookId, Host};

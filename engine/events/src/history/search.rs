@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ankusa_cores::Core;
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_routing::{Condition, Text};
 use ankusa_runtime::system::Size;
 use ankusa_syntax::expression::SyntaxError;

@@ -14,7 +14,7 @@ use ankusa_commit::rows::table;
 use ankusa_cores::ingest::Entry;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
-use ankusa_jobs::redrive::job::Selection;
+use ankusa_jobs::replay::job::Selection;
 use ankusa_routing::yield_if_due;
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::system::Size;

@@ -6,7 +6,7 @@
 use ankusa_config::Config;
 use ankusa_cores::Core;
 use ankusa_health::lifecycle;
-use ankusa_jobs::redrive;
+use ankusa_jobs::replay;
 use ankusa_wal::State;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct Unfinished {
 impl Unfinished {
     /// `state` is that of shard 0, where the jobs run that read the archive or the history.
     pub fn of(config: &Config, state: &State) -> Unfinished {
-        let jobs = redrive::parts(state).filter(|(_, part)| !part.state.is_ended());
+        let jobs = replay::parts(state).filter(|(_, part)| !part.state.is_ended());
         Unfinished {
             lifecycle_events: lifecycle::pending(config, state),
             replays: jobs.map(|(_, part)| part.id.to_string()).collect(),

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use ankusa_cores::ingest::{ACKNOWLEDGED, EXPIRED_STRAY, REFUSAL_MINUTES, REFUSED, Unverified};
 use ankusa_delivery::End;
-use ankusa_jobs::redrive::Wanted;
+use ankusa_jobs::replay::Wanted;
 use ankusa_runtime::gaps::Record;
 use ankusa_runtime::names::{SinkId, SourceId};
 use ankusa_wal::state::tally::{

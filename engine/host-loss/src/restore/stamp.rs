@@ -9,7 +9,7 @@ use ankusa_config::Config;
 use ankusa_cores::shard::store_config;
 use ankusa_fleet_dedupe::Successor;
 use ankusa_health::{QuarantineLoss, uptime};
-use ankusa_jobs::redrive::restored::pause_all;
+use ankusa_jobs::replay::restored::pause_all;
 use ankusa_recovery::restore::{Plan, RestoreError, Trail, stamp};
 use ankusa_runtime::disk::NodeDisk;
 use ankusa_runtime::executor::{self, CoreHost};

@@ -8,7 +8,7 @@ use ankusa_delivery::dispatch::retry::dead_code::StatusFilter;
 use ankusa_wal::state::{DeadCursor, DeadLetter, Hook, Row};
 use ankusa_wal::{Disk, Host, State};
 
-use crate::redrive::Wanted;
+use crate::replay::Wanted;
 
 /// Limit on the dead letters that one shard examines for one page.
 const SCAN_ROWS_MAX: usize = 100_000;

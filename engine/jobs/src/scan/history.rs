@@ -8,7 +8,7 @@ use ankusa_delivery::history::{Entry, EventKind};
 use ankusa_wal::{Disk, HookId, Host, SinkName};
 use serde::{Deserialize, Serialize};
 
-use crate::redrive::Wanted;
+use crate::replay::Wanted;
 
 /// A delivery attempt or a purge.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]

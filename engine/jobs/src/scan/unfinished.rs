@@ -14,7 +14,7 @@ use ankusa_wal::{Disk, HookId, Host, TableId};
 use serde::{Deserialize, Serialize};
 
 use super::dead_letters::received_ms;
-use crate::redrive::Wanted;
+use crate::replay::Wanted;
 
 /// Hooks that are examined without a yield.
 const SLICE: usize = 512;

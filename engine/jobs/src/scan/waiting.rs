@@ -11,7 +11,7 @@ use ankusa_wal::state::RowState;
 use ankusa_wal::{Disk, HookId, Host, Seq, SinkNo};
 
 use super::dead_letters::received_ms;
-use crate::redrive::Wanted;
+use crate::replay::Wanted;
 
 /// The time limit of a scan. Scanning millions of hooks on a busy shard can take longer.
 pub const TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,8 +16,8 @@ use std::time::Duration;
 use ankusa_cores::shard::Shard;
 use ankusa_cores::{Core, ask};
 use ankusa_jobs::Finder;
-use ankusa_jobs::redrive::job::{Page, Replayer, Selection, Step};
-use ankusa_jobs::redrive::split::{self, Splitter};
+use ankusa_jobs::replay::job::{Page, Replayer, Selection, Step};
+use ankusa_jobs::replay::split::{self, Splitter};
 use ankusa_jobs::scan::dead_letters::received_ms;
 use ankusa_limits::budget::{Amount, PAUSE_PERCENT};
 use ankusa_recovery::objects::BackupStore;
@@ -59,7 +59,7 @@ pub(crate) enum Waiting {
 }
 
 /// The state of one job between its steps.
-pub struct Redrive {
+pub struct ArchiveReplay {
     core: Rc<Core>,
     events: Events,
     target: Target,
@@ -76,18 +76,22 @@ pub(crate) struct Target {
     sinks: RefCell<BTreeSet<SinkNo>>,
 }
 
-impl Replayer for Redrive {
+impl Replayer for ArchiveReplay {
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>> {
         Box::pin(async move { self.next_page(page).await })
     }
 }
 
-impl Redrive {
+impl ArchiveReplay {
     /// Returns `None` if the node has no archive store.
-    pub fn new(core: Rc<Core>, events: Events, shard: Rc<Shard<NodeDisk>>) -> Option<Redrive> {
+    pub fn new(
+        core: Rc<Core>,
+        events: Events,
+        shard: Rc<Shard<NodeDisk>>,
+    ) -> Option<ArchiveReplay> {
         let has_store = core.config().archive.store.is_some();
         let objects = Objects::new(job_bytes(&core.config()));
-        has_store.then(|| Redrive {
+        has_store.then(|| ArchiveReplay {
             events: events.clone(),
             objects,
             target: Target::new(Rc::clone(&core), events.clone(), shard),
@@ -247,7 +251,7 @@ impl Target {
                 continue;
             }
             let mut sinks = self.sinks_of(&hook, &page.selection);
-            ankusa_jobs::redrive::apply_filters(&self.core, &self.shard, &mut hook, &mut sinks)
+            ankusa_jobs::replay::apply_filters(&self.core, &self.shard, &mut hook, &mut sinks)
                 .await;
             let others = finder
                 .without_deciders(self.core.host(), &hook, &sinks)

@@ -49,7 +49,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// `quarantine_loss` is set if the restore of this store may have lost quarantined hooks.
+    /// Creates the handle. `quarantine_loss` is set if the restore of this store may have lost quarantined hooks.
     pub fn new(
         cores: usize,
         backups: Backups,

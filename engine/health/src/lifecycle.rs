@@ -1,8 +1,8 @@
 //! Delivers lifecycle events to `lifecycle.sinks`, at least once and in order.
 //!
-//! The outbox is the lifecycle trail of shard 0. Each sink has a stored cursor, and gets an event
-//! only after it has confirmed the previous one. Every failure is retried, because a dead letter
-//! would break the order. Runs on core 0.
+//! The events wait in the *outbox*, which is the lifecycle *trail* of shard 0: a stored list of the latest events,
+//! numbered in order. Each sink has a stored cursor, and gets an event only after it has confirmed the previous
+//! one. Every failure is retried, because a dead letter would break the order. Runs on core 0.
 
 use std::net::Ipv4Addr;
 use std::rc::Rc;
@@ -164,7 +164,7 @@ impl Outbox<'_> {
     }
 }
 
-/// The lifecycle sinks that `is_selected` accepts and that are not paused.
+/// Returns the name and the delivery plan of each lifecycle sink that `is_selected` accepts and that is not paused.
 pub(super) fn plans<'a>(
     core: &Core,
     config: &'a Arc<Config>,
@@ -204,7 +204,7 @@ pub(super) fn plans<'a>(
         .collect()
 }
 
-/// Applies the sink's `events` and `when`.
+/// Whether the sink's filters, `events` and `when`, select the event in `envelope`.
 pub(super) async fn is_wanted(
     host: &dyn Host,
     config: &Config,
@@ -220,7 +220,7 @@ pub(super) async fn is_wanted(
 
 pub(super) struct FailedAttempt {
     pub(super) text: String,
-    /// The start of the response, which viewers must not see.
+    /// The start of the response. A caller with the role `viewer` must not see it.
     pub(super) response: Option<String>,
     pub(super) retry_after_ms: u64,
 }

@@ -16,7 +16,8 @@ const QUARANTINING_MS: u64 = 10 * 60 * 1000;
 /// How long `status` reports a loss. `AnkusaHooksMayBeLost` in alerts.yml has the same duration.
 pub const WARNING_MS: u64 = 24 * 3600 * 1000;
 
-/// A restore in `dual` mode of a backup from before 0.13.0. The hooks that were quarantined after it are in no log.
+/// Describes a restore that may have lost quarantined hooks. That happens in `dual` mode with a backup from before
+/// 0.13.0, because those releases did not write quarantined hooks to the intake log.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct QuarantineLoss {
     /// The time of the restored backup, in milliseconds since 1970.

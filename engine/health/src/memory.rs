@@ -21,7 +21,7 @@ use ankusa_runtime::advice::Advice;
 use ankusa_runtime::metrics::{Metric, Registry};
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Trimming the heap delays allocations, so it runs at most once in this many intervals.
+/// Returning freed memory to the system delays allocations, so it is done at most once in this many intervals.
 const TRIM_INTERVALS: u32 = 20;
 const WARNING_PERCENT: u64 = PAUSE_PERCENT;
 const REFUSAL_PERCENT: u64 = 90;
@@ -53,7 +53,8 @@ impl Limits {
         usage.bytes >= self.memory.bytes / 100 * percent
     }
 
-    /// How many hooks the memory holds, if they have as many sinks as the stored ones.
+    /// Returns how many live hooks fit in memory, assuming that new hooks have as many sinks as the stored ones.
+    /// Returns `HOOKS_MIN` if the memory is nearly full, and `u64::MAX` if the index has no limit.
     fn capacity(&self, usage: Usage) -> u64 {
         if self.is_above(usage, REFUSAL_PERCENT) {
             return HOOKS_MIN;
@@ -140,7 +141,7 @@ pub fn start(
             }
             *lock(&watch.usage) = usage;
             headroom.set_memory(usage.bytes, limit.bytes);
-            // Under the lock, so that this does not undo a reload.
+            // Hold the lock while setting the limit, so that an outdated value cannot overwrite that of a reload.
             let current = lock(&watch.limits);
             budget.set_limit(Amount::new(
                 current.capacity(usage).min(current.hooks),

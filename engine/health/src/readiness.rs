@@ -29,7 +29,7 @@ const CACHE_US: u64 = 1_000_000;
 const START_US: u64 = 1_000_000;
 /// In each such period, the first check makes one core test the disk.
 const PROBE_PERIOD_MS: u64 = 60_000;
-/// A failed write in the last five seconds makes the node unready.
+/// How long the node stays unready after a failed write.
 const FAILURE_US: u64 = 5_000_000;
 
 /// The combined readiness of all cores.
@@ -38,11 +38,11 @@ pub struct Whole {
     pub is_ready: bool,
     /// The worst store state of any core.
     pub store: &'static str,
-    /// The store state of each core.
+    /// The store state of each core, or the reason why the core has not answered.
     pub cores: Vec<Result<&'static str, NoAnswer>>,
 }
 
-/// The same as [`Whole`], with typed states.
+/// The combined readiness of all cores. Unlike [`Whole`], it has each store state as an enum instead of a word.
 pub struct Checked {
     /// Whether the node is in service, and every core would commit a hook now.
     pub is_ready: bool,
@@ -116,7 +116,7 @@ pub async fn check(core: &Rc<Core>, health: &Health, is_response: bool) -> Check
     }
 }
 
-/// Whether nothing that this core knows would fail the check. It does not test the disk.
+/// Whether the readiness check would pass, judging by this core's current state. It does not test the disk.
 pub(super) fn is_undisturbed(core: &Core, health: &Health) -> bool {
     let can_write =
         || core.home().is_ok_and(|home| home.commit.admit().is_ok()) && !is_recovering(core);
@@ -173,8 +173,9 @@ pub fn ask(core: &Rc<Core>, health: &Health) -> LocalFuture<Readiness> {
     })
 }
 
-/// The first core to start takes the requests that have waited on a kept socket. A 503 would make the balancer withhold
-/// hooks, so the response waits for the other cores.
+/// Checks every core, and repeats the check for up to `START_US` while some are still starting. After a restart,
+/// the first core to start takes the requests that have waited on the listening socket. A 503 for those would make
+/// the balancer withhold hooks.
 async fn check_after_start(core: &Rc<Core>, health: &Health) -> Checked {
     let until_us = core.host().mono_us() + START_US;
     loop {
@@ -279,8 +280,8 @@ async fn probe(core: &Rc<Core>, health: &Health) -> StoreState {
     }
 }
 
-/// Whether a synced write completes `within` this time. It writes an empty frame if it can, because that causes neither
-/// a second frame nor a checkpoint for the next backup.
+/// Whether a synced write completes `within` this time. It writes an empty WAL frame if it can, because that causes
+/// neither a second frame nor a checkpoint for the next backup.
 async fn test_disk(shard: &Shard<NodeDisk>, within: Duration) -> bool {
     let store = &shard.store;
     if !store.write_empty_frame() {

@@ -15,7 +15,7 @@ use crate::Health;
 pub(crate) struct ReadyCache {
     /// The last result for this core, with its monotonic time in microseconds.
     pub(crate) own: Cell<Option<(u64, CoreReadiness)>>,
-    /// The number of the period in which this core last tested the disk.
+    /// The period in which this core last took its turn to test the disk, as the time divided by `PROBE_PERIOD_MS`.
     pub(crate) probed_in: Cell<u64>,
     /// The last response for the whole node, with its monotonic time in microseconds.
     pub(crate) node: RefCell<Option<(u64, Readiness)>>,

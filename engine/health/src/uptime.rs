@@ -46,7 +46,8 @@ const FIRST_CERTIFICATE_MS: u64 = 60_000;
 struct Stored {
     #[serde(flatten)]
     state: State,
-    /// Releases up to 0.7.0 read and write only these two parts of `gaps`.
+    /// The gaps in which the node was down. This member and the next repeat parts of `gaps`, because releases up to
+    /// 0.7.0 read and write only these two.
     down: Vec<Gap>,
     #[serde(default)]
     kept_since_ms: u64,
@@ -160,23 +161,25 @@ impl State {
     }
 }
 
-/// Finds the latest time that the other files of a data directory show, or 0. It is asked if the uptime has no file.
+/// Finds the latest time that the other files of a data directory show, or 0. It is called if `uptime.json` is
+/// missing or unreadable.
 pub type LastSeen = fn(&Path) -> u64;
 
 /// Knows when the node has served, and advances its trusted time. All threads share it.
 pub struct Uptime {
     system: System,
-    /// Never locked during I/O, so a core may use it.
+    /// The trusted time and the serving state. The lock is never held during I/O, so a core may take it.
     state: Mutex<State>,
-    /// Locked after `state`.
+    /// The record of gaps. To hold both locks, lock `state` first.
     gaps: Arc<Gaps>,
-    /// Locked while the file is written.
+    /// The path of `uptime.json`. The lock is held while the file is written.
     file: Mutex<PathBuf>,
     restart_hold: Option<Duration>,
 }
 
-/// Records that the store was restored from a backup that began at `backup_ms`. The next start then reports the time
-/// since as a gap. A file that the directory has kept knows better when the node last served, and stays. Blocking.
+/// Records that the store was restored from a backup that began at `backup_ms`. The next start then reports the
+/// time since as a gap. If the directory still has a valid `uptime.json`, it is left unchanged, because it shows
+/// more exactly when the node last served. Blocking.
 pub fn note_restore(data_dir: &Path, backup_ms: u64, last_seen_ms: LastSeen) -> io::Result<()> {
     let file = data_dir.join(FILE);
     if fs::read(&file).is_ok_and(|bytes| serde_json::from_slice::<Stored>(&bytes).is_ok()) {
@@ -187,7 +190,9 @@ pub fn note_restore(data_dir: &Path, backup_ms: u64, last_seen_ms: LastSeen) -> 
     replace(&file, &serde_json::to_vec(&stored)?)
 }
 
-/// Gives the node its trusted time. Call it before anything can expire. `restart_hold` is set if requests wait on the socket of the previous process.
+/// Loads `uptime.json`, gives `system` its trusted time, and starts the thread. Call it before anything can expire.
+/// `restart_hold` is set if requests wait on the socket of the previous process. A clean stop that was shorter than
+/// this time is recorded as a restart.
 pub fn start(
     system: &mut System,
     gaps: &Arc<Gaps>,
@@ -318,7 +323,8 @@ impl Uptime {
         lock(&self.state).has_run_before = true;
     }
 
-    /// Completes the record from the first shard, if the file was lost. `copy` has the gaps as of the last backup.
+    /// Completes the record of gaps from shard 0, if `uptime.json` was lost. `copy` returns the gaps that the shard
+    /// stored before the last backup.
     pub(crate) fn note_store(&self, copy: impl FnOnce() -> Option<Record>) {
         let mut state = lock(&self.state);
         let mut record = self.gaps.record();

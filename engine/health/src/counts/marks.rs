@@ -17,22 +17,26 @@ use serde::{Deserialize, Serialize};
 pub const RETENTION_HOURS: u32 = 90 * 24;
 
 // The counters of the shard itself. Their numbers, and those of `Cause`, are stored.
-/// Earlier hours have been deleted.
+/// A mark in the first hour whose counts are kept. Earlier hours have been deleted.
 const KEPT_FROM: u8 = 32;
-/// The number of starts, and that of the last start that ended with a clean stop.
+/// `STARTS` is the number of starts, and `STOPS` the value of `STARTS` at the last clean stop. `INCARNATION` is the
+/// store's incarnation number at a start. A restore raises that number, so a change is taken for a restore.
 const STARTS: u8 = 33;
 const STOPS: u8 = 34;
 const INCARNATION: u8 = 35;
-/// The node ran in this hour. The value is the number of hours, up to this one, in which it could
-/// note a count: a quarantined hook ends in the hour of its receipt.
+/// The node ran in this hour. The value is the number of hours, up to this one, whose counts it could change. That
+/// can be more than 1, because a quarantined hook is counted in the hour of its receipt.
 const RUNNING: u8 = 36;
-/// The sum of all differences, in each hour in which it changed.
+/// The sum of all *differences*, the hooks and deliveries that the counts cannot account for. It is noted in each
+/// hour in which it changed.
 const DIFFERENCE: u8 = 37;
-/// A node notes every hour in which it runs, so a longer distance is downtime or a wrong clock.
+/// The longest plausible time between the last `RUNNING` mark and a crash. A node notes every hour in which it
+/// runs, so a longer time is downtime or a wrong clock.
 const DISTANCE_HOURS_MAX: u32 = 24;
 const ALL_HOURS: Range<u32> = 0..u32::MAX;
 
-/// Why counts are inexact. As a counter, its value is the number of hours that end with its own.
+/// Why counts are inexact. Each cause is also a counter: a value of N in some hour marks that hour and the N - 1
+/// hours before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
@@ -61,7 +65,7 @@ pub struct Gap {
 pub struct Marks {
     pub kept_from: u32,
     pub gaps: Vec<Gap>,
-    /// The hour, kind and value of each count.
+    /// The requests and connections that ended before their verification, as hour, kind and number.
     #[serde(default)]
     pub unverified: Vec<(u32, Unverified, u64)>,
 }
@@ -141,8 +145,9 @@ pub(super) fn has_started(state: &State) -> bool {
     highest(&tally::of_shard(state), STARTS) > 0
 }
 
-/// Notes a start, and the hours that the previous run has left inexact. `is_new` means that the shard has
-/// counted every hook. A restore that is not `is_lossy` loses only the counts that a crash loses.
+/// Notes a start, and the hours that the previous run has left inexact. `is_new` means that the shard has no hooks
+/// from before it kept counts. `is_lossy` means that a restore has probably lost hooks; any other restore loses
+/// only the counts that a crash loses.
 pub(super) fn start(state: &mut State, now: u32, incarnation: u32, is_new: bool, is_lossy: bool) {
     let own = tally::of_shard(state);
     let starts = highest(&own, STARTS);

@@ -41,7 +41,7 @@ pub struct Saved {
     pub marks: Marks,
     /// The hourly counts of each source and sink.
     pub rows: Rows,
-    /// The gaps of the node, in its first shard.
+    /// The node's record of the periods in which events may have been missed. Only the first shard has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gaps: Option<Record>,
 }
@@ -59,7 +59,8 @@ impl Cursor {
             .or_else(|| self.next_quarantined(state, scope))
     }
 
-    /// All counts of a sink are read at one moment, so that they can be compared.
+    /// Returns the counts of the next source or sink, or `None` after the last. The result is empty if the series
+    /// is outside `scope`. All counts of a sink are read at one moment, so that they can be compared.
     fn next_series(&mut self, state: &State, scope: &Scope) -> Option<Rows> {
         let (series, live) = tally::series(state, self.series)?;
         self.series += 1;
@@ -71,7 +72,7 @@ impl Cursor {
         let mut entries = Vec::from_iter(parts.flat_map(|part| part.range(scope.hours.clone())));
         let earlier = 0..scope.hours.start;
         if names.sink.is_empty() {
-            // An outage can have begun before the period.
+            // Include the earlier minutes with refusals, because an outage can have begun before the period.
             entries.extend(
                 series
                     .counts
@@ -115,7 +116,8 @@ impl Cursor {
     }
 }
 
-/// Notes that a hook which a repair removed is stored again, if it is.
+/// Notes that a hook which a repair removed is stored again, so that it is not counted twice. Returns `None` if the
+/// shard has no delivery of the hook `seq`.
 pub fn note_restored(state: &mut State, seq: Seq) -> Option<()> {
     let slot = state.slot_of_seq(seq)?;
     let hour = tally::hour_of(state.hook(slot)?.id);
@@ -155,7 +157,8 @@ async fn sum_by<D: Disk>(
 }
 
 impl Saved {
-    /// The counts of a shard whose hooks another node takes over. It does not yield.
+    /// Reads the counts of a shard whose hooks another node takes over. Waiting and dead deliveries are counted as
+    /// handed over. The function does not yield.
     pub fn handed_over(state: &State, now_ms: u64) -> Saved {
         let (mut cursor, scope) = (Cursor::default(), Scope::all());
         let mut rows = Rows::from_iter(std::iter::from_fn(|| cursor.next(state, &scope)).flatten());

@@ -7,7 +7,7 @@ use ankusa_cores::ingest::MINUTE_MS;
 use ankusa_runtime::gaps::{Cause, Gap};
 use ankusa_wal::state::tally::HOUR_MS;
 
-/// `minutes` has a bit for each minute of the hour.
+/// Returns a gap for each minute of `hour` whose bit is set in `minutes`. Hours are numbered from 1970.
 pub(super) fn gaps(hour: u32, minutes: u64) -> impl Iterator<Item = Gap> {
     let refused = (0..60_u64).filter(move |minute| (minutes >> minute) & 1 == 1);
     refused.map(move |minute| {

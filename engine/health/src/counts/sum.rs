@@ -30,7 +30,8 @@ const COUNTERS: usize = EXPIRED_STRAY as usize + 1;
 #[derive(Clone, Copy, Debug)]
 pub struct Counts {
     by_counter: [u64; COUNTERS],
-    /// Summed over hours and shards, so that two differences do not cancel out.
+    /// The hooks or deliveries that are unaccounted for. The amount is computed for each hour and shard and then
+    /// added up, so that a surplus and a shortfall do not cancel out.
     pub difference: u64,
 }
 
@@ -46,9 +47,9 @@ pub struct Scope {
 /// The counts within a [`Scope`], added up over shards.
 #[derive(Default)]
 pub struct Sum {
-    /// By `tenant/source` and sink. The source's own counts have an empty sink.
+    /// The counts by `tenant/source` and sink name. The source's own counts have an empty sink name.
     pub rows: BTreeMap<(String, String), Counts>,
-    /// The counts of all sources, and of all sinks.
+    /// For each hour, the total of all sources and the total of all sinks, in this order.
     pub hours: BTreeMap<u32, [Counts; 2]>,
     /// The hours with inexact counts, also those outside the scope. See [`Sum::gaps_in`].
     pub gaps: BTreeSet<Gap>,
@@ -56,7 +57,8 @@ pub struct Sum {
     pub kept_from: u32,
     /// The counts of the sinks before the period. Only `WAITING` and `DEAD` are complete.
     pub older: Counts,
-    /// The gaps that are stored with the counts, also those before the period.
+    /// The periods in which events may have been missed, as far as they are stored with the counts. It includes
+    /// those before the scope. Unlike `gaps`, they say nothing about the accuracy of the counts.
     pub record: Record,
     /// The requests and connections that ended before they could be verified, by kind.
     pub unverified: BTreeMap<Unverified, u64>,

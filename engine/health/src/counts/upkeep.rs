@@ -19,9 +19,10 @@ use super::{Cursor, Scope, sum_by};
 use crate::losses::was_restore_lossy;
 use crate::{Health, gaps};
 
-/// How often changed counts are added to a group.
+/// How often changed counts are queued for the shard's next commit.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The counts are checked after this many saves, and after one more for each `ENTRIES_PER_SAVE` counts.
+/// The counts are checked after this many saves, plus one save for every `ENTRIES_PER_SAVE` counts that the shard
+/// has.
 const SAVES_PER_CHECK: usize = 10;
 const ENTRIES_PER_SAVE: usize = 2000;
 /// The limit on the counts of a shard. Above it, the oldest hours are deleted early.
@@ -29,7 +30,8 @@ const ENTRIES_MAX: usize = 1 << 21;
 /// How long `status` shows a difference that does not change.
 const VISIBLE_HOURS: u32 = 24;
 
-/// Call it before the core accepts requests.
+/// Notes the start in each shard of the core, and starts the tasks that save, expire and check the counts. Call it
+/// before the core accepts requests.
 pub fn start(core: &Rc<Core>, health: &Health) {
     let (now, incarnation) = (
         tally::hour_at(core.host().wall_ms()),
@@ -65,7 +67,7 @@ pub fn start(core: &Rc<Core>, health: &Health) {
     }
 }
 
-/// Writes the changed counts without waiting for the group of a hook.
+/// Queues the changed counts and starts a commit, instead of waiting for the commit of the next hook.
 fn write_now<D: Disk>(shard: &Shard<D>, state: &mut State) {
     tally::request_save(state);
     while let Some(record) = tally::take_unsaved(state) {
@@ -74,7 +76,8 @@ fn write_now<D: Disk>(shard: &Shard<D>, state: &mut State) {
     shard.commit.nudge();
 }
 
-/// Marks a loss of unknown extent that `status` reports. A restore has its own mark.
+/// Marks the counts as inexact if `status` reports a loss of unknown extent. A loss by a restore is marked in
+/// `start`.
 fn note_loss(core: &Core, state: &mut State) {
     let gauge = |metric| core.registry().total(metric, 0);
     let at_s = gauge(Metric::PossibleLoss);
@@ -83,7 +86,7 @@ fn note_loss(core: &Core, state: &mut State) {
     }
 }
 
-/// Call it before the final checkpoint.
+/// Notes a clean stop in the shard. Call it before the final checkpoint.
 pub fn stop<D: Disk>(core: &Core, shard: &Shard<D>) {
     // A node that has not served has not checked whether the previous run crashed. A note of a clean stop would hide
     // that crash.

@@ -16,7 +16,8 @@ use ankusa_wal::{Disk, Host, State};
 use futures_lite::FutureExt;
 use serde_json::json;
 
-/// A store that cannot write delays a backup or a stop for at most these two times.
+/// The timeouts for writing the copy, and for marking it as incomplete. A store that cannot write delays a backup
+/// or a stop by at most their sum.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MARK_TIMEOUT: Duration = Duration::from_millis(500);
 const BATCH_BYTES: usize = 32 << 10;
@@ -34,7 +35,7 @@ pub(crate) fn read(state: &State) -> Option<Record> {
 
 /// Writes the rows that have changed, if this shard holds the copy.
 pub async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
-    // Before the node serves, its record lacks the stored copy.
+    // Until the node serves, it may not have loaded the stored copy, which a write would then replace.
     if shard.id.0 != 0 || !core.is_serving() || !core.config().backup.enabled {
         return;
     }
@@ -49,7 +50,8 @@ pub async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
         .await
     {
         tracing::warn!(%error, "this backup may lack the newest gaps of `ankusa report`; hooks are not affected");
-        // The next complete copy deletes this row. Until then, the copy counts the earlier time as unrecorded.
+        // The next complete copy deletes this row. Until then, a reader of the copy treats the gaps before this
+        // time as unknown.
         let mut batch = Batch::default();
         batch.put(
             table::GAPS,

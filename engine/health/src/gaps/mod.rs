@@ -26,7 +26,7 @@ use super::readiness;
 use crate::Health;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Short enough to show whether requests still arrive.
+/// The interval between samples while `/ready` fails. It is short enough to show whether requests still arrive.
 const UNREADY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Starts the task that keeps the record of gaps current. It does nothing on any core but core 0.
@@ -42,7 +42,8 @@ pub fn flush(core: &Core) {
     if let Some(ingest) = core.ingest() {
         ingest.end_challenges(core.is_stopping());
         ingest.services.gaps.flush();
-        // The thread of the start still answers the connections that it had accepted before the cores served.
+        // Also record the refusals of the startup thread, which still answers the connections that it accepted
+        // before the cores began to serve.
         if let Some(refusals) = &ingest.services.startup_refusals {
             while ingest.record_startup_refusals(refusals) {}
         }
@@ -54,8 +55,8 @@ fn is_draining_alone(core: &Core, health: &Health) -> bool {
     health.reports_drain(core) && !core.gaps().has_successor.load(Relaxed)
 }
 
-/// Notes that `/ready` answers with 503, after which a balancer may withhold requests. The time before the node
-/// serves belongs to the gap of its start.
+/// Notes that `/ready` answers with 503, after which a balancer may withhold requests. Only a fault or a drain
+/// without a successor counts. The time before the node serves is already covered by the gap of its start.
 pub(crate) fn note_unready(core: &Core, health: &Health, has_fault: bool) {
     let gaps = core.gaps();
     let is_draining = is_draining_alone(core, health);
@@ -75,7 +76,8 @@ pub fn has_fault(core: &Core, health: &Health) -> bool {
         || core.registry().total(Metric::DedupeFleetDown, 0) > 0
 }
 
-/// Notes the sources that the file has gained since the last call. The node must have begun to serve.
+/// Notes in `record` the sources that were added to the configuration file since the last call. Does nothing until
+/// the node has begun to serve.
 pub fn note_sources(record: &mut Record, config: &Config, now_ms: u64) {
     let Some(seen_ms) = record.sources_seen_ms else {
         return;
@@ -140,7 +142,8 @@ async fn run(core: Rc<Core>, health: Health) {
     }
 }
 
-/// The requests that have reached a commit. If one was not kept, it has its own gap.
+/// Returns the number of verified requests that have reached the commit step since the start. That includes those
+/// which could not be stored, because they record their own gap.
 fn verified_requests(core: &Core) -> u64 {
     use ankusa_runtime::metrics::IngestOutcome::{
         Committed, Duplicate, IntakePending, IntakeUnavailable,

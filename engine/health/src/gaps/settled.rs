@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const PREFIX: &str = "settled/";
-/// A further settlement of a source replaces its oldest.
+/// The limit on the settlements of one source. A further settlement replaces the oldest.
 const SETTLEMENTS_MAX: usize = 200;
-/// The expired rows that one request deletes.
+/// The most expired rows that one request deletes.
 const EXPIRED_MAX: usize = 200;
 
 /// A key, and its new value or `None` to delete it.
@@ -60,7 +60,7 @@ pub struct Cover {
 
 impl Cover {
     fn applies_to(&self, gap: &Gap) -> bool {
-        // A gap that has grown since keeps its settled part.
+        // If a gap has grown since it was listed, the part within the settled period stays settled.
         let was_listed = |stamp| gap.stamp.0 <= stamp || gap.until_ms > self.until_ms;
         self.cause.is_none_or(|cause| cause == gap.cause) && self.stamp.is_none_or(was_listed)
     }
@@ -73,7 +73,8 @@ pub fn periods(covers: &[Cover], gap: &Gap) -> Vec<Range<u64>> {
 }
 
 impl Settlement {
-    /// `is_shared` is false if all settlements are this node's own, whatever its name was.
+    /// Returns the covers that apply to `node`. Without a fleet, `is_shared` is false and the node ID in a cover is
+    /// ignored, because the node may have been renamed since.
     fn covers_on(self, node: &str, is_shared: bool) -> Vec<Cover> {
         let is_own = |id: &Option<String>| id.as_ref().is_none_or(|id| id == node);
         match self.covers {

@@ -9,9 +9,10 @@
 
 use ankusa_runtime::gaps::{Cause, Gap, Record};
 
-/// A shorter time of readiness does not end a period.
+/// The node must be ready for this long before an unready period ends.
 const RECOVERY_MS: u64 = 1000;
-/// The samples cannot tell a shorter pause from steady traffic.
+/// A pause between requests of up to this length always counts as steady traffic, because the samples are too
+/// coarse to tell the two apart.
 const PAUSE_MS_MIN: u64 = 500;
 
 #[derive(Clone, Copy)]
@@ -19,7 +20,7 @@ pub(super) struct Sample {
     pub(super) at_ms: u64,
     /// `/ready` has answered with 503 since the previous sample.
     pub(super) was_reported: bool,
-    /// It would do so now.
+    /// `/ready` would answer with 503 now.
     pub(super) is_disturbed: bool,
     /// The verified requests since the start.
     pub(super) requests: u64,
@@ -33,9 +34,9 @@ pub(super) struct Unready {
 
 struct Period {
     gap: Gap,
-    /// The first unready sample.
+    /// The time of the first unready sample.
     first_ms: u64,
-    /// The last sample with a new request, or else `first_ms`.
+    /// The time of the last sample with a new request, or else `first_ms`.
     arrival_ms: u64,
     longest_pause_ms: u64,
 }
@@ -91,7 +92,8 @@ impl Unready {
             }
             return;
         }
-        // A new node is not in service until it is ready, as after its first backup.
+        // A new node is not in service until it is first ready, for example after its first backup. It has no gap
+        // before then.
         if !self.was_ready && sample.requests == 0 && record.of_node().next().is_none() {
             return;
         }

@@ -9,10 +9,11 @@ use serde_json::Value;
 
 use super::{Notice, Notices};
 
-/// The most open problems of its subject that an all-clear quotes.
+/// The most problems that an all-clear quotes as still open for the same owner.
 const QUOTED_MAX: usize = 3;
 
-/// The codes of a sink whose deliveries fail. Each of the others replaces [`RETRYING`].
+/// The problem codes of a sink whose deliveries fail. `RETRYING` is the mildest, and each of the others replaces
+/// it.
 const FAILING: [&str; 5] = [
     RETRYING,
     "sink_failing",
@@ -48,7 +49,8 @@ impl<'a> Open<'a> {
         Open { by_id, by_owner }
     }
 
-    /// A paused sink has not shown that it works again.
+    /// Whether the sink has an open problem with its deliveries. A paused sink counts as failing, because it has
+    /// not shown that it works again.
     fn is_failing(&self, sink: &str) -> bool {
         let problems = self.by_owner.get(&("sink", sink)).into_iter().flatten();
         problems
@@ -96,11 +98,12 @@ impl<'a> Open<'a> {
     }
 }
 
-/// The code is text, because the notice may have been stored by another release.
+/// Returns the sentence that says what works again after the problem `id`. The problem's code is matched as text,
+/// because another release may have stored the notice.
 fn good_news(id: &str, data: &Value) -> String {
     let name = data["subject"]["name"].as_str().unwrap_or_default();
     match data["code"].as_str().unwrap_or_default() {
-        // Such a problem ends with time, and that brings nothing back.
+        // Such a problem only expires. The missed or lost events have not come back, so the text must not say so.
         code if code == "events_may_be_missed" || !data["loss"].is_null() => {
             format!("The notice {id} is no longer shown.")
         }
@@ -121,7 +124,8 @@ fn good_news(id: &str, data: &Value) -> String {
     }
 }
 
-/// The `data` of the event that clears a problem with this `data`. Older transforms show only `message`.
+/// Builds the `data` of an all-clear from the `data` of its alert. The summary is also put in `message`, because
+/// older transforms show only that member.
 pub(super) fn data(mut data: Value, summary: &str) -> Value {
     let alert = data["message"].as_str().unwrap_or_default();
     data["message"] = format!("{summary} The alert was: {alert}").into();

@@ -28,12 +28,14 @@ const RETRY_MS_MAX: u64 = 300_000;
 const KNOWN_MAX: usize = 5000;
 /// How often the other nodes are asked while an event waits for one of them.
 pub(super) const ASK_INTERVAL_MS: u64 = 1000;
-/// How often a new problem waits for another node before this one raises it.
+/// How many times a new problem waits for another node to raise it, before this node raises it.
 const WAITS_MAX: u32 = 60;
-/// The interval after that, for a problem that has cleared only on this node.
+/// How often the other nodes are asked after `WAITS_MAX` waits. Only an all-clear waits that long, if another node
+/// still has the problem.
 const SLOW_ASK_INTERVAL_MS: u64 = 15_000;
-/// How much longer a harmless problem may outlast its cause. Background work such as a backup notices a repair
-/// only at its next attempt, which can be a minute away.
+/// The additional delay before an alert for a problem that remains after its cause has ended, if it keeps no event
+/// from arriving. Background work such as a backup notices a repair only at its next attempt, which can be a minute
+/// away.
 const CATCH_UP_MS: u64 = 120_000;
 
 /// An event that the sink has not confirmed.
@@ -45,11 +47,13 @@ pub(super) struct Change {
     /// The wall time at which the change was first seen.
     pub(super) at_ms: u64,
     pub(super) failures: u32,
-    /// The problem has grown on this node, so another node's event does not stand for it.
+    /// Whether the problem has grown on this node since its last alert. This node then sends the alert even if
+    /// another node has sent one.
     has_grown: bool,
     waits: u32,
     due_ms: u64,
-    /// The state of the incident, for an all-clear or for an alert whose other sinks have recovered.
+    /// For an all-clear, the text that says what has ended. For a repeated alert, the text that names the sinks
+    /// which have recovered. Empty otherwise.
     summary: String,
 }
 
@@ -86,8 +90,9 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// The ledger of a sink that has confirmed `raised`. In a fleet, another node may have cleared a shared
-    /// problem while this one was stopped, so it is adopted or raised again.
+    /// Creates the ledger of a sink that has confirmed the alerts in `raised`. In a fleet, another node may have
+    /// cleared a shared problem while this one was stopped. Such a problem therefore counts as unconfirmed, and is
+    /// raised again unless another node has an open alert for it.
     pub(super) fn new(raised: Notices, has_peers: bool) -> Ledger {
         let known = raised.into_iter().map(|(id, notice)| {
             let is_confirmed = !(has_peers && notice.is_shared());
@@ -199,14 +204,15 @@ impl Ledger {
             .map(|change| self.with_neighbors(change.clone()))
     }
 
-    /// Call it before an attempt. One that fails may still reach the sink, so its problem must be cleared.
+    /// Records the start of an attempt to send `change`. The problem counts as known from now on: an attempt that
+    /// fails may still reach the sink, which must then get an all-clear.
     pub(super) fn begin(&mut self, change: &Change, now_ms: u64) {
         self.attempts_ms.push_back(now_ms);
         self.known
             .insert(change.id.clone(), (change.notice.clone(), false));
     }
 
-    /// The sink has confirmed the event, or its filter has skipped it.
+    /// Records that the sink has confirmed the event, or that its filter has skipped it.
     pub(super) fn done(&mut self, change: &Change) {
         self.changes.remove(&change.id);
         match change.is_raised {
@@ -225,7 +231,8 @@ impl Ledger {
         }
     }
 
-    /// What other nodes may rely on. That excludes the events that have failed or that a filter has skipped.
+    /// Returns the state of each shared problem by its ID, for the other nodes of the fleet. Events that have
+    /// failed or that a filter has skipped are left out, because other nodes cannot rely on them.
     pub(super) fn shared(&self) -> BTreeMap<String, Notification> {
         let describe = |id: &String| {
             let (notice, stage) = match (self.known.get(id), self.changes.get(id)) {

@@ -52,25 +52,27 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Notice {
     /// Whether the problem is an error, and not only a warning.
     pub is_error: bool,
-    /// It is not raised, but keeps an earlier alert open.
+    /// If set, no alert is sent for the problem, but an earlier alert for it is not cleared. It is set if an
+    /// operator has acknowledged the problem, or if its cause may have been repaired.
     #[serde(skip)]
     pub is_muted: bool,
-    /// It keeps no event from arriving.
+    /// Whether all events still arrive despite the problem.
     #[serde(skip)]
     pub is_harmless: bool,
-    /// See [`Problem::server`](ankusa_problems::Problem::server).
+    /// For a sink that cannot reach its server, a key made of its tenant and that server. One alert can name all
+    /// sinks with the same key.
     #[serde(skip)]
     pub server: Option<String>,
     /// The other sinks that its alert has named, by the ID of their problem.
     #[serde(default)]
     pub named: BTreeMap<String, String>,
-    /// The sink's filter has skipped it.
+    /// Whether the lifecycle sink's filter has skipped the event for this problem.
     #[serde(default)]
     pub is_skipped: bool,
     /// The number of affected hooks, or 0.
     #[serde(default)]
     pub count: u64,
-    /// See [`Problem::members`](ankusa_problems::Problem::members).
+    /// The separate faults that the problem stands for. A new one raises the problem again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub members: BTreeSet<String>,
     /// The `data` of its events.
@@ -139,7 +141,7 @@ pub type OfPeers = Vec<(bool, Option<BTreeMap<String, Notification>>)>;
 /// Asks the other nodes about the sink with this name.
 pub type AskPeers = Box<dyn Fn(Rc<Core>, String) -> LocalFuture<OfPeers>>;
 
-/// By the id of the problem.
+/// Problems, by their ID.
 pub type Notices = BTreeMap<String, Notice>;
 
 struct Subscriber {
@@ -150,7 +152,7 @@ struct Subscriber {
 /// Keeps track of what each subscribed sink has been told, and sends it the changes.
 #[derive(Default)]
 pub struct Notifier {
-    /// By the name of the sink. They outlast a reload.
+    /// The state of each subscribed sink, by its name. It is kept across a reload.
     subscribers: RefCell<BTreeMap<String, Rc<Subscriber>>>,
 }
 
@@ -337,9 +339,9 @@ fn stored(core: &Core, sink: &str) -> Notices {
         .collect()
 }
 
-/// Lets the store take keyed rows before the first notification. The first row changes the store's format, which takes
-/// several syncs. If they began only after a notification, a stop or [`WRITE_TIMEOUT`] could cut them short, and the
-/// next start would send that notification again.
+/// Upgrades the store's format, if necessary, so that it can hold the rows that record notifications. The upgrade
+/// takes several syncs. If it began only after a notification, a stop or [`WRITE_TIMEOUT`] could cut it short, and
+/// the next start would send that notification again.
 fn prepare_store(core: &Core) {
     if let Ok(home) = core.home() {
         core.host().start(TaskClass::Dispatch, async move {

@@ -32,14 +32,15 @@ pub enum NotificationStage {
 pub(super) enum Turn {
     Send,
     Wait,
-    /// The event of this node stands for it.
+    /// Send nothing, because the node with this name has already raised the problem.
     Adopt(String),
-    /// Another node clears the problem.
+    /// Send nothing, because another node will clear the problem.
     Forget,
 }
 
-/// `others` are the notifications of other nodes about the same problem, and whether each node has a lower
-/// ID. `was_raised` is set if the sink already knows `own`, perhaps with another severity.
+/// Decides what this node does with its pending event `own`. `others` are the notifications of other nodes about
+/// the same problem, each with whether that node has a lower ID. `was_raised` is set if the sink already knows the
+/// problem, perhaps with another severity.
 pub(super) fn turn(own: &Notification, was_raised: bool, others: &[(bool, &Notification)]) -> Turn {
     use NotificationStage::{Clearing, Pending, Raised, Sending};
     // A paging service matches the events of a problem by their node.

@@ -24,7 +24,8 @@ pub enum Outcome {
     Failed(String),
 }
 
-/// The outcome for each subscribed sink, or for the one named `only`. Nothing is retried or stored.
+/// Sends the test events to each subscribed sink, or to the one named `only`, and returns the outcomes by sink
+/// name. Nothing is retried or stored.
 pub async fn send(
     core: &Core,
     id: &str,

@@ -35,7 +35,7 @@ pub struct Run {
     pub last_ms: u64,
     /// The client that failed last.
     pub client: IpAddr,
-    /// It is the sum of the clients that are not reported singly.
+    /// Whether this run is the sum of the clients that are not reported singly.
     pub is_of_others: bool,
 }
 
@@ -70,9 +70,9 @@ impl Run {
 /// The failures at one address. Behind a TCP balancer, those of all senders, monitors and scanners.
 #[derive(Debug, Default)]
 struct Client {
-    /// At most one for each cause. Other failures do not end them.
+    /// The lasting runs, at most one for each cause. Failures with other causes do not end them.
     lasting: Vec<Run>,
-    /// The latest failures with a further cause. Yet another cause replaces them.
+    /// The run that is not lasting yet. A failure with a cause that has no run replaces it.
     latest: Option<Run>,
 }
 

@@ -21,13 +21,15 @@ pub const WINDOW_MS: u64 = 3_600_000;
 pub(super) const SLOT_MS: u64 = WINDOW_MS / 12;
 /// How long refusals are remembered if no accepted hook follows. A source may get one hook a day.
 pub(super) const STREAK_MS: u64 = 24 * WINDOW_MS;
-/// Fewer refusals than this beside accepted hooks are taken for stray requests.
+/// The number of refusals that is significant even if the source also accepts hooks. Fewer may be stray requests.
 const MANY: u64 = 10;
 /// This many refusals are not a single mistake.
 const SEVERAL: u64 = 3;
-/// A provider retries for longer than this. A few requests within it may be stray ones.
+/// A streak of this length is *lasting*. A provider retries for longer, so a few refusals within a shorter time may
+/// be strays.
 const LASTING_MS: u64 = 10 * 60_000;
-/// Refusals beside accepted hooks have ended after three times their longest pause, and at least after this time.
+/// If a source also accepts hooks, an incident ends after no refusal for three times its longest pause. This is the
+/// lower limit on that time.
 const QUIET_MS_MIN: u64 = 60_000;
 /// A source that has refused every hook for this long has no intermittent fault.
 const UNBROKEN_MS: u64 = 30_000;
@@ -38,14 +40,14 @@ const PATHS_MAX: usize = 128;
 pub(super) struct History {
     /// The start and the counts of each slot of the window that had a request, oldest first.
     slots: VecDeque<(u64, Counts)>,
-    /// The refusals since the last accepted or released hook.
+    /// The refusals since the last hook that was accepted, or released from quarantine.
     streak: Counts,
-    /// The time of the first of them.
+    /// When the streak began.
     streak_ms: u64,
     updated_ms: u64,
     /// How long a problem must last to be notified.
     notice_ms: u64,
-    /// By cause.
+    /// The current incident of each cause, indexed by `Cause`.
     incidents: [Incident; Cause::ALL.len()],
 }
 
@@ -57,7 +59,8 @@ struct Incident {
     last_ms: u64,
     longest_pause_ms: u64,
     reported: Option<Reported>,
-    /// Only a test hook has followed the refusals.
+    /// Whether only a test hook has been accepted since the refusals. That does not show that the provider's hooks
+    /// pass verification, so the incident stays open.
     awaits_provider: bool,
     others_verify: bool,
 }
@@ -122,7 +125,8 @@ pub struct Finding {
 }
 
 impl History {
-    /// A problem is notified when it has lasted for `notice_ms`.
+    /// Adds the requests in `delta`, and ends the incidents that an accepted hook shows to be repaired. `notice_ms`
+    /// is how long a problem must last before it is notified.
     pub(super) fn record(&mut self, now_ms: u64, delta: &Delta, notice_ms: u64) {
         self.expire(now_ms);
         self.notice_ms = notice_ms;
@@ -182,13 +186,14 @@ impl History {
             || refused >= MANY && self.updated_ms >= self.streak_ms + UNBROKEN_MS
     }
 
-    /// The refusals so far are no longer a reason for a warning.
+    /// Ends the incident of `cause`, so that its refusals so far no longer lead to a warning.
     pub(super) fn note_repair(&mut self, cause: Cause) {
         self.incidents[cause as usize] = Incident::default();
     }
 
-    /// The causes that are errors only because the source receives nothing but strays, each with the period of the
-    /// streak. A stray records no gap, so the caller must add one.
+    /// Returns the causes that are errors only because the source receives nothing but strays, each with the period
+    /// of the streak. The caller must record that period as a *gap*, in which events may have been missed, because
+    /// a stray records none itself.
     pub(super) fn failing_strays(
         &self,
         window: &Counts,
@@ -241,7 +246,7 @@ impl History {
         self.updated_ms >= self.streak_ms + LASTING_MS
     }
 
-    /// The requests that were quarantined since the last accepted hook, if they are not stray ones.
+    /// The number of requests that were quarantined since the last accepted hook, or `None` if they may be strays.
     pub(super) fn quarantining(&self, window: &Counts) -> Option<u64> {
         let (count, plausible) = (self.streak.quarantined, self.streak.quarantined_plausible);
         is_failing(count, plausible, window.accepted == 0, self.is_lasting()).then_some(count)
@@ -284,7 +289,7 @@ fn judge(
 ) -> Option<Finding> {
     let (refused, in_streak) = (window.refused(cause), streak.refused(cause));
     let (plausible, is_idle) = (streak.plausible(cause), window.accepted == 0);
-    // The hooks of a loop are accepted between its refusals.
+    // A delivery loop counts as ongoing even if hooks are accepted, because the loop itself sends them.
     let is_ongoing =
         cause == Cause::DeliveryLoop || is_failing(in_streak, plausible, is_idle, is_lasting);
     let unrepaired = refused.min(open.refused);
@@ -310,7 +315,7 @@ fn judge(
     })
 }
 
-/// Hooks for paths that no source has. A path is forgotten a window after its last request.
+/// The requests for paths that no source has. A path is forgotten an hour after its last request.
 #[derive(Debug, Default)]
 pub(super) struct UnknownPaths {
     paths: BTreeMap<String, PathRequests>,
@@ -324,8 +329,8 @@ struct PathRequests {
 }
 
 impl UnknownPaths {
-    /// If the table is full, the path with the fewest requests is dropped, so that a scan of many
-    /// paths does not displace a provider's.
+    /// Counts `requests` for `path`. If the table is full, the path with the fewest requests is dropped, so that a
+    /// scan of many paths does not displace a provider's.
     pub(super) fn record(&mut self, now_ms: u64, path: String, requests: u64) {
         let seen = self.paths.entry(path).or_default();
         seen.count += requests;
@@ -358,7 +363,7 @@ impl UnknownPaths {
     }
 }
 
-/// Whether the requests for an unknown path need an operator, beside `accepted` hooks on the node.
+/// Whether the requests for an unknown path need an operator, given that the node has accepted `accepted` hooks.
 pub(super) fn is_misdirected(requests: u64, accepted: u64) -> bool {
     requests >= MANY || outweighs(requests, accepted)
 }

@@ -45,9 +45,9 @@ pub use history::{Finding, WINDOW_MS};
 pub use silence::Silent;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The requests of one collection are at most this old.
+/// The maximum age of a request when its count is collected from a core.
 const RECENT_MS: u64 = 2 * INTERVAL.as_millis() as u64;
-/// Rows written in one round. The others follow in the next rounds.
+/// The most rows that one call of `store_times` writes, and the most that it deletes. The next call continues.
 const ROWS_MAX: usize = 256;
 
 /// The recent traffic of the node.
@@ -55,7 +55,7 @@ const ROWS_MAX: usize = 256;
 pub struct Report {
     /// The sources that refused a request.
     pub sources: Vec<SourceReport>,
-    /// Most requests first.
+    /// The requested paths that no source has, those with the most requests first.
     pub unknown_paths: Vec<UnknownPath>,
     /// The dropped requests and failed handshakes of the last hour.
     pub unserved: UnservedCounts,
@@ -102,7 +102,7 @@ pub struct TrafficMonitor {
     node_id: String,
     /// Whether the last collection found a fault that makes the node refuse hooks.
     had_fault: Cell<bool>,
-    /// Locked for a whole collection, which yields.
+    /// The recent requests of each source. The lock is held for a whole collection, during which the task yields.
     histories: Mutex<BTreeMap<SourceId, History>>,
     /// The requests of each source by minute, under the key `tenant/source`.
     pub minutes: RefCell<Minutes>,
@@ -117,7 +117,7 @@ pub struct TrafficMonitor {
 }
 
 impl TrafficMonitor {
-    /// Starts the tasks that keep the metrics and the stored times current.
+    /// Starts the tasks that update the metrics, and that store the time of each source's last hook.
     pub fn start(core: &Rc<Core>, health: &Health, node_id: String) -> Rc<TrafficMonitor> {
         let monitor = Rc::new(TrafficMonitor {
             health: health.clone(),
@@ -285,7 +285,8 @@ impl TrafficMonitor {
         report
     }
 
-    /// The refusals of a source that need an operator. Records a gap for an error that has none.
+    /// Returns the refusals of a source that need an operator. If strays alone make the source fail, it also
+    /// records a gap, because they record none themselves.
     fn judge(
         &self,
         name: &SourceId,
@@ -329,7 +330,7 @@ impl TrafficMonitor {
         })
     }
 
-    /// Adds the gap of a run that has grown since the last collections.
+    /// Records a gap for a run of failed connections, if its last failure is recent.
     fn add_connect_gap(&self, run: &FailedRun, now_ms: u64) {
         if now_ms <= run.last_ms + RECENT_MS {
             let on_wall = |at_ms: u64| (self.core.host().wall_ms() + at_ms).saturating_sub(now_ms);
@@ -454,7 +455,8 @@ impl TrafficMonitor {
         Some(u64::from_le_bytes(value.try_into().ok()?))
     }
 
-    /// Stores the times of the watched sources, and deletes those of all others.
+    /// Stores the time of the last hook of each source with `expect_every_ms`, and deletes the times of all other
+    /// sources.
     async fn store_times(&self) {
         let (Ok(home), true) = (self.core.home(), self.core.is_serving()) else {
             return;

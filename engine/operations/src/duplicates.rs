@@ -123,8 +123,9 @@ pub async fn retry_here(core: &Rc<Core>, ids: Arc<[HookId]>) -> u64 {
     counts.await.into_iter().flatten().sum::<u64>()
 }
 
-/// The dead letters of these hooks in a shard, except cancelled deliveries, mismatches, and those of sinks that are no
-/// longer configured.
+/// Returns the hook and sink of each dead letter that these hooks have in a shard. It leaves out cancelled
+/// deliveries, those of sinks that are no longer configured, and *mismatches*, which had the dedupe key of another
+/// hook but different content.
 fn dead_letters<D: Disk>(shard: &Shard<D>, ids: &[HookId]) -> Vec<(Seq, SinkNo)> {
     let state = shard.store.state();
     let slots = ids.iter().filter_map(|id| state.slot_of_id(*id));

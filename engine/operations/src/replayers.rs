@@ -28,11 +28,11 @@ use ankusa_wal::Host;
 /// The services that the replay jobs of a node use.
 #[derive(Clone)]
 pub struct JobServices {
-    /// Has the hooks that are resent.
+    /// Reads the hooks that a job resends.
     pub events: ankusa_events::Events,
-    /// Tells whose archive objects this node resends.
+    /// Determines which nodes' archive objects this node resends.
     pub membership: ankusa_fleet::Membership,
-    /// Protects the copies that a job has stored.
+    /// Backs up the copies of hooks that a job has stored.
     pub backups: ankusa_backup::Backups,
 }
 
@@ -83,7 +83,7 @@ impl Environment for JobServices {
     }
 }
 
-/// When a count stops waiting for the archive. The admin API waits 10 seconds for the core.
+/// How long a count waits for the archive. The admin API waits 10 seconds for the core.
 const ARCHIVE_WAIT_US: u64 = 9_000_000;
 
 /// The result of a dry run.
@@ -164,7 +164,8 @@ pub async fn count(
     Ok(count)
 }
 
-/// Tells whether a source is configured, without its sinks.
+/// Returns a lookup that tells whether a source is configured. It gives an empty list of sinks, because a count
+/// does not need them.
 fn source_exists(core: &Core) -> Sources {
     let sources = core.sources();
     Rc::new(move |tenant, name| sources.as_ref()?.find(tenant, name).map(|_| Vec::new()))

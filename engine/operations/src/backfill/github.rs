@@ -48,9 +48,9 @@ const PAGE_TRIES: u32 = 6;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Redelivery {
     Accepted,
-    /// For this delivery only.
+    /// GitHub has refused this delivery, and may accept others.
     Refused,
-    /// The status is 422.
+    /// GitHub has responded with 422, which can mean either throttling or a refusal.
     MaybeThrottled,
 }
 
@@ -172,7 +172,8 @@ impl<'a> GitHub<'a> {
         Ok(result)
     }
 
-    /// Returns the pause in milliseconds.
+    /// Counts a response that may have been throttled, and returns the pause before the next request in
+    /// milliseconds.
     fn count_refusal(&self, backoff: Backoff) -> u64 {
         self.refusals.set(self.refusals.get().saturating_add(1));
         backoff.delay_ms(self.refusals.get())

@@ -37,7 +37,8 @@ pub struct Backfills {
     workers: RefCell<BTreeMap<SourceId, Rc<Worker>>>,
     /// Whether the node accepts hooks. A redelivery would otherwise use up an attempt.
     is_ready: Cell<bool>,
-    /// The checks that found the node unready.
+    /// The number of checks that found the node unready. A change makes each worker run as soon as the node is
+    /// ready.
     unready_checks: Cell<u64>,
 }
 
@@ -123,7 +124,8 @@ impl Backfills {
         }
     }
 
-    /// Starts and retires workers so that they match `config`.
+    /// Starts a worker for each source with `backfill` in `config`, and stops those whose settings have changed or
+    /// are gone.
     fn configure(self: &Rc<Self>, config: &Config) {
         let Ok(home) = self.core.home() else { return };
         let mut old = self.workers.take();

@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 /// Each run examines this much of the previous run's period again, because GitHub lists a delivery
 /// only after it has ended, and because the clocks differ.
 const OVERLAP_MS: u64 = 600_000;
-/// The events that are remembered as given up.
+/// The most events that are remembered as given up.
 pub const GIVEN_UP_MAX: usize = 1000;
-/// The open events that are stored. Together with those above, they fit in one row.
+/// The most open events that are stored. Together with `GIVEN_UP_MAX` other events, they fit in one row.
 const OPEN_MAX: usize = 500;
 
 /// One attempt to deliver an event.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Delivery {
     pub id: u64,
-    /// The same for all attempts of an event.
+    /// GitHub's ID of the event, which is the same for all of its attempts.
     pub guid: String,
     pub at_ms: u64,
     pub is_redelivery: bool,
@@ -115,7 +115,8 @@ impl Events {
     }
 }
 
-/// The node's own requests for an event. They count even if GitHub never lists an attempt for them.
+/// The redeliveries that this node has requested for an event. They count even if GitHub never lists an attempt for
+/// them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Requests {
     pub count: u32,
@@ -190,7 +191,7 @@ impl Position {
         );
     }
 
-    /// Returns whether the event is newly recorded.
+    /// Records the event as given up. Returns false if it is already recorded, or if the list is full.
     pub(super) fn give_up(&mut self, event: &Event) -> bool {
         self.given_up.len() < GIVEN_UP_MAX
             && self

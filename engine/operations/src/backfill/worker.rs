@@ -23,11 +23,11 @@ use super::github::{GitHub, Redelivery, RunError};
 use super::plan::{Event, Events, Position, Requests, Step, next_step};
 
 const TICK: Duration = Duration::from_millis(250);
-/// The pages of one run. Older deliveries are left out.
+/// The most pages that one run reads. Older deliveries are left out.
 const PAGES_MAX: usize = 2000;
 /// The longest delay after a failed run.
 const RETRY_MS_MAX: u64 = 60_000;
-/// The failed events that a report lists.
+/// The most failed events that a report lists.
 const LISTED_MAX: usize = 100;
 /// How long a period that was left out is reported.
 const GAP_SHOWN_MS: u64 = 86_400_000;
@@ -75,14 +75,15 @@ pub struct Worker {
     pub position: RefCell<Position>,
     /// The end of a pause that GitHub asked for, on the monotonic clock.
     pub paused_until_us: Cell<u64>,
-    /// Set when the source's settings have changed.
+    /// Set when the source's settings have changed or were removed. The worker's task then ends.
     pub(super) is_retired: Cell<bool>,
     /// The redeliveries that this worker has requested, by the GUID of the event.
     requests: RefCell<HashMap<String, Requests>>,
 }
 
 impl Worker {
-    /// `stored` is the source's row.
+    /// Creates a worker that continues from `stored`, the source's `Position` as JSON. The position is ignored if
+    /// it belongs to another webhook.
     pub(super) fn new(
         name: SourceId,
         config: Arc<BackfillConfig>,

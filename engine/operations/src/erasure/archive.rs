@@ -35,9 +35,10 @@ const RETRY: Backoff = Backoff {
     first_ms: 1000,
     max_ms: 600_000,
 };
-/// The limit on the rows of one hour that a pass completes.
+/// The most rows that one *pass* handles. A pass removes the erased hooks from the objects of one hour.
 const ROWS_MAX: usize = 4096;
-/// Longer than a write to a bucket can take with its retries, and within the deadline of an erasure.
+/// The time from a pass to its recheck. It is longer than a write to a bucket can take with its retries, and within
+/// the deadline of an erasure.
 const RECHECK_DELAY_MS: u64 = 300_000;
 const RECHECK_NUMBER_MAX: u64 = u32::MAX as u64;
 
@@ -62,7 +63,8 @@ fn decode<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
 }
 
 impl Row {
-    /// `None` for the other rows of the table, whose keys are shorter.
+    /// Decodes a row of the table `ERASURES`. Returns `None` for the rows that track the WAL, whose keys are
+    /// shorter.
     fn read((key, value): (&[u8], &[u8])) -> Option<Row> {
         let ([hour, erased_ms, number], [first_ms, last_ms]) = (decode(key)?, decode(value)?);
         Some(Row {
@@ -74,7 +76,8 @@ impl Row {
         })
     }
 
-    /// A clock that is set back does not delay a recheck.
+    /// Whether the row should be handled now. Only a recheck waits. The time difference is absolute, so that a
+    /// clock that is set back does not postpone it indefinitely.
     fn is_due(&self, wall_ms: u64) -> bool {
         !self.is_recheck || wall_ms.abs_diff(self.erased_ms) >= RECHECK_DELAY_MS
     }
@@ -123,7 +126,7 @@ pub(super) fn delay(erasures: &Erasures) -> String {
     }
 }
 
-/// The due rows of the first hour from `from` on that has any.
+/// Returns the due rows of the earliest hour that has any, starting at the hour `from`.
 fn next_rows(home: &Shard<NodeDisk>, from: u64, wall_ms: u64) -> Vec<Row> {
     let (state, start) = (home.store.state(), from.to_be_bytes());
     let mut rows = state
@@ -139,7 +142,8 @@ fn next_rows(home: &Shard<NodeDisk>, from: u64, wall_ms: u64) -> Vec<Row> {
 }
 
 pub(super) async fn run(core: Rc<Core>, erasures: Erasures, home: Rc<Shard<NodeDisk>>) {
-    // By hour: the failures in a row, and the time of the next try. One such hour does not delay the others.
+    // For each hour that has failed: the number of failures in a row, and the time of the next try. A failing hour
+    // does not delay the others.
     let mut failed = BTreeMap::<u64, (u32, u64)>::new();
     let now_ms = || core.host().mono_us() / 1000;
     while !core.is_stopping() {
@@ -187,7 +191,8 @@ pub(super) async fn run(core: Rc<Core>, erasures: Erasures, home: Rc<Shard<NodeD
     }
 }
 
-/// Deletes the rows of a pass, and adds their recheck unless the pass was one and has changed nothing.
+/// Returns a batch that deletes the rows of a pass, and adds a recheck for each. A row that is itself a recheck
+/// gets another one only if the pass has changed an object.
 fn completion(core: &Core, hour: u64, rows: Vec<Row>, has_changed: bool) -> Batch {
     let mut batch = Batch::default();
     for row in rows {

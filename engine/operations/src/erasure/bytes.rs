@@ -35,14 +35,15 @@ use ankusa_wal::{HookId, Host, TaskClass, planted};
 
 use crate::erasure::Erasures;
 
-/// The part of the deadline that is for the WAL.
+/// The part of an erasure's deadline that is allowed for rewriting the WAL.
 const WAL_MS: u64 = 600_000;
-/// The time by which a pass that waits for further erasures is planned to end.
+/// If a pass waits for further erasures, it is planned to end at most this long after the oldest erasure.
 const PLANNED_MS: u64 = 480_000;
-/// One command erases in many requests. A pass waits for a gap between them, but only for a limited time.
+/// One command erases in many requests. A pass waits until none has arrived for `COMMAND_GAP_MS`, but for at most
+/// `COMMAND_MS_MAX`.
 const COMMAND_GAP_MS: u64 = 500;
 const COMMAND_MS_MAX: u64 = 60_000;
-/// The rate of relocation.
+/// The rate at which a pass is expected to copy live hooks, for estimating its duration.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,15 +54,17 @@ const RETRY: Backoff = Backoff {
 };
 /// The limit on the rows that one step changes.
 const ROWS_MAX: usize = 4096;
-/// The key of the row with a checksum of all IDs that the other rows cover, or have covered.
+/// The key of the row with a checksum of all erased IDs whose removal has been requested. If the checksum differs
+/// from that of the known IDs, the removal is requested again.
 const LIST_KEY: &[u8] = b"list";
 
-/// The time of an erasure in the upper half, and a random number.
+/// The key of an erasure's row: its time in milliseconds in the upper half, and a random number in the lower half.
 type Key = u128;
 
-/// Where the backups and the log were when the WAL had lost the bytes.
+/// How far the backups and the intake log had advanced after an erasure's pass. Their data up to that point may
+/// still contain the erased bytes.
 struct Positions {
-    /// The runs that each backup store had begun.
+    /// For each backup store, the number of backup runs that it had begun.
     backup_runs: Vec<u64>,
     log_head: u64,
 }
@@ -121,7 +124,7 @@ fn process_mark(home: &Shard<NodeDisk>) -> [u8; 8] {
     home.report.next_seq.0.to_le_bytes()
 }
 
-/// The oldest erasures whose row has a selected value.
+/// Returns the keys of the oldest erasures for whose row value `selects` returns true, at most `ROWS_MAX` of them.
 fn pending(home: &Shard<NodeDisk>, selects: impl Fn(&[u8]) -> bool) -> Vec<Key> {
     let state = home.store.state();
     let rows = state
@@ -270,7 +273,8 @@ async fn overwrite_shards(
     ids: Arc<[HookId]>,
     is_resumed: bool,
 ) {
-    // A batch that was split by a release or a replay has also been stored whole.
+    // A batch of events that was split after it was stored, by a release from quarantine or a replay, is in the WAL
+    // both whole and as elements. The bytes of both must go.
     let is_erased = |id: HookId| {
         is_resumed || element_id::covers(&ids, id) || element_id::has_element_of(&ids, id)
     };
@@ -367,7 +371,7 @@ impl Positions {
         }
     }
 
-    /// What still has data from before these positions.
+    /// Says which backup store or log still has data from before these positions, or returns `None` if none has.
     fn kept_by(&self, backups: &Backups) -> Option<String> {
         for (store, begun) in backups.stores().zip(&self.backup_runs) {
             if store.is_on() && store.shared.oldest_run.load(Ordering::SeqCst) <= *begun {

@@ -6,7 +6,9 @@ use ankusa_runtime::states::PeerState;
 
 use crate::erasure::Erasures;
 
-/// Soft delete is a default of both clouds, and the node's role may not read the setting.
+/// Describes the features of a bucket that can keep a deleted object. `key` is the store's configuration key. Soft
+/// delete is always named for Google Cloud Storage and Azure, because it is their default and the node may lack the
+/// permission to read the setting.
 fn kept_by_store(store: &dyn BackupStore, key: &str) -> impl Iterator<Item = String> + use<> {
     let url = store.describe();
     let may_soft_delete = url.starts_with("gs://") || url.starts_with("az://");

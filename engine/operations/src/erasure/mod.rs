@@ -30,7 +30,7 @@ pub struct Erasures {
 
 #[derive(Default)]
 struct Progress {
-    /// Each erasure that has not yet requested the removal of its bytes holds a clone.
+    /// Counts the running erasures. Each holds a clone until it has requested the removal of its bytes.
     running: Arc<()>,
     /// What last delayed the removal of erased bytes.
     delay: std::sync::Mutex<Option<String>>,
@@ -63,7 +63,8 @@ pub enum Incomplete {
     Local(#[from] EraseError),
 }
 
-/// Erases the sorted `ids` on this node. They are recorded first, so that no rescue stores a new copy.
+/// Erases the sorted `ids` on this node. They are first recorded in the backup store, so that a *rescue*, which
+/// copies the hooks of an absent node, does not store them again.
 pub async fn erase(
     core: &Rc<Core>,
     erasures: &Erasures,

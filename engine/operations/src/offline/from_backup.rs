@@ -15,7 +15,8 @@ use super::error::RecoverError;
 
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Returns the seqs of the recovered hooks. `damaged` are the sorted seqs of the unreadable live hooks.
+/// Stores the hooks of the backup that the shard lacks, and returns their sequence numbers. `damaged` has the
+/// sorted sequence numbers of the hooks that the shard lists but cannot read.
 pub(super) async fn apply<D: Disk>(
     hooks: &mut BackupHooks,
     target: &ShardRecovery<D>,
@@ -32,7 +33,8 @@ pub(super) async fn apply<D: Disk>(
         }
         let seq = Seq(record.seq);
         recovered.insert(seq);
-        // IMPORTANT: a replay would deliver a quarantined hook, unless it only rewrites a live one.
+        // IMPORTANT: a quarantined hook must go back into quarantine, because applying its record would deliver it.
+        // A hook in `damaged` is the exception, since its record only replaces the unreadable bytes.
         if let Some(entry) = hook
             .quarantine
             .filter(|_| damaged.binary_search(&seq).is_err())

@@ -21,7 +21,8 @@ use serde_json::Value;
 
 pub(super) struct PossibleLoss<'a> {
     dir: &'a Path,
-    /// The file before this run, if the run may still turn out to lose nothing.
+    /// The recorded periods from before this run, which `settle` writes back. `None` if there is nothing to
+    /// withdraw, or if the period must stay.
     previous: Option<LostPeriods>,
 }
 

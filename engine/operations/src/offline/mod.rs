@@ -1,9 +1,8 @@
 //! `ankusa recover`: runs the steps of startup recovery on a stopped store, on one core.
 //!
-//! A store that is in use is refused, with the pid of the node. A shard with damaged acknowledged frames is
-//! repaired first ([`heal`]), and then gets its hooks from the newest backup and the whole log.
-//! A dry run only reads the store.
-//! Apart from the work on that core, the functions block.
+//! A store that is in use is refused, with the pid of the node. A shard whose WAL has damage in acknowledged data
+//! is repaired first ([`heal`]), and then gets its hooks from the newest backup and the whole intake log. A dry run
+//! only reads the store. Apart from the work on that core, the functions block.
 
 pub(crate) mod error;
 mod from_backup;
@@ -58,7 +57,8 @@ pub use error::RecoverError;
 /// Timeout for flushing the last log lines.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Republishing gives up if the log confirms nothing for the duration of this many attempts.
+/// The recovery writes stored hooks to the intake log if the log lacks them. It gives up if the log confirms
+/// nothing for as long as this many attempts can take.
 const ATTEMPTS: u32 = 5;
 
 /// The arguments of `ankusa recover`.
@@ -316,7 +316,8 @@ async fn dry(
     })
 }
 
-/// Reads a shard without changing it. Returns its state and the first seq that it would assign when opened.
+/// Reads a shard without changing it. Returns its state and the first sequence number that it would assign when
+/// opened.
 async fn read_shard(
     config: &Config,
     host: &Rc<dyn Host>,
@@ -392,7 +393,8 @@ async fn recover_store(
     }
     let mut options = request_options(config, intake, request, facts.shards);
     if !healing.is_empty() {
-        // The damaged hooks may be anywhere below the stored offset. Records that are present are skipped.
+        // The damaged hooks may be anywhere before the log position that the store has reached. Records that the
+        // store already has are skipped.
         options.start = Start::Earliest;
     }
     healing.extend(Healing::of(&keeper.facts()));
@@ -541,7 +543,8 @@ async fn survey(host: &dyn Host, config: &Arc<Config>) -> Result<Survey, Recover
     Ok(prefix.survey(host, config).await)
 }
 
-/// Lets a superseded store serve again, now that it has replayed the whole log.
+/// Lets a *superseded* store, one whose node ID another store has taken, serve again now that it has replayed the
+/// whole log. It does so by raising the store's incarnation number.
 async fn resume(keeper: &HomeKeeper, survey: &Survey) -> Result<(), RecoverError> {
     let Some(incarnation) = survey.incarnation_to_resume(&keeper.facts()) else {
         return Ok(());

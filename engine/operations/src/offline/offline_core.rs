@@ -62,7 +62,8 @@ impl OfflineCore {
         let head = log.bounds(partition).await.map_err(why)?.head;
         let publisher = adapter.publisher(0, partition, &intake.node_id).await;
         let node_log = NodeLog::new(settings, 1);
-        // Another node with this id may be writing, so only the replay advances the offsets.
+        // Another node with this id may be writing, so only the replay may advance the log position that each shard
+        // stores as applied.
         node_log.overlap.limit_offset(Some(0));
         node_log.note_head(head, node_log.ask_head());
         let keys = config.dedupe.max_keys as usize;

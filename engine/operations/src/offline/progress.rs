@@ -34,7 +34,8 @@ pub(super) fn progress_printer(topic: Topic) -> Box<dyn Fn(&Progress)> {
             head,
             counts,
         } => {
-            // A rehearsal also reads what the running node has appended since the start.
+            // `read_below` can pass `head` if a running node has appended records since the start, as during a
+            // rehearsal.
             let head = head.max(read_below);
             let is_due = printed_at
                 .get()

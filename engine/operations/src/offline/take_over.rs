@@ -22,8 +22,8 @@ use super::from_backup;
 /// The limit on the attempts of one command.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Repeats `attempt` if the other node has trimmed the intake log during it. That node deletes only what a newer backup
-/// has, so the next attempt copies that backup and continues from there.
+/// Repeats `attempt` if the other node has deleted records of the intake log that it needed. That node deletes only
+/// what a newer backup has, so the next attempt copies that backup and continues from there.
 pub(super) fn repeat_while_overtaken<T>(
     mut attempt: impl FnMut() -> Result<T, RecoverError>,
 ) -> Result<T, RecoverError> {
@@ -52,7 +52,8 @@ pub(super) async fn copy_backup<D: Disk>(
     target: impl Fn(usize) -> ShardRecovery<D>,
 ) -> Result<(), RecoverError> {
     let log = facts.intake_log.clone().unwrap_or_default();
-    // A node that still runs can take another backup between two shards.
+    // Each shard has its own log position, because a node that still runs can take another backup between two
+    // shards.
     let mut positions = Vec::new();
     for shard in 0..u16::MAX {
         let hooks = BackupHooks::open(config, facts, ShardId(shard));

@@ -1,12 +1,12 @@
 //! Reloads the configuration of a running node, completely or not at all.
 //!
-//! The main thread reads and validates the file ([`read`]). Every core then builds its new state next to the
-//! old one ([`prepare`]), and switches to it only after all cores have succeeded. An invalid file
-//! or a failure on any core changes nothing. Keys that need a restart keep their old values and are reported.
+//! The main thread reads and validates the file ([`read`]). Every core then builds its new state next to the old
+//! one ([`prepare`]), and switches to it only after all cores have succeeded. An invalid file or a failure on any
+//! core changes nothing. Keys that need a restart keep their old values and are reported.
 //!
-//! Requests and deliveries in flight finish with the old configuration. Other rows of removed sinks become dead
-//! letters when they are next scheduled. A pause set through the admin API stays until the sink's `paused`
-//! setting changes in the file.
+//! Requests and deliveries in flight finish with the old configuration. The other deliveries to a removed sink
+//! become dead letters when they are next scheduled. A pause set through the admin API stays until the sink's
+//! `paused` setting changes in the file.
 
 pub mod data_dir;
 mod replacement;
@@ -157,7 +157,8 @@ fn next(current: &Config, mut loaded: Loaded, body_bytes_held_max: u64) -> Next 
     }
 }
 
-/// The S3 keys of a store that moves to another bucket or service wait for the restart that moves it.
+/// Moves the changed keys of a store from `diff.live` to `diff.restart` if the store moves to another bucket or
+/// service. The old bucket stays in use until the restart, and needs its old credentials.
 fn defer_credentials_of_moved_stores(diff: &mut Diff) {
     for store in ["backup.store.", "backup.secondary.", "archive.store."] {
         let has_moved = diff.restart.iter().any(|key| {

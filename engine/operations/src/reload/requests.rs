@@ -73,7 +73,7 @@ pub enum ReloadError {
 /// What the sender of a request receives.
 pub type Outcome = Result<Report, ReloadError>;
 
-/// The requests of one node. `None` while it does not serve.
+/// The queue of a node's reload requests. It holds `None` while the node does not serve.
 #[derive(Clone, Default)]
 pub struct Requests(Arc<Mutex<Option<Vec<SyncSender<Outcome>>>>>);
 
@@ -102,7 +102,7 @@ impl Requests {
         *lock(&self.0) = None;
     }
 
-    /// The requests that the next reload answers.
+    /// Removes and returns the queued requests, which the next reload must answer.
     pub fn take(&self) -> Vec<SyncSender<Outcome>> {
         lock(&self.0)
             .as_mut()

@@ -108,7 +108,8 @@ pub fn request(pid: u32, file: Option<&Path>) -> io::Result<Outcome> {
     }
 }
 
-/// Containers can share a network namespace and have equal process ids, so the name has both.
+/// Returns the address of the socket of the process `pid`. The name also has the PID namespace, because containers
+/// can share a network namespace and have equal process ids.
 fn address(pid: u32) -> io::Result<SocketAddr> {
     let namespace = std::fs::metadata("/proc/self/ns/pid").map_or(0, |link| link.ino());
     SocketAddr::from_abstract_name(format!("ankusa/reload/{namespace}/{pid}"))

@@ -29,7 +29,7 @@ pub struct Trial {
 /// The running trials, by the configuration key of their store, such as `backup.store`.
 pub type Trials = BTreeMap<&'static str, Trial>;
 
-/// Starts a trial for each store whose credentials have changed, and gives `new` the old ones.
+/// Starts a trial for each store whose credentials have changed, and puts the old credentials back into `new`.
 pub fn start(system: &System, old: &Config, new: &mut Config) -> Trials {
     let mut trials = Trials::new();
     for key in STORE_KEYS {
@@ -84,7 +84,8 @@ impl Trial {
     }
 }
 
-/// Makes the kinds of requests that the node needs, within the prefixes that a policy must allow.
+/// Tests the new credentials of the store `key`. It makes the kinds of requests that the node needs, within the
+/// prefixes that the store's access policy must allow.
 fn probe(key: &'static str, old: &Config, new: &Config) -> io::Result<()> {
     let store = new.open_store(key, Traffic::Background)?;
     let in_use = old.open_store(key, Traffic::Background).ok();

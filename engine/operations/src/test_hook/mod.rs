@@ -61,7 +61,7 @@ pub struct Prepared {
     pub request: Vec<u8>,
     /// The length of the body at the end of `request`.
     pub body_bytes: usize,
-    /// For a batch, that of the first element.
+    /// The dedupe key that the node will extract. For a batch, it is the key of the first element.
     pub dedupe_key: Option<DedupeKey>,
 }
 
@@ -162,7 +162,7 @@ pub fn prepare(
             true => (&[], &types[..]),
             false => (&types[..], &[]),
         };
-    // A preset describes a whole body, and not an element.
+    // The sample of a provider's preset is a whole body, so it cannot serve as an element of a batch.
     let sample = providers::about(&source.as_written().sender, "body").filter(|_| split.is_none());
     let mut draft = compose(
         source,
@@ -284,7 +284,7 @@ fn default_event(sample: Option<&str>, event_id: &str, now: jiff::Timestamp) -> 
     event
 }
 
-/// The unsigned request. A body from the user is changed only for `--key` and `--type`.
+/// Builds the unsigned request. A body from the user is changed only for `--key` and `--type`.
 fn compose(
     source: &SourceConfig,
     args: &Options,

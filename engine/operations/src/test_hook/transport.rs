@@ -28,7 +28,7 @@ pub fn local_address(ip: IpAddr, port: u16) -> SocketAddr {
     SocketAddr::new(ip, port)
 }
 
-/// Returns the status and body of the response.
+/// Sends `request` to the ingest port at `to`, and returns the status and body of the response.
 pub(super) fn send(config: &Config, to: SocketAddr, request: &[u8]) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -49,7 +49,8 @@ pub(super) fn send(config: &Config, to: SocketAddr, request: &[u8]) -> io::Resul
     }
 }
 
-/// A request after which the server closes the connection. Its parts must be valid.
+/// Encodes an HTTP/1.1 request with `connection: close`. The caller must have validated the method, target and
+/// headers.
 pub fn encode(
     method: &str,
     target: &str,

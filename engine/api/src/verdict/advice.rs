@@ -103,7 +103,7 @@ pub(super) fn own_step(cause: Cause) -> Option<&'static str> {
     })
 }
 
-/// What happened, as clauses.
+/// Describes what happened for each of the causes, in clauses that are separated by semicolons.
 pub fn explain_all(causes: &[Cause]) -> String {
     Vec::from_iter(causes.iter().map(|cause| explain(*cause))).join("; ")
 }

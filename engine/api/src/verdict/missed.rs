@@ -33,9 +33,9 @@ pub struct Rule {
     pub names: SourceId,
     /// What is known about the provider: how long it waits for a response, and how long it retries.
     pub facts: Facts,
-    /// How far back the source's backfill reaches, or 0.
+    /// How far back the source's backfill reaches, or 0 if it has none.
     pub backfill_ms: u64,
-    /// The node's gaps before this time do not affect the source.
+    /// When the source was created, in milliseconds since 1970. The node's gaps before this time do not affect it.
     pub created_ms: u64,
     /// What an operator has dealt with.
     pub settled: Vec<Cover>,
@@ -68,7 +68,8 @@ impl Resend {
 }
 
 impl Rule {
-    /// The gaps of the source, apart from silences, which only all nodes together can judge.
+    /// Returns the gaps of the source, each with its outage and with how its events arrive. Silences, the periods
+    /// without any hook, are left out, because they can only be judged for all nodes together.
     pub fn judge(&self, record: &Record) -> Vec<Judged> {
         let of_node = record
             .of_node()
@@ -180,7 +181,7 @@ pub(super) fn is_open(gap: Range<u64>, period: &Range<u64>, settled: &[Range<u64
 }
 
 impl MissedEvents {
-    /// The start of a sentence about it.
+    /// Returns the subject of a sentence about these events: `Source NAME`, or `The node`.
     pub fn subject(&self) -> String {
         match self.source == UNNAMED.source {
             true => "The node".into(),
@@ -191,7 +192,8 @@ impl MissedEvents {
         }
     }
 
-    /// The node cannot tell whether the retries of a refused request are refused too.
+    /// Whether the cause of the gaps may still be present. That is assumed for any refusal, because the node cannot
+    /// tell whether the provider's retries are refused too.
     pub(super) fn may_continue(&self) -> bool {
         self.continues || self.causes.iter().any(|cause| cause.is_refusal())
     }
@@ -241,8 +243,9 @@ pub(super) fn describe(names: &SourceId, gaps: &[Gap], resend: Resend) -> Missed
     }
 }
 
-/// Merges the gaps into one entry for each cause. Each silence keeps an entry of its own, without a stamp: it is
-/// derived from several nodes, and a stamp numbers the gaps of only one.
+/// Merges the gaps into one entry for each cause, with the highest of their *stamps*. A stamp orders the gaps of
+/// one node by when they last grew. Each silence keeps an entry of its own, without a stamp, because it is derived
+/// from several nodes.
 fn listed(gaps: &[Gap]) -> Vec<ListedGaps> {
     let mut all = Vec::<ListedGaps>::new();
     for gap in gaps {
@@ -281,7 +284,7 @@ pub fn keep_most_serious(all: &mut Vec<MissedEvents>) {
     all.truncate(SOURCES_MAX);
 }
 
-/// Adds the list of another node.
+/// Merges `others`, the list of another node, into `all`, with one entry for each source.
 pub fn merge(all: &mut Vec<MissedEvents>, others: Vec<MissedEvents>) {
     for other in others {
         let Some(own) = all.iter_mut().find(|own| own.name == other.name) else {

@@ -38,7 +38,7 @@ pub enum Coverage {
     Partial,
 }
 
-/// Why a report may give no all-clear, with the best verdicts that it allows.
+/// A reason why a report cannot confirm that everything has arrived, with the best verdicts that it allows.
 struct Reason {
     text: String,
     plain: Verdict,
@@ -146,7 +146,8 @@ impl Report {
         self.since..self.before.unwrap_or(u64::MAX).min(self.until + 1)
     }
 
-    /// Whether there are gaps with such a cause, and all are settled. The counts of their requests then fail nothing.
+    /// Whether there are gaps with a cause that `is_wanted` accepts, and an operator has settled all of them. The
+    /// counts of their requests then do not fail the verdict.
     fn has_settled(&self, is_wanted: impl Fn(Cause) -> bool) -> bool {
         let has = |list: &[MissedEvents]| {
             list.iter()
@@ -161,7 +162,8 @@ impl Report {
         self.strict_verdict == Some(Delivered)
     }
 
-    /// Includes older hooks, and leaves out later hooks and stray requests if the nodes have told them apart.
+    /// Returns the unfinished hooks that count for the strict verdict. It adds older hooks to `of_period`, and
+    /// leaves out later hooks and stray requests if the nodes have told them apart.
     fn unfinished_for_strict(&self, of_period: Unfinished) -> Unfinished {
         let counted = Unfinished {
             delayed: of_period.delayed.saturating_add(self.older.waiting),
@@ -180,7 +182,8 @@ impl Report {
         }
     }
 
-    /// A quarantined request that an operator has deleted was never accepted, and is left out.
+    /// Returns the verdict and the sentence for the hooks that were not delivered, or `None` if there are none. A
+    /// quarantined request that an operator has deleted was never accepted, and is left out.
     fn undelivered(
         &self,
         coverage: Coverage,
@@ -216,7 +219,7 @@ impl Report {
         list("Not delivered", &counts)
     }
 
-    /// The hooks that the counts may lack.
+    /// Returns a reason if hooks may be lost, or missing from the counts.
     fn uncounted(&self, coverage: Coverage) -> Option<Reason> {
         if ankusa_wal::planted!(VerdictTrustsCounts) {
             return None;
@@ -240,7 +243,8 @@ impl Report {
         Some(Reason::of_both(verdict, text))
     }
 
-    /// Anyone can send a request that is refused, so the plain verdict counts refusals only if nothing else has arrived.
+    /// Returns a reason if requests were refused and nothing else has arrived. The plain verdict counts refusals
+    /// only in that case, because anyone can send a request that is refused.
     fn nothing_accepted(&self) -> Option<Reason> {
         let requests = &self.requests;
         let has_refused =
@@ -277,7 +281,8 @@ impl Report {
             || coverage != Coverage::Whole && has_silence
     }
 
-    /// The events that a provider has sent and no node has stored.
+    /// Returns a reason if a provider may have sent events that no node has stored. It limits only the strict
+    /// verdict.
     fn not_received(&self, coverage: Coverage) -> Option<Reason> {
         let of_gaps = worst(self.missed.iter().map(|missed| missed.resend.verdict()));
         let is_refusing = self.findings.iter().any(|found| found.fails_strict)

@@ -24,9 +24,9 @@ pub struct Silences {
 /// What all nodes know about one source.
 #[derive(Default)]
 struct Activity {
-    /// When a node has received its hooks.
+    /// The periods in which some node received hooks of the source.
     receiving: Vec<Range<u64>>,
-    /// Also the gaps that explain a silence.
+    /// The periods in `receiving`, and also the gaps with other causes, which explain a silence.
     active: Vec<Range<u64>>,
 }
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 /// How long a core may take to report its counts.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// Further sinks or sources are summed up in one warning.
+/// The limit on the sinks or sources that get a warning of their own. The others are summed up in one warning.
 pub const WARNINGS_MAX: usize = 20;
 
 /// The unfinished deliveries of one sink.
@@ -51,7 +51,7 @@ impl Backlog {
         self.sink.as_bytes() == NO_SOURCE
     }
 
-    /// Whether the file has the sink, or `None` if it does not have the source.
+    /// Whether the configuration file has the sink, or `None` if it does not have the source.
     pub fn is_in_file(&self, config: &Config) -> Option<bool> {
         let source = config.source(&self.tenant, &self.source)?;
         (!source.is_managed()).then(|| self.has_no_sink() || source.sink(&self.sink).is_some())
@@ -66,7 +66,7 @@ impl Backlog {
     /// Whether the hooks can be delivered under their stored names.
     pub fn is_configured(&self, config: &Config) -> bool {
         let source = config.source(&self.tenant, &self.source);
-        // The sinks of a locked source are unknown, and their hooks wait.
+        // A source is locked if its stored settings cannot be decrypted. Its sinks are unknown, and their hooks wait.
         config
             .managed
             .is_locked(self.tenant.as_bytes(), self.source.as_bytes())

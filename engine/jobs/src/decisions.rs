@@ -63,8 +63,8 @@ fn is_decided_by(config: &Config, envelope: &[u8], sink: &SinkName) -> bool {
     })
 }
 
-/// The sinks whose `decisions` select a hook that has no mark. Release 0.7.0 archived decisions without their mark, and
-/// like every decision they have no dedupe key.
+/// Returns the names of the sinks whose `decisions` select a hook that is not marked as a decision. Release 0.7.0
+/// archived decisions without that mark. Like every decision, such a hook has no dedupe key.
 async fn deciders_by_rule(
     host: &dyn Host,
     config: &Config,

@@ -21,7 +21,7 @@ use serde_json::json;
 const REPORTED_MS: u64 = 24 * 3_600_000;
 const CLEANING_INTERVAL_MS: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The report needs a mismatch for as long as it has the counts of its hour.
+/// How long a `Cause::Mismatched` row is kept. The report needs it for as long as it has the counts of its hour.
 const MISMATCH_KEPT_MS: u64 = 91 * 24 * 3_600_000;
 /// Rows that are deleted in one round.
 const ROWS_MAX: usize = 256;
@@ -44,7 +44,7 @@ pub enum Cause {
 pub struct Dropped {
     /// How many were dropped.
     pub hooks: u64,
-    /// The period in which the hooks were received.
+    /// The start of the period in which the hooks were received.
     pub from_ms: u64,
     /// The end of the period that begins at `from_ms`.
     pub until_ms: u64,
@@ -133,7 +133,7 @@ pub fn kept_by(core: &Core) -> Vec<(Cause, Dropped)> {
     all
 }
 
-/// Deletes the old rows of a core. A later round repeats a failed write.
+/// Deletes the expired rows of a core once a minute, until the core stops. The next round repeats a failed write.
 pub async fn maintain(core: Rc<Core>) {
     let mut cleaned_ms = core.host().steady_ms();
     while !core.is_stopping() {

@@ -6,6 +6,9 @@
 //!
 //! Invariants: the old delivery is discarded only after the copy is durable, because a fence rolls back a
 //! hook but not the end of a delivery. A hook gets only one copy, however often it is resent.
+//!
+//! A *group* is the records that a shard writes together. A *fence* is the shard's reaction to a failed write. The
+//! *mark* of a copy is the `Resequenced` record that links the old seq to the new one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
@@ -69,8 +72,9 @@ impl Reviver {
         Reviver::new(core.shared_host(), sources).with_filters(move || current.config())
     }
 
-    /// The sinks that skip a hook, and whether its copy is archived for them. The original may have
-    /// been recovered while the archive was disabled. Renews the hook's mark.
+    /// Applies the source's filters, and updates the filter result in the hook's envelope. Returns the sinks that skip
+    /// the hook, and whether its copy must be archived. The original may have been recovered while the archive was
+    /// disabled.
     async fn skipped(&self, hook: &mut Vec<u8>) -> (Vec<Box<[u8]>>, bool) {
         let Some(config) = self.config.as_ref().map(|config| config()) else {
             return (Vec::new(), false);
@@ -143,7 +147,7 @@ pub async fn all(core: &Rc<Core>, is_selected: impl Fn(&SinkName) -> bool) {
             .filter(is_wanted)
             .map(|n| n.sink)
             .collect();
-        // Dispatch first turns them into dead letters.
+        // Wait until the dispatcher has turned the waiting deliveries into dead letters.
         while sinks
             .iter()
             .any(|sink| state().sink_counts(*sink).waiting > 0)

@@ -30,11 +30,12 @@ const STEP_ROWS: u64 = 256;
 /// The [`Replayer`] that sends the dead letters of one shard to their own sinks again.
 pub struct DeadLetters<D: Disk> {
     shard: Handles<D>,
-    /// Without it, hooks whose source was unknown are skipped.
+    /// Resends the hooks that were recovered without their source. If it is `None`, they are skipped.
     reviver: Option<Reviver>,
-    /// Without it, a batch that is stored whole is not split, and decisions are not recognized.
+    /// The core and the shard of the job. If it is `None`, whole batches are not split and decisions are not
+    /// recognized.
     pub site: Option<Site>,
-    /// The number of steps, which is the cursor.
+    /// The number of steps so far. It is returned as the cursor, so that the job's task sees progress.
     steps: Cell<u64>,
     walk: Cell<Walk>,
 }

@@ -35,10 +35,11 @@ pub(super) fn is_held_back(state: &State, seq: Seq, sink: SinkNo) -> bool {
     matches!(row, Some(RowState::Failed { reason, .. }) if reason == DEAD_REASON)
 }
 
-/// Whether a dead letter must stay one, because a filter has held it back and is now false for it.
+/// Whether a dead letter must stay one, because a filter has held it back and still rejects it.
 ///
-/// The attempt decides that for a hook with a mark. A hook has none if the filter has first failed after the hook was
-/// stored, as in a recovery. Once its delivery is due again, nothing shows that the filter had failed.
+/// Returns false for a hook with a mark, because its next attempt applies the filter. A hook has no mark if the filter
+/// first failed after the hook was stored, as in a recovery. Its filter must be applied here, because nothing shows the
+/// failure once the delivery is due again.
 pub(super) async fn stays_held_back<D: Disk>(
     core: &Core,
     shard: &Shard<D>,

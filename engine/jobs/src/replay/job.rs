@@ -6,6 +6,9 @@
 //!
 //! A job that selects dead letters only by tenant, source and sink fits in its [`Part`] and has no rows, so it does not
 //! change the store format. Any other job has [`Filter::Nothing`] there, and its [`Selection`] in a row.
+//!
+//! A [`Part`] is one shard's share of a job, and is stored in that shard's counters. A *decision* is a request whose
+//! provider acts on the answer, so a job can leave it out.
 
 use std::error::Error;
 use std::rc::Rc;
@@ -25,21 +28,22 @@ pub use super::selection::{
     Kind, OUTCOMES, STATES, Selection, is_sink_name, parse_field, sink_name, time_ms,
 };
 
-/// A selection with `field` is stored inside this member. Release 0.4.0 then cannot run the job; it would
-/// otherwise ignore the filter and resend every hook.
+/// Wraps a stored selection with `field`, so that release 0.4.0 cannot run the job. That release would ignore the
+/// filter and resend every hook.
 const WITH_FIELD: &str = "with_field";
-/// The same for a period of delivery, and release 0.5.0.
+/// Wraps a selection with `delivered_since` or `delivered_until`, so that release 0.5.0 cannot run the job without that
+/// filter.
 const WITH_DELIVERY: &str = "with_delivery";
-/// The same for `skip_decisions`, and release 0.7.0.
+/// Wraps a selection with `skip_decisions`, so that release 0.7.0 cannot run the job without that filter.
 const WITHOUT_DECISIONS: &str = "without_decisions";
-/// The same for `text`, and release 0.12.0.
+/// Wraps a selection with `text`, so that release 0.12.0 cannot run the job without that filter.
 const WITH_TEXT: &str = "with_text";
 
 /// The input of one step of a job.
 pub struct Page {
     /// The kind and the filters of the job.
     pub selection: Rc<Selection>,
-    /// Hooks that arrived later are not part of the job.
+    /// When the job started. Hooks that arrived later are not part of it.
     pub started_at_ms: u64,
     /// The cursor of the last committed step; empty at first.
     pub cursor: Vec<u8>,
@@ -47,11 +51,12 @@ pub struct Page {
     pub limit: usize,
     /// The last hook to move, if other shards have later hooks of the job that must go first.
     pub until: Option<HookId>,
-    /// The step must only count. Its batch is dropped.
+    /// Whether the step only counts. Its `Step::batch` is then not committed.
     pub dry_run: bool,
     /// The job; `None` in a dry run.
     pub replay: Option<ReplayId>,
-    /// A dry run has time left to read dead letters.
+    /// Whether the step reads dead letters to count the decisions among them. Only a dry run does so, until its time
+    /// for reading has ended.
     pub counts_decisions: bool,
 }
 
@@ -80,17 +85,18 @@ pub struct Step {
     pub cursor: Vec<u8>,
     /// How many hooks or deliveries the step has queued for delivery.
     pub moved: u64,
-    /// Those of `moved` that a release has dropped, because their event was already accepted.
+    /// How many of `moved` were released from quarantine and then dropped, because their event was already accepted.
     pub duplicates: u64,
     /// How many match the filters but cannot be sent, for example because their sink is not configured.
     pub skipped: u64,
     /// The decisions that match the other filters. With `skip_decisions`, they are in no other count.
     pub decisions: Tally,
-    /// A batch counts once in `moved`. Its further elements count here, against the job's rate.
+    /// A request that is split into several hooks counts once in `moved`. The other hooks are counted here, so that the
+    /// job's rate limit includes them.
     pub extra_hooks: usize,
     /// Whether the job has nothing left to do in this shard.
     pub is_end: bool,
-    /// The job could not examine some hooks, which may match.
+    /// Whether the step could not examine some hooks, which may match.
     pub has_gap: bool,
     /// Deliveries that the step created outside of `batch`.
     pub deliveries: Vec<(Seq, SinkNo)>,
@@ -104,9 +110,12 @@ pub trait Replayer {
     /// same cursor.
     fn step(self: Rc<Self>, page: Page) -> LocalFuture<Result<Step, Box<dyn Error>>>;
 
-    /// The next hooks that a step would handle, about `page.limit` of them. Only a kind that has a part in every shard
-    /// needs it, so that the parts can be merged. Each hook is given as its ID, or as a key with the same stamp. The stamps
-    /// must not decrease, and `page.until` is one of these values.
+    /// Returns the hooks that the next step would handle, about `page.limit` of them. A job that runs in several shards
+    /// uses this to send the oldest hooks of the node first.
+    ///
+    /// The hooks must be in the order of their *stamps*. A stamp is the number in an ID that orders the hooks of all
+    /// shards. If the IDs do not sort in that order, return sort keys with the same stamps instead. `Page::until` is
+    /// one of the returned values.
     fn upcoming(self: Rc<Self>, _page: Page) -> LocalFuture<Vec<HookId>> {
         Box::pin(async { Vec::new() })
     }
@@ -143,7 +152,7 @@ pub(super) fn duplicates_key(id: ReplayId) -> Vec<u8> {
     [&key(id)[..], b"duplicates"].concat()
 }
 
-/// How many of the hooks that the job has released in this shard were dropped as duplicates.
+/// How many hooks the job has released from this shard's quarantine and then dropped as duplicates.
 pub fn duplicates_of(state: &State, id: ReplayId) -> u64 {
     let row = state.table(table::REPLAY_CURSORS).get(&duplicates_key(id));
     row.and_then(|row| row.try_into().ok())

@@ -243,7 +243,7 @@ pub struct Part {
     pub state: ReplayState,
     /// Selects the dead letters to resend.
     pub filter: Filter,
-    /// The rate limit in rows per second, for the whole node.
+    /// The rate limit in deliveries per second, for the whole node. [`RATE_AUTO`] follows the speed of the sinks.
     pub per_second: u16,
     /// When the job started. Only deliveries that were dead by then are resent.
     pub started_at_ms: u64,

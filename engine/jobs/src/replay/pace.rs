@@ -21,11 +21,11 @@ const WATCHED_MAX: usize = 256;
 /// The minimum number of monitored rows that must be dead again before a job pauses itself.
 const DIED_MIN: usize = 10;
 
-/// The stored rate of a job that follows its consumers.
+/// The value of `per_second` that means no fixed rate: the job follows the speed of its sinks.
 pub const RATE_AUTO: u16 = u16::MAX;
-/// How often such a job looks at the queues of its sinks.
+/// How often a job with [`RATE_AUTO`] checks the queues of its sinks.
 pub(super) const AUTO_TICK: Duration = Duration::from_millis(5);
-/// How long a job waits for one delivery, which may fail permanently.
+/// The limit on a job's wait for one delivery, which may never succeed.
 pub(super) const ROW_WAIT_US: u64 = 30_000_000;
 
 /// The pace of a job with [`RATE_AUTO`]. It adds rows only when its sinks have none waiting, and about
@@ -36,7 +36,7 @@ pub(super) struct AutoPace {
 }
 
 impl AutoPace {
-    /// The rows of the next step, if those of the last one waited for `waited_us`.
+    /// Returns the number of rows for the next step, given that those of the last one waited for `waited_us`.
     pub(super) fn take(&mut self, waited_us: u64, rows_max: usize) -> usize {
         let fitting = self.rows as u64 * 100_000 / waited_us.max(1);
         self.rows = (fitting as usize)
@@ -46,7 +46,7 @@ impl AutoPace {
     }
 }
 
-/// When the round after this one may begin, in a job whose parts are merged.
+/// When the round after `last` may begin.
 pub(super) fn next_round_ms(last: Round, per_second: u16) -> u64 {
     match per_second {
         RATE_AUTO => last.began_ms,
@@ -59,7 +59,7 @@ pub(super) fn round_hooks_max(per_second: u16) -> usize {
     (usize::from(per_second) / TICKS_PER_SECOND as usize).clamp(1, super::STEP_HOOKS_MAX)
 }
 
-/// The size of the round after this one, or `None` if it is not due yet.
+/// The number of hooks in the round after `last`, or `None` if that round is not due yet.
 pub(super) fn next_round(last: Round, per_second: u16, now_ms: u64) -> Option<usize> {
     let hooks_max = round_hooks_max(per_second);
     if per_second == RATE_AUTO {
@@ -74,7 +74,7 @@ pub(super) fn next_round(last: Round, per_second: u16, now_ms: u64) -> Option<us
 pub(super) struct Pace {
     /// The remainder, in units of `1 / (TICKS_PER_SECOND * shards)` rows.
     credit: u64,
-    /// Rows that were moved beyond the budget, because a batch is moved whole.
+    /// Rows that were moved beyond the budget, because all events of a split request are moved in one step.
     debt: usize,
 }
 
@@ -118,7 +118,7 @@ impl Watched {
         newest
     }
 
-    /// Whether most of those that have ended are dead letters.
+    /// Whether most of the watched deliveries that have ended are dead letters, and at least `DIED_MIN` are.
     pub(super) fn keeps_dying(&self, state: &State) -> bool {
         let (mut died, mut ended) = (0, 0);
         for (seq, sink) in &self.0 {

@@ -31,7 +31,7 @@ use crate::revive::Reviver;
 
 /// The size limit of the hooks of one step. A larger hook gets a step of its own.
 const STEP_BYTES: usize = 256 << 10;
-/// Room in a group for a hook's sinks and a longer source name.
+/// The space that a commit must have beyond the hook itself, for its sinks and a longer source name.
 const OVERHEAD_BYTES: usize = 8 << 10;
 
 /// The state of one job in one shard.
@@ -40,7 +40,8 @@ pub struct Redirect {
     shard: Rc<Shard<NodeDisk>>,
     /// The shard of this core that takes new hooks, and therefore the copies.
     home: Rc<Shard<NodeDisk>>,
-    /// After a restart, the search starts again, which finds only the dead letters that were not moved.
+    /// The position among the dead letters. It is not stored: after a restart, a new walk finds only those that were
+    /// not moved.
     walk: Cell<Walk>,
 }
 
@@ -49,7 +50,7 @@ struct Move {
     seq: Seq,
     from: Vec<SinkNo>,
     to: BTreeSet<SinkNo>,
-    /// The hook was recovered without its source, so no filter has been applied to it.
+    /// Whether the hook was recovered without its source, so that no filter has been applied to it.
     is_unrouted: bool,
 }
 
@@ -67,7 +68,7 @@ impl Replayer for Redirect {
 
     fn upcoming(self: Rc<Self>, page: Page) -> LocalFuture<Vec<HookId>> {
         Box::pin(async move {
-            // The step reports that the node is starting.
+            // The node is still starting. `step` returns the error for that.
             let Some(sources) = self.sources() else {
                 return Vec::new();
             };
@@ -126,8 +127,8 @@ impl Redirect {
                 continue;
             };
             // A mismatch has the dedupe key of another hook but other content, and is sent only if the operator names
-            // it. One that was recovered without its source has another reason as a dead letter, so a job can select it
-            // by accident. Its copy then stays a mismatch.
+            // it. If it was recovered without its source, its dead letter does not have the reason `mismatch`, so a job
+            // can select it by accident. Its copy then stays a mismatch.
             if !is_unrouted || page.selection.names_mismatch(envelope::peek(&copy).0) {
                 mismatch::release(&mut copy);
             }

@@ -26,7 +26,7 @@ use crate::revive::Reviver;
 
 /// What the jobs need from the other services of the node.
 pub trait Environment {
-    /// The implementation of a job that keeps a cursor, or `None` if its kind is not configured.
+    /// Returns the implementation of a job that stores a cursor, or `None` if its kind is not configured.
     fn replayer(
         &self,
         core: &Rc<Core>,
@@ -43,11 +43,12 @@ pub trait Environment {
     /// Requests a backup ahead of the schedule. Returns how many each backup store had begun before.
     fn request_backup(&self) -> Vec<u64>;
 
-    /// The outcome of the backups that followed `begun`. `None` until one has succeeded or all have failed.
+    /// The outcome of the backups that began after `request_backup` returned `begun`. `None` until one has succeeded or
+    /// all have failed.
     fn backup_outcome(&self, begun: &[u64]) -> Option<Result<(), String>>;
 }
 
-/// The parts of a shard that a job uses.
+/// The components of a shard that a job uses.
 pub struct Handles<D: Disk> {
     pub(super) id: ShardId,
     pub(super) store: Store<D>,
@@ -66,7 +67,8 @@ impl<D: Disk> Handles<D> {
         }
     }
 
-    /// If the queue is full, the caller finds the job unchanged at its next tick.
+    /// Queues a record for the shard's next commit. If the queue is full, the record is dropped, and the caller finds
+    /// the job unchanged at its next tick.
     pub(super) fn put(&self, record: Record) {
         self.store.enqueue(record);
         self.commit.nudge();
@@ -88,7 +90,7 @@ pub struct Site {
 pub(crate) struct Runner {
     shards: u64,
     reviver: Option<Reviver>,
-    /// Without a core, only the jobs that resend dead letters to their own sinks run.
+    /// Where the jobs run. If it is `None`, only the jobs that resend dead letters to their own sinks run.
     site: Option<Site>,
     unfinished: HashSet<ReplayId>,
 }

@@ -78,7 +78,7 @@ impl Kind {
         !self.stores_copies() || shard == 0
     }
 
-    /// Whether jobs of this kind store hooks again. Those copies are not in the intake log.
+    /// Whether jobs of this kind store new copies of hooks. Those copies are not in the intake log.
     pub fn stores_copies(self) -> bool {
         matches!(self, Kind::Archive | Kind::Events)
     }
@@ -121,15 +121,15 @@ pub struct Selection {
     pub sink: Option<String>,
     /// Only these hooks. An empty set excludes none.
     pub ids: BTreeSet<HookId>,
-    /// The first and last time of receipt, in milliseconds.
+    /// The first time of receipt, which is included. All times are in milliseconds since 1970.
     pub since: Option<u64>,
     /// The last time of receipt, which is included.
     pub until: Option<u64>,
-    /// The first and last time at which a delivery became a dead letter.
+    /// The first time at which a delivery became a dead letter.
     pub died_since: Option<u64>,
     /// The last time at which a delivery became a dead letter, which is included.
     pub died_until: Option<u64>,
-    /// The first and last time of a successful delivery, to `sink` or to any sink.
+    /// The first time of a successful delivery, to `sink` or to any sink.
     pub delivered_since: Option<u64>,
     /// The last time of a successful delivery, which is included.
     pub delivered_until: Option<u64>,
@@ -137,11 +137,12 @@ pub struct Selection {
     pub reason: Option<String>,
     /// The last failure of a dead letter.
     pub status: Option<StatusFilter>,
-    /// The source and the sink that get the dead letters in place of their own, in the same tenant.
+    /// The source that gets the dead letters in place of their own, in the same tenant.
     pub to_source: Option<String>,
     /// The sink that gets the dead letters in place of their own.
     pub to_sink: Option<String>,
-    /// Leaves out the delivery of a decision to the sink that decides it.
+    /// Whether to leave out the delivery of a decision, a request whose provider acts on the answer, to the sink that
+    /// answers it.
     pub skips_decisions: bool,
     /// Patterns of event types, separated by commas.
     pub event_type: Option<String>,
@@ -159,7 +160,8 @@ pub struct Selection {
     pub text: Option<String>,
     /// The name of an indexed field, or `*` for any, and its value.
     pub field: Option<(String, String)>,
-    /// The id of a request in `ids` also selects its elements, and that of an element its request. Not stored.
+    /// Whether the ID of a split request in `ids` also selects the hooks that it was split into, and the reverse. Not
+    /// stored.
     pub with_elements: bool,
     /// The tenants to which the caller of a search is limited. Not stored: a job of such a caller has `tenant`.
     pub visible: Option<BTreeSet<String>>,
@@ -356,7 +358,7 @@ impl Selection {
         set.map(|(key, value)| (key.into(), value)).collect()
     }
 
-    /// The filters by name.
+    /// The filters by tenant, source and sink name.
     pub fn wanted(&self) -> Wanted {
         Wanted {
             tenant: self.tenant.clone(),
@@ -404,7 +406,8 @@ impl Selection {
             || self.delivered_period().is_some()
     }
 
-    /// The hooks that might match if their outcomes were known. `None` if no filter needs a recorded outcome.
+    /// Returns a selection of the hooks that have no recorded outcome and might otherwise match. `None` if no filter
+    /// needs a recorded outcome.
     pub fn with_unknown_outcome(&self, selects_sink: bool) -> Option<Selection> {
         let ends = || self.state.iter().chain(&self.outcome).map(String::as_str);
         let excludes_finished =

@@ -27,7 +27,7 @@ use super::job::Step;
 /// The size limit of the elements that are written together. A larger one is written alone.
 const GROUP_BYTES: usize = 128 << 10;
 
-/// The step must be repeated.
+/// Why the elements of a batch were not all stored. The step must be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum Interrupted {
     /// The shard could not commit the elements, or the end of the batch's deliveries.
@@ -44,7 +44,8 @@ pub fn source_of(core: &Core, tenant: &[u8], source: &[u8]) -> Option<Rc<Source>
     source.filter(|source| source.split().is_some())
 }
 
-/// Whether a hook may be a batch that is stored whole. Only its headers tell it from an element of release 0.4.0.
+/// Whether a hook may be a batch that is stored whole. This is also true for an element that release 0.4.0 stored,
+/// because only the headers distinguish the two.
 pub fn may_be_whole(core: &Core, (id, tenant, source): (HookId, &[u8], &[u8])) -> bool {
     !element_id::is_derived(id) && source_of(core, tenant, source).is_some()
 }
@@ -55,9 +56,9 @@ pub struct Splitter<'a> {
     erased: Arc<ErasedIds>,
     shard: &'a Shard<NodeDisk>,
     replay: ReplayId,
-    /// The number of erasures at the start.
+    /// The number of erasures that had run when the step began.
     erasures: u64,
-    /// The markers of the archive. A node without backups has no other record of its erasures.
+    /// The IDs that the archive marks as erased. A node without backups has no other record of its erasures.
     pub marked: ErasedSet,
 }
 
@@ -133,7 +134,7 @@ impl<'a> Splitter<'a> {
         sinks: &[SinkNo],
         step: &mut Step,
     ) -> Result<bool, Interrupted> {
-        // The delivery reports a hook that cannot be read.
+        // A hook that cannot be read is left whole. Its delivery attempt reports the error.
         let Ok(hook) = self.shard.store.read(seq).await.map(|hook| hook.to_vec()) else {
             return Ok(false);
         };

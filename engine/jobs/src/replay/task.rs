@@ -32,25 +32,25 @@ use super::{Part, Pause, ReplayState, part_of};
 /// The limit on the hooks that a job may move in one tick.
 pub const STEP_HOOKS_MAX: usize = 1000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How soon a part looks again for a round that is overdue.
+/// How soon a part checks again for a round that is overdue.
 const ROUND_POLL: Duration = Duration::from_millis(2);
 
 /// What one step has used of the job's rate.
 #[derive(Default)]
 struct Used {
     hooks: usize,
-    /// Those of `hooks` that are further elements of a batch.
+    /// How many of `hooks` come from split requests, not counting the first hook of each request.
     elements: usize,
 }
 
 /// This part's place in the rounds of a merged job.
 #[derive(Default)]
 struct Turn {
-    /// Its next hooks, unless a step has changed them.
+    /// The part's next hooks. `None` if they must be looked up again.
     upcoming: Option<Vec<HookId>>,
-    /// The last hook of the round that it is sending.
+    /// The last hook that the current round grants. `None` while the part has no share of a round.
     until: Option<HookId>,
-    /// Its last step has stored the elements of a batch, and the job has [`RATE_AUTO`].
+    /// Whether the last step stored the hooks of a split request, in a job with [`RATE_AUTO`].
     has_sent_batch: bool,
 }
 
@@ -97,7 +97,7 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// `None` once the job's slot has been reused.
+    /// Returns the job's slot in the shard's counters, and its part. `None` once another job has taken the slot.
     fn part(&self) -> Option<(u16, Part)> {
         let state = self.shard.store.state();
         part_of(self.id, |number| state.meta().counter(number))
@@ -120,7 +120,7 @@ impl<D: Disk> Task<D> {
         (self.shard.dispatch.replays()).filter(|_| !self.selection.kind.stores_copies())
     }
 
-    /// Lets the other shards deliver the hooks that they have replayed, up to those of this one.
+    /// Publishes `reached`, so that the other shards may deliver their replayed hooks up to that stamp.
     fn report(&self) {
         if self.rounds().is_some() {
             self.shard.dispatch.report_replay(self.id, self.reached);
@@ -166,14 +166,15 @@ impl<D: Disk> Task<D> {
                 pace.overdraw(used.hooks.saturating_sub(budget));
                 budget = budget.saturating_sub(used.hooks);
                 if part.per_second == RATE_AUTO {
-                    // The dispatcher needs a turn to queue the rows.
+                    // Give the dispatcher time to queue the step's deliveries.
                     next_tick_us = self.stepped_us + AUTO_TICK.as_micros() as u64;
                 }
             }
         }
     }
 
-    /// Pauses a running part if most of the deliveries of any part become dead letters again.
+    /// Returns whether the part may take a step. Pauses it if most of the deliveries of any part of the job have become
+    /// dead letters again.
     fn keeps_running(&self, slot: u16, mut part: Part) -> bool {
         let (id, shard) = (self.id.0, self.shard.id);
         let is_asked = (self.rounds()).is_some_and(|rounds| rounds.take_pause(id, shard));
@@ -228,8 +229,8 @@ impl<D: Disk> Task<D> {
             return self.poll_interval(ROUND_POLL);
         }
         self.turn.has_sent_batch = false;
-        // A batch counts as one hook in a round, but can store many elements. They are added to the round, so that they
-        // count against the rate before the part sends another batch.
+        // A split request counts as one hook in a round, but can store many. The others are added to the round, so that
+        // they count against the rate before the part sends another such request.
         if let Some(Used {
             elements: elements @ 1..,
             ..
@@ -238,8 +239,8 @@ impl<D: Disk> Task<D> {
             self.rounds()
                 .inspect(|rounds| rounds.add_to_round(self.id.0, elements));
             if part.per_second == RATE_AUTO {
-                // The part must keep the rest of its share. The later hooks of this round wait for that rest at an
-                // ordered sink, and the next round waits for them.
+                // The part keeps the rest of its share, or the job would stall: at an ordered sink, the later hooks of
+                // this round wait for that rest, and the next round waits for them.
                 self.turn.has_sent_batch = true;
                 return ROUND_POLL;
             }
@@ -252,7 +253,7 @@ impl<D: Disk> Task<D> {
     /// queue would overtake one with a long queue. Returns how long to wait if the part gets no share.
     fn offer(&mut self, part: &Part, upcoming: &[HookId]) -> Duration {
         let (now_us, per_second) = (self.host.mono_us(), part.per_second);
-        // The dispatcher needs a turn to queue the rows.
+        // Give the dispatcher time to queue the last step's deliveries.
         let queued = ROUND_POLL.saturating_sub(Duration::from_micros(now_us - self.stepped_us));
         if !queued.is_zero() {
             return queued;
@@ -284,7 +285,7 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// How soon to look at the sinks again. It grows with the time since the last step.
+    /// How soon to check the sinks again. The interval grows with the time since the last step.
     fn poll_interval(&self, least: Duration) -> Duration {
         Duration::from_micros((self.host.mono_us() - self.stepped_us) / 20).clamp(least, TICK)
     }
@@ -313,7 +314,7 @@ impl<D: Disk> Task<D> {
             && rows.any(|(seq, sink)| self.shard.dispatch.is_about_to_start(seq, sink))
     }
 
-    /// How many hooks the next step may store, so that the job yields to new hooks.
+    /// Returns how many hooks the next step may store, so that room remains for new hooks. `usize::MAX` means no limit.
     async fn room(&self) -> Result<usize, Shortage> {
         let commit = &self.shard.commit;
         if self.selection.kind.stores_copies() {
@@ -516,13 +517,13 @@ impl<D: Disk> Task<D> {
             return;
         }
         tracing::warn!(replay = %self.id, shard = %self.shard.id, error, "replay step failed; retrying");
-        // A row would change the format of the store.
+        // A job that selects only by name has no table rows, and adding one would change the format of the store.
         if self.selection.is_by_name() {
             return;
         }
         let mut batch = Batch::default();
         batch.put(table::REPLAY_CURSORS, job::error_key(self.id), error);
-        // If the store itself fails, the log line has to do.
+        // If this write fails too, the error is only in the log.
         let _ = self.shard.commit.write_rows(batch).await;
     }
 }

@@ -32,8 +32,9 @@ pub(super) struct Letter {
     pub(super) sink: SinkNo,
 }
 
-/// The ID with its stamp as the upper half. An ordered sink ranks hooks by their stamps, so a job must send them in that
-/// order. The IDs do not have it: those of a batch's elements sort before those of all other hooks of their millisecond.
+/// Returns the ID with its upper half replaced by its stamp. An ordered sink ranks hooks by their stamps, so a job must
+/// send them in that order. Plain IDs sort differently: the hooks of a split request come before all other hooks of
+/// their millisecond.
 fn sort_key(mut id: HookId) -> HookId {
     let stamp = stamp_of(id);
     id.0[..8].copy_from_slice(&stamp.to_be_bytes());
@@ -52,9 +53,9 @@ pub(super) enum Verdict {
 /// Gives the verdict on a selected row.
 pub(super) type Judge<'a> = &'a dyn Fn(&State, Row) -> Verdict;
 
-/// A position that is valid only in this process.
+/// A job's position among the dead letters. It is not stored, so a restart begins a new walk.
 pub(super) struct Walk {
-    /// `None` after the list of dead letters has been read.
+    /// The position in the store's list of dead letters. `None` after the whole list has been read.
     cursor: Option<DeadCursor>,
     merge: Merge<Letter, u32, ()>,
     /// The next letters to send.
@@ -104,7 +105,8 @@ impl Walk {
         self.ready.iter().map(|letter| letter.key).collect()
     }
 
-    /// The next of those letters that the page must still send. The store can have changed since they were found.
+    /// Takes the next letter that `look_ahead` has found and that is not after `page.until`. Each is checked again,
+    /// because the store can have changed since it was found.
     pub(super) fn next(
         &mut self,
         state: &State,

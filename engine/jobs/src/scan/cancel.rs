@@ -48,11 +48,12 @@ pub struct Progress {
     pub newest_ms: Option<u64>,
     /// In a dry run, the first matches, up to [`EXAMPLES_MAX`].
     pub examples: Vec<Waiting>,
-    /// The hook slot at which to continue.
+    /// The hook slot at which to continue. `None` if the scan is complete.
     pub next: Option<u32>,
 }
 
-/// Works from the hook slot `from` until `end_us`.
+/// Cancels the selected deliveries, from the hook slot `from` until the monotonic time `end_us`. Does nothing if `from`
+/// is `None`.
 pub async fn run<D: Disk>(
     host: &dyn Host,
     shard: &Shard<D>,

@@ -21,7 +21,7 @@ const SLICE: usize = 256;
 pub struct DeadFilter {
     /// The tenant, source and sink whose deliveries are selected.
     pub wanted: Wanted,
-    /// Bounds of the time of receipt, inclusive, in milliseconds.
+    /// The first time of receipt, which is included, in milliseconds since 1970.
     pub since: Option<u64>,
     /// The last time of receipt, which is included.
     pub until: Option<u64>,
@@ -80,7 +80,7 @@ pub struct Offer<T> {
     pub to: u64,
 }
 
-/// Scans a shard from `from`. `view` converts each selected dead letter.
+/// Scans a shard from `from` for up to `limit` matches. `view` converts each, and can leave it out by returning `None`.
 pub async fn offer<D: Disk, T>(
     host: &dyn Host,
     shard: &Shard<D>,

@@ -98,7 +98,7 @@ impl EventView {
         }
     }
 
-    /// Sorts by time. Within one millisecond, failed attempts precede the end of a delivery.
+    /// The key that sorts events by time. Within one millisecond, failed attempts precede the end of a delivery.
     pub fn order(&self) -> (u64, bool, u16) {
         (self.at, self.failure.is_none(), self.attempt)
     }

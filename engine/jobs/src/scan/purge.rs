@@ -28,14 +28,15 @@ pub struct Selection {
     pub filter: DeadFilter,
     /// Only these hooks, sorted. Empty: any hook.
     pub ids: Vec<HookId>,
-    /// Limits a purge to the dead letters that are decisions.
+    /// Limits a purge to the dead letters that are decisions: requests whose provider acts on the answer.
     pub only_decisions: bool,
-    /// Only count.
+    /// Whether to count the matches without changing them.
     pub dry_run: bool,
 }
 
 impl Selection {
-    /// Callers scan rather than look up the ids, because an archive replay can store one id twice.
+    /// Whether `ids` is empty or has `id`. Callers scan rather than look up the IDs, because an archive replay can
+    /// store one ID twice.
     pub(super) fn has_id(&self, id: HookId) -> bool {
         self.ids.is_empty() || self.ids.binary_search(&id).is_ok()
     }

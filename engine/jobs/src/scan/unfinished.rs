@@ -18,7 +18,7 @@ use crate::replay::Wanted;
 
 /// Hooks that are examined without a yield.
 const SLICE: usize = 512;
-/// The limit on the slices of a scan without a cutoff, which the console repeats often.
+/// The limit on the slices of a scan without `before_ms`, which the console repeats often.
 const QUICK_SLICES_MAX: usize = 128;
 const TIMEOUT_US: u64 = 4_000_000;
 /// How long a delivery may take before it is late.
@@ -39,7 +39,7 @@ pub struct Unfinished {
 }
 
 impl Unfinished {
-    /// The sum is unknown if one part is.
+    /// Adds `other` to `own`. `None` means unknown, and the sum is unknown if either is.
     pub fn add(own: &mut Option<Unfinished>, other: Option<Unfinished>) {
         *own = own.zip(other).map(|(a, b)| Unfinished {
             running: a.running.saturating_add(b.running),
@@ -65,7 +65,7 @@ pub struct Scan<'a, D: Disk> {
 }
 
 impl<D: Disk> Scan<'_, D> {
-    /// Returns `None` if the shard has too many hooks.
+    /// Counts the shard's unfinished hooks. Returns `None` if the scan reaches its limit on time or slices.
     pub async fn run(&self) -> Option<Unfinished> {
         let end_us = self.host.mono_us() + TIMEOUT_US;
         let mut counts = Unfinished::default();
@@ -87,13 +87,14 @@ impl<D: Disk> Scan<'_, D> {
         None
     }
 
-    /// The times of the hooks to leave out. One from the future was received before the clock was set back.
+    /// The periods of receipt whose hooks are left out. A hook with a time after now is counted if it is before
+    /// `end_ms`, because it was received before the clock was set back.
     fn later(&self) -> [Range<u64>; 2] {
         let since_cutoff = self.before_ms.unwrap_or(u64::MAX)..self.host.wall_ms() + 1;
         [since_cutoff, self.end_ms..u64::MAX]
     }
 
-    /// Returns the last ID that it has read.
+    /// Counts one slice of the quarantine. Returns the last ID that it has read, or `None` at the end.
     fn count_quarantined(&self, after: Option<HookId>, counts: &mut Unfinished) -> Option<HookId> {
         let state = self.shard.store.state();
         let later = self.later();
@@ -116,7 +117,7 @@ impl<D: Disk> Scan<'_, D> {
         last
     }
 
-    /// Returns the slot at which to continue.
+    /// Counts the deliveries of one slice of hooks. Returns the slot at which to continue, or `None` at the end.
     fn count_deliveries(&self, mut from: u32, counts: &mut Unfinished) -> Option<u32> {
         let state = self.shard.store.state();
         let dispatch = &self.shard.dispatch;

@@ -139,8 +139,8 @@ pub async fn debounced(core: &Rc<Core>, ids: Arc<[HookId]>) -> Result<Vec<Deboun
     Ok(all)
 }
 
-/// Durably removes from every shard the erased hooks with the sorted `ids`, or else all hooks, which
-/// another node has taken over. Returns those that were stored.
+/// Durably removes the erased hooks with the sorted `ids` from every shard. With `None`, it removes all hooks, because
+/// another node has taken them over. Returns the IDs of those that were stored.
 pub async fn remove(
     core: &Rc<Core>,
     ids: Option<Arc<[HookId]>>,
@@ -231,7 +231,7 @@ async fn clear(
             .filter_map(|(_, seq)| state.hook(state.slot_of_seq(*seq)?));
         hooks.all(|hook| hook.rows_open == 0 && !hook.holds.has(Holds::ARCHIVE))
     };
-    // IMPORTANT: no timeout, because the finished rows must be unscheduled whenever that happens.
+    // IMPORTANT: no timeout. However late the deliveries end, they must then be removed from the dispatcher's schedule.
     while !shard.store.wait_until(TIMEOUT, &is_applied).await && is_queued {}
     if !due.is_empty() {
         shard.dispatch.unschedule(&due);
@@ -242,7 +242,8 @@ async fn clear(
     is_durable.then_some(()).ok_or(RowError::Unavailable)
 }
 
-/// Every stored copy of the hooks. The index by id has only one, but a replay can store an id twice.
+/// The ID and seq of every stored copy of the sorted `ids`, or of all hooks if that is `None`. It scans the shard,
+/// because a replay can store an ID twice and the index by ID has only one copy.
 pub async fn copies(
     host: &dyn Host,
     shard: &Shard<NodeDisk>,

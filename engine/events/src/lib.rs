@@ -69,7 +69,7 @@ impl Events {
         self.archive.readers().is_some()
     }
 
-    /// `None` if the history is not kept on disk.
+    /// The history on disk. `None` if it is disabled.
     pub fn history(&self) -> Option<&Arc<History>> {
         self.history.as_ref()
     }
@@ -83,13 +83,13 @@ impl Events {
 /// Which thread could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// One of the archive, or its store could not be opened.
+    /// A thread of the archive could not be started, or its store could not be opened.
     #[error("cannot start the archive: {0}")]
     Archive(std::io::Error),
-    /// One of the history.
+    /// A thread of the history could not be started.
     #[error("cannot start the history threads: {0}")]
     History(std::io::Error),
-    /// The one that watches the archive's volume.
+    /// The thread that watches the archive's volume could not be started.
     #[error("cannot start a thread: {0}")]
     Volume(std::io::Error),
 }

@@ -53,7 +53,8 @@ impl crate::Events {
     }
 }
 
-/// Like delivery, the archive runs during a replay of the intake log, which may need the space.
+/// Whether the task may begin to archive hooks and release holds. Like delivery, it runs during a replay of the intake
+/// log, which may need the space.
 fn may_release(core: &Core) -> bool {
     let intake = core.intake().filter(|_| core.is_open());
     core.is_serving()

@@ -40,7 +40,8 @@ const HOOKS_PER_LISTING: Size<u64> = Size {
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Known {
-    /// The store, its incarnation and the node's name. Seqs and objects are valid only for these.
+    /// Identifies the data directory's store, its incarnation and the node's name. Seqs and objects are valid only for
+    /// these.
     owner: String,
     /// Objects of earlier hours are missing or forgotten.
     first_hour: u64,
@@ -69,14 +70,14 @@ impl Known {
 
 #[derive(Default)]
 pub struct Coverage {
-    /// Never locked during I/O.
+    /// The known objects and runs. The lock is never held during I/O.
     known: Mutex<Known>,
     /// Whether the file has been read. Locked while it is read or written, and never on a core.
     is_loaded: Mutex<bool>,
 }
 
 impl Coverage {
-    /// Must be called before the object's hooks count as archived.
+    /// Records an object that has been written. Call it before the object's hooks count as archived.
     pub(super) fn add_object(&self, at_ms: u64, path: &str) {
         let mut known = lock(&self.known);
         known
@@ -134,6 +135,7 @@ impl Coverage {
         Ok(())
     }
 
+    /// Adds `runs` and writes the file, or deletes it if no run is left. Does nothing until the file has been loaded.
     /// Blocking.
     fn save(&self, file: File, runs: BTreeMap<u16, Vec<Run>>) -> io::Result<()> {
         let is_loaded = lock(&self.is_loaded);
@@ -247,7 +249,8 @@ pub(super) async fn save(core: &Core, events: &Events) {
     }
 }
 
-/// The time from which [`is_intact`] costs less than reading the stored hooks.
+/// The earliest time from which [`is_intact`] costs less than reading the stored hooks. `None` if there is no such
+/// time.
 pub(crate) fn verifiable_since_ms(core: &Core, events: &Events) -> Option<u64> {
     let listings =
         core.registry().total(Metric::StoreHooks, 0) / core.system().size(HOOKS_PER_LISTING);

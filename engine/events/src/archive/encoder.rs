@@ -90,7 +90,8 @@ impl Queue {
         self.state.bytes.load(Ordering::Relaxed)
     }
 
-    /// True from a batch until the encoder has caught up and has closed an object because of its age.
+    /// Whether the encoder is in use. That is so from the arrival of a batch until the encoder has caught up and has
+    /// rolled because of `archive.roll_ms` or a flush.
     pub(super) fn is_active(&self) -> bool {
         self.state.is_active.load(Ordering::Relaxed)
     }
@@ -123,7 +124,7 @@ impl OpenObject {
         })
     }
 
-    /// Returns the uncompressed size of the hook.
+    /// Adds a hook and its search terms, and returns its uncompressed size.
     fn push(
         &mut self,
         hook: &Envelope<'_>,
@@ -148,7 +149,7 @@ impl OpenObject {
 }
 
 impl Object {
-    /// Encodes the object again if it has one of the sorted `erased` hooks.
+    /// Removes the sorted `erased` hooks by encoding the object again, if it has any of them.
     pub(super) fn remove(&mut self, erased: &[HookId], config: &Config) -> io::Result<()> {
         if !self.ids.iter().any(|id| covers(erased, *id)) {
             return Ok(());
@@ -173,7 +174,7 @@ struct Encoder {
     index: Arc<Index>,
     queue: Arc<QueueState>,
     output: Output,
-    /// By hour.
+    /// The open objects by hour, each with one receipt for each of its hooks.
     open: BTreeMap<u64, (OpenObject, Vec<Receipt>)>,
     open_bytes: usize,
     opened_at: Instant,

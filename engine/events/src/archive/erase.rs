@@ -23,7 +23,8 @@ use crate::index::Index;
 /// An object of up to this size is read with one request.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
-/// Changes with each erasure on this node. A reader of the archive compares it before and after a page.
+/// The number of erasures on this node. A reader of the archive compares it before and after a read, to notice a new
+/// one.
 pub(crate) fn count(events: &Events) -> u64 {
     events.erased().archive_erasures()
 }
@@ -75,7 +76,7 @@ pub fn rewrite(
         unmarked.extend(ids.filter(|id| is_erased(*id) && !marked.contains(id)));
         match blank::frame_without(&lines, old.len(), is_erased)? {
             Blanked::Unchanged => bytes.extend(old),
-            // The index limits the size of the text too.
+            // The new frame must also decompress within the text size that the index records.
             Blanked::Frame(new) if entry.parse(&frame, &new).is_ok() => {
                 bytes.extend(new);
                 has_changed = true;

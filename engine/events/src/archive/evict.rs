@@ -23,7 +23,7 @@ use crate::index::{Extractor, Index};
 
 /// The longest delay before an object without delivered hooks is examined again.
 const DELAY_MAX_MS: u64 = 600_000;
-/// The limit on objects whose delay is remembered.
+/// The limit on the entries of `Evictor::kept`.
 const KEPT_MAX: usize = 1 << 16;
 
 pub(super) struct Evictor {
@@ -40,12 +40,12 @@ pub(super) struct Evictor {
 struct Examined {
     first_ms: u64,
     last_ms: u64,
-    /// An estimate from the share of delivered hooks.
+    /// The size of the object's delivered hooks, estimated from their share of its hooks.
     delivered_bytes: u64,
 }
 
 impl Examined {
-    /// The longer an object has been kept, the less often it is examined.
+    /// Whether to examine the object again. The longer it has been kept, the less often that is due.
     fn is_due(self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.last_ms)
             >= (self.last_ms.abs_diff(self.first_ms) / 4).min(DELAY_MAX_MS)
@@ -76,8 +76,8 @@ impl Evictor {
         }
     }
 
-    /// Evicts hooks, oldest first, while `is_short` returns true. Does nothing unless it could free `bytes_min`,
-    /// because the hooks would then be lost for no gain.
+    /// Evicts hooks, oldest first, while `is_short` says that disk space is low. Does nothing unless it could free
+    /// `bytes_min`, because the hooks would otherwise be deleted for no gain.
     pub(super) fn pass(
         &mut self,
         now_ms: u64,
@@ -203,7 +203,8 @@ impl Evictor {
                     Err(_) => {}
                 }
             }
-            // A copy of the history stays while it may record a delivery that has not been acted on.
+            // A copy of the history is deleted only if each object that it may describe was examined after the copy was
+            // sealed. Otherwise it may record a delivery whose hook has yet to be evicted.
             copies.retain(|copy| copy.last_ms < entry.first_ms || copy.sealed().0 < examined_ms);
         }
         copies

@@ -45,7 +45,7 @@ pub trait Outlet {
 pub struct Batch {
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    /// The scans that some hooks have, by their position in the batch.
+    /// The scans of the bodies that were made when the hooks arrived, by position in the batch. Not every hook has one.
     pub(super) scans: BTreeMap<usize, Box<BodyScan>>,
     receipt: Receipt,
 }
@@ -83,13 +83,13 @@ impl Batch {
             .map(|(start, end)| &self.bytes[start..*end])
     }
 
-    /// Must be confirmed once for each envelope.
+    /// The batch's receipt, which must be confirmed once for each envelope.
     pub fn receipt(&self) -> &Receipt {
         &self.receipt
     }
 }
 
-/// Held hooks that must not be selected again.
+/// A set of held hooks that are in progress, and must therefore not be selected again.
 struct Taken {
     seqs: Vec<Seq>,
     lowest_seq: Seq,
@@ -173,7 +173,7 @@ impl<D: Disk> Feeder<D> {
         self.send(outlet).await || has_more
     }
 
-    /// Tells the searches what has been sent. Must follow each step.
+    /// Records in `archived` which hooks have been sent, for searches. Call it after each step.
     pub(super) fn report_to(&self, archived: &mut ArchivedSeqs) {
         let is_sent = |taken: &&Taken| matches!(taken.stage, Stage::Sent(_));
         let mut sent = self.taken.iter().filter(is_sent);

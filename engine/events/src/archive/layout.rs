@@ -49,7 +49,7 @@ pub struct Entry {
     pub size: u64,
     pub first_ms: u64,
     pub last_ms: u64,
-    /// Set if the object is read with one request, and kept there.
+    /// The cache of whole objects through which this one is read. If it is `None`, each read makes a request.
     pub(super) whole: Option<Arc<Objects>>,
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn hours(store: &dyn BackupStore, period: &Period) -> io::Result<Vec<
         let mut own = (first..first + 24)
             .filter(|hour| wanted.contains(hour))
             .peekable();
-        // Other nodes may still write to the last two days.
+        // Days whose directories are empty are skipped, except for the last two, to which other nodes may still write.
         if own.peek().is_some() && (at + 2 >= days.len() || !store.is_left_empty(dir)?) {
             hours.extend(own);
         }
@@ -124,7 +124,7 @@ pub(crate) fn hours(store: &dyn BackupStore, period: &Period) -> io::Result<Vec<
 }
 
 impl Entry {
-    /// Completes an entry of [`Listing::of_names`].
+    /// Reads the object's size if the listing has none, as with [`Listing::of_names`].
     pub(crate) fn read_size(&mut self, store: &dyn BackupStore) -> io::Result<&Entry> {
         if self.size == SIZE_UNKNOWN {
             self.size = Path::new(&store.describe())
@@ -143,7 +143,7 @@ impl Entry {
         rest.rsplit_once('-').map_or("", |(writer, _)| writer)
     }
 
-    /// The writer of a history object: the time at which it was sealed, and the node.
+    /// For an object of the history, the time at which it was sealed (made immutable), and the node that wrote it.
     pub fn sealed(&self) -> (u64, &str) {
         let (time, node) = self.writer().split_once('-').unwrap_or_default();
         (time.parse().unwrap_or(0), node)
@@ -168,8 +168,8 @@ impl Listing {
         Ok(Listing::sorted(dir, files))
     }
 
-    /// Like [`Listing::of`], but an object needs [`Entry::read_size`] before it is read. In a directory, that
-    /// saves a system call for each of the others.
+    /// Like [`Listing::of`], but without sizes if the store is a directory, which saves a system call for each file.
+    /// Call [`Entry::read_size`] before an object is read.
     pub(crate) fn of_names(store: &dyn BackupStore, hour: u64) -> io::Result<Listing> {
         let (folder, dir) = (store.folder(""), hour_dir(hour * HOUR_MS));
         let mut files = Vec::new();

@@ -184,7 +184,7 @@ impl Headers for Line<'_> {
 }
 
 impl Text<'_> {
-    /// This is faster than `serde_json`, and gives the same bytes.
+    /// Appends the value as JSON. It gives the same bytes as `serde_json`, but is faster.
     fn write(&self, out: &mut Vec<u8>) -> serde_json::Result<()> {
         if is_plain_json(&self.0) {
             out.push(b'"');

@@ -96,7 +96,7 @@ pub struct Archive {
     /// The search index of the archived hooks. `None` without `archive.store`.
     pub index: Option<Arc<Index>>,
     readers: Option<ArchiveReaders>,
-    /// One for each core.
+    /// The handle through which each core sends hooks to the encoders, by core index.
     writers: Vec<Writer>,
     /// Why the last deletion of old objects failed.
     pub retention_error: LastUploadError,

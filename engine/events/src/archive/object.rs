@@ -64,7 +64,7 @@ pub(crate) struct Container {
 }
 
 impl Container {
-    /// Has room for an object of this size.
+    /// Creates a container with room for an object of this size.
     pub(crate) fn with_capacity(bytes: usize) -> Container {
         Container {
             frames: Vec::with_capacity(bytes),
@@ -79,7 +79,7 @@ impl Container {
         self.frames.extend_from_slice(frame);
     }
 
-    /// The object. `format` names the kind of its lines and their version.
+    /// Appends the index, and returns the finished object. `format` names the kind of its lines and their version.
     pub(crate) fn finish(self, format: u32) -> Vec<u8> {
         let (mut bytes, size) = (self.frames, self.index.len() as u32);
         put_words(&mut bytes, &[SKIPPABLE_MAGIC, size + FOOTER_BYTES as u32]);

@@ -14,16 +14,17 @@ use ankusa_runtime::system::System;
 
 use super::layout::{self, HOUR_MS, Listing, hour_dir};
 
-/// These sort after every marker, and after every copy of the history.
+/// Names that sort after every marker, and after every copy of the history.
 const AFTER_MARKERS: &str = ".erased.";
 const AFTER_HISTORY: &str = ".history.";
-/// Most hours have no marker.
+/// The size of the first page when only markers are listed. It is small, because most hours have no marker.
 const MARKERS_PAGE: usize = 100;
-/// The object of a hook usually begins within this time before it. That of a backlog can span the hour.
+/// The object of a hook usually begins within this time before the hook. An object that was written from a backlog can
+/// span the whole hour.
 const NEARBY_MS: u64 = 65_000;
 const RANGES_MAX: u64 = 16;
 
-/// Sorts before the objects that begin at this time.
+/// A name that sorts just before those of the objects that begin at this time.
 fn name_at(ms: u64) -> String {
     format!("{ms:013}")
 }
@@ -81,7 +82,7 @@ impl Head {
         )))
     }
 
-    /// The whole hour.
+    /// Lists the rest of the hour in parallel, and returns the whole listing.
     pub(super) fn complete(self, system: &System, store: &dyn BackupStore) -> io::Result<Listing> {
         let Listing { dir, mut files, .. } = self.listing;
         let Some((last, _)) = files.last().filter(|_| self.has_more) else {

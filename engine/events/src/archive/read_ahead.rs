@@ -23,7 +23,8 @@ use ankusa_wal::HookId;
 use super::ArchiveError;
 use super::layout::{self, Entry, HOUR_MS, Listing};
 
-/// How soon a resend notices the late objects of other nodes, and their erasures.
+/// How long a listing and the markers are kept. They limit how late a job notices the objects and erasures of other
+/// nodes.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(60);
 const MARKERS_AGE_MAX: Duration = Duration::from_secs(1);
 /// A job's objects get this fraction of the node's memory for transfers.
@@ -36,10 +37,11 @@ pub(crate) fn job_bytes(config: &Config) -> u64 {
     config.transfer_bytes() / JOB_SHARES
 }
 
-/// The objects that a job has read last, each with one request.
+/// A cache of the objects that a job has downloaded whole. Any other object is read one *frame*, or compressed group of
+/// hooks, at a time.
 ///
-/// Over a slow link, that request can outlast its step. The job therefore keeps this after a failed step.
-/// The next step then finds the object here, or reads it by frame, and never requests it whole again.
+/// Over a slow link, a download can take longer than its step may. The job therefore keeps the cache after a failed
+/// step, so that the next step does not start the same download again.
 pub(crate) struct Objects {
     bytes_max: u64,
     state: Mutex<OpenObjects>,
@@ -47,10 +49,11 @@ pub(crate) struct Objects {
 
 #[derive(Default)]
 struct OpenObjects {
-    /// By path, oldest first.
+    /// The cached objects with their paths, oldest first.
     open: VecDeque<(String, Arc<Vec<u8>>)>,
     bytes: u64,
-    /// If more objects overlap than fit, the others are read by frame and not again whole.
+    /// The objects whose download has been started, by path. If such an object is not in `open`, it is read by frame,
+    /// so that a job which needs more objects than fit does not download them repeatedly.
     read: BTreeMap<String, Download>,
 }
 
@@ -69,14 +72,14 @@ impl Objects {
         })
     }
 
-    /// Lets objects that have made room for others be read whole again. Call it only after the job has
-    /// made progress, or a step that needs more objects than fit could time out for ever.
+    /// Allows the objects that were evicted from the cache to be downloaded again. Call it only after the job has made
+    /// progress, or a step that needs more objects than fit could time out for ever.
     pub(crate) fn allow_rereading(&self) {
         let read = &mut lock(&self.state).read;
         read.retain(|_, download| *download == Download::Unfinished);
     }
 
-    /// The whole object. `None` if the caller must read its own part.
+    /// Returns the whole object, and downloads it first if necessary. `None` if the caller must read it by frame.
     pub(super) fn get(
         &self,
         store: &dyn BackupStore,
@@ -109,7 +112,7 @@ impl Objects {
     }
 }
 
-/// The archive as a resend sees it.
+/// The cached listing, markers and objects of a job that resends the hooks of a search.
 pub(crate) struct ReadAhead {
     system: System,
     objects: Arc<Objects>,
@@ -120,7 +123,7 @@ pub(crate) struct ReadAhead {
 struct Listed {
     keeps_listing: bool,
     listing: Option<KeptListing>,
-    /// By hour.
+    /// The markers of each hour that has been listed.
     markers: BTreeMap<u64, Markers>,
 }
 
@@ -149,7 +152,8 @@ impl ReadAhead {
         })
     }
 
-    /// Call it before each search. `is_archived` says that this node will upload no further hook of the job.
+    /// Call this before each search for the job's next hooks. `is_archived` is true if this node has already uploaded
+    /// all of them. Only then is a listing kept, because it would otherwise miss the hooks that are uploaded later.
     pub(crate) fn begin_search(&self, is_archived: bool) {
         let mut state = lock(&self.state);
         state.keeps_listing = is_archived;
@@ -204,7 +208,7 @@ impl ReadAhead {
         Ok(())
     }
 
-    /// Does not block.
+    /// Whether the cached markers say that the hook is erased. Does not block.
     pub(crate) fn is_erased(&self, id: HookId) -> bool {
         let state = lock(&self.state);
         state

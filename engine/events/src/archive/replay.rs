@@ -39,7 +39,7 @@ use crate::Events;
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
 /// A page ends after this time, so that a selective job saves its position and shares the readers.
 const PAGE_TIME: Duration = Duration::from_millis(250);
-/// Room in a group for a hook's sinks and the job's own records.
+/// The space that a commit must have beyond the hook itself, for its sinks and the job's own records.
 const OVERHEAD_BYTES: usize = 8 << 10;
 const TIMEOUT: Duration = Duration::from_secs(150);
 /// A job waits at this backlog of a sink, so that it cannot fill the WAL and stop ingest.
@@ -145,8 +145,8 @@ impl ArchiveReplay {
         Ok(step)
     }
 
-    /// Returns false while other nodes may still have open objects of the period, and an error while
-    /// this node has pending hooks of it.
+    /// Whether the archive has all hooks of the period. Returns false while other nodes may still have unwritten
+    /// objects of it, and an error while this node has hooks of it to archive.
     async fn is_archived(&self, period: &Period) -> Result<bool, Box<dyn Error>> {
         let roll_ms = self.core.config().archive.roll_ms;
         if self.core.host().wall_ms() <= period.end() + roll_ms + roll_ms / 4 {
@@ -207,7 +207,8 @@ impl Target {
         Ok(())
     }
 
-    /// A tenant without a backlog always gets its page, or the job could never continue.
+    /// Fails if `hooks` would take a tenant above `PAUSE_PERCENT` of its queue limits. A tenant without a backlog
+    /// always passes, or the job could never continue.
     fn check_quotas(&self, hooks: &[Vec<u8>]) -> Result<(), Waiting> {
         let mut added = BTreeMap::<_, Amount>::new();
         for hook in hooks {
@@ -231,8 +232,8 @@ impl Target {
         Ok(())
     }
 
-    /// Adds the envelopes `hooks` to a step, and counts as skipped those that no sink wants, and the mismatches
-    /// that the job does not name.
+    /// Adds the envelopes `hooks` to a step. Counts as skipped those that no sink wants, and any *mismatch* (a request
+    /// with another hook's dedupe key but other content) that the job does not name.
     pub(crate) async fn add(
         &self,
         hooks: Vec<Vec<u8>>,
@@ -278,7 +279,8 @@ impl Target {
         Ok(())
     }
 
-    /// Stores the elements of a batch that was stored whole. Returns false for any other hook.
+    /// If the hook is a request with several events that was stored unsplit, stores each event as a hook. Returns false
+    /// for any other hook.
     async fn split(
         &self,
         hook: &[u8],

@@ -18,7 +18,7 @@ use crate::archive::{LastUploadError, SharedStore};
 pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
 /// The interval after a failure, so that its problem ends soon after a repair.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Rounds between two that list all old hours again, for objects that were written late.
+/// Once in this many rounds, all expired hours are listed again, to find objects that were written late.
 const FULL_ROUND: u64 = 144;
 
 /// The time before which data with a retention of `days` has expired.

@@ -106,7 +106,8 @@ impl Wanted {
     }
 }
 
-/// Looks only in the objects that begin shortly before the hook. The search of the whole hour reports unreadable ones.
+/// Looks for a hook only in the objects that begin shortly before it. Ignores unreadable ones, which the search of the
+/// whole hour reports.
 fn find_nearby(
     store: &dyn BackupStore,
     head: &Head,

@@ -38,12 +38,13 @@ impl SharedStore {
         *lock(&self.store) = store;
     }
 
-    /// Hold the result from the choice of an object's hooks until it is stored, so that an erasure can wait for it.
+    /// Registers a write. Hold the result from the choice of an object's hooks until it is stored, so that an erasure
+    /// can wait for it.
     pub fn begin_write(&self) -> Arc<()> {
         Arc::clone(&lock(&self.writes))
     }
 
-    /// Has no strong reference once the writes that are running now have ended.
+    /// Returns a reference that has no strong count once the writes that are running now have ended.
     pub fn running_writes(&self) -> Weak<()> {
         Arc::downgrade(&std::mem::take(&mut *lock(&self.writes)))
     }

@@ -22,7 +22,8 @@ use super::{Archive, layout};
 use crate::history::History;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// After a measurement, and after a pass that freed nothing, the thread waits this many times as long.
+/// After a measurement, and after an eviction pass that freed nothing, the thread waits these multiples of the time
+/// that it took.
 const MEASURE_PAUSES: u32 = 1000;
 const EVICTION_PAUSES: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -36,7 +37,7 @@ pub struct VolumeUsage {
     pub archive_bytes: u64,
     /// The free space above what the WAL and the history need.
     pub room_bytes: u64,
-    /// No hook that was received later has been evicted.
+    /// No hook that was received after this time has been evicted. `None` if no hook has been evicted.
     pub evicted_until_ms: Option<u64>,
 }
 
@@ -63,7 +64,7 @@ impl Archive {
             return Ok(());
         };
         let system = state.system();
-        // The free space of the real disk must not affect a seed.
+        // A simulation must be deterministic, so it cannot depend on the free space of the real disk.
         if system.simulator().is_some() {
             return Ok(());
         }
@@ -83,7 +84,7 @@ impl Archive {
         let registry = Arc::clone(registry);
         let clock = system.clone();
         system.spawn("archive-volume", move || {
-            // On this thread, because a network file system can hang.
+            // The devices are compared on this thread, because a network file system can hang.
             if device(&root) != device(&data_dir) {
                 return;
             }
@@ -122,7 +123,7 @@ impl Archive {
                     saved_ms = Some(ms);
                 }
                 let started = clock.now();
-                // A large change of the free space ends the wait.
+                // Measure early if the free space has changed by much.
                 if started >= measure_at
                     || room().abs_diff(usage.room_bytes) > usage.archive_bytes / 8
                 {

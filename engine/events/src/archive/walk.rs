@@ -38,14 +38,14 @@ pub(super) struct Position {
     hour: u64,
     /// The objects with lower paths are finished.
     object: String,
-    /// So are this many lines at the start of `object`.
+    /// The number of finished lines at the start of `object`.
     line: usize,
-    /// So are the hooks up to this ID, in all objects.
+    /// The hooks up to this ID are finished in all objects.
     #[serde(default)]
     last: Option<[u8; 16]>,
 }
 
-/// A run of the merge: a frame of an object, or its index if `frame` is `None`.
+/// A run, or input, of the merge: a frame of an object, or its index if `frame` is `None`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     object: usize,
@@ -69,7 +69,7 @@ pub(super) enum Next {
 /// An iteration over hours, objects, frames and lines. After an error it must be dropped.
 pub(super) struct Walk {
     pub(super) system: System,
-    /// If set, it reads the objects of a bucket whole.
+    /// The cache through which the objects of a bucket are read whole. If it is `None`, they are read by frame.
     pub(super) whole: Option<Arc<Objects>>,
     period: Period,
     pub(super) position: Position,
@@ -90,7 +90,7 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    /// The lines that wait for their turn take at most `bytes_max`.
+    /// Creates a walk that continues from `position`. The lines that wait in its merge take at most `bytes_max`.
     pub(super) fn new(
         system: System,
         store: &dyn BackupStore,

@@ -25,7 +25,7 @@ const BEHIND_BYTES: usize = QUEUE_BYTES_MAX / 3;
 
 /// The threads of a group of cores.
 pub(super) struct Group {
-    /// One for each core.
+    /// The queue of each core's encoder.
     pub(super) encoders: Vec<Queue>,
     pub(super) uploaders: Uploaders,
     pub(super) headroom: Arc<Headroom>,
@@ -77,8 +77,9 @@ impl Outlet for Writer {
         self.group.encoders.iter().map(Queue::bytes).sum::<usize>() < QUEUE_BYTES_MAX
     }
 
-    /// A replay reads objects in the order of their first hooks. A core therefore returns to the first
-    /// encoder only after its own has closed an object by age, which keeps its hooks in order.
+    /// Sends a batch to the group's first encoder, or to the core's own if the first does not keep up. The core returns
+    /// to the first only after its own has closed an object by age. That keeps its hooks in order for a replay, which
+    /// reads objects in the order of their first hooks.
     fn send(&self, batch: Batch) {
         let own = &self.group.encoders[self.own];
         if own.is_active() || self.group.needs_encoder() {

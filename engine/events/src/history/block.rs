@@ -51,7 +51,8 @@ pub(super) fn times(hour: u64, hooks: &[[u32; 2]]) -> impl Iterator<Item = u64> 
 }
 
 impl Block {
-    /// Its terms, which are read from its text after a crash. `None` if it has an invalid line.
+    /// The block's search terms. For a block that was recovered after a crash, they are extracted from its text. `None`
+    /// if it has an invalid line.
     pub(super) fn terms(&self) -> Option<&Contents> {
         let extract = || {
             let mut terms = Extractor::default();

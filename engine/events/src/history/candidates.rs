@@ -26,7 +26,7 @@ use crate::index::Query;
 
 pub(super) struct Candidate {
     pub(super) trace: Trace,
-    /// `None` if its request must still be read.
+    /// Whether it matches the filters on content. `None` if its request must still be read.
     pub(super) verdict: Option<Verdict>,
 }
 
@@ -46,7 +46,8 @@ pub(super) struct Round {
     pub(super) filter: Arc<ContentFilter>,
     pub(super) stored: Arc<Stored>,
     pub(super) purpose: Purpose,
-    /// Also finds the objects that were just added to a past day of the archive without a table.
+    /// Whether each day of the archive is listed, to find objects that were just added to a past day without an index
+    /// table.
     pub(super) lists_archive: bool,
     pub(super) before: Option<HookId>,
     /// The round ends at this many candidates.
@@ -107,7 +108,8 @@ impl Round {
         }
     }
 
-    /// A search of bodies names the hooks from this time on whose request is missing. Older ones have expired.
+    /// For a search of bodies, the time from which a hook without an archived request is reported as undecided. Older
+    /// requests have expired. `None` for any other search.
     fn unarchived_since_ms(&self, has_archive: bool) -> Option<u64> {
         if self.filter.selection.field.is_none() && !self.filter.selection.reads_requests() {
             return None;

@@ -54,7 +54,7 @@ pub(super) struct ContentFilter {
     /// A dedupe key, or a part of one.
     pub(super) key: Option<String>,
     pub(super) config: Arc<Config>,
-    /// The plans that have been built, by `tenant/source`.
+    /// How the dedupe key of each source is extracted, cached by `tenant/source`.
     pub(super) key_plans: Mutex<HashMap<String, Option<Arc<KeyPlan>>>>,
 }
 
@@ -113,7 +113,7 @@ impl ContentFilter {
             || s.reads_requests()
     }
 
-    /// Text that a line or a body with the key contains.
+    /// A piece of the `key` filter that appears unescaped in every line or body with that key.
     pub(super) fn key_text(&self) -> Option<&str> {
         self.key.as_deref().map(plain_text)
     }
@@ -140,13 +140,13 @@ impl ContentFilter {
             .clone()
     }
 
-    /// The results for the type, the group, the key, the batch and the field. `None` if the trace lacks a member that the
-    /// request may have.
+    /// Whether the trace matches the filters by type, group, key, batch and field, in that order. A result is `None` if
+    /// the trace lacks a value that the request may have.
     fn compare(&self, trace: &Trace) -> [Option<bool>; 5] {
         let has = |setting: fn(&RoutingConfig) -> bool| {
             self.settings(trace).is_some_and(|own| setting(&own))
         };
-        // The history of a quarantined hook has no members, whatever the settings were.
+        // The history has none of these values for a quarantined hook, whatever the settings were.
         let is_unknown =
             || trace.sinks.is_none() && !trace.is_archived && !self.is_configured(trace);
         let compare = |wanted: &Option<String>,

@@ -40,7 +40,8 @@ pub(super) struct Copies {
     pub(super) started_ms: u64,
 }
 
-/// `None` if the history of this directory has never been compared with an archive.
+/// The time of the last seal that is in the archive. `None` if the history of this directory has never been compared
+/// with an archive.
 pub(super) fn uploaded_ms(local: &LocalStore) -> Option<u64> {
     fs::read_to_string(local.0.join(UPLOADED_FILE))
         .ok()?
@@ -102,7 +103,8 @@ impl Copies {
     ) -> io::Result<()> {
         let system = &self.shared.system;
         let done_ms = match *uploaded_ms {
-            // The writer gives such seals the current time.
+            // The time was recorded while the clock was far ahead. The writer renames such objects to the current time,
+            // so the upload continues from a day before now.
             Some(done_ms) if system.is_far_ahead(done_ms) => {
                 *uploaded_ms.insert(system.latest_ms().saturating_sub(DAY_MS))
             }
@@ -129,7 +131,8 @@ impl Copies {
         Ok(())
     }
 
-    /// The file is not synced: if it is lost, objects are only copied again.
+    /// Records the time of the last uploaded seal. The file is not synced: if it is lost, objects are only copied
+    /// again.
     fn save(&self, uploaded_ms: u64) -> io::Result<()> {
         self.local.folder("").make_dir("")?;
         fs::write(self.local.0.join(UPLOADED_FILE), format!("{uploaded_ms}\n"))
@@ -137,8 +140,8 @@ impl Copies {
 
     fn upload(&self, archive: &dyn BackupStore, entry: &Entry) -> io::Result<()> {
         let index = self.shared.archive_index.as_ref();
-        // These terms lack the keys, which the tables of the requests have. Hooks from before this start may
-        // not be archived.
+        // The writer's search terms for this object lack the dedupe keys, which the index has from the archived
+        // requests. They are not used for hooks from before this start, which may not be archived.
         let sealed = index
             .and_then(|index| index.sealed.take(&entry.path))
             .filter(|_| entry.first_ms >= self.started_ms);

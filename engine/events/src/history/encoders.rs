@@ -11,7 +11,8 @@ use super::block::{Block, BlockBuilder};
 use super::encode::Named;
 use crate::archive::readers::Pacer;
 
-/// With the smallest hooks, encoding takes about a twentieth of a core's time.
+/// One thread is started for this many cores. With the smallest hooks, encoding takes about a twentieth of a core's
+/// time.
 const CORES_PER_THREAD: usize = 8;
 
 /// A batch on its way to the writer.
@@ -19,7 +20,7 @@ pub(super) struct Pending {
     pub(super) blocks: Receiver<io::Result<Vec<Block>>>,
     pub(super) events: u64,
     pub(super) has_erasure: bool,
-    /// What the batch counts as in the queue.
+    /// The bytes that the batch has added to `Shared::queued_bytes`.
     pub(super) queued_bytes: usize,
 }
 
@@ -44,7 +45,7 @@ impl Encoders {
         Ok(Encoders(jobs))
     }
 
-    /// Does not block. The caller limits the queue.
+    /// Queues a batch for encoding without blocking. The caller limits the size of the queue.
     pub(super) fn encode(&self, named: Named) -> Pending {
         let (done, blocks) = mpsc::sync_channel(1);
         let pending = Pending {

@@ -225,7 +225,7 @@ pub fn last_seal_ms(data_dir: &std::path::Path) -> u64 {
     newest.map_or(0, |entry| entry.sealed().0)
 }
 
-/// `None` if traces are not exported.
+/// The exporter of OpenTelemetry traces. `None` if they are not exported.
 pub fn traces(events: &Events) -> Option<&Arc<Exporter>> {
     events.history()?.shared.traces.as_ref()
 }
@@ -278,7 +278,7 @@ pub fn close(history: &History) {
     }
 }
 
-/// `None` if the history is not kept on disk.
+/// The current state of the history. `None` if it is not kept on disk.
 pub fn status(events: &Events) -> Option<Status> {
     Some(lock(&events.history()?.shared.status).clone())
 }
@@ -358,7 +358,8 @@ impl Writers {
     /// Every node that writes to the archive.
     pub const ALL: Writers = Writers::AllExcept(Vec::new());
 
-    /// `writer` is a node as the name of an object has it.
+    /// Whether `writer` is one of these nodes. It comes from an object's name, which has at most 64 bytes of a node's
+    /// ID.
     fn contains(&self, writer: &str) -> bool {
         let is_writer = |node: &String| node.get(..64).unwrap_or(node) == writer;
         match self {

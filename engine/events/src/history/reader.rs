@@ -40,18 +40,18 @@ pub(super) struct Reader<'a> {
     local: Option<&'a dyn BackupStore>,
     pub(super) archive: Option<&'a dyn BackupStore>,
     open: Vec<Arc<Block>>,
-    /// The markers of each hour of the archive that was listed.
+    /// The hooks that the archive marks as erased, for each hour that was listed.
     erased: BTreeMap<u64, ErasedSet>,
     /// The erasures in the lines that were read. That of a request also hides its elements.
     noted: ErasedSet,
-    /// The sorted erasures in the backup store, which this node may have missed.
+    /// The sorted IDs in the backup store's list of erased hooks, whose erasure this node may have missed.
     pub(super) recorded: Arc<[HookId]>,
     pub(super) writers: Writers,
     /// The nodes whose objects `writers` has excluded.
     pub(super) other_writers: BTreeSet<String>,
     pub(super) frame_periods: Arc<FramePeriods>,
     pub(super) indexes: Vec<Arc<Index>>,
-    /// [`Reader::replacements`] before anything was listed.
+    /// How many objects evictions had replaced before anything was listed. A later change explains a missing object.
     replacements_before: u64,
     pub(super) pacer: Pacer,
     /// The number of parts that could not be read.
@@ -143,7 +143,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes those indexes whose places it reads.
+    /// Keeps the indexes of the stores that this reader reads.
     pub(super) fn use_indexes(&mut self, mut indexes: Vec<Arc<Index>>) {
         indexes.retain(|index| self.store(index.place).is_some());
         self.indexes = indexes;
@@ -213,7 +213,8 @@ impl<'a> Reader<'a> {
         Ok(parts)
     }
 
-    /// Like [`Reader::parts_of`], with the times of the hour that `lookup` does not rule out, and those of `always`.
+    /// Like [`Reader::parts_of`], but also returns the times of the hour that must be scanned: those of `always`, and
+    /// those that `lookup` does not rule out.
     pub(super) fn indexed_parts_of(
         &mut self,
         hour: u64,
@@ -349,7 +350,8 @@ impl<'a> Reader<'a> {
         text.unwrap_or_default()
     }
 
-    /// Replaces the result of a damaged, deleted or cold part with nothing. An unavailable archive is an error.
+    /// Runs a read, and returns an empty result if the part is damaged, deleted or in cold storage. An unavailable
+    /// archive is an error.
     fn read<T: Default>(
         &mut self,
         place: Place,

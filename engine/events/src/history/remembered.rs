@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most matching events that are read from a shard, per kind.
 const EVENTS_MAX: usize = 1000;
 
-/// A hook can be listed several times.
+/// The hooks that match the filter's key or IDs. A hook can be listed several times.
 pub(super) async fn list(
     core: &Rc<Core>,
     filter: Arc<ContentFilter>,
@@ -81,7 +81,8 @@ async fn key_holders(core: &Core, filter: &ContentFilter) -> Vec<Trace> {
             continue;
         }
         let hash = dedupe_hash(secret, tenant.as_bytes(), source.as_bytes(), key.as_bytes());
-        // A hook with a query has a longer key, of which the search finds this one as a part.
+        // The holder may be an alias, which stands for a hook whose URL has a query. That hook has a longer key, and
+        // the search finds it by matching this key as a part.
         let holder = (core.claims().holder(KeyHash(hash), now_s))
             .filter(|id| !ankusa_runtime::element_id::is_alias(*id));
         found.extend(holder.map(|id| Trace {

@@ -5,6 +5,8 @@
 //! its cursor is the id of the last hook that it has handled, followed by one more byte.
 //!
 //! A cursor without that byte continues newest first. A dry run has one, and so can a job that release 0.13.0 has begun.
+//!
+//! A *copy* is a hook that the job has stored again. A *group* is the hooks that an ordered sink delivers in order.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -49,10 +51,10 @@ pub struct Resend {
     /// Whether one of the selected sinks keeps an order. `None` before the first step.
     is_ordered: Cell<Option<bool>>,
     copies: RefCell<LastCopies>,
-    /// `None` after a step that has failed.
+    /// The hooks that were read ahead of the cursor. `None` before the first step, and after one that has failed.
     stream: Cell<Option<Stream>>,
     objects: Arc<Objects>,
-    /// The search has met something that it could not examine.
+    /// Whether the search has met something that it could not examine.
     has_gap: Cell<bool>,
 }
 
@@ -173,7 +175,7 @@ impl Resend {
         }
     }
 
-    /// Calls `each` with the hooks of a period, newest first. Returns false as soon as it does.
+    /// Calls `each` with the hooks of a period, newest first. Stops and returns false as soon as `each` returns false.
     async fn each_in(
         &self,
         search: &Search,

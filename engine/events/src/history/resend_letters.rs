@@ -109,7 +109,7 @@ pub(super) async fn until_started(core: &Rc<Core>, ids: Arc<[HookId]>) {
         Box::pin(async move {
             let deadline = core.system().deadline(START_TIMEOUT);
             loop {
-                // The dispatcher needs a turn to queue the rows.
+                // Give the dispatcher time to queue the deliveries.
                 core.host().sleep(START_POLL_INTERVAL).await;
                 if deadline.has_passed() || !shards.iter().any(|shard| has_unstarted(shard, &ids)) {
                     return;

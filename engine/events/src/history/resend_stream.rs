@@ -36,9 +36,9 @@ const SEARCH_TICKS: usize = 20;
 const IDLE_MAX: Duration = Duration::from_secs(2);
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The whole objects of a resend, which outlast its streams.
+/// Creates the cache of downloaded archive objects for a resend. It outlasts the job's streams.
 pub(super) fn objects_for(core: &Core, wanted: &Selection) -> Arc<Objects> {
-    // Such a job needs few hooks of each object.
+    // A job that selects by ID or field needs few hooks of each object, so it caches none.
     let is_sparse = !wanted.ids.is_empty() || wanted.field.is_some();
     Objects::new(if is_sparse {
         0
@@ -51,7 +51,7 @@ pub(super) struct Stream {
     core: Rc<Core>,
     events: Events,
     pub(super) archive: Arc<ReadAhead>,
-    /// The limit on the bodies, and on the rows.
+    /// The limit on the memory for the bodies, and separately for the rows.
     bytes_max: u64,
     /// The node's count of erasures before anything was read.
     erasures: u64,
@@ -60,7 +60,7 @@ pub(super) struct Stream {
     last_step: Option<(Vec<u8>, Deadline)>,
     /// The largest limit of a step since the last search.
     step_hooks: usize,
-    /// In the job's order.
+    /// The hooks that have been found and not handled yet, in the job's order.
     pub(super) rows: Vec<Row>,
     /// Where the search continues after `rows`.
     pub(super) next: Option<HookId>,

@@ -5,7 +5,7 @@
 
 use crate::archive::layout::Period;
 
-/// The factor by which the distance of a probe grows while it finds nothing, or too much.
+/// The factor by which a window widens while it has few hooks, and by which `retreat_ms` grows while it has too many.
 const GROWTH: u64 = 4;
 
 /// The width of the next window, in milliseconds.
@@ -14,7 +14,8 @@ pub(super) struct Window {
     width_ms: u64,
     /// The width that suited the hooks that were seen last.
     fitting_ms: u64,
-    /// How far before those hooks the next window ends, if this one has too many.
+    /// How long before the crowded period the last narrowed window ended. It is 0 after a window that was searched
+    /// whole.
     retreat_ms: u64,
 }
 
@@ -35,7 +36,8 @@ impl Window {
         *left.start()..=(left.start().saturating_add(self.width_ms - 1)).min(*left.end())
     }
 
-    /// The search of `window` was given up, because its newest hooks, in `crowded`, were already too many.
+    /// Shortens the next window. The search of `window` was given up, because the period `crowded` at its end already
+    /// had too many hooks.
     pub(super) fn narrow(&mut self, window: &Period, crowded: &Period) {
         assert!(
             window.start() < window.end(),
@@ -49,7 +51,7 @@ impl Window {
             .max(1);
     }
 
-    /// `window` had `found` hooks, and the next one should have about `wanted`.
+    /// Sets the width of the next window, so that it has about `wanted` hooks. `window` had `found`.
     pub(super) fn advance(&mut self, window: &Period, found: usize, wanted: usize) {
         self.width_ms = if std::mem::take(&mut self.retreat_ms) > 0 {
             self.fitting_ms

@@ -161,8 +161,8 @@ impl Pending {
     }
 }
 
-/// Ends a scan at its deadline. Each page lists and opens its first objects again, so a scan advances
-/// for at least as long as that took.
+/// Ends a scan at its deadline. Each page of a search must list and open its first objects again, so the scan may
+/// always continue for as long as that took, up to `EXTENSION_MAX`.
 struct Timer<'a> {
     deadline: &'a Deadline,
     started: Instant,
@@ -170,7 +170,8 @@ struct Timer<'a> {
 }
 
 impl Timer<'_> {
-    /// Must first be called when the scan has advanced.
+    /// Whether the scan must stop. Do not call it before the scan has advanced, because the first call fixes the
+    /// extension.
     fn is_over(&mut self) -> bool {
         let system = &self.deadline.system;
         let extension = (self.extension).get_or_insert_with(|| {
@@ -231,7 +232,7 @@ impl Reader<'_> {
             .query
             .as_ref()
             .map(|query| Lookup::new(query, &indexes));
-        // Hours are read one after the other. These are the times of the current one that the index leaves.
+        // The times of the current hour that the index does not rule out. Hours are read one after the other.
         let mut hits = times.clone();
         let now_ms = timer.deadline.system.wall_ms();
         loop {

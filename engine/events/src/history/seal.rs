@@ -17,7 +17,7 @@ use crate::archive::readers::Pacer;
 
 /// A file takes a multiple of this on disk.
 const DISK_BLOCK_BYTES: u64 = 4096;
-/// At least what an object needs for a frame besides the frame and its lines' entries.
+/// An upper bound on the bytes that a frame adds to an object, besides its own and the index entries of its lines.
 const FRAME_OVERHEAD_BYTES: usize = 32;
 
 /// One object for each hour of `blocks`. Small blocks are merged, because they compress badly.

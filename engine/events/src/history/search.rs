@@ -48,7 +48,8 @@ const LATER_PASS: Size<usize> = Size {
     real: 32_768,
     small: 32,
 };
-/// A search with larger pages, or of at most this period, lists every hour of the archive.
+/// A search with pages larger than `LOOKUP_HOOKS_MAX`, or of a period of at most `LISTED_MS`, lists every hour of the
+/// archive.
 const LOOKUP_HOOKS_MAX: usize = 100;
 const LISTED_MS: u64 = 2 * DAY_MS;
 /// The time of a round after the archive has failed.
@@ -71,7 +72,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// Whether `sink` names a destination, which a hook need not have had.
+    /// Whether the `sink` filter names the sink to resend to, which a hook need not have had.
     pub(super) fn sink_is_destination(self, selection: &Selection) -> bool {
         self == Purpose::Resend && selection.state.is_none()
     }
@@ -124,7 +125,7 @@ pub struct Page {
     pub is_cut: bool,
     /// Parts of the history or the archive that could not be read.
     pub damaged: u64,
-    /// The number of hooks of which it is not known whether they match, and the first of them.
+    /// The number of undecided hooks. `undecided` has up to `NAMED_MAX` of them.
     pub unevaluated: u64,
     pub undecided: Vec<(HookId, Undecided)>,
     /// The nodes whose objects in the archive were left out.
@@ -133,7 +134,7 @@ pub struct Page {
     pub archive_error: Option<HistoryError>,
     /// Why a lookup did without the history on disk, or without its last events.
     pub history_error: Option<HistoryError>,
-    /// A lookup has gone on to the archive.
+    /// Whether a lookup found nothing on the node and went on to the archive.
     pub is_from_archive: bool,
     /// One of the selected ids has been erased.
     pub has_erased_id: bool,
@@ -148,7 +149,8 @@ impl Page {
             || self.history_error.is_some()
     }
 
-    /// Counts the hooks of `unknown` as undecided, and ends this page where that one ends.
+    /// Counts the hooks of `unknown`, whose outcome is not recorded, as undecided. Shortens this page if `unknown` ends
+    /// earlier.
     fn add_unknown(&mut self, unknown: Page) {
         self.is_cut |= unknown.next > self.next;
         self.next = self.next.max(unknown.next);
@@ -257,7 +259,8 @@ impl Search {
         Ok(page)
     }
 
-    /// Finds the hooks down to `last` that a search misses because their outcome is not recorded.
+    /// Returns a search for the hooks down to `last` that this one misses because their outcome is not recorded. `None`
+    /// if no such search is needed.
     fn of_unknown_outcomes(&self, events: &Events, last: Option<HookId>) -> Option<Search> {
         let selects_sink = self.purpose == Purpose::Erase && self.selection.sink.is_some();
         let mut selection = self.selection.with_unknown_outcome(selects_sink)?;
@@ -379,7 +382,7 @@ impl Search {
         }
     }
 
-    /// Whether a page is one for which the archive is too expensive to list.
+    /// Whether a page is small and covers a long period, so that listing the archive for it would cost too much.
     fn is_lookup(&self, limit: usize, now_ms: u64) -> bool {
         let since = self.selection.since.unwrap_or(0);
         let until = self.selection.until.unwrap_or(now_ms);
@@ -402,7 +405,8 @@ impl Search {
         self.key.is_some() || self.selection.field.is_some()
     }
 
-    /// The id from which a page leaves it to the index of the archive to find stored hooks.
+    /// The ID from which stored hooks that are archived need not be read, because the archive's index finds them.
+    /// `None` if the search cannot rely on that index.
     fn indexed_from(&self, core: &Core, events: &Events) -> Option<HookId> {
         let s = &self.selection;
         let reads_archive =
@@ -580,8 +584,8 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
         })
 }
 
-/// Drops the stored hooks whose request has another key or field. Each would cost a frame of the history and one
-/// of the archive.
+/// Drops the stored hooks whose request has another key or field value. Keeping one would cost a read of the history
+/// and one of the archive.
 async fn drop_mismatches(
     core: &Rc<Core>,
     events: &Events,

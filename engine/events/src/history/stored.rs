@@ -37,8 +37,8 @@ const CORE_HOOKS_MIN: Size<usize> = Size {
 /// The newest stored hooks that may match.
 #[derive(Default)]
 pub(super) struct Stored {
-    /// Newest first, with what the index knows about each. Hooks share a trace, whose id is not set. It has
-    /// no source if the hook has no sink.
+    /// The hooks with their outlines, newest first. Several hooks can share an outline, so its ID is not set. It has no
+    /// source if the hook has no sink.
     pub(super) hooks: Vec<(HookId, Arc<Trace>)>,
     /// There may be more below this id.
     pub(super) floor: Option<HookId>,
@@ -118,7 +118,8 @@ pub(super) async fn list(
     Ok(all)
 }
 
-/// The trace of the hooks with this first sink and this number of sinks. `None` if they are not selected.
+/// A cache of outlines, by a hook's first sink and its number of sinks. A value is `None` if such hooks are not
+/// selected.
 type Outlines = HashMap<(Option<SinkNo>, usize), Option<Arc<Trace>>, foldhash::fast::RandomState>;
 
 /// The hooks of a shard that are still to be examined.
@@ -129,7 +130,7 @@ enum Walk {
 }
 
 impl Walk {
-    /// Takes the shorter way to the hooks that the index of the archive may lack.
+    /// Chooses the shorter of two walks: all hooks, or only the seqs that the archive's index may lack.
     fn of(shard: &Shard<NodeDisk>, indexed_from: Option<HookId>) -> Walk {
         let Some(first) = indexed_from else {
             return Walk::Slots(0);

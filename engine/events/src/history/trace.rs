@@ -17,23 +17,23 @@ use super::search::PRECEDENCE;
 
 const QUARANTINE_ENDS: [&str; 2] = ["purged", "expired"];
 
-/// The field names are part of the file format.
+/// The merged history of one hook. The field names are part of the file format.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Trace {
     /// The id of the hook, which also gives its time of receipt.
     #[serde(skip)]
     pub id: HookId,
-    /// A search has found its request in the archive, so it was accepted.
+    /// Whether a search has found its request in the archive, which shows that it was accepted.
     #[serde(skip)]
     pub is_archived: bool,
-    /// A search has found lines of it in the history.
+    /// Whether a search has found lines of it in the history.
     #[serde(skip)]
     pub has_lines: bool,
-    /// A lookup has matched it in the history in memory or in the dedupe table.
+    /// Whether a lookup has matched it in the history in memory or in the dedupe table.
     #[serde(skip)]
     pub(crate) is_remembered: bool,
-    /// The dedupe table has it.
+    /// Whether the dedupe table names it as the holder of the key that was searched for.
     #[serde(skip)]
     pub holds_key: bool,
     /// The tenant of its source, if a line names it.
@@ -49,7 +49,7 @@ pub struct Trace {
     pub group: Option<String>,
     /// The id of the request, for an element of a batch.
     pub batch: Option<String>,
-    /// For a decision, the sink that decides it.
+    /// For a request whose provider acts on the answer, the sink that gives that answer.
     pub decided_by: Option<String>,
     /// The size of its body in bytes.
     pub size: Option<u64>,
@@ -68,7 +68,7 @@ pub struct Trace {
     pub released_at: Option<u64>,
     /// How a hook that was not stored under its own id left the quarantine, as a word of [`ReleasedAs::state`].
     pub(crate) released_as: Option<String>,
-    /// Oldest first, after `Trace::sort`.
+    /// Its attempts and other ends. They are oldest first after `Trace::sort`.
     pub events: Vec<Step>,
 }
 
@@ -77,7 +77,7 @@ pub struct Trace {
 #[serde(default)]
 pub struct Step {
     pub result: String,
-    /// `None` for a purge from quarantine.
+    /// The name of the sink. `None` for a purge from quarantine.
     pub sink: Option<String>,
     pub attempt: u16,
     pub status: Option<u16>,
@@ -118,12 +118,12 @@ impl Trace {
         })
     }
 
-    /// Empty if it is not known.
+    /// The tenant, or an empty string if it is not known.
     pub(super) fn tenant(&self) -> &str {
         self.tenant.as_deref().unwrap_or_default()
     }
 
-    /// Empty if it is not known.
+    /// The source, or an empty string if it is not known.
     pub(super) fn source(&self) -> &str {
         self.source.as_deref().unwrap_or_default()
     }
@@ -219,7 +219,8 @@ impl Trace {
         let mut states = [ReleasedAs::Duplicate, ReleasedAs::Elements]
             .into_iter()
             .filter_map(ReleasedAs::state);
-        // A release that is repeated after a crash finds its own first copy.
+        // A release from quarantine that is repeated after a crash is recorded as a duplicate of its own first copy,
+        // although the hook is stored.
         let is_stored = self.sinks.is_some() || self.is_archived;
         states.find(|state| !is_stored && self.released_as.as_deref() == Some(state))
     }

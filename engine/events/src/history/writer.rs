@@ -29,7 +29,7 @@ use crate::index::Contents;
 
 /// The name of the open file, with the version of its format.
 pub(super) const OPEN_FILE: &str = "open-v1.ndjson.zst";
-/// What a request to the writer counts as in its queue.
+/// The bytes that a request to the writer adds to `Shared::queued_bytes`.
 pub(super) const REQUEST_BYTES: usize = 4096;
 const TICK: Duration = Duration::from_millis(100);
 /// With the interval of the batches, this keeps the loss in a power failure below one second.
@@ -49,7 +49,8 @@ pub(super) struct Limits {
     pub(super) days: u64,
     /// The history gives up its space to keep this much free for the WAL.
     pub(super) free_bytes_min: u64,
-    /// Keeps the newest events even then. The archive frees space only for deliveries that they record.
+    /// Whether the newest events are kept even when space is short. The archive frees space by deleting hooks, but only
+    /// those whose delivery the history records.
     pub(super) serves_eviction: bool,
 }
 
@@ -353,7 +354,7 @@ impl Writer {
     /// How many bytes must be freed for the WAL.
     fn shortage(&self) -> u64 {
         if self.shared.system.simulator().is_some() {
-            // The free space of the real disk must not affect a seed.
+            // A simulation must be deterministic, so it cannot depend on the free space of the real disk.
             return 0;
         }
         let disk = rustix::fs::statvfs(self.store.0.parent().unwrap_or(&self.store.0));
@@ -385,7 +386,8 @@ impl Writer {
             index.refresh(self.shortage() == 0);
         }
         self.sealed_bytes = seal::disk_bytes(kept);
-        // The other objects of the oldest seal hold late events of older hooks.
+        // The largest object of the oldest seal gives the start of the history. Its other objects hold late events of
+        // older hooks.
         let oldest = kept.chunk_by(|a, b| a.sealed().0 == b.sealed().0).next();
         let since_ms = oldest.and_then(|oldest| oldest.iter().max_by_key(|entry| entry.size));
         let deleted_ms = expired.last().map(|entry| entry.sealed().0);

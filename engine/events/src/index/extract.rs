@@ -67,14 +67,14 @@ type SourceEntry = (usize, Term, Option<Arc<RoutingConfig>>);
 #[derive(Default)]
 pub(crate) struct Extractor {
     contents: Contents,
-    /// The last posting of each term, and the last line that has the term.
+    /// For each term, the index of its last posting and the number of the last line that has it.
     runs: foldhash::HashMap<Term, (u32, u32)>,
     /// The last value of each kind, and its term. Most values repeat.
     recent: [(Vec<u8>, Term); KINDS],
     /// The number of the current line, and its millisecond of the day.
     line: u32,
     at_ms: u32,
-    /// By the terms of the tenant and the source.
+    /// The sources that have been seen, by the terms of their tenant and name.
     sources: foldhash::HashMap<[Term; 2], SourceEntry>,
     /// The first and last time of each frame of requests.
     frames: Vec<[u32; 2]>,
@@ -84,7 +84,7 @@ fn widen(period: &mut [u32; 2], ms: u32) {
     *period = [period[0].min(ms), period[1].max(ms)];
 }
 
-/// A search compares values as text, in which invalid UTF-8 is replaced.
+/// The term of a value with invalid UTF-8 replaced, because a search compares values in that form.
 fn term_of_text(kind: Kind, value: &[u8]) -> Term {
     match value.is_ascii() {
         true => term(kind, value),

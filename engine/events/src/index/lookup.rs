@@ -52,7 +52,8 @@ fn in_day(day: u64, [first, last]: [u32; 2]) -> Period {
 }
 
 impl View<'_> {
-    /// A directory that cannot be listed counts as empty. If the store is down, the scan reports that.
+    /// Lists the tables. A directory that cannot be listed counts as empty; if the store is down, the scan reports
+    /// that.
     fn list(&mut self) {
         self.days = table::by_day(&self.index.list().unwrap_or_default());
         let state = lock(&self.index.state);
@@ -232,7 +233,8 @@ impl<'a> Lookup<'a> {
         })
     }
 
-    /// Whether [`Lookup::hits`] covers an object. If not, has the object indexed.
+    /// Whether a table covers the object, so that [`Lookup::hits`] applies to it. If not, asks the index's thread to
+    /// build one.
     pub(crate) fn covers(&self, place: Place, entry: &Entry) -> bool {
         let Some((view, day)) = self.view(place) else {
             return false;
@@ -257,7 +259,7 @@ impl<'a> Lookup<'a> {
         let periods: Arc<[Period]> = periods
             .filter(|own| *own.start() <= entry.last_ms && entry.first_ms <= *own.end())
             .collect();
-        // Any further posting is that of another term with the same hash.
+        // With more postings, another term has the same hash, and the periods cannot be matched to frames.
         (periods.len() == frames).then_some(periods)
     }
 }

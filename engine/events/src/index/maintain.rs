@@ -40,9 +40,9 @@ const BUILT_POSTINGS_MAX: usize = 1 << 19;
 /// How many tables of the current day are merged at least, and how many of any day at most.
 pub(super) const MERGED_MIN: usize = 8;
 const MERGED_MAX: usize = 64;
-/// The choice of a merge takes smaller tables for this large.
+/// When tables are chosen for a merge, a smaller one counts as having this size.
 const SMALL_BYTES: u64 = 64 << 10;
-/// A merge decodes and sorts on one thread for this many cores. Each takes about this much memory.
+/// A merge uses one thread for every `CORES_PER_THREAD` cores. Each thread takes about `THREAD_BYTES` of memory.
 const CORES_PER_THREAD: u64 = 4;
 const THREAD_BYTES: u64 = 16 << 20;
 const LEASE_PREFIX: &str = "lease-";
@@ -65,8 +65,8 @@ pub(super) struct Maintainer {
     shortage: Option<Shortage>,
 }
 
-/// How many of the first tables to merge. They are sorted by size. A table is rewritten only with enough
-/// other data, which limits how often a posting is.
+/// How many of the first `files`, which are sorted by size, to merge. A table is merged only with enough other data,
+/// which limits how often each entry is rewritten.
 pub(super) fn merge_count(files: &[TableFile], is_past: bool, bytes_max: u64) -> usize {
     let (mut count, mut bytes, mut weight) = (0, 0, 0);
     for (index, file) in files.iter().take(MERGED_MAX).enumerate() {
@@ -194,7 +194,8 @@ impl Maintainer {
         }
     }
 
-    /// Without deletions, tables would pile up, so none are written.
+    /// Fails unless the store allows deletions. Without them, tables would pile up, so the index is suspended and
+    /// writes none.
     fn check_deletion(&mut self) -> io::Result<()> {
         if !self.may_delete {
             let result = self.remove(&format!("{}/probe", table::DIR));
@@ -394,7 +395,7 @@ impl Maintainer {
                 Err(ArchiveError::Store(error)) if error.kind() != ErrorKind::NotFound => {
                     return Err(error);
                 }
-                // A search scans it, and reports the damage.
+                // The object is damaged or gone, and stays uncovered. A search scans it and reports any damage.
                 Err(_) => drop(self.damaged.insert(id)),
             }
             if postings.len() >= postings_max {

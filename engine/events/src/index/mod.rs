@@ -74,9 +74,9 @@ pub struct Index {
     state: Mutex<State>,
     headroom: Arc<Headroom>,
     pub(crate) is_on_data_volume: AtomicBool,
-    /// The tables that [`Index::add`] has stored.
+    /// The number of tables that [`Index::add`] has stored.
     added: AtomicU64,
-    /// The objects that an eviction has replaced with smaller ones.
+    /// The number of objects that an eviction has replaced with smaller ones.
     pub replacements: AtomicU64,
     pub sealed: SealedTerms,
     /// The stored hooks that the index of the archive can find.
@@ -84,7 +84,7 @@ pub struct Index {
     wake: Signal,
 }
 
-/// The lock is never held during I/O.
+/// What the index knows about its tables. Its lock is never held during I/O.
 #[derive(Default)]
 struct State {
     open: BTreeMap<TableFile, Arc<Table>>,
@@ -114,7 +114,7 @@ impl Index {
             place,
             store: Arc::clone(store),
             table_bytes_max: match place {
-                // A table is deleted only with the last of its objects.
+                // The tables are kept small, because each is deleted only with the last of its objects.
                 Place::Local => config.history_max_disk_bytes() / 64,
                 Place::Archive => 2 << 30,
             },
@@ -183,7 +183,8 @@ impl Index {
             .or(state.shortage.map(|shortage| shortage.to_string()))
     }
 
-    /// The size limit of the next table. Its inputs stay until it is complete, and a node has two indexes.
+    /// The size limit of the next table. On the data volume it is at most half of the spare space, because a node has
+    /// two indexes, and the inputs of a merge stay until it is complete.
     fn room_bytes(&self) -> u64 {
         match self.is_on_data_volume.load(Ordering::Relaxed) {
             true => self.table_bytes_max.min(self.headroom.disk_bytes() / 2),

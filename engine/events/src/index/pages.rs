@@ -24,7 +24,8 @@ pub(super) fn damaged() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the table is damaged")
 }
 
-/// It also detects a page in the wrong place or file, and a file that was cut after a page.
+/// The checksum of a page. It includes the path, the page number and `is_last`, so it also detects a page in the wrong
+/// place or file, and a file that was cut after a page.
 fn checksum(path: &str, page: usize, is_last: bool, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let place = (page as u64 * 2 + u64::from(is_last)).to_le_bytes();
     fingerprint(&[path.as_bytes(), &place, data]).to_le_bytes()
@@ -135,7 +136,7 @@ impl PagedFile {
         self.size - self.pages() * CHECKSUM_BYTES
     }
 
-    /// Makes at most one request.
+    /// Reads and verifies a range of the data, with at most one request.
     pub(super) fn read(&self, range: Range<usize>) -> io::Result<Vec<u8>> {
         if range.start > range.end || range.end > self.bytes() {
             return Err(damaged());

@@ -20,7 +20,7 @@ use crate::history::search::PRECEDENCE;
 /// The limit on the terms that are looked up for one filter.
 pub(super) const FILTER_TERMS_MAX: usize = 8;
 
-/// No line of the history adds a term for these.
+/// The values of the `state` filter for which no line of the history has a term.
 const STATES_WITHOUT_TERM: [&str; 3] = ["unknown", "duplicate", "split"];
 
 /// A matching hook has at least one of the terms.
@@ -37,11 +37,11 @@ pub(crate) struct Query<'a> {
     pub(super) lists_archive: bool,
     selection: &'a Selection,
     config: &'a Config,
-    /// By tenant and source. Resolving a managed source for each table would be slow.
+    /// Whether each source has `dedupe`. It is cached, because resolving a managed source for each table would be slow.
     has_dedupe: Mutex<BTreeMap<SourceId, bool>>,
 }
 
-/// `None` if the types that match have no term in common.
+/// The term that every event type matching `pattern` has. `None` if they have none in common.
 fn type_term(pattern: &str) -> Option<Term> {
     match pattern.split_once('*') {
         None => Some(term(Kind::Type, pattern)),
@@ -53,7 +53,8 @@ fn type_term(pattern: &str) -> Option<Term> {
 }
 
 impl<'a> Query<'a> {
-    /// `sink` is one that a matching hook has had. Returns `None` if no filter has a term.
+    /// Builds the query of a search. `sink` is one that a matching hook must have had. Returns `None` if no filter has
+    /// a term.
     pub(crate) fn new(
         selection: &'a Selection,
         key: Option<&str>,
@@ -66,7 +67,7 @@ impl<'a> Query<'a> {
             clauses.extend(terms.map(|terms| Clause { terms, setting }))
         };
         let one = |kind, value: Option<&str>| value.map(|value| vec![term(kind, value)]);
-        // A `%` may or may not be an escape.
+        // A part with `%` adds no clause, because that character may or may not begin an escape.
         let parts = key.unwrap_or_default().split(':');
         let mut parts =
             Vec::from_iter(parts.filter(|part| !part.is_empty() && !part.contains('%')));
@@ -131,7 +132,8 @@ impl<'a> Query<'a> {
             .has_source(tenant.as_bytes(), source.as_bytes())
     }
 
-    /// Whether a search derives keys that are not in the table.
+    /// Whether the source has requests that were stored without a dedupe key, for which a search derives one. The table
+    /// has no terms for those keys.
     pub(super) fn derives_keys(&self, indexed: &IndexedSource) -> bool {
         let SourceId { tenant, source } = &indexed.names;
         let has_dedupe = || {
@@ -145,7 +147,8 @@ impl<'a> Query<'a> {
                 .or_insert_with(has_dedupe)
     }
 
-    /// Whether a removed source was indexed with a field as the sources in the file define it, as after a rename.
+    /// Whether a removed source was indexed with the same definition of a field that the sources in the configuration
+    /// file have now, as after a rename.
     fn has_field(&self, indexed: &IndexedSource, field: Setting<'_>) -> bool {
         let sources = self.config.catalog().in_file.iter();
         let settings = sources.filter_map(|source| source.routing());

@@ -43,7 +43,7 @@ pub(super) struct IndexedSource {
     pub(super) period: [u32; 2],
 }
 
-/// The field names are part of the format.
+/// What a table covers. The field names are part of the format.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Header {
     /// The sorted ids of the objects that the table covers.
@@ -147,7 +147,7 @@ impl Contents {
     }
 }
 
-/// `day` counts from 1970. No two tables have the same `id`.
+/// The path of a table. `day` counts from 1970, and `id` must be unique.
 pub(super) fn path(day: u64, id: u64) -> String {
     format!("{DIR}/{day}-{id:016x}{SUFFIX}")
 }
@@ -248,7 +248,7 @@ impl Table {
         })
     }
 
-    /// Makes at most one request.
+    /// Reads the postings of `terms`, with at most one request.
     pub(super) fn get(&self, terms: Range<Term>) -> io::Result<Vec<Posting>> {
         let [from, to] =
             [terms.start, terms.end].map(|term| self.sections.partition_point(|own| own.0 < term));

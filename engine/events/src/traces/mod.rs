@@ -44,7 +44,7 @@ struct Encoded {
 pub struct Exporter {
     config: Arc<TracesConfig>,
     registry: Arc<Registry>,
-    /// The core does not wait for this lock.
+    /// The requests that wait to be sent. Core 0 only tries this lock, so that it never blocks.
     queue: Mutex<VecDeque<Encoded>>,
     error: Mutex<Option<String>>,
 }
@@ -124,8 +124,8 @@ impl Exporter {
         });
     }
 
-    /// Retries as OTLP specifies. Returns the number of spans that the collector has refused permanently,
-    /// or `usize::MAX` for all.
+    /// Sends one request, with the retries that OTLP specifies. Returns the number of spans that the collector has
+    /// refused permanently, or `usize::MAX` for all.
     async fn export(&self, host: &dyn Host, outbound: &Outbound, body: &Bytes) -> usize {
         let (url, mut headers, mut failures) =
             (&self.config.url, self.config.headers.clone(), 0_u32);

@@ -17,7 +17,7 @@ const KIND_SERVER: u8 = 2;
 const KIND_CLIENT: u8 = 3;
 const STATUS_ERROR: u8 = 2;
 
-/// 64-bit integers are strings in this encoding.
+/// One span. Its 64-bit integers are strings, as this encoding requires.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Span<'a> {

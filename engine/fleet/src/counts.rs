@@ -40,7 +40,7 @@ struct Object {
     /// Whether they are those of a clean stop.
     is_final: bool,
     counts: Saved,
-    /// The ranges of the intake log that were counted last.
+    /// The ranges of the intake log that were counted last, so that a repeated pass does not count them twice.
     #[serde(default)]
     ranges: Vec<Range>,
 }
@@ -75,7 +75,7 @@ fn list(objects: &Objects) -> Result<Vec<Key>, StoreError> {
     Ok(keys)
 }
 
-/// The objects that could not be written, at most one for each node and shard.
+/// The objects that could not be written, by node ID and shard.
 #[derive(Default)]
 pub(super) struct Unsaved(Mutex<BTreeMap<(String, u16), Object>>);
 
@@ -144,7 +144,7 @@ pub(super) struct RescuedCounts<'a> {
     fleet: &'a Fleet,
     id: &'a str,
     shard: u16,
-    /// An earlier pass has saved the counts to which these are added.
+    /// Whether an earlier pass of the rescue has saved counts, to which these are added.
     is_addition: bool,
     object: Object,
     /// The log records by tenant, source, sink, hour and counter. The source's own count has an empty sink.
@@ -190,7 +190,7 @@ impl<'a> RescuedCounts<'a> {
         sinks: impl Iterator<Item = (&'s [u8], u8)>,
     ) {
         let (id, tenant, source) = envelope::peek(&record.value);
-        // A release has the ID of its quarantined request.
+        // A hook that was released from quarantine keeps its ID, so the counter is part of the key in `seen`.
         let counter = record.quarantine.as_ref().map_or(ACCEPTED, |_| QUARANTINED);
         if self.seen.len() < IDS_MAX && !self.seen.insert((id, counter)) {
             return;
@@ -285,7 +285,7 @@ pub(super) fn save_own(fleet: &Fleet, backup: &Backup) {
     }
 }
 
-/// The last time at which a departed node may have accepted a hook. It can outlive its heartbeats.
+/// The last time at which a departed node may have accepted a hook. A node can keep running after its last heartbeat.
 pub fn ran_until_ms(fleet: &Fleet, node: &Node) -> u64 {
     let rescued_ms = node
         .rescue
@@ -368,7 +368,8 @@ pub fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Result<Sum, 
     Ok(sum)
 }
 
-/// Adds the gaps that a departed node could not record. Requests may have been sent to it until its rescue.
+/// Adds the *gaps*, or periods in which hooks may have been missed, that a departed node could not record itself.
+/// Requests may have been sent to it until its rescue.
 fn add_departure(
     record: &mut gaps::Record,
     node: &Node,

@@ -26,7 +26,7 @@ use super::place::{Place, SHARED};
 use super::{Fleet, Timeout};
 
 const DIR: &str = "erasures";
-/// More objects are merged into one, which keeps a start short.
+/// Above this number, the objects are merged into one, so that a starting node has few to read.
 const OBJECTS_MAX: usize = 64;
 /// How often a shared list is read, and the delay after a failure, in heartbeats.
 const POLL_HEARTBEATS: u32 = 3;
@@ -224,7 +224,8 @@ pub(super) fn run(fleet: &Fleet) {
         };
         let names = read();
         is_first &= names.is_err();
-        // A new erasure is left to its request for one round, so that the request can count the hooks.
+        // Apply only the IDs that the previous round knew. The admin request that made a new erasure then removes its
+        // hooks itself, and can report their number.
         let result = apply(fleet, known.unwrap_or_else(|| service.ids()), &mut applied).and(names);
         known = result.is_ok().then(|| service.ids());
         service.was_tried.store(true, Ordering::SeqCst);

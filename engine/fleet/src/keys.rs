@@ -38,7 +38,7 @@ pub(crate) struct Keys(Vec<Key>);
 impl Key {
     fn derive(secret: &[u8]) -> Key {
         let root = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        // A backup manifest is signed with the root key, and starts with `{`.
+        // The root key also signs backup manifests. They start with `{`, so none can equal one of these messages.
         let derive =
             |purpose: &str| hmac::sign(&root, format!("ankusa-fleet {purpose}").as_bytes());
         let mut encryption = [0; 32];
@@ -79,7 +79,7 @@ impl Keys {
         &self.0[0].id
     }
 
-    /// Whether a rotation is in progress.
+    /// Whether there are several keys, as during a key rotation.
     pub(super) fn has_several(&self) -> bool {
         self.0.len() > 1
     }
@@ -118,7 +118,7 @@ impl Keys {
         if !self.verifies(&[b"object", name.as_bytes(), json], tag, 64) {
             return Err(Invalid::Signature);
         }
-        // The signature is valid, so a release wrote this JSON.
+        // The signature is valid, so JSON that does not parse comes from a newer release.
         serde_json::from_slice(json).map_err(|_| Invalid::Newer)
     }
 

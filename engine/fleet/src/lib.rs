@@ -125,7 +125,8 @@ pub struct Fleet {
     process: String,
     started_ms: u64,
     gaps: Arc<ankusa_runtime::gaps::Gaps>,
-    /// The store had no backup at the start, so this node may replace one with another ID.
+    /// Whether the data directory had never been backed up when the process started. Such a node may be replacing one
+    /// with another ID.
     is_new: bool,
     node: NodeParts,
     current: Mutex<(Arc<Config>, Arc<Place>)>,

@@ -33,18 +33,20 @@ use crate::Membership;
 use crate::settings::{self, Proposal, SettingsError, pauses};
 use crate::source_cipher::{SourceCipher, Unreadable};
 
-/// A shard has 65,536 sink numbers. The rest is reserved for the file's sinks.
+/// The limit on a shard's sink numbers up to which managed sources get new ones. The rest of the 65,536 is reserved for
+/// the sinks of the configuration file.
 const SINK_NUMBERS_MAX: usize = 60_000;
-/// At that limit, unused names are freed down to this number.
+/// When `SINK_NUMBERS_MAX` is reached, unused names are freed until this many remain.
 const SINK_NAMES_KEPT: usize = 57_000;
 /// The timeout of one step on another core.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same if the core may first have to free sink names, which adds a flush and two checkpoints.
+/// The timeout of a step in which the core may first have to free sink names, which adds a flush and two checkpoints.
 const FREEING_TIMEOUT: Duration = Duration::from_secs(30);
 const STARTUP_POLL: Duration = Duration::from_millis(1);
 /// Sources that are encrypted again are written in groups of about this size.
 const REWRITE_BYTES: usize = 64 << 10;
-/// Stored dedupe keys may live at least this long, also those of a source that no longer exists.
+/// The lower bound of the limit that `set_ttl_limit` sets, so that the dedupe keys of a deleted source can live this
+/// long.
 const TTL_DEFAULT_S: u32 = 259_200;
 
 /// Why a change failed.
@@ -149,7 +151,7 @@ pub(crate) async fn number_everywhere(
     numbered.await.into_iter().try_for_each(|answer| answer?)
 }
 
-/// Gives a source its metric series. Cores cache a label when they first see a sink, so this comes before.
+/// Registers the metric labels of a source. Call it before the cores see its sinks, because they cache each label.
 fn add_labels(core: &Core, source: &ManagedSource) {
     (core.registry()).add_managed(source.tenant(), source.name(), source.sink_names());
 }
@@ -347,7 +349,8 @@ pub fn load(config: &Config, state: &State) -> Result<(), Unreadable> {
     Ok(())
 }
 
-/// Loads a row of the store. Returns its replacement if its key or `secrets.encrypt` has changed since it was written.
+/// Loads one stored source into the catalog. Returns the row encoded again if the encryption key or `secrets.encrypt`
+/// has changed since it was written.
 fn load_stored(
     config: &Config,
     cipher: &SourceCipher,
@@ -439,7 +442,8 @@ pub async fn load_at_startup(core: &Rc<Core>) -> Result<(), Unreadable> {
         ankusa_routing::yield_if_due(core.host()).await;
     }
     warn_of_hidden_sources(&config);
-    // A core that is late still gets this message before any core's dedupe keys.
+    // Set the TTL limit on every core. Even a core that misses the timeout gets this message before any restored dedupe
+    // keys.
     ask::every_core(core, STEP_TIMEOUT, |core| {
         set_ttl_limit(&core);
         Box::pin(async {})

@@ -11,7 +11,7 @@ use ankusa_ring::lock;
 
 use super::Fleet;
 
-/// Runs until the process ends.
+/// Answers the requests of starting nodes until the process ends.
 pub(super) fn run(fleet: &Fleet) {
     fleet.wait_until_serving();
     let mut answered = Vec::new();

@@ -97,7 +97,7 @@ impl Backup {
 }
 
 impl Place {
-    /// Sends no request.
+    /// Opens the stores and derives the keys. Sends no request.
     pub fn open(system: &System, config: &Config) -> Result<Place, SetupError> {
         let keys = Keys::derive(config.backup_signing_keys().map(Secret::expose));
         Ok(Place {
@@ -169,7 +169,7 @@ impl Place {
         Ok(names)
     }
 
-    /// See [`NodeBackups::numbers`].
+    /// Returns the highest manifest number of `node` in each store, in the form of [`NodeBackups::numbers`].
     pub(super) fn backup_numbers(&self, node: &str) -> io::Result<Vec<Option<u64>>> {
         let newest = |store| {
             let numbers = catalog::numbers(&*self.folder(store, node));
@@ -215,7 +215,7 @@ impl Place {
                     let age =
                         |manifest: &Manifest| (manifest.store.incarnation, manifest.began_at_ms);
                     let newest = found.newest.as_ref();
-                    // After a clean stop, both stores have the same content.
+                    // A final backup is never replaced: after a clean stop, both stores have the same content.
                     if newest
                         .is_none_or(|own| !own.is_final() && age(&own.manifest) < age(&manifest))
                     {

@@ -39,9 +39,9 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// States that other nodes have all undelivered hooks of a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Retirement {
-    /// The node's last heartbeat.
+    /// The number of the node's last heartbeat.
     pub(super) heartbeat: u64,
-    /// Its newest backup in each store.
+    /// The number of its newest backup in each store.
     pub(super) backups: Vec<Option<u64>>,
     /// The node does not know of its retirement, so its rescuer still watches the intake log.
     #[serde(default)]
@@ -108,7 +108,8 @@ impl Fleet {
         lock(&self.retirement.step).is_some()
     }
 
-    /// The step for the command that waits. Once it has seen the last one, the process exits.
+    /// The current step, for the command that waits for the retirement. The process exits once the command has seen the
+    /// last one.
     pub fn retirement_step(&self) -> Option<Step> {
         let step = lock(&self.retirement.step).clone();
         let is_last = matches!(step, Some(Step::Done | Step::Failed(_)));
@@ -181,7 +182,7 @@ pub fn finish(fleet: &Fleet, mut wait: impl FnMut(Duration) -> bool) -> Result<(
         fleet.system.now() + RESULT_TIMEOUT,
         &fleet.retirement.is_result_seen,
     );
-    // The last wait lets the response leave.
+    // Wait once more after the command has asked, so that the response is sent before the process exits.
     loop {
         let is_over = seen.load(Ordering::SeqCst) || fleet.system.now() >= end;
         if !wait(POLL_INTERVAL) || is_over {
@@ -190,7 +191,7 @@ pub fn finish(fleet: &Fleet, mut wait: impl FnMut(Duration) -> bool) -> Result<(
     }
 }
 
-/// Returns false while the rescue has not ended.
+/// Requests a rescue if one is needed, and writes the retirement once it is complete. Returns false until then.
 fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
     let place = fleet.place();
     let found = place.backups(&fleet.id, &[])?;
@@ -198,7 +199,7 @@ fn try_finish(fleet: &Fleet) -> Result<bool, RetireError> {
     let backup = backup.ok_or(RetireError::NoFinalBackup)?;
     let view = fleet.registry.refresh(fleet, false)?;
     let own = view.get(&fleet.id).cloned().unwrap_or_default();
-    // The rescue's record names the work that no node takes over.
+    // A rescue is requested also for work other than hooks, so that its record names what no node takes over.
     let has_work = (own.heartbeat.as_ref()).is_some_and(|heartbeat| !heartbeat.holds_nothing());
     if backup.manifest.hooks() > 0 || (has_work && fleet.live_nodes().len() > 1) {
         let record = own.rescue.clone().unwrap_or_default();

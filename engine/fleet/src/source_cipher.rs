@@ -88,7 +88,7 @@ impl SourceCipher {
     }
 }
 
-/// `None` if the row is not encrypted.
+/// The key ID of a stored row. `None` if the row is not encrypted.
 fn key_id(row: &[u8]) -> Option<&[u8]> {
     row.strip_prefix(PREFIX.as_bytes())?
         .split(|byte| *byte == b' ')

@@ -49,12 +49,13 @@ pub(super) struct Gate {
     cover: Mutex<Cover>,
     /// Why the node does not serve yet.
     waits_for: Mutex<Option<&'static str>>,
-    /// The other nodes may no longer watch the intake log for hooks of this one.
+    /// Whether the node was stopped for so long that the others may have retired it, and no longer check the intake log
+    /// for its hooks.
     was_stopped_long: bool,
 }
 
 impl Gate {
-    /// Blocking.
+    /// Reads from the data directory when the node last served. Blocking.
     pub(super) fn new(config: &Config, now_ms: u64) -> Gate {
         Gate {
             was_stopped_long: config.sharing.is_shared
@@ -159,7 +160,7 @@ async fn lead(core: &Rc<Core>, membership: &Membership, fleet: &Arc<Fleet>) {
         }
     };
     let erasures = async {
-        // Otherwise the store has every erasure already.
+        // In any other case, the node's own shards already reflect every erasure.
         if fleet.is_shared || core.intake().is_some() || facts.origin == StoreOrigin::Restored {
             let was_tried = || fleet.erasures.was_tried();
             let _ = within(host, STORE_TIMEOUT, until(host, was_tried)).await;
@@ -226,7 +227,7 @@ pub async fn all_open(core: &Rc<Core>) {
     }
 }
 
-/// `None` if the store cannot be read.
+/// Reads what other nodes have taken over. `None` if the backup store cannot be read.
 fn read_cover(place: &Place) -> Option<Cover> {
     let (directory, node) = (Directory::of(place), place.node());
     let names = directory.list().ok()?.remove(node).unwrap_or_default();

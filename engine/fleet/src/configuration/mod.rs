@@ -49,7 +49,7 @@ const DIFFERENCES_SHOWN_MAX: usize = 50;
 #[derive(Default)]
 pub struct Service {
     retention: Arc<RetentionHold>,
-    /// The number of this node's stored configuration if that is shared, for its heartbeats.
+    /// The number of this node's stored configuration, for its heartbeats. It is 0 unless that configuration is shared.
     pub(super) shared_number: AtomicU64,
     outdated: Mutex<Option<Problem>>,
     failure: Mutex<Option<Problem>>,
@@ -84,7 +84,8 @@ impl Service {
             .filter_map(|problem| lock(problem).clone())
     }
 
-    /// If the stored configuration is encrypted with a placeholder, the names of its files and variables.
+    /// The names of the files and variables in the stored configuration, if that is encrypted with a guessable signing
+    /// key.
     pub fn exposed(&self) -> Option<Vec<String>> {
         lock(&self.exposed).clone()
     }
@@ -132,7 +133,7 @@ impl Service {
     }
 }
 
-/// Runs until the process ends.
+/// Compares and stores the configuration whenever it or a peer's changes, until the process ends.
 pub(super) fn run(fleet: &Fleet) {
     let service = &fleet.configuration;
     let mut failures = 0_u32;
@@ -181,7 +182,7 @@ pub(super) fn run(fleet: &Fleet) {
     }
 }
 
-/// The other nodes that share their configuration, and its numbers.
+/// The ID and the configuration number of each other node that shares its configuration.
 fn peer_numbers(fleet: &Fleet) -> Vec<(String, u64)> {
     let view = fleet.registry.view();
     let others = view.iter().filter(|(id, _)| **id != fleet.id);
@@ -190,7 +191,7 @@ fn peer_numbers(fleet: &Fleet) -> Vec<(String, u64)> {
         .collect()
 }
 
-/// Whether a running node lacks this one's shared configuration, and therefore reports that itself.
+/// Whether a live node has an older shared configuration than this one. That node reports the problem itself.
 pub fn is_peer_behind(fleet: &Fleet) -> bool {
     let own = fleet.configuration.shared_number.load(Ordering::SeqCst);
     let live = fleet.live_nodes();
@@ -199,8 +200,8 @@ pub fn is_peer_behind(fleet: &Fleet) -> bool {
         .any(|(id, number)| *number < own && live.contains(id))
 }
 
-/// Compares the node with the stored configurations, and stores its own unless it is behind. With `is_kept`, the
-/// operator has decided that it is not.
+/// Compares the node with the stored configurations, and stores its own unless it is behind. `is_kept` means that the
+/// operator has run `ankusa config keep`, so the node does not count as behind.
 fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateError> {
     let service = &fleet.configuration;
     let place = fleet.place();
@@ -253,8 +254,8 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
         return Ok(());
     }
     let mut storable = Cow::Borrowed(snapshot);
-    // IMPORTANT: every reader of the store could decrypt the secrets. But a copy that is stored already stays, because
-    // a replacement may have no other.
+    // IMPORTANT: with a guessable key, every reader of the store could decrypt the secrets, so they are left out. A
+    // copy that is already stored stays, because a replacement may have no other.
     if is_guessable && config.stores_configuration() {
         if let Some(own) = own.filter(|own| own.snapshot.bundle.is_some()) {
             if own.number > known {
@@ -286,7 +287,8 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
     Ok(())
 }
 
-/// Tells the record of gaps which sources and sinks only the `newer` configuration has.
+/// Notes the sources and sinks that only the `newer` configuration has, for the record of the periods in which this
+/// node may have missed hooks.
 fn note_missing(fleet: &Fleet, own: &Snapshot, newer: Option<&Record>) {
     let mut missing = Missing::default();
     if let Some(newer) = newer {

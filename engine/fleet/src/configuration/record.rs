@@ -23,11 +23,11 @@ pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub struct Record {
     /// The id of the node that stored it.
     pub node: String,
-    /// Counts the changes. A node that follows the change of another keeps its number.
+    /// Counts the changes. A node that adopts another node's configuration stores it under the same number.
     pub number: u64,
     pub(super) at_ms: u64,
     pub(super) release: String,
-    /// `admin.ip`.
+    /// The node's `admin.ip`.
     pub address: IpAddr,
     /// The settings, and the files and secrets if the node stores those too.
     pub snapshot: Snapshot,
@@ -176,8 +176,8 @@ fn is_newer(release: &str) -> bool {
     numbers(release) > numbers(RELEASE)
 }
 
-/// The newest stored configuration, if this data directory has never run with it. `known` is the number that
-/// it has last run with, and `shared` the newest of the other nodes.
+/// Returns the newest stored configuration, if this data directory has never run with it. `known` is the number that it
+/// last ran with, `own` is this node's record, and `shared` is the newest record of the other nodes.
 pub(super) fn unknown<'a>(
     known: u64,
     own: Option<&'a Record>,

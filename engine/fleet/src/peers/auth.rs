@@ -89,7 +89,7 @@ impl Claim {
         (keys.verifies(&request_parts(receiver, text, message), tag, 64)).then_some(claim)
     }
 
-    /// The header of the response.
+    /// Returns the header that signs the response to this request.
     pub(super) fn sign_response(
         &self,
         keys: &Keys,
@@ -109,7 +109,7 @@ impl Claim {
         format!("{text},{tag}")
     }
 
-    /// The receiver's clock, if this is its response to this request.
+    /// Verifies the response to this request, and returns the receiver's clock. `None` if the header is invalid.
     pub(super) fn verify_response(
         &self,
         keys: &Keys,
@@ -148,12 +148,12 @@ fn request_parts<'a>(receiver: &'a str, claim: &'a str, message: Message<'a>) ->
 #[derive(Default)]
 pub(super) struct Nonces {
     seen: HashSet<String>,
-    /// With the time of arrival, oldest first.
+    /// The nonces in `seen` with their times of arrival, oldest first.
     queue: VecDeque<(u64, String)>,
 }
 
 impl Nonces {
-    /// Whether the request is for this process, recent, and new.
+    /// Whether the request is for this process, is recent and has a new nonce. Remembers the nonce if so.
     pub(super) fn admit(&mut self, claim: &Claim, now: &Clock) -> bool {
         while let Some((at_ms, nonce)) = self.queue.front()
             && now.ms.saturating_sub(*at_ms) > 2 * WINDOW_MS

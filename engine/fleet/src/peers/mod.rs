@@ -39,7 +39,7 @@ const CONNECT_MS: u64 = 2000;
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// How long a change waits until other nodes have applied it.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(4);
-/// Asks whether a node still runs, before it is rescued.
+/// The request that asks whether a node still runs, before it is rescued.
 const HEALTH_CHECK: Message<'static> = Message {
     method: "GET",
     target: "/health",
@@ -101,7 +101,7 @@ pub struct Peer {
     /// Its id in the registry. A request is signed for this id, so no other node accepts it.
     pub id: String,
     url: String,
-    /// It has stopped cleanly and empty, so nothing but its history is missing while it does not answer.
+    /// Whether it has stopped cleanly without hooks or other work. If it does not answer, only its history is missing.
     pub holds_nothing: bool,
 }
 
@@ -140,8 +140,11 @@ impl Peers {
     }
 }
 
-/// The keys that authenticate a request and its response. A health check reveals and changes nothing, so a placeholder
-/// is enough for it. Otherwise a running node whose heartbeats fail would be rescued, and its hooks delivered twice.
+/// Returns the keys that authenticate a request and its response. `None` if `backup.signing_key` is a placeholder,
+/// which anyone could guess.
+///
+/// A health check reveals and changes nothing, so it uses even such a key. Otherwise a running node whose heartbeats
+/// fail would be rescued, and its hooks delivered twice.
 fn keys_for<'a>(place: &'a Place, message: Message<'_>) -> Option<&'a Keys> {
     match message == HEALTH_CHECK {
         true => Some(&place.keys),
@@ -157,7 +160,8 @@ impl Fleet {
         }
     }
 
-    /// The claim in a request's header if its signature is valid, and whether the request is new.
+    /// Verifies a request's header. Returns what it states, and whether the request is new and not a replayed one.
+    /// `None` if the signature is invalid.
     pub fn authenticate(&self, header: &str, message: Message<'_>) -> Option<(Claim, bool)> {
         let place = self.place();
         let claim = Claim::verify(keys_for(&place, message)?, &self.id, header, message)?;
@@ -206,7 +210,8 @@ impl Peer {
             let to = self.resolve(core).await?;
             let send = || self.send(core, fleet, &to, access, message, timeout);
             match send().await? {
-                // The response has the peer's current process and time.
+                // The 401 response has told this node the peer's current process and time, so a second request can
+                // succeed.
                 (StatusCode::UNAUTHORIZED, _) => send().await,
                 response => Ok(response),
             }

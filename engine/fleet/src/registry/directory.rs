@@ -24,10 +24,11 @@ use crate::retire::Retirement;
 const DIR: &str = "nodes";
 const HOUR_MS: u64 = 3_600_000;
 const TAG_DIGITS: usize = 32;
-/// Older heartbeats and rescue records are deleted. A reader can still fetch what it has just listed.
+/// How many heartbeats and rescue records of a node are kept. With two, a reader can still fetch what it has just
+/// listed.
 const KEPT: usize = 2;
 
-/// `None` if the object does not exist.
+/// The result of reading an object: `None` if it does not exist, and an inner error if it is invalid.
 pub(crate) type Read<T> = Result<Option<Result<T, Invalid>>, StoreError>;
 
 pub(crate) struct Directory<'a> {
@@ -38,7 +39,7 @@ pub(crate) struct Directory<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Beat {
     pub(super) number: u64,
-    /// Changes when the heartbeat has changed in more than its counts.
+    /// A hash of the members of the heartbeat that rarely change. It leaves out the counts.
     pub(super) digest: String,
     name: String,
     /// The hour of its directory. `None` for an announcement.
@@ -82,7 +83,7 @@ impl<'a> Directory<'a> {
         }
     }
 
-    /// Of the heartbeats, lists only the announcements.
+    /// Lists the objects of each node, by its ID. Of the heartbeats, it lists only the announcements.
     pub(crate) fn list(&self) -> Result<BTreeMap<String, Names>, StoreError> {
         self.list_dir(None)
     }
@@ -149,7 +150,7 @@ impl<'a> Directory<'a> {
         self.read_in(beat.hour, &beat.name)
     }
 
-    /// In a directory, every heartbeat is an announcement.
+    /// Writes a heartbeat. If the store is a directory, every heartbeat is an announcement.
     pub(super) fn add_heartbeat(
         &self,
         id: &str,
@@ -170,7 +171,7 @@ impl<'a> Directory<'a> {
         let old = [announcements, recent].map(|beats| beats.into_iter().skip(KEPT));
         for beat in old.into_iter().flatten().chain(&names.unverified) {
             let hour = Some(hour_of(beat.number));
-            // Only the announcement leads to the heartbeats of its hour.
+            // Readers find the heartbeats of an hour only through its announcement, so they are deleted before it.
             if self.objects.is_bucket() && beat.hour.is_none() && hour != current {
                 let left = self.list_dir(hour)?.remove(id).unwrap_or_default();
                 (left.beats.union(&left.unverified)).try_for_each(|beat| self.remove_beat(beat))?;
@@ -194,7 +195,7 @@ impl<'a> Directory<'a> {
         let next = number.saturating_add(1);
         let is_created = self.create(&format!("{id}=rescue-{next}"), record)?;
         if let Some(old) = next.checked_sub(KEPT as u64).filter(|_| is_created) {
-            // An object that stays behind has no effect.
+            // If the deletion fails, the old record remains and has no effect.
             let _ = self.remove(&format!("{id}=rescue-{old}"));
         }
         Ok(is_created)
@@ -273,7 +274,7 @@ fn beat_name(keys: &Keys, id: &str, number: u64, digest: &str) -> String {
     format!("{name}-{}", &tag[..TAG_DIGITS])
 }
 
-/// Ignores names of other forms, which a later release may use.
+/// Groups the names of a listing by node. Ignores names of other forms, which a later release may use.
 fn parse(keys: &Keys, names: Vec<String>, hour: Option<u64>) -> BTreeMap<String, Names> {
     let mut nodes: BTreeMap<String, Names> = BTreeMap::new();
     for name in names {

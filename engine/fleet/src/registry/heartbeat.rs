@@ -27,7 +27,7 @@ use crate::{Fleet, peers};
 /// How long a clean stop waits for its last heartbeat.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the process ends.
+/// Writes and lists heartbeats until the process ends.
 pub(crate) fn run(fleet: &Fleet) {
     fleet.wait_until_serving();
     let mut beat_at = fleet.system.now();
@@ -70,7 +70,7 @@ pub(crate) fn run(fleet: &Fleet) {
     }
 }
 
-/// Marks the down periods of this node in which another node could take the hooks.
+/// Marks the periods in which this node was down as *covered* where another node was running and could take the hooks.
 fn cover_down_periods(fleet: &Fleet) {
     for (id, node) in fleet.registry.view().iter() {
         if *id != fleet.id
@@ -130,7 +130,7 @@ fn sign_again(fleet: &Fleet, signed: &mut HashSet<(String, [u64; 2])>) -> Result
     Ok(())
 }
 
-/// Sends nothing if the cores do not answer, or if another process has taken over the id.
+/// Writes a heartbeat. Sends nothing if the cores do not answer, or if another process has taken over the ID.
 fn send(fleet: &Fleet, is_stopped: bool) -> Result<(), StoreError> {
     let Some(heartbeat) = describe(fleet, is_stopped).filter(|_| !fleet.is_superseded()) else {
         return Ok(());
@@ -163,7 +163,7 @@ pub fn stop(fleet: &std::sync::Arc<Fleet>) {
 }
 
 impl Fleet {
-    /// Nodes with the same value can read each other's log records.
+    /// The name and identity of this node's intake log. Nodes with the same value can read each other's log records.
     pub fn intake_log(&self) -> Option<LogName> {
         let name = self.node.intake.as_ref()?.topic.name.clone();
         // In a bucket, each node has a log of its own.

@@ -66,7 +66,7 @@ pub struct Registry {
 #[derive(Default)]
 struct LastSent {
     number: u64,
-    /// It was the heartbeat of a clean stop.
+    /// Whether it was the heartbeat of a clean stop.
     is_final: bool,
 }
 
@@ -103,7 +103,7 @@ impl Registry {
         self.is_unready.store(!is_ready, Ordering::Relaxed);
     }
 
-    /// Lists the nodes soon.
+    /// Makes the thread `fleet-heartbeat` list the nodes without waiting for its next heartbeat.
     pub fn wake(&self) {
         self.wake.set();
     }
@@ -113,14 +113,15 @@ impl Registry {
         self.list(fleet, counts).map(|_| self.view())
     }
 
-    /// Returns the objects of this node.
+    /// Lists the nodes and updates the view. Returns the objects of this node. With `counts`, reads every new
+    /// heartbeat.
     fn list(&self, fleet: &Fleet, counts: bool) -> Result<Names, StoreError> {
         let (place, mut listed_at) = (fleet.place(), fleet.system.lock(&self.listed_at));
         let (directory, now) = (Directory::of(&place), fleet.system.now());
         let previous = listed_at.take();
         fleet.check_store(&place)?;
         let mut listing = directory.list()?;
-        // Without regular listings, silence cannot be judged.
+        // Without `fleet.shared`, the node does not list regularly and cannot judge silence, so it ignores heartbeats.
         for names in listing.values_mut().filter(|_| !fleet.is_shared) {
             (names.beats, names.unverified) = Default::default();
         }
@@ -213,7 +214,8 @@ fn read_changes(
     Ok(())
 }
 
-/// `None` if the object is gone, and `Some(None)` if it is invalid.
+/// Unwraps the result of a read, and stores in `invalid` why the object cannot be used. Returns `None` if the object is
+/// gone, and `Some(None)` if it is invalid.
 fn take<T>(
     read: Read<T>,
     what: &str,

@@ -24,7 +24,7 @@ use crate::retire::Retirement;
 
 /// A node is silent after it has missed this many heartbeats.
 const MISSED_MAX: u32 = 4;
-/// Allows for the time that a request to the store takes.
+/// The shortest time after which a node is silent. It allows for the time that a request to the store takes.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// What a node says about itself. Times are by its own clock, and only for display.
@@ -75,7 +75,7 @@ pub struct Heartbeat {
     pub backup: Option<(u64, u64)>,
     /// How long its intake log keeps records, if that is known.
     pub log_retention_ms: Option<u64>,
-    /// `None` up to release 0.4.0.
+    /// The settings that the nodes compare with each other. `None` up to release 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<Profile>,
     /// The possible losses of hooks that it still reports.
@@ -168,8 +168,9 @@ impl Heartbeat {
         hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
     }
 
-    /// Whether the counts were taken after a backup. One that was still running may have the hooks that are
-    /// counted as not backed up. Only the `number` of a backup in the primary store shows that.
+    /// Whether this heartbeat's counts were taken after the end of the backup that began at `began_ms`. A backup that
+    /// was still running may have hooks that are counted as not backed up. Only `number`, the backup's number in the
+    /// primary store, shows whether it had ended.
     pub(crate) fn follows_backup(&self, began_ms: u64, number: Option<u64>) -> bool {
         began_ms < self.at_ms && number <= self.backup.map(|(number, _)| number)
     }
@@ -191,7 +192,8 @@ impl Heartbeat {
         self.is_stopped && self.hooks() == 0 && is_idle
     }
 
-    /// Whether both nodes would compute the same signature for equal sources, and did not.
+    /// Whether the two nodes have different sources in their configuration files. False if their releases or signing
+    /// keys differ, because the signatures cannot be compared then.
     pub fn has_other_sources(&self, other: &Heartbeat) -> bool {
         (&self.version, &self.sources.0) == (&other.version, &other.sources.0)
             && self.sources.1 != other.sources.1
@@ -276,8 +278,8 @@ impl Node {
         self.state() == PeerState::Live && self.heartbeat.as_ref().is_some_and(|h| !h.is_unready)
     }
 
-    /// Why an object of the node cannot be used. The heartbeats and backups of a node that has left
-    /// keep the signature of a key that may have been removed since.
+    /// Why an object of the node cannot be used. `None` for a rescued or retired node without a valid heartbeat,
+    /// because its objects keep the signature of a key that may have been removed since.
     pub fn error(&self) -> Option<&String> {
         let has_left = matches!(self.state(), PeerState::Rescued | PeerState::Retired);
         let first = self.invalid.first();

@@ -20,7 +20,7 @@ pub(super) type LogName = (String, Option<String>);
 pub struct Profile {
     has_archive: bool,
     has_pull_port: bool,
-    /// Set in `dual` mode.
+    /// The node's intake log. It is set only in `dual` mode.
     pub(super) intake_log: Option<LogName>,
     /// `fleet.namespace`, with fleet dedupe.
     dedupe_namespace: Option<String>,
@@ -80,7 +80,7 @@ impl Setting {
 }
 
 impl Profile {
-    /// `active` are the tenants and names of the sources that have waiting or recent hooks.
+    /// Builds this node's profile. `active` has the sources with waiting or recent hooks.
     pub(super) fn of(
         config: &Config,
         intake_log: Option<LogName>,
@@ -104,7 +104,8 @@ impl Profile {
         }
     }
 
-    /// The features that only other nodes have, and the values that at most half of `all` nodes share.
+    /// The settings in which this node differs: a feature that only other nodes have, or a value that at most half of
+    /// `all` nodes share.
     pub fn differences(&self, all: &[&Profile]) -> impl Iterator<Item = Setting> {
         Setting::ALL.into_iter().filter(move |setting| {
             let mut nodes = all.iter();

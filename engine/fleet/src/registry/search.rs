@@ -99,7 +99,7 @@ pub(crate) fn run(fleet: &Fleet) {
     }
 }
 
-/// A policy can limit a node to its own prefix.
+/// Turns a denied request into an empty result, because an access policy can limit a node to its own prefix.
 fn unless_denied<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(T::default()),
@@ -184,7 +184,8 @@ impl Registry {
 }
 
 impl Node {
-    /// Set for a node without heartbeats, unless it is rescued or known to have no hooks.
+    /// Whether a node without heartbeats runs or is absent. `None` for any other node, and for one that is rescued or
+    /// known to have no hooks.
     pub fn presence(&self) -> Option<Presence> {
         self.presence
             .filter(|_| self.state() == PeerState::NoHeartbeat)
@@ -214,7 +215,7 @@ impl Search<'_> {
             .as_ref()
             .and_then(|intake| intake.adapter.bucket());
         let log = log.filter(|_| has_log).map(|log| log.of_node(id));
-        // Backups are the cheaper sign of life.
+        // The log is read only for a node without backups, which are a cheaper sign of life.
         let bounds = log
             .as_ref()
             .filter(|_| !has_backups)
@@ -275,7 +276,8 @@ impl Search<'_> {
                 && owners.any(|owner| continues(owner.store, owner.since_ms)))
     }
 
-    /// A log that cannot be read counts as having hooks.
+    /// Whether the node's backup or intake log may have undelivered hooks. A log that cannot be read counts as having
+    /// some.
     fn may_have_hooks(&self, id: &str, backup: Option<&Backup>, log: Option<&BucketLog>) -> bool {
         if backup.is_some_and(|backup| backup.manifest.hooks() > 0) {
             return true;

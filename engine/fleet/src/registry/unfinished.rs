@@ -19,7 +19,8 @@ pub struct Unfinished {
 }
 
 impl Unfinished {
-    /// `state` is that of shard 0, where the jobs run that read the archive or the history.
+    /// Reads the unfinished work from `state`, which must be that of shard 0. The jobs that read the archive or the
+    /// history run there.
     pub fn of(config: &Config, state: &State) -> Unfinished {
         let jobs = replay::parts(state).filter(|(_, part)| !part.state.is_ended());
         Unfinished {
@@ -28,7 +29,7 @@ impl Unfinished {
         }
     }
 
-    /// Runs on core 0.
+    /// Reads the unfinished work of this node. Must run on core 0.
     pub fn of_core(core: &Core) -> Unfinished {
         let home = core.home();
         (home.map(|home| Unfinished::of(&core.config(), &home.store.state()))).unwrap_or_default()

@@ -12,7 +12,7 @@ use super::{RescueError, has_records};
 use crate::registry::Node;
 use crate::{Fleet, retire};
 
-/// Names an absent node whose log has hooks, or cannot be read.
+/// Returns a message that names an absent node whose log has hooks or cannot be read. `None` if there is no such node.
 pub fn find(fleet: &Fleet) -> Option<String> {
     let own = fleet.node.intake.as_ref()?.adapter.bucket()?;
     let has_hooks = |id: &str| -> Result<bool, RescueError> {
@@ -41,7 +41,8 @@ pub(super) fn trim(fleet: &Fleet, id: &str, node: &Node) {
     }
 }
 
-/// A rescuer that is restored from a backup without the copies must read the log again.
+/// Whether every backup of the rescuer has the copies. Until then the log must stay, because a rescuer that is restored
+/// from an older backup reads it again.
 fn is_in_every_backup(fleet: &Fleet, record: &Record) -> bool {
     let Some(saved) = record.saved_in else {
         return record.copied == 0;

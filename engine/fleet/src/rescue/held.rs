@@ -15,13 +15,13 @@ use ankusa_wal::{HookId, State, planted};
 use super::store::Copy;
 use crate::{Fleet, Timeout};
 
-/// Limits the tables to 60 MiB. Further deliveries may be copied again.
+/// The limit on the remembered deliveries, which keeps the tables within 60 MiB. Further ones may be copied again.
 const ROWS_MAX: usize = 1_800_000;
-/// The copies of one delivery up to which a rescue adds another.
+/// A rescue adds no copy of a delivery of which this node has this many.
 const COPIES_MAX: u8 = 2;
 /// The hooks that a core examines in one call.
 const SLICE_HOOKS: usize = 1024;
-/// Stands for the quarantine. No sink has this name.
+/// The sink name under which a quarantined hook is recorded. No real sink has this name.
 const QUARANTINE: &[u8] = b"";
 
 /// A hook, a sink, and whether the delivery is dead.
@@ -30,7 +30,8 @@ type Row = (HookId, Box<[u8]>, bool);
 #[derive(Default)]
 pub(super) struct Held {
     sinks: HashMap<Box<[u8]>, u32>,
-    /// Includes what the pass has copied, because the other node can hold a delivery twice.
+    /// This node's copies of each delivery, by hook and by the sink's number in `sinks`. They include what the pass has
+    /// copied, because the other node can hold a delivery twice.
     rows: HashMap<(HookId, u32), Copies>,
     /// The hashes of the groups of which the pass has copied a waiting hook. Their later hooks must follow that one, even
     /// if this node has them already, or the group would end on an old state.

@@ -147,7 +147,8 @@ impl Service {
 }
 
 impl<'a> Lease<'a> {
-    /// The lease as it will be once [`Lease::save`] has succeeded.
+    /// Prepares the lease that follows the node's newest record. This node holds it only once [`Lease::save`] has
+    /// succeeded.
     fn after(fleet: &'a Fleet, id: &str, node: &Node) -> Lease<'a> {
         let mut record = node.rescue.clone().unwrap_or_default();
         record.holder.clone_from(&fleet.id);
@@ -216,7 +217,8 @@ pub fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), RescueErr
                 .filter(|record| record.stage == Stage::Complete)
                 .and_then(Record::trusted_stop_ms)
             {
-                // The operator follows the warning, and the resent events must not count as duplicates.
+                // A repeated request means that the node may have run after its clean stop, so the providers will
+                // resend events. Their dedupe keys are declared lost, or those events would be dropped as duplicates.
                 let loss = Loss {
                     backup_ms: Some(stop_ms),
                     oldest_quarantined: None,
@@ -235,7 +237,7 @@ pub fn request(fleet: &Fleet, id: &str, allow_gap: bool) -> Result<(), RescueErr
     Ok(())
 }
 
-/// `backup` is a number and a start time.
+/// Identifies a backup of this node for a rescue record. `backup` is its number and its start time.
 fn own_backup(fleet: &Fleet, backup: Option<(u64, u64)>) -> Option<record::OwnBackup> {
     backup.map(|(number, began_at_ms)| record::OwnBackup {
         incarnation: fleet.node.keeper.facts().incarnation,

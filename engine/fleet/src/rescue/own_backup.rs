@@ -87,7 +87,7 @@ impl BackupHooks {
         }
     }
 
-    /// Skips the hooks that are damaged in the backup too.
+    /// Reads the next hook, or returns `None` at the end. Skips a hook that is damaged, and clears `is_complete`.
     pub fn read_next(&mut self) -> Result<Option<BackupHook>, RescueError> {
         for seq in &mut self.seqs {
             let bytes = self.stored.read(seq).map_err(RescueError::Scratch)?;

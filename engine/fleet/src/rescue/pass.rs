@@ -85,7 +85,8 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
             (record.heartbeat, record.backups) = (node.beat, found.numbers);
         }
         let heartbeat = node.heartbeat.unwrap_or_default();
-        // The log replaces a newer backup, except for the hooks of a run in `disk` mode, and perhaps quarantined ones.
+        // An unusable newer backup is no fault if the intake log has its hooks. The log lacks the hooks of a run in
+        // `disk` mode, and may lack quarantined ones.
         let is_in_log = record.faults.is_empty()
             && !record.lacks_log
             && facts.as_ref().is_some_and(|facts| facts.is_dual)
@@ -126,11 +127,12 @@ fn was_running(heartbeat: &Heartbeat) -> bool {
     heartbeat.at_ms > 0 && !heartbeat.is_stopped
 }
 
-/// In `disk` mode and before 0.13.0, quarantined hooks are in no intake log, so those after the backup are lost. The
-/// heartbeat says whether that can apply, and counts only the ones before it.
+/// Adds a fault or a warning to `record` if quarantined hooks may be lost. In `disk` mode and before 0.13.0, they are
+/// in no intake log, so those after the backup are lost. The heartbeat says whether that can apply, and counts those
+/// that were quarantined before it was sent.
 ///
-/// The backup of a clean stop has them all, unless the node has run again. Release 0.3.0 may then have
-/// sent no heartbeat; returns the warning for that case.
+/// The backup of a clean stop has them all, unless the node has run again, which release 0.3.0 can do without a
+/// heartbeat. For such a backup, the warning is returned instead, to be added if the log shows a later hook.
 fn add_quarantine_loss(
     record: &mut Record,
     heartbeat: &Heartbeat,
@@ -192,8 +194,9 @@ fn log_facts(
     })
 }
 
-/// `unfinished` is from a heartbeat that is newer than the backup. `if_restarted` is the warning to add if
-/// the log has a hook that the backup lacks.
+/// Reads the backup and the log, and copies their hooks (steps 2 to 4 of a pass). `unfinished` is the node's other
+/// work, from a heartbeat that is newer than the backup. `if_restarted` is the warning to add if the log has a hook
+/// that the backup lacks.
 fn copy_all(
     lease: &mut Lease<'_>,
     backup: Option<&Backup>,
@@ -243,7 +246,7 @@ fn copy_all(
     let shards = entries.clone().map(|entry| entry.shard);
     let shards: BTreeSet<u16> = shards.chain(scratch.shards()).collect();
     let id = lease.id.clone();
-    // The order of a group spans the shards, so all of them must be known before the first is copied.
+    // The hooks of one ordering group can be in several shards, so all shards must be read before the first is copied.
     if let Some(backup) = backup.filter(|_| survey.needs_backup()) {
         let folder = fleet.place().folder(backup.store, &id);
         for entry in entries.clone().filter(|entry| entry.hooks > 0) {
@@ -383,8 +386,8 @@ pub(super) fn read_range(
     Ok(())
 }
 
-/// Saves the records of a range from the shard of `from` on, and returns the number of all. `survey` gets
-/// those of every shard.
+/// Writes the records of a range to scratch files, except those of the shards before `from`. Returns the number of all
+/// records in the range. `survey` gets the records of every shard.
 fn spool(
     lease: &mut Lease<'_>,
     log: &dyn IntakeLog,

@@ -30,7 +30,7 @@ use crate::Fleet;
 
 /// The memory for a delivery while its order is checked.
 const CANDIDATE_BYTES: usize = size_of::<Candidate>() + 2 * size_of::<Member>();
-/// The ends that one call adds to the history.
+/// How many ended deliveries one call adds to the history.
 const HISTORY_SLICE: usize = 256;
 
 /// An unfinished delivery to a sink with groups.
@@ -46,10 +46,10 @@ struct Candidate {
 pub(super) struct Survey {
     pub(super) ended: Ended,
     router: Router,
-    /// `None` for a sink without groups.
+    /// The candidates of each sink, with its rule for grouping them. `None` for a sink without groups.
     sinks: BTreeMap<SinkNames, Option<(Grouping, Vec<Candidate>)>>,
     candidates: usize,
-    /// Beyond this many, no progress is applied.
+    /// The limit on `candidates`. If it is reached, the progress records are ignored and their deliveries are repeated.
     candidates_max: usize,
 }
 
@@ -89,7 +89,7 @@ impl Survey {
         self.sinks.entry(sink).or_insert_with_key(new).as_mut()
     }
 
-    /// `envelope` is `None` if the hook is damaged.
+    /// Adds a delivery as a candidate, if its sink has groups. `envelope` is `None` if the hook is damaged.
     fn add(
         &mut self,
         sink: SinkNames,
@@ -158,7 +158,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Takes back the ends of the deliveries that follow a repeated one in their group.
+    /// Ends the survey. A delivery that follows a repeated one in its group no longer counts as ended, so it is copied
+    /// too.
     pub(super) fn finish(self, fleet: &Fleet) -> Progress<'_> {
         let mut ended = self.ended;
         if self.candidates >= self.candidates_max {

@@ -53,13 +53,15 @@ pub struct Record {
     /// The node that copied last. Another may have taken over the lease to watch the rescued node.
     pub rescuer: String,
     pub is_automatic: bool,
-    /// The rescued node's last heartbeat and newest backups when the pass began.
+    /// The number of the rescued node's last heartbeat when the pass began.
     pub heartbeat: u64,
+    /// The number of its newest backup in each store at that time.
     pub backups: Vec<Option<u64>>,
     /// IMPORTANT: every hook before the cursor is in a backup of a rescuer.
     pub cursor: Cursor,
-    /// The number of hooks before the cursor, and an upper bound for the whole rescue.
+    /// The number of hooks before the cursor.
     pub copied: u64,
+    /// An upper bound on the number of hooks in the whole rescue.
     pub total: u64,
     /// Why hooks may be missing.
     pub faults: Vec<String>,
@@ -74,7 +76,8 @@ pub struct Record {
     /// The losses that the node was still reporting, from its backup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier_losses: Vec<RecentLoss>,
-    /// The backup is that of a `disk` node's clean stop. No other node learns of a later start without the store.
+    /// Whether the rescue relies on the backup of a clean stop in `disk` mode. If the node has run again without
+    /// reaching the backup store, no other node knows of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub trusts_stop: bool,
     /// The node's intake log is not one that the rescuer can read.
@@ -106,8 +109,8 @@ pub struct Cursor {
     pub ranges: Vec<Range>,
     /// The first hook that the pass must still read. `None` unless a pass is unfinished.
     pub(super) next: Option<Step>,
-    /// Of the hooks from `next` on, those up to this place are copied too. Release 0.13.0 drops the field, and copies
-    /// them again.
+    /// The last hook that was copied, in the order of receipt. Of the hooks from `next` on, those up to this place need
+    /// no copy. Release 0.13.0 drops the field, and copies them again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) merged: Option<Place>,
 }
@@ -120,7 +123,7 @@ pub struct OwnBackup {
     pub(super) began_at_ms: u64,
 }
 
-/// A number alone does not identify a backup, because a store can be emptied.
+/// Identifies a backup. Its number alone does not, because the numbers start again if a store is emptied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupId {
     writer: String,
@@ -139,7 +142,7 @@ pub struct Range {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Place {
     pub(super) id: [u8; 16],
-    /// The other node can have several hooks with one ID.
+    /// Distinguishes hooks with the same ID, of which the other node can have several.
     pub(super) step: Step,
 }
 
@@ -161,7 +164,7 @@ pub(super) struct BackupFacts {
     pub(super) is_dual: bool,
     pub(super) log: Option<String>,
     pub(super) partition: Option<u32>,
-    /// The first position whose record it may lack.
+    /// The first position in the intake log whose record the backup may lack.
     pub(super) wanted: u64,
 }
 
@@ -211,7 +214,8 @@ pub(super) fn partitions(backup: Option<&BackupFacts>, identity: &str, count: u3
     }
 }
 
-/// Returns whether `text` was new.
+/// Adds `text` to the list unless it is there, and returns whether it was new. In a full list it replaces the last
+/// entry.
 fn add_new(list: &mut Vec<String>, text: String) -> bool {
     let is_new = !list.contains(&text);
     if is_new {
@@ -222,7 +226,7 @@ fn add_new(list: &mut Vec<String>, text: String) -> bool {
 }
 
 impl Record {
-    /// Release 0.4.0 records faults without their extent.
+    /// Which hooks may be missing. Release 0.4.0 records faults without `missing`, so they count as hooks of any age.
     fn extent(&self) -> Option<Missing> {
         self.missing
             .or((!self.faults.is_empty()).then_some(Missing::AnyAge))
@@ -325,7 +329,7 @@ impl Record {
 }
 
 impl Cursor {
-    /// Also narrows the ranges to what the log holds.
+    /// Returns the reasons why the backup and the log may lack hooks, and narrows the ranges to what the log holds.
     fn find_faults(&mut self, backup: Option<&BackupFacts>, log: Option<&LogFacts>) -> Vec<String> {
         let since = backup.map_or_else(
             || "hooks of any age".to_owned(),

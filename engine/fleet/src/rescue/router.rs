@@ -72,7 +72,8 @@ impl Router {
         })
     }
 
-    /// The value of [`Copy::group`]. All sinks of a source share its groups.
+    /// The hash of the hook's ordering group, or `None` if none of its sinks keeps an order. All sinks of a source
+    /// share its groups.
     pub(super) fn group(&self, copy: &Copy) -> Option<u64> {
         let hook = Envelope::parse(&copy.envelope).ok()?;
         let mut sinks = (copy.deliveries.iter())

@@ -39,7 +39,8 @@ const RESERVATION_BYTES: u64 = 16 << 20;
 pub(super) struct Scratch {
     dir: PathBuf,
     reserve_bytes: u64,
-    /// It also knows what the checkpoints need, but its measurements are up to a second old.
+    /// The node's account of free disk space. Unlike `statvfs`, it allows for what checkpoints need, but it is up to a
+    /// second old.
     pub(super) headroom: Arc<Headroom>,
     written: u64,
     reserved: u64,
@@ -280,7 +281,7 @@ fn read(file: &SyncedFile, place: &Range<u64>) -> Result<Vec<u8>, RescueError> {
     read.map(|()| bytes).map_err(RescueError::Scratch)
 }
 
-/// A rescue does not use dedupe keys.
+/// Whether a file of the backup must be downloaded. A rescue does not use those with dedupe keys.
 fn is_needed(file: &str) -> bool {
     !file.ends_with(".dedupe")
 }

@@ -18,7 +18,7 @@ use crate::registry::has_newer;
 pub(super) struct Mark {
     pub(super) at: Instant,
     pub(super) backups: Vec<Option<u64>>,
-    /// The end of each range has been read.
+    /// The partitions of the intake log that are checked. Records from `below` on are new.
     pub(super) ranges: Vec<Range>,
 }
 
@@ -61,7 +61,7 @@ impl Mark {
                 .system
                 .wait_for(intake.adapter.of_node(id).log().bounds(partition))
             {
-                // The node has used another log. The rescue reports that.
+                // The partition does not exist, so the node has used another log. The rescue reports that.
                 Err(ankusa_intake::AskError::NotFound(_)) => {}
                 bounds => ranges.push(bounds.map(|bounds| Range {
                     partition,
@@ -77,7 +77,7 @@ impl Mark {
         })
     }
 
-    /// Finds something that the node has written since. Otherwise moves the mark to the end of the log.
+    /// Returns a sign of life since the mark, if there is one. Otherwise moves the mark to the end of the log.
     pub(super) fn advance(&mut self, fleet: &Fleet, id: &str) -> Result<Option<Sign>, RescueError> {
         let backups = (fleet.place().backup_numbers(id)).map_err(RescueError::Backups)?;
         if has_newer(&self.backups, &backups) {

@@ -59,7 +59,7 @@ pub(super) struct Sorter {
     chunk_bytes: usize,
     /// The chunk that is not in the file yet.
     open: Vec<u8>,
-    /// The places of the others in the file.
+    /// The byte ranges of the other chunks in the file.
     chunks: Vec<Range<u64>>,
     merge: Merge<Place, usize, Copy>,
 }

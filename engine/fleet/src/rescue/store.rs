@@ -113,7 +113,8 @@ pub(super) async fn write(
         .saturating_sub(gauge(Metric::StoreMinFreeBytes));
     // Each core multiplies its own usage by the number of cores, so that it need not ask the others.
     let cores = core.cores() as u64;
-    // Mismatches may hold the same half for ever, so they do not count.
+    // Mismatches (requests with another hook's dedupe key but other content) can fill the rescue's half of the limit
+    // indefinitely, so they are not counted.
     let own = {
         let state = home.store.state();
         let mismatches = state.mismatches();
@@ -132,7 +133,7 @@ pub(super) async fn write(
         ),
         limit: Amount::new(config.quarantine.max_hooks, config.quarantine.max_bytes),
     };
-    // The other node's clock may have been ahead.
+    // Times of death are limited to now, because the other node's clock may have been ahead.
     let now_ms = core.host().wall_ms();
     let mut usages = BTreeMap::new();
     let (mut batch, mut written) = (Batch::default(), Written::default());

@@ -32,7 +32,7 @@ const STEP_HEARTBEATS: u32 = 3;
 /// How often the watched position of a complete rescue is stored, in heartbeats.
 const SAVE_HEARTBEATS: u32 = 60;
 
-/// How often a node that has stopped cleanly or is retired is watched, in steps.
+/// The interval at which a node that has stopped cleanly or is retired is checked for signs of life, in steps.
 const STOPPED_STEPS: u32 = 20;
 
 /// What this node does about another.
@@ -40,7 +40,8 @@ const STOPPED_STEPS: u32 = 20;
 enum Duty {
     /// Run or continue the rescue.
     Rescue,
-    /// Look for signs of life. If there are none and the time is up, rescue.
+    /// Look for signs of life, and rescue the node if there are none. `is_due` means that `fleet.rescue_after_ms` has
+    /// passed.
     Probe { is_due: bool },
     /// Look for anything that reopens the complete rescue.
     Watch,
@@ -57,7 +58,7 @@ struct Rescuer<'a> {
     rank: usize,
     /// Whether this node can read the node's intake log.
     reads_log: bool,
-    /// `fleet.rescue_after_ms`.
+    /// `fleet.rescue_after_ms`. `None` if automatic rescues are disabled.
     after: Option<Duration>,
     step: Duration,
 }
@@ -126,7 +127,7 @@ struct Memory {
     next_at: Option<Instant>,
 }
 
-/// Runs until the process ends.
+/// Performs this node's duties towards the others until the process ends.
 pub(crate) fn run(fleet: &Fleet) {
     fleet.wait_until_serving();
     scratch::clear(&fleet.config());
@@ -263,7 +264,7 @@ fn conclude(lease: &mut Lease<'_>, result: Result<(), RescueError>) {
 fn rescue(lease: &mut Lease<'_>, node: &Node) -> Result<(), RescueError> {
     let fleet = lease.fleet;
     let is_ours = |record: &Record| record.stage == Stage::Running && record.holder == fleet.id;
-    // Records of the log get the sinks that their source has now.
+    // The settings log must have been read, because a record of the intake log gets the sinks that its source has now.
     if (fleet.settings.as_ref()).is_some_and(|settings| !settings.report().was_read) {
         return Err(RescueError::Settings);
     }

@@ -28,9 +28,9 @@ use super::sorter::{CHUNK_BYTES, Sorter};
 use super::store::{self, Copy, Limit, Written};
 use super::{Lease, RescueError};
 
-/// A group of copies is small, so that it delays a group of new hooks only briefly.
+/// The limit on the copies that are written together. It is small, so that they delay new hooks only briefly.
 const GROUP_HOOKS: usize = 8;
-/// The group must fit into the smallest segment.
+/// The size limit of the copies that are written together. They must fit into the smallest segment.
 const GROUP_BYTES: Size<usize> = Size {
     real: 128 << 10,
     small: 32 << 10,
@@ -53,15 +53,15 @@ pub(super) struct Writer<'a, 'f> {
     sorter: Sorter,
     router: Router,
     group: Vec<Copy>,
-    /// Each copy's envelope is at the given place of `scratch`.
+    /// The deferred copies under each limit, with the byte ranges of their envelopes in `scratch`.
     deferred: BTreeMap<Limit, VecDeque<(Copy, Range<u64>)>>,
-    /// The limit at which deferred hooks are waiting.
+    /// A limit that let no deferred hook pass at the last retry. It is reported as the reason for a pause.
     blocked: Option<Limit>,
-    /// Includes the hooks after a deferred one.
+    /// How many hooks have been stored, for reports. Unlike `stored`, it includes those after a deferred one.
     copied: u64,
-    /// Includes the hooks in `group`.
+    /// The progress including the hooks in `group`, which are not written yet.
     queued: Progress,
-    /// What is durable on this node.
+    /// The progress up to which every copy is durable on this node.
     stored: Progress,
     /// The run of a requested backup, and what that backup will have.
     backup: Option<(u64, Progress)>,
@@ -202,7 +202,7 @@ impl<'a, 'f> Writer<'a, 'f> {
         Ok(())
     }
 
-    /// `None` if any core may store the copy.
+    /// The core that must store the copy, because of its ordering group. `None` if any core may.
     fn core_of(&self, copy: &Copy) -> Option<usize> {
         let group = (copy.group).filter(|_| !ankusa_wal::planted!(RescueSpreadsGroups))?;
         Some((group % self.lease.fleet.node.cores as u64) as usize)

@@ -21,7 +21,7 @@ use super::{LIMIT, PAUSE, PENDING_PAUSE, SOURCE, SettingsError, pauses};
 use crate::managed::{self, Change};
 use crate::source_cipher::SourceCipher;
 
-/// A group ends at this size, or after this many rows.
+/// The limits on the rows that are committed together.
 const GROUP_BYTES: usize = 64 << 10;
 const GROUP_ROWS: usize = 128;
 
@@ -40,7 +40,7 @@ enum Effect {
     PendingPause(String, bool),
 }
 
-/// All rows of the replica.
+/// Returns all rows of this node's copy of the settings, with the sources decrypted. Leaves out pending pauses.
 pub(super) fn read(config: &Config, state: &State) -> BTreeMap<String, Vec<u8>> {
     let mut rows = BTreeMap::new();
     for (prefix, table) in TABLES {
@@ -58,7 +58,8 @@ pub(super) fn read(config: &Config, state: &State) -> BTreeMap<String, Vec<u8>> 
         json.map(|json| *row = json).is_ok()
     });
     if rows.len() < count {
-        // Without a position, the replica reads the whole log, which has the sources whose key is lost.
+        // Some sources could not be decrypted. Without the `head` row, the node reads the whole settings log again,
+        // which has them.
         rows.remove(HEAD);
     }
     rows

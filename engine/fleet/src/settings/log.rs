@@ -54,7 +54,7 @@ struct Entry {
 struct Snapshot {
     #[serde(flatten)]
     head: Head,
-    /// Encrypted.
+    /// The encrypted values of all settings.
     values: String,
 }
 
@@ -64,7 +64,8 @@ pub(super) struct Remote<'a> {
     pub(super) keys: &'a Keys,
     pub(super) node: &'a str,
     pub(super) is_shared: bool,
-    /// Whether an empty store may be filled again. An unmounted directory looks empty too.
+    /// Whether lost entries may be uploaded again. False if the store may be an unmounted directory, which also looks
+    /// empty.
     pub(super) may_upload: &'a dyn Fn() -> bool,
 }
 

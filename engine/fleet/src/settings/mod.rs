@@ -203,7 +203,7 @@ pub async fn commit(
     let mut rows: Vec<_> = (proposal.changes.into_iter())
         .map(|(key, value)| (key, value.map(|value| value.to_string().into_bytes())))
         .collect();
-    // The node has had a log. If it gets one again, it must import this change.
+    // The node once had a settings log. Its position is deleted, so that it imports this change if it gets a log again.
     if let Ok(home) = core.home()
         && position(&home.store.state()).is_some()
     {
@@ -234,7 +234,7 @@ fn position(state: &State) -> Option<Position> {
     Position::read(|key| Some(state.table(table::SETTINGS).get(key.as_bytes())?.into()))
 }
 
-/// Judges the copy in `state`, the state of shard 0.
+/// Tells how current the node's copy of the settings is. `state` is that of shard 0.
 pub(super) fn freshness(state: &State, facts: &StoreFacts, is_shared: bool) -> Freshness {
     let is_new = facts.origin == StoreOrigin::Fresh && facts.backed_up_to.is_none();
     match position(state).filter(|position| position.is_shared == is_shared) {

@@ -49,7 +49,8 @@ pub(crate) fn load(config: &Config, state: &State) {
     }
 }
 
-/// The changes that store or delete the value of a sink.
+/// The changes that store a sink's pause, or delete it if `value` is `None`. With `is_locked`, a tenant cannot end the
+/// pause.
 pub(super) fn changes(sink: &str, value: Option<bool>, is_locked: bool) -> [Change; 2] {
     [
         (format!("{PAUSE}{sink}"), value.map(Into::into)),
@@ -60,8 +61,9 @@ pub(super) fn changes(sink: &str, value: Option<bool>, is_locked: bool) -> [Chan
     ]
 }
 
-/// Whether the file or a credential of the whole node has paused a sink. A pending pause has no known
-/// author, and counts as such.
+/// Whether a sink's pause is one that its tenant cannot end: it comes from the configuration file or from a credential
+/// of the whole node. A pending pause counts too, because its author is unknown. `configured` is the sink's own
+/// `paused` setting.
 pub fn is_locked(core: &Core, sink: &str, configured: bool) -> bool {
     let config = core.config();
     let SinkId { tenant, source, .. } = names(sink);
@@ -143,10 +145,10 @@ fn names(sink: &str) -> SinkId<&str> {
     SinkId::from([(); 3].map(|()| parts.next().unwrap_or_default()))
 }
 
-/// Whether a stored value ends when a sink's `paused` setting goes from `old` to `new`. `None` means
-/// that the sink does not exist.
+/// Whether the stored pause or resume of a sink is deleted when its `paused` setting goes from `old` to `new`. `None`
+/// means that the sink does not exist.
 ///
-/// A pause outlasts `paused: true`, because other nodes may not have reloaded that setting yet.
+/// The stored value is kept while the setting is true, because other nodes may not have reloaded that setting yet.
 fn ends(stored: bool, old: Option<bool>, new: Option<bool>) -> bool {
     match new {
         None => true,
@@ -154,7 +156,7 @@ fn ends(stored: bool, old: Option<bool>, new: Option<bool>) -> bool {
     }
 }
 
-/// The deletions that go with a change of a managed source.
+/// The deletions of the stored pauses and resumes that end with a change of a managed source.
 pub(crate) fn ended_by_source(
     config: &Config,
     old: &ManagedSource,

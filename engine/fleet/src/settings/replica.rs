@@ -41,7 +41,7 @@ pub(super) type WriteRows<'a> = &'a mut dyn FnMut(Vec<Row>) -> Result<(), Settin
 pub(super) struct Position {
     #[serde(flatten)]
     head: Head,
-    /// Which log this is.
+    /// Whether this is the fleet's shared log, and not the node's own.
     pub(super) is_shared: bool,
     /// The store's incarnation when it last read the log. It differs after a restore.
     pub(super) incarnation: u32,
@@ -139,7 +139,7 @@ impl Replica {
         }
     }
 
-    /// Reads the log and applies it. See [`Log::check`] for `is_thorough`.
+    /// Reads the log and applies it. With `is_thorough`, it also checks and repairs the store; see [`Log::check`].
     pub(super) fn sync(
         &mut self,
         remote: &Remote<'_>,
@@ -168,8 +168,8 @@ impl Replica {
         }
     }
 
-    /// Appends a proposal to the log. The caller must have synchronized, and must do so again.
-    /// Returns false if another node has appended first.
+    /// Appends a proposal to the log. The caller must call `sync` before, and apply the new entry afterwards. Returns
+    /// false if another node has appended first.
     pub(super) fn propose(
         &mut self,
         remote: &Remote<'_>,

@@ -56,7 +56,7 @@ struct Worker<'a> {
     check_at: Instant,
 }
 
-/// Runs until the process ends.
+/// Follows the log and handles requests until the process ends.
 pub(crate) fn run(fleet: &Fleet, inbox: &Receiver<Request>) {
     fleet.wait_until_open();
     let rows = fleet.on_core(Duration::MAX, |core| {
@@ -110,7 +110,7 @@ fn with_remote<T>(place: &Place, is_shared: bool, work: impl FnOnce(&Remote<'_>)
     })
 }
 
-/// Applies the log's changes to `rows` to the catalog of managed sources.
+/// Reads the log entries that the stored `rows` lack, and applies their changes to the catalog of managed sources.
 pub(super) fn read_sources(
     config: &Config,
     rows: BTreeMap<String, Vec<u8>>,
@@ -139,7 +139,7 @@ fn write_on_core(fleet: &Fleet, rows: Vec<Row>, batch: Batch) -> Result<(), Sett
 }
 
 impl Worker<'_> {
-    /// Returns whether the request succeeded.
+    /// Runs and answers a request. Returns whether it succeeded.
     fn handle(&mut self, request: Request) -> bool {
         let result = match request.task {
             _ if self.fleet.system.now() >= request.deadline => Err(Timeout.into()),

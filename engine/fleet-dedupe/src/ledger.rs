@@ -18,7 +18,7 @@ use super::protocol::{Action, Digest, Op};
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Request {
     Claim(HookId, Digest),
-    /// With the TTL in seconds.
+    /// Makes the claim a committed key, with this TTL in seconds.
     Promote(HookId, u32),
     Release(HookId),
     /// Releases the key in Redis, but allows a later promotion.
@@ -50,7 +50,8 @@ impl Ledger {
         }
     }
 
-    /// Records a request. Returns a claim, which needs an answer now; other writes are queued.
+    /// Records a request. For a claim, returns the operation that must be sent now. Other writes are queued in the
+    /// backlog.
     pub(super) fn record(
         &mut self,
         request: Request,

@@ -69,7 +69,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Fleet {
     system: System,
-    /// Each core limits its unanswered claims, and the worker never stops reading.
+    /// The worker's queue. It needs no bound, because each core limits its unanswered claims and the worker never stops
+    /// reading.
     inbox: mpsc::UnboundedSender<Message>,
     is_drained: Arc<AtomicBool>,
 }

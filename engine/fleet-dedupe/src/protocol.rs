@@ -8,6 +8,9 @@
 //!
 //! Nodes of different versions share these, so the format must not change. [`super::lost`] has
 //! further keys.
+//!
+//! A *lost period* is a range of receive times whose dedupe keys count as absent, because those hooks may be lost with
+//! a host. A *confirmation* keeps the key of a hook valid that was committed after such a period became known.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
@@ -59,12 +62,12 @@ pub(super) enum Action {
     /// A claim that also takes the key from this lost hook.
     Replace(HookId),
     Renew,
-    /// The expiry is on the clock of [`Protocol::now_ms`].
+    /// Makes a claim a committed key. The expiry is on the clock of [`Protocol::now_ms`].
     Promote {
         expiry_ms: u64,
     },
-    /// A promotion that is repeated after Redis lost keys. It confirms nothing, because the hook may
-    /// be older than a lost period.
+    /// A promotion that is repeated after Redis lost keys. It writes no confirmation, because the hook may be older
+    /// than a lost period.
     Rewrite {
         expiry_ms: u64,
     },

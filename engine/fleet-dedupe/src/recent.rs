@@ -29,7 +29,7 @@ struct RunningRewrite {
 }
 
 pub(super) struct RecentKeys {
-    /// Oldest first.
+    /// The remembered keys, oldest first.
     keys: VecDeque<PromotedKey>,
     keys_max: usize,
     is_requested: bool,

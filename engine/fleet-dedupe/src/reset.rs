@@ -31,7 +31,7 @@ pub(super) struct Observation {
     /// The lowest number that the counters held before, or zero. It falls if Redis loses its latest
     /// writes, which reveals a snapshot also where `INFO` is denied.
     pub(super) previous_number: u128,
-    /// Empty if `INFO` failed.
+    /// The result of `INFO` for each primary. Empty if the command failed.
     pub(super) servers: Vec<ServerInfo>,
 }
 

@@ -23,7 +23,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Markers, and counters per process. There are several so that they spread over the shards of a cluster.
+/// The number of marker keys, and of this process's counter keys, by which `reset` detects lost data. There are several
+/// so that they spread over the shards of a cluster.
 const MARKER_COUNT: u8 = 16;
 
 /// A working connection, and where to report its failure.

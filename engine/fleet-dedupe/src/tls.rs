@@ -25,7 +25,7 @@ use super::aliases::{Address, Aliases};
 #[derive(Clone)]
 pub(super) struct Connection {
     pub(super) commands: MultiplexedConnection,
-    /// `None` for a cluster member without TLS.
+    /// The task that drives the connection's I/O. `None` for a cluster member without TLS.
     _io: Option<Arc<IoTask>>,
 }
 
@@ -72,7 +72,8 @@ pub(super) struct Members {
 }
 
 thread_local! {
-    /// [`Connect`] has no argument for these. A Redis thread runs all tasks of its one cluster client.
+    /// The settings for connections to cluster members. They are thread-local because [`Connect`] has no argument for
+    /// them. A Redis thread runs all tasks of its one cluster client.
     pub(super) static MEMBERS: RefCell<Members> = RefCell::default();
 }
 

@@ -66,7 +66,7 @@ pub(super) enum Message {
 struct Call {
     session: Session,
     ops: Vec<Op>,
-    /// `None` for background writes.
+    /// Where the answers to claims go. `None` for background writes.
     reply_to: Option<ReplyTo>,
     result: Result<Vec<Vec<u8>>, FleetError>,
 }

@@ -126,8 +126,9 @@ impl LostKeys {
         try_join_all(writes).await.map(drop)
     }
 
-    /// Whether a hook is in the period of a restore or rescue of this node that happened while this process ran,
-    /// or of a rival's restore. The hook may then be lost with this host, and no further period would be published.
+    /// Whether a hook must get no confirmation, because another host may have replaced this one. That is so if the hook
+    /// is in the period of a restore or rescue of this node that happened while this process ran, or of a competing
+    /// restore. The hook may then be lost with this host, and no further period would be published.
     fn is_given_up(&self, id: HookId) -> bool {
         let (Some(node), Some(first_ids)) = (self.node.get(), self.first_ids.get()) else {
             return false;

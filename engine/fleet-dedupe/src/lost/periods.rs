@@ -33,7 +33,7 @@ pub enum Successor {
 /// A range of hook ID times, in milliseconds since 1970. Both ends are included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Period {
-    /// Identifies the loss; its range can grow. Random, except for the mark of [`Period::id_for`].
+    /// Identifies the loss, whose range can grow. It is random except for the upper bits that [`Period::id_for`] sets.
     pub id: u32,
     /// The first time at which a lost hook may have been received.
     pub from_ms: u64,
@@ -138,7 +138,8 @@ impl Periods {
 }
 
 impl Period {
-    /// Puts a hash of the lost node's name into the upper 12 bits of an ID. A false match only allows duplicates.
+    /// Returns the ID for a new period, with a hash of the lost node's name in its upper 12 bits. A hash collision only
+    /// allows duplicates.
     pub fn id_for(node: &str, successor: Successor, random: u32) -> u32 {
         let hash = siphasher::sip::SipHasher13::new().hash(node.as_bytes()) as u32;
         let kind = match successor {
@@ -148,7 +149,7 @@ impl Period {
         hash << 20 | kind | random & (RESTORE_BIT - 1)
     }
 
-    /// Whether the ID has the mark of a lost host of `node`.
+    /// Whether the ID has the hash of the name `node`.
     pub(super) fn is_of(&self, node: &str) -> bool {
         self.id & !RESTORE_BIT == Period::id_for(node, Successor::Rescue, self.id)
     }

@@ -11,14 +11,15 @@ use redis::RedisResult;
 
 use super::{Connection, Holder, LostKeys, Periods, get};
 
-/// Takes whether Redis named another store, records that durably, and returns the node's periods.
+/// A callback that is told whether Redis named another store. It records that durably, and returns the node's lost
+/// periods.
 pub type RecordComparison = Box<dyn FnOnce(bool) -> Periods + Send>;
 
 /// The name and store of this node.
 pub struct Registration {
     /// The node, its store, and the leases of its earlier processes.
     pub holder: Holder,
-    /// Present until the store has been compared with the one in Redis.
+    /// The callback for the comparison with the store that Redis names. `None` once that has been made.
     pub record: RefCell<Option<RecordComparison>>,
 }
 

@@ -160,7 +160,7 @@ impl Leases {
         }
     }
 
-    /// An empty list is an empty value.
+    /// Encodes the list as JSON. An empty list becomes an empty value, which deletes the key.
     pub(super) fn encode(&self) -> Vec<u8> {
         if self.listed.is_empty() {
             return Vec::new();
@@ -228,7 +228,8 @@ impl Leases {
 
     /// Extends the own lease, or takes a new one.
     fn hold(&mut self, holder: &Holder, round: &Round<'_>) {
-        // A lease that has lapsed is not renewed, because confirmations may name it.
+        // A lapsed lease is replaced and not renewed. Hooks that were committed during the lapse are recorded as safe
+        // from its ID, which would be wrong after a second lapse.
         let is_intact = |id: &u32| round.state(*id) == State::Held && !round.periods.has(*id);
         let id = self.own.filter(is_intact).unwrap_or_else(|| {
             self.replace_earlier(holder, round);

@@ -78,9 +78,9 @@ pub(crate) struct Effect {
     pub result: Option<&'static str>,
     /// Replaces [`AuditedAction::after`].
     pub detail: Option<Value>,
-    /// See [`AuditRecord`].
+    /// For a change of a source, the keys whose values have changed.
     pub changed_keys: Option<Vec<String>>,
-    /// See [`AuditRecord`].
+    /// The number of hooks or deliveries that the action has affected.
     pub affected: Option<u64>,
 }
 
@@ -113,7 +113,7 @@ pub(crate) struct Trail {
 
 impl Trail {
     fn next_no(&self, state: &State) -> u64 {
-        // NOTE: the state does not include rows that are queued but not yet applied, hence `last_no`.
+        // NOTE: the state does not include rows that are queued but not yet applied, so `last_no` can be higher.
         let no = self.last_no.get().max(state.meta().audit_last()) + 1;
         self.last_no.set(no);
         no
@@ -254,7 +254,7 @@ fn hash(value: &Value) -> String {
     hex::encode(digest)
 }
 
-/// `GET /v1/audit`: newest first.
+/// `GET /v1/audit`: lists the rows that the caller may see, newest first.
 pub(crate) async fn list(
     core: &Rc<Core>,
     query: &Query<'_>,

@@ -28,7 +28,7 @@ impl Admin {
         }
     }
 
-    /// `GET`.
+    /// `GET …/backfill`: shows the position and the last runs.
     pub(super) fn show_backfill(&self, names: &[&str]) -> Result<Reply, Refused> {
         let Some(worker) = self.backfill_worker(names)? else {
             return Ok(reply::ok(&api::Backfill::default()));
@@ -48,7 +48,7 @@ impl Admin {
         }))
     }
 
-    /// `POST`.
+    /// `POST …/backfill`: requests a run, and responds without waiting for it.
     pub(super) async fn start_backfill(
         &self,
         caller: &Caller,

@@ -20,7 +20,7 @@ use crate::Services;
 
 /// The size limit of a backup's note.
 const NOTE_BYTES_MAX: usize = 200;
-/// The backups of a store that a response lists. Each takes one read.
+/// The most backups that a response lists for each store. Each takes one read.
 const KEPT_MAX: usize = 20;
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -58,7 +58,8 @@ async fn on_all_shards(
 ) -> Result<Cancellation, Refused> {
     let end_us = core.host().mono_us() + purge::WORK_US;
     let shards = try_every_shard(core, move |core, shard| async move {
-        // A cursor counts down from `u64::MAX`, and is 0 at the end.
+        // The cursor is `u64::MAX` minus the next slot of the shard to examine, or 0 when the shard is finished. It
+        // thus has the same start and end as the cursor of a purge.
         let from = u32::try_from(u64::MAX - cursors.of(shard.id.0).0).ok();
         let host = core.host();
         let progress = cancel::run(host, &shard, &selection, from, end_us).await?;

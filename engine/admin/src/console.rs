@@ -82,7 +82,7 @@ pub(super) fn serve<B>(request: &Request<B>) -> Option<Reply> {
     Some(reply::text(StatusCode::OK, content_type, (*text).into()))
 }
 
-/// The location is relative, so that it works under a proxy's path prefix.
+/// Redirects to the console. The location is relative, so that it works under a proxy's path prefix.
 fn redirect() -> Reply {
     let mut reply = reply::text(StatusCode::FOUND, "text/plain", String::new());
     let location = HeaderValue::from_static("console/");

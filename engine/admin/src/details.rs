@@ -27,7 +27,8 @@ use super::gather::every_shard;
 use super::reply::Refused;
 use crate::Services;
 
-/// How long a shard may read hooks from disk for their keys. Later keys stay unknown.
+/// How long a shard may read hooks from disk for their dedupe keys. Later keys stay unknown. The search in the
+/// history on disk has the same limit.
 const READ_US: u64 = 100_000;
 /// How long a shard may read hooks from disk to recognize decisions.
 const DECISIONS_US: u64 = 1_000_000;
@@ -46,8 +47,8 @@ struct Found {
     requests: u32,
 }
 
-/// The details and the last failure of each delivery that is still stored, after its position in
-/// `page`. The page consists of hook ids and sink names.
+/// Returns the index in `page`, the details and the last failure of each delivery that is still stored. `page` has
+/// the hook id and the names of each delivery. The responses of sinks are included only if `is_admin`.
 pub(super) async fn of_page<'a>(
     core: &Rc<Core>,
     services: &Services,

@@ -25,7 +25,8 @@ use super::replays::check_known;
 use super::reply::{self, Refused, Reply};
 use crate::Services;
 
-/// A page cursor: one position in each shard's list.
+/// A page cursor: the position in each shard's list, by shard number. Positions count down from `u64::MAX`, which
+/// is the start and the default, to 0 at the end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cursors(BTreeMap<u16, u64>);
 

@@ -27,7 +27,7 @@ const SLICE_ROWS: usize = 1024;
 /// How long a shard reads hooks to count the decisions.
 const READ_US: u64 = 500_000;
 
-/// The dead letters of one sink with one stored code.
+/// The dead letters of one sink that have the same stored cause of failure.
 #[derive(Default)]
 struct Group {
     count: u64,

@@ -26,16 +26,17 @@ use super::invalid::invalid_because;
 use super::reply::{self, Refused, Reply};
 use crate::Services;
 
-/// Each id is one write to the archive, and the audit record lists all of them.
+/// The most ids in one request. Each id is one write to the archive, and the audit record lists all of them.
 pub(super) const IDS_MAX: usize = 100;
-/// One page has room for every id and the request of each.
+/// The page size of a search by ids. It has room for every id and for the batch that each may be an element of.
 const PAGE_HOOKS: usize = 2 * IDS_MAX + 1;
 const ACTION: &str = "hook.erase";
-/// The newest audit rows in which a repeated erasure finds the tenants of its hooks.
+/// How many of the newest audit rows a repeated erasure searches for the tenants of its hooks.
 const REPEAT_ROWS: usize = 1000;
-/// Allows for the time between the receipt of a hook and the start of its burst.
+/// A margin for the time between the receipt of a hook and the start of its *burst*, the series of hooks of which a
+/// sink with `debounce` gets only the last.
 const BURST_DELAY_MS: u64 = 600_000;
-/// How long after its request an element that release 0.4.0 stored is looked for.
+/// How long after the receipt of a batch its elements are looked for, if release 0.4.0 has split it.
 const ELEMENT_DELAY_MS: u64 = 600_000;
 /// The time limit of one page of a search, and of all searches for such elements.
 const PAGE_TIME: Duration = Duration::from_secs(2);
@@ -45,7 +46,8 @@ const ELEMENTS_TIME: Duration = Duration::from_secs(10);
 struct Found {
     /// What is known of the hook with each id, or of one of its elements.
     hooks: BTreeMap<HookId, Trace>,
-    /// The requests that are kept whole, and of which an id names an element. A replay has split them.
+    /// The batches of which an id names an element, and that are also kept whole. That happens if a replay has
+    /// split a batch after it was stored.
     whole_batches: BTreeSet<HookId>,
 }
 
@@ -113,14 +115,16 @@ pub(super) async fn erase(
         response.marked = erased.has_markers;
         response.debounced.extend(debounced.iter().map(describe));
     }
-    // Erasing such a request would also erase the events of others, so that is left to the operator.
+    // Erasing a whole batch would also erase its other events, so that is left to the operator.
     let is_left = |batch: &&HookId| {
         element_id::has_element_of(&ids, **batch) && !services.events.erased().contains(**batch)
     };
     let left = found.whole_batches.iter().filter(is_left);
     response.whole_batches = left.map(HookId::to_string).collect();
     response.incomplete |= !response.whole_batches.is_empty();
-    // A selection by filters has the mismatches that match them.
+    // Report the remaining *mismatches* of these hooks: the requests that had the same dedupe key, but different
+    // content. An erasure by filters sets `batches` to false and skips this, because its search has already
+    // selected the mismatches that match.
     if has_batches && !ids.is_empty() {
         let left = ankusa_events::erase_mismatches::find(core, ids[..].into()).await;
         response.incomplete |= left.has_gap || !left.ids.is_empty();
@@ -135,7 +139,7 @@ pub(super) async fn erase(
     Ok(reply::ok(&response))
 }
 
-/// One row for each tenant.
+/// Builds the audit rows of an erasure, one for each tenant.
 fn audit_rows(ids: &[HookId], owners: &BTreeMap<HookId, String>) -> Vec<AuditedAction> {
     let mut by_tenant = BTreeMap::<_, Vec<_>>::new();
     for id in ids {
@@ -169,7 +173,7 @@ async fn find(
             break;
         }
         selection.with_elements = true;
-        // The period excludes a stored hook at less cost than the ids do.
+        // Limit the period too, because it rules out a stored hook faster than a comparison of ids does.
         selection.since = selection.ids.first().map(|id| received_ms(&id.0));
         selection.until = selection.ids.last().map(|id| received_ms(&id.0));
         let search = compile(core, selection, who, Purpose::Erase)?.with_reach(reach.clone());
@@ -245,7 +249,8 @@ async fn add_old_elements(
     Ok(is_complete)
 }
 
-/// After an incomplete erasure, only its audit row may still have the tenant of a hook.
+/// Adds to `owners` the tenants that earlier erasures of these `ids` have recorded in the audit trail. After an
+/// incomplete erasure, nothing else may still have the tenant of a hook.
 async fn add_erased(
     core: &Core,
     ids: &[HookId],

@@ -31,14 +31,14 @@ const PATHS_MAX: usize = 5;
 /// The node whose gaps are judged.
 #[derive(Clone, Copy)]
 pub(super) struct Node<'a> {
-    /// `None` without backups.
+    /// The node's id. `None` if backups are disabled.
     pub(super) id: Option<&'a str>,
     pub(super) ran_until_ms: u64,
-    /// `None` if it has left the fleet.
+    /// The node's recent traffic. `None` if it has left the fleet.
     pub(super) traffic: Option<&'a traffic::Report>,
 }
 
-/// The causes of gaps that this node still has.
+/// The causes of gaps that are still present on this node.
 fn continuing(core: &Core, services: &Services) -> Vec<Cause> {
     let missing = lock(&core.gaps().missing).clone();
     let causes = [
@@ -72,7 +72,8 @@ pub(super) async fn sources(
     let continuing = node
         .traffic
         .map_or(Vec::new(), |_| continuing(core, services));
-    // A source that does not exist has only its own gaps.
+    // The rule for a source that is not configured. `created_ms` is `u64::MAX`, so that the gaps of the whole node
+    // do not apply to it.
     let absent = |names: SourceId| Rule {
         facts: facts(""),
         backfill_ms: 0,
@@ -181,7 +182,8 @@ pub(super) async fn add(
     report.watched.truncate(WATCHED_MAX);
 }
 
-/// When a source has received hooks, if it sets `expect_every_ms` or was silent in `period`.
+/// Returns the periods in which a source was silent and those in which it received hooks. `None` unless it sets
+/// `expect_every_ms` or was silent in `period`.
 pub(super) fn watched(
     rule: &Rule,
     expect_every_ms: Option<u64>,

@@ -12,7 +12,7 @@ use ankusa_runtime::disk::NodeDisk;
 
 use super::reply::Refused;
 
-/// Allows for reads from a busy disk.
+/// The timeout for the answer of a core. It allows for reads from a busy disk.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Calls `query` for every shard, on the shard's core, with a copy of `input`. Fails if a core does

@@ -38,17 +38,18 @@ impl Tokens<'_> {
     }
 }
 
-/// As an extension of a request: it comes from root or the node's own user, or from a console that one of them opened.
+/// A marker in the extensions of a request. It says that the request comes from root or the node's own user, or
+/// from a console that one of them opened.
 #[derive(Clone, Copy)]
 pub(crate) struct Owner;
 
-/// The actor of every request to a node without a token.
+/// The name in the audit trail for every caller of a node without a token.
 pub(crate) const LOCAL_ACTOR: &str = "loopback";
 
 /// The paths that have no data of hooks, and that every local user may read if there is no token.
 const OPEN_PATHS: [&str; 4] = ["/health", "/ready", "/metrics", "/openapi.json"];
 
-/// Returns the sender of a request.
+/// Authenticates a request, and returns its caller.
 pub(crate) fn check<B>(request: &Request<B>, tokens: Tokens<'_>) -> Result<Principal, Refused> {
     let (headers, is_read) = (
         request.headers(),
@@ -87,7 +88,7 @@ pub(crate) fn check<B>(request: &Request<B>, tokens: Tokens<'_>) -> Result<Princ
     Ok(Principal::new(named.name.clone(), named.grant.clone()))
 }
 
-/// The rule for a node without `admin.token`, which listens only on loopback.
+/// Authenticates a request to a node without `admin.token`, which listens only on loopback.
 fn check_local_user<B>(request: &Request<B>, is_read: bool) -> Result<Principal, Refused> {
     if !host_is_an_address(request.headers()) {
         return Err(Refused::new(StatusCode::FORBIDDEN, "forbidden_host"));
@@ -137,8 +138,9 @@ pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
 }
 
-/// Checks `Host` against DNS rebinding. Without a token the listener is on loopback, but a web page can reach
-/// it through a name that resolves there. The browser then sends that name in `Host`.
+/// Whether `Host` is an IP address, `localhost` or absent, which rules out DNS rebinding. Without a token the
+/// listener is on loopback, but a web page can reach it through a name that resolves there. The browser then sends
+/// that name in `Host`.
 fn host_is_an_address(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get("host").and_then(|h| h.to_str().ok()) else {
         return true;

@@ -143,7 +143,7 @@ pub(super) fn verification_name(verification: Verification) -> &'static str {
     }
 }
 
-/// Decodes the state of a dead letter.
+/// Builds the view of a dead letter from its stored form: the time of death in seconds, and the code of its cause.
 pub(super) fn dead_delivery(id: HookId, at_s: u32, reason: u8) -> (DeadDelivery, LastAttempt) {
     let cause = dead_code::cause(reason);
     let dead = DeadDelivery {
@@ -212,7 +212,8 @@ fn rows<D: Disk>(host: &dyn Host, shard: &Shard<D>, id: HookId) -> Option<Hook> 
     })
 }
 
-/// The state of a carried hook that is in the intake log but not in the local store.
+/// The commit state of a hook that is in the intake log but not in the local store. In `dual` mode, a commit has
+/// two *halves*: the local write and the publish to the log. A hook is *carried* while one of them is missing.
 const HALF_LOG: &str = "half_log";
 
 fn halves(local: &str, log: &str, carried: Option<Halves>) -> api::Halves {
@@ -225,7 +226,7 @@ fn halves(local: &str, log: &str, carried: Option<Halves>) -> api::Halves {
     }
 }
 
-/// The view of a carried hook whose local write is missing.
+/// Returns the view of a hook that the local store lacks, because the local write of its commit is still missing.
 fn only_in_the_log<D: Disk>(shard: &Shard<D>, id: HookId) -> Option<Hook> {
     let carried = shard.log()?.halves(id)?;
     let log = match carried.state {

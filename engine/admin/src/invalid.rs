@@ -7,7 +7,7 @@ use super::reply::Refused;
 /// As milliseconds, these times are before March 1973, so they must have been given in seconds.
 const TIMES_IN_SECONDS: std::ops::Range<u64> = 1..100_000_000_000;
 
-/// Refuses the value of a key that has its usual meaning.
+/// Builds the error for an invalid value of `key`. For a well-known key, it also says which values are expected.
 pub(super) fn invalid(key: &str) -> Refused {
     let expected = match key {
         "tenant" | "source" => "a name of 1 to 64 letters, digits, - and _",

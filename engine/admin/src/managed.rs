@@ -39,7 +39,7 @@ pub(super) static MEMBERS: LazyLock<Vec<&str>> =
 
 /// The limit of managed sources on a node.
 const SOURCES_MAX: usize = 20_000;
-/// The audit trail is kept in memory, so a row lists only this many keys.
+/// The most changed keys that an audit row lists. The limit is needed because the audit trail is kept in memory.
 const AUDITED_KEYS_MAX: usize = 50;
 /// The timeout of a request, including the wait for earlier changes.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -205,7 +205,8 @@ pub(super) fn backlog_warnings(removed: Vec<Backlog>) -> Vec<SourceWarning> {
     Vec::from_iter(backlog::warnings(removed, None).into_iter().map(warning))
 }
 
-/// Warns of each sink that has `paused: false` in `settings`, and that a command has paused.
+/// Warns of each sink that has `paused: false` in `settings`, but stays paused because it was paused over the admin
+/// API.
 fn pause_warnings(
     config: &Config,
     old: &ManagedSource,
@@ -297,7 +298,8 @@ pub(super) fn read_body(
     ))
 }
 
-/// Decides whether a change is allowed. Also returns the warnings about the new settings.
+/// Validates a request to create, replace or delete a source. Returns the change, and the warnings about the new
+/// settings. Nothing is stored.
 pub(super) fn plan(
     config: &Config,
     action: Action,

@@ -28,7 +28,7 @@ use super::routes::Route;
 use crate::Services;
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(8);
-/// The response has a copy of the body for each sink, so their total size is limited.
+/// The limit on the total size of the bodies in a response, which has a copy of the body for each sink.
 const BODIES_BYTES_MAX: usize = 16 << 20;
 
 pub(super) async fn show(
@@ -45,7 +45,7 @@ pub(super) async fn show(
     .await?)
 }
 
-/// The body has the name and the settings of a managed source.
+/// `POST`: previews the hook with unsaved settings. The body has the name and the settings of a managed source.
 pub(super) async fn with_draft(
     core: &Rc<Core>,
     services: &Services,
@@ -79,7 +79,7 @@ async fn visible_request(
     bytes.filter(is_visible).ok_or_else(Refused::not_found)
 }
 
-/// The envelope of a stored or archived hook.
+/// Reads the *envelope*, the stored form of the request, of a hook in the store or the archive.
 async fn request(
     core: &Rc<Core>,
     services: &Services,
@@ -103,14 +103,14 @@ async fn request(
     }
 }
 
-/// Blocks.
+/// Builds the preview of the stored hook `bytes` with the current settings of its source. Blocks.
 fn respond(config: &Config, bytes: &[u8]) -> Result<Reply, Refused> {
     let (_, tenant, name) = envelope::peek(bytes);
     let unknown = Refused::new(StatusCode::NOT_FOUND, "unknown_source");
     evaluate(config, &config.source(tenant, name).ok_or(unknown)?, bytes)
 }
 
-/// Blocks.
+/// Builds the preview of the stored hook `bytes` with the settings of `source`. Blocks.
 fn evaluate(config: &Config, source: &Source, bytes: &[u8]) -> Result<Reply, Refused> {
     let hook = Envelope::parse(bytes).map_err(|_| Refused::not_found())?;
     if hook.body.len().saturating_mul(source.sinks.len()) > BODIES_BYTES_MAX {

@@ -25,7 +25,7 @@ use crate::Services;
 /// How long one request works before it returns a cursor.
 pub(super) const WORK_US: u64 = 500_000;
 const IDS_MAX: usize = 1000;
-/// The audit trail is kept in memory, so a row lists only this many ids.
+/// The most ids that an audit row lists. The limit is needed because the audit trail is kept in memory.
 const AUDITED_IDS_MAX: usize = 100;
 
 /// Purges or, in a dry run, counts the selected dead letters.

@@ -227,8 +227,8 @@ impl Admin {
     }
 }
 
-/// Refuses hooks that a release has not handled yet, because they may be valid. Admin actions run one
-/// at a time, so no release can start between this check and the purge.
+/// Refuses the purge if a running or paused release has not yet handled some of the hooks in `rows`, because they
+/// may be valid. Admin actions run one at a time, so no release can start between this check and the purge.
 async fn check_no_release(
     core: &Rc<Core>,
     rows: Arc<Vec<(HookId, Vec<u8>)>>,

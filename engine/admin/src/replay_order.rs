@@ -36,7 +36,8 @@ pub(super) fn of_job(config: &Config, job: &Selection) -> Option<String> {
     })
 }
 
-/// `is_in_place` is true for dead letters that go to their own sink, where `block` has kept their place.
+/// Returns the warning for one sink, or `None` if a replay cannot break its order. `is_in_place` is true for dead
+/// letters that go to their own sink, where `on_dead_letter: block` has kept their place.
 fn warning(sink: SinkId<&str>, rules: SequenceRules, is_in_place: bool) -> Option<String> {
     if !rules.is_ordered || (rules.blocks && is_in_place) {
         return None;

@@ -45,11 +45,11 @@ const AUDIT_IDS_MAX: usize = 20;
 struct Job {
     selection: Option<Selection>,
     error: Option<String>,
-    /// A restore has paused it.
+    /// Whether the job was paused because its store was restored from a backup.
     is_restored: bool,
     has_gap: bool,
     duplicates: u64,
-    /// Never empty.
+    /// The job's part in each shard. The list is never empty.
     parts: Vec<Part>,
 }
 
@@ -90,7 +90,8 @@ fn redact(mut job: Replay, who: &Principal) -> Replay {
     job
 }
 
-/// Refuses a job that would exceed the share of the caller's tenants. Paused jobs count.
+/// Refuses a new job if the caller's tenants would then have more than half of the job slots that other tenants
+/// leave free. Paused jobs count too.
 async fn check_share(core: &Rc<Core>, who: &Principal) -> Result<(), Refused> {
     let mut active = jobs(core, &Principal::unlimited("system", Role::Viewer)).await?;
     active.retain(|_, job| job.parts.iter().any(|part| !part.state.is_ended()));

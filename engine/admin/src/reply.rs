@@ -110,12 +110,12 @@ impl Refused {
         }
     }
 
-    /// 400.
+    /// An error with the status 400.
     pub(crate) fn bad(code: &'static str) -> Refused {
         Refused::new(StatusCode::BAD_REQUEST, code)
     }
 
-    /// 404.
+    /// The error `not_found`, with the status 404.
     pub(crate) fn not_found() -> Refused {
         Refused::new(StatusCode::NOT_FOUND, "not_found")
     }

@@ -44,7 +44,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 struct Question {
     scope: Scope,
-    /// The first millisecond after the request.
+    /// The time of the request, plus one millisecond.
     now_ms: u64,
     before_ms: Option<u64>,
     is_hourly: bool,
@@ -179,8 +179,8 @@ pub(super) async fn of_departed(
                 };
                 let mut report = question.answer(core, services, sum, node).await;
                 report.unfinished = Some(Unfinished::default());
-                // A departed node's history lacks its hand-overs, which it records only when it starts again. A filter
-                // for them would list nothing.
+                // The history of a node that has left does not show which hooks it has handed over to another node,
+                // because it records that only when it starts again. A filter for them would list nothing.
                 for sink in report.items.iter_mut().flat_map(|item| &mut item.sinks) {
                     sink.filters.remove("handed_over");
                 }

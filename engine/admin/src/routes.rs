@@ -194,7 +194,7 @@ const fn no_wal(
     }
 }
 
-/// Stands for the name and the settings of a managed source, which come from the key table.
+/// A placeholder that `Route::body` replaces with the members of a managed source: its name and its settings.
 const SETTINGS: &[&str] = &["sources.*"];
 const PAGE: &[&str] = &["limit", "cursor"];
 const REPORT: &[&str] = &[

@@ -40,7 +40,7 @@ pub struct Services {
     pub pull: Option<Arc<pull::Port>>,
     /// Whether the backups are on the data's own disk. A thread sets it soon after the start.
     pub placement: Arc<OnceLock<Placement>>,
-    /// Why the certificate cannot be renewed, with ACME.
+    /// With ACME, the reason why the certificate cannot be renewed, if there is one.
     pub certificate_problem: Option<CertificateProblem>,
     /// How the cores do their I/O.
     pub backend: Backend,

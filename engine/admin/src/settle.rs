@@ -26,7 +26,7 @@ use super::reply::{self, Refused, Reply};
 use super::routes::Route;
 use super::{ActionGuard, Admin, access};
 
-/// The sources that the audit record of a tenant names.
+/// The most sources that the audit record of one tenant names.
 const AUDITED_SOURCES_MAX: usize = 20;
 
 impl Admin {
@@ -81,9 +81,10 @@ impl Admin {
         // to the gaps of other nodes.
         let lone_node = shared.is_none().then(|| self.core.config().store_prefix());
         let cover = |listed: &ListedGaps| Cover {
-            // A gap that is recorded later has a higher stamp, so this cover does not settle it. The cover can
-            // therefore begin with the report's period, which keeps a gap settled if a full list merges it with an
-            // earlier one.
+            // A gap's *stamp* orders the gaps of a node by when they last grew. A gap that is recorded later has a
+            // higher stamp, so this cover does not settle it. The cover can therefore begin with the report's
+            // period. That keeps the gap settled if the node later merges it with an earlier one, because its list
+            // of gaps is full.
             from_ms: match listed.stamp {
                 Some(_) => listed.from.min(report.since),
                 None => listed.from,

@@ -30,7 +30,7 @@ pub(super) struct SinkLoad {
     waiting: u64,
     pub in_flight: u64,
     pub is_paused: bool,
-    /// `None` for an idle sink.
+    /// The state of the circuit breaker. `None` if no shard has reported one, which counts as closed.
     breaker: Option<SinkBreaker>,
     pub next_probe_at_ms: Option<u64>,
     pub retry_after_until_ms: Option<u64>,
@@ -155,7 +155,7 @@ pub(super) async fn list_all(
     Ok(page(core, &config, in_file, &managed, next, is_admin).await)
 }
 
-/// The sources of the file that `in_file` selects, and then `managed`.
+/// Builds a response that lists the sources of the file that `in_file` selects, followed by those in `managed`.
 async fn page(
     core: &Core,
     config: &Config,

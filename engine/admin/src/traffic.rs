@@ -94,7 +94,7 @@ pub(super) async fn show(
     let view = Traffic {
         window_ms: WINDOW_MS,
         items: Vec::new(),
-        // The samples cover all tenants.
+        // The samples cover all tenants, so a caller that is limited to tenants gets none.
         samples: samples
             .0
             .borrow()
@@ -120,7 +120,7 @@ pub(super) fn merge(mut nodes: Vec<Traffic>) -> Traffic {
         .collect();
     let mut sources = BTreeMap::<_, SourceTraffic>::new();
     for node in nodes {
-        // Before its first sample, a node adds a constant, which has no effect on a rate.
+        // For the time before its first sample, a node contributes that sample. A constant has no effect on a rate.
         let own = node
             .samples
             .iter()

@@ -79,7 +79,8 @@ pub(crate) async fn metrics(
     registry.node_set_series(Metric::WalSyncWait, 0, waited.as_micros() as u64);
     let mut renderer = Renderer::new(Arc::clone(registry));
     while renderer.next_slice(&mut out) {
-        // There are hundreds of slices, and each yield waits behind all ready deliveries.
+        // Yield only when it is due: there are hundreds of slices, and each yield waits behind all ready
+        // deliveries.
         if core.host().must_yield() {
             core.host().yield_now().await;
         }

@@ -25,7 +25,7 @@ use ankusa_config::access::{Grant, Role};
 use super::reply::Refused;
 use super::{Admin, guard};
 
-/// Narrows a credential that has several tenants to one of them.
+/// The header with which a caller who has several tenants limits a request to one of them.
 const TENANT_HEADER: &str = "x-ankusa-tenant";
 
 /// An authenticated caller. Requests to other nodes carry it as JSON.
@@ -35,7 +35,7 @@ pub(super) struct Principal {
     /// The name in the audit log.
     pub(super) actor: String,
     pub(super) role: Role,
-    /// `None` covers the node and all tenants.
+    /// The tenants that the caller may see. `None` means all tenants, and the node as a whole.
     pub(super) tenants: Option<BTreeSet<String>>,
 }
 

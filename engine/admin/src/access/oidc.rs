@@ -35,7 +35,7 @@ const UNAVAILABLE: &str =
 /// The downloaded keys of the issuer.
 #[derive(Default)]
 pub(crate) struct Issuer {
-    /// With the setting for which they were downloaded.
+    /// The cached keys, with the setting for which they were downloaded.
     keys: RefCell<Option<(JwtKeys, Rc<KeySet>)>>,
     has_failed: Cell<bool>,
 }
@@ -95,7 +95,8 @@ fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     (claims.get(name)).unwrap_or_else(|| name.split('.').fold(claims, |value, part| &value[part]))
 }
 
-/// Only for the text of a refusal: the signature is not checked.
+/// Whether the token has no `exp` claim. The signature is not checked, so use the result only for the text of a
+/// refusal.
 fn lacks_expiry(token: &[u8]) -> bool {
     jsonwebtoken::dangerous::insecure_decode::<Value>(token)
         .is_ok_and(|token| token.claims.get("exp").is_none())
@@ -153,7 +154,8 @@ fn check_address(oidc: &Oidc, claims: &Value) -> Result<(), Refused> {
     }
 }
 
-/// The claim that marks `group` as an unverified address. Some issuers send no such claim.
+/// If `group` is an address that the token marks as unverified, returns the name of the claim that does so. Some
+/// issuers send no such claim, and the result is then `None`.
 fn unverified_by(claims: &Value, group: &Value) -> Option<&'static str> {
     let group = group.as_str()?;
     let found = ADDRESSES.into_iter().find(|&(address, flag)| {
@@ -181,7 +183,8 @@ fn without_grant(name: &str, claims: &Value, groups: &[Value]) -> Refused {
     )
 }
 
-/// The first grant that matches decides the role. Later grants of that role add their tenants. Pure.
+/// Checks the claims of a verified token, and returns its caller. The first grant that matches decides the role.
+/// Later grants of that role add their tenants. Pure.
 fn principal(oidc: &Oidc, claims: &Value) -> Result<Principal, Refused> {
     check_required(oidc, claims)?;
     check_address(oidc, claims)?;

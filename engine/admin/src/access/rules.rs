@@ -26,9 +26,9 @@ const KEY_ROLES: [(&str, Role); 5] = [
     ("text", Role::Operator),
     ("reveal", Role::Admin),
 ];
-/// Those of them for which `false` is the same as no value.
+/// The keys of `KEY_ROLES` that are booleans. With the value `false`, they need no higher role.
 const FLAGS: [&str; 2] = ["body", "reveal"];
-/// The keys of a purge that select nothing.
+/// The keys of a purge request that are not filters.
 const NOT_FILTERS: [&str; 4] = ["all", "cursor", "dry_run", "limit"];
 
 pub(crate) fn require(principal: &Principal, role: Role) -> Result<(), Refused> {

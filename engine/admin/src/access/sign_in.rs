@@ -19,10 +19,10 @@ use crate::routes::SESSIONS;
 use crate::{Admin, guard};
 
 const TICKETS_MAX: usize = 1024;
-/// A further link ends the actor's oldest link or session.
+/// The limit on the links and sessions of one caller. A further one ends that caller's oldest.
 const TICKETS_PER_ACTOR_MAX: usize = 16;
 
-/// As an extension of a request, what its token was.
+/// The kind of a token. `Tickets::resolve` adds it to the extensions of a request that has used such a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Link,
@@ -42,7 +42,8 @@ struct Ticket {
     token: String,
     kind: Kind,
     actor: String,
-    /// `None` stands for [`guard::Owner`].
+    /// The `Authorization` header of the request for the link. `None` if a local user without a token requested it,
+    /// who is marked by [`guard::Owner`].
     authorization: Option<HeaderValue>,
     expires_ms: u64,
 }
@@ -88,8 +89,9 @@ impl Tickets {
         Ok(hex::encode(bytes))
     }
 
-    /// Replaces the token of a link or session by its credential. A link works once, to open a session.
-    /// A sign-out ends its session here, so that it does so even if the credential is no longer valid.
+    /// If the request has the token of a link or session, replaces it with the credential that it stands for, and
+    /// returns its kind. A link works once, to open a session. A sign-out ends its session here, so that it
+    /// succeeds even if the credential is no longer valid.
     pub(super) fn resolve(&mut self, request: &mut Request<Bytes>, now_ms: u64) -> Option<Kind> {
         self.0.retain(|ticket| now_ms < ticket.expires_ms);
         let given = guard::bearer_token(request.headers())?;
@@ -125,7 +127,8 @@ pub(crate) fn sign_out(request: &Request<Bytes>) -> Result<Reply, Refused> {
 }
 
 impl Admin {
-    /// Issues a link to a credential, or a session to a link. A session cannot extend itself.
+    /// Issues a token of this `kind`. A link needs a credential, and a session needs the token of a link, so a
+    /// session cannot extend itself.
     pub(crate) fn sign_in(&self, kind: Kind, request: &Request<Bytes>) -> Result<Reply, Refused> {
         let given = request.extensions().get::<Kind>().copied();
         if given != (kind == Kind::Session).then_some(Kind::Link) {

@@ -16,8 +16,9 @@ use crate::reply::{self, Refused, Reply};
 const PAGES_MAX: usize = 100;
 
 impl Call<'_> {
-    /// Visits the selected dead letters, newest first, while `visit` returns true. The reference
-    /// selects by the time of death. Returns whether all were visited.
+    /// Visits the selected dead letters, newest first, while `visit` returns true. Returns whether all were
+    /// visited. As in the reference, `since` and `until` apply to the time at which a delivery became a dead
+    /// letter.
     async fn scan_dead_letters(
         &self,
         query: &Query<'_>,

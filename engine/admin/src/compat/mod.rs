@@ -60,7 +60,8 @@ pub(super) async fn respond(admin: &Admin, mut request: Request<Bytes>) -> Resul
 }
 
 impl Call<'_> {
-    /// Some translated routes answer without a native request, so the native rules are applied first.
+    /// Applies the access rules of the native route with the same path. Some translated routes answer without a
+    /// native request, and would otherwise not be checked.
     fn authorize(&self, method: &str) -> Result<(), Refused> {
         match routes::find(method, self.path()) {
             Ok((route, names)) => rules::check(self.request, route, &names).map(drop),
@@ -246,7 +247,7 @@ fn number(query: &Query<'_>, key: &str) -> Result<Option<u64>, Refused> {
         .transpose()
 }
 
-/// `limit`. The reference lowers a value that is too large.
+/// Reads the query key `limit`. As in the reference, a value above `max` is lowered instead of refused.
 fn limit(query: &Query<'_>, default: usize, max: usize) -> Result<usize, Refused> {
     match number(query, "limit")? {
         Some(0) => Err(invalid("limit")),
@@ -254,7 +255,7 @@ fn limit(query: &Query<'_>, default: usize, max: usize) -> Result<usize, Refused
     }
 }
 
-/// `since` to `until`.
+/// Reads the period from the query keys `since` and `until`. Both are inclusive and optional.
 fn period(query: &Query<'_>) -> Result<std::ops::RangeInclusive<u64>, Refused> {
     Ok(number(query, "since")?.unwrap_or(0)..=number(query, "until")?.unwrap_or(u64::MAX))
 }

@@ -53,7 +53,7 @@ fn take_rate(body: &mut Map<String, Value>) -> Result<Option<u64>, Refused> {
 }
 
 impl Call<'_> {
-    /// A node keeps fewer jobs than fit on one page.
+    /// Returns all replay jobs. One request is enough, because a node keeps fewer jobs than fit on a page.
     async fn jobs(&self) -> Result<Vec<Replay>, Refused> {
         let query = json!({ "limit": PAGE_MAX });
         let page: Replays = self.native("GET", self.path(), &query).await?;
@@ -111,13 +111,14 @@ impl Call<'_> {
                     .ok_or_else(|| invalid("sinks"))?
             );
         }
-        // What is left does not apply to this kind.
+        // Any remaining member does not apply to this kind of job, and is refused.
         body.keys()
             .next()
             .map_or(Ok(request), |key| Err(invalid(key)))
     }
 
-    /// The name of the sink in a list of one position. A native job selects one sink or all.
+    /// Returns the name of the sink that `positions` selects. The reference lists sinks by their index in the
+    /// source. Only a list with one index is accepted, because a native job selects one sink or all.
     fn sink_at(&self, request: &Value, positions: &Value) -> Option<String> {
         let [position] = positions.as_array()?.as_slice() else {
             return None;

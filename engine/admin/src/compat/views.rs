@@ -104,7 +104,7 @@ impl Call<'_> {
         }))
     }
 
-    /// All sources of the tenant: the reference does not page this list.
+    /// Lists all sources of the tenant in one response, because the reference does not page this list.
     pub(super) async fn list_sources(&self, tenant: &str) -> Result<Reply, Refused> {
         self.query(&[])?;
         let (mut page, mut entries) = (json!({ "limit": 200 }), Vec::new());
@@ -182,7 +182,7 @@ impl Call<'_> {
 
 fn translate_secret(secret: &mut Value) {
     match secret {
-        // Once encoded, a placeholder could no longer be refused.
+        // Leave a placeholder as it is, so that the native route can still recognize and refuse it.
         Value::String(text) if placeholder::in_secret(text).is_some() => {}
         Value::String(text) => *text = sink_secret(text),
         Value::Number(number) => *secret = json!(sink_secret(&number.to_string())),

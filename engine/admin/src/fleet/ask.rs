@@ -32,7 +32,8 @@ use crate::routes::{Action, Route};
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Stands for the nodes that this node does not know of. It is not a valid id.
+/// The name under which the nodes that this node does not know of are listed as unanswered. It is not a valid node
+/// id.
 const UNKNOWN_NODES: &str = "(unknown)";
 
 /// A request without its scope.
@@ -52,7 +53,7 @@ pub(super) struct Asker<'a> {
     pub(super) fleet: &'a std::sync::Arc<Fleet>,
     pub(super) request: &'a Request<Bytes>,
     pub(super) principal: &'a Principal,
-    /// Whether the nodes had been listed before any of them was asked.
+    /// Whether this node had read the list of nodes from the backup store before it asked any of them.
     pub(super) knows_peers: bool,
     pub(super) reads_history: bool,
 }
@@ -140,7 +141,7 @@ impl Asker<'_> {
         .await
     }
 
-    /// Returns another node's response as it is.
+    /// Sends the question to the node `id`, and returns its response unchanged.
     pub(super) async fn forward(&self, id: &str, question: &Question) -> Result<Reply, Refused> {
         let peer = self.fleet.peers().into_iter().find(|peer| peer.id == id);
         let answer = self
@@ -187,7 +188,7 @@ impl Asker<'_> {
         answers.collect().await
     }
 
-    /// Lists the nodes, unless that has succeeded since this node started.
+    /// Reads the list of nodes from the backup store, unless that has succeeded since this node started.
     pub(super) async fn find_peers(&mut self) {
         if !self.fleet.registry.has_listed() {
             let list = |fleet: &Fleet| drop(fleet.registry.refresh(fleet, false));
@@ -199,8 +200,9 @@ impl Asker<'_> {
         self.knows_peers = self.fleet.registry.has_listed();
     }
 
-    /// Corrects which nodes count as unanswered. A node that holds nothing matters only to a request that
-    /// reads the history.
+    /// Corrects which nodes count as unanswered. A node that has stopped cleanly without hooks is left out, unless
+    /// the request reads the history. If the list of nodes could not be read, an entry for the unknown nodes is
+    /// added.
     pub(super) fn correct_unanswered(
         &self,
         mut answers: Vec<(String, Answer)>,

@@ -21,7 +21,7 @@ pub(super) fn is_selection(body: &Map<String, Value>) -> bool {
 }
 
 impl Admin {
-    /// Both steps have the caller and the scope of `request`.
+    /// Searches for one page of hooks and erases them. Both steps have the caller and the scope of `request`.
     pub(super) async fn erase_selection(
         &self,
         request: &Request<Bytes>,
@@ -77,7 +77,7 @@ impl Admin {
     }
 }
 
-/// The object in a successful response, or else the response.
+/// Returns the JSON object of a successful response. Any other response is returned unchanged as the error.
 async fn json_of(reply: Reply) -> Result<Value, Box<Reply>> {
     let (head, body) = into_parts(reply).await;
     match serde_json::from_slice(&body) {

@@ -32,9 +32,10 @@ pub(crate) enum Order {
 /// How the responses of a route are merged.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Rule {
-    /// Each row of `items` belongs to one node.
+    /// Each row of `items` belongs to one node. The function adds up the other members of the page.
     Rows(Order, Fold),
-    /// Rows with the same sort key are merged, by the second function. That key is the cursor.
+    /// Like `Rows`, but rows with the same sort key are merged into one, by the second function. The sort key is
+    /// also the cursor.
     Keyed(Order, Fold, Fold),
     /// The response of the node that knows most about a hook.
     Hook,
@@ -45,7 +46,7 @@ pub(crate) enum Rule {
 
 pub(super) const EVENTS: Rule = Rule::Rows(Order::Descending("id"), fold::<api::Events>);
 
-/// `None` if the route has no fleet scope.
+/// Returns how the responses of a route are merged, or `None` if the route does not accept `scope=fleet`.
 pub(crate) fn rule(action: Action) -> Option<Rule> {
     use Order::{Ascending, Descending};
     use Rule::{Keyed, Rows, Totals};
@@ -123,7 +124,7 @@ fn rows<'a>(body: &'a Value, member: &str) -> &'a [Value] {
     body[member].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Takes the objects of an array, and names their node.
+/// Removes the objects from the array `member` of `body`, and returns them with the member `node` added.
 fn take_rows(body: &mut Value, member: &str, node: &str) -> Vec<Value> {
     let array = body.get_mut(member).and_then(Value::as_array_mut);
     let mut rows = array.map(std::mem::take).unwrap_or_default();
@@ -132,7 +133,7 @@ fn take_rows(body: &mut Value, member: &str, node: &str) -> Vec<Value> {
     rows
 }
 
-/// The number of rows that fit on a page, for each node that has returned more than that.
+/// For each node with rows that do not fit on a merged page of `limit` rows, returns how many of its rows do fit.
 pub(super) fn shares(
     rule: Rule,
     answers: &[(String, Answer)],
@@ -176,7 +177,8 @@ pub(super) fn merge(
                 Err(error) => reason = Some(format!("its response is not understood: {error}")),
             },
             Ok((status, body)) => {
-                // The node has nothing of that name, or its part of the job is over.
+                // A node counts as having answered if it only lacks the requested item, or if its share of a replay
+                // job has ended.
                 if status != StatusCode::NOT_FOUND && body["error"] != "replay_ended" {
                     let parts = ["error", "reason", "message"].map(|key| body[key].as_str());
                     let parts: Vec<_> = parts.into_iter().flatten().collect();
@@ -213,7 +215,8 @@ pub(super) fn merge(
     (status, body)
 }
 
-/// `bodies` is not empty.
+/// Combines the successful responses according to `rule`. `bodies` has each node's id and response, and must not be
+/// empty.
 fn combine_all(
     rule: Rule,
     mut bodies: Vec<(String, Value)>,
@@ -277,7 +280,8 @@ fn combine_all(
     page
 }
 
-/// A node that still has the hook comes first, and one that knows nothing last.
+/// Returns the sort key by which one node's view of a hook is chosen. A node that still has the hook comes first,
+/// and one that knows nothing last.
 fn rank_of_hook(hook: &Value) -> (bool, bool, bool, std::cmp::Reverse<usize>) {
     let is_stored = hook["seq"].is_u64() || hook["state"] == "quarantined";
     let events = std::cmp::Reverse(rows(hook, "events").len());
@@ -296,7 +300,8 @@ fn is_shared_copy(hook: &Value) -> bool {
     hook["history_archived"] == true || (!places.is_empty() && places.iter().all(is_shared))
 }
 
-/// Keeps one shared copy of a hook, and none if a node has its own record.
+/// Removes the rows for which `is_shared_copy` is true. One is kept for each hook of which no node has its own
+/// record.
 fn drop_shared_copies(items: &mut Vec<Value>) {
     let id = |hook: &Value| hook["id"].to_string();
     let own = items.iter().filter(|hook| !is_shared_copy(hook));
@@ -304,7 +309,7 @@ fn drop_shared_copies(items: &mut Vec<Value>) {
     items.retain(|hook| !is_shared_copy(hook) || seen.insert(id(hook)));
 }
 
-/// The bodies have passed [`Rule::check`].
+/// Adds up the responses with `fold`. They must have passed [`Rule::check`].
 fn add_up(fold: Fold, bodies: &[(String, Value)]) -> Value {
     fold(&Vec::from_iter(bodies.iter().map(|(_, body)| body))).unwrap_or_default()
 }
@@ -342,13 +347,13 @@ fn silent_source(problem: &Value) -> Option<&str> {
     problem["subject"]["name"].as_str()
 }
 
-/// A load balancer can leave a node without traffic, so a silent source is only a warning if another
-/// node does not report it.
+/// Lowers a `source_silent` problem to a warning if another node does not report it, because a load balancer can
+/// leave one node without traffic.
 fn lower_silence(bodies: &mut [(String, Value)]) {
     let of_node = |(_, body): &(String, Value)| {
         let sources = rows(body, "problems").iter().filter_map(silent_source);
         let sources: BTreeSet<_> = sources.map(String::from).collect();
-        // A list that was cut may lack any source.
+        // A truncated list of problems says nothing about the sources that it lacks.
         (omitted(body) == 0).then_some(sources)
     };
     let silent: Vec<_> = bodies.iter().filter_map(of_node).collect();
@@ -418,7 +423,8 @@ fn status(mut bodies: Vec<(String, Value)>, scope: &Scope) -> Value {
         };
         problems.push(to_value(api::Problem::from(listed)));
     }
-    // The first problem of each code precedes the repeats, so that the cut leaves out no code.
+    // Sort the first problem of each code before the others of the same urgency, so that a truncated list shows as
+    // many codes as possible.
     let (mut codes, mut ranked) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
     for problem in problems {
         let urgency = (

@@ -54,7 +54,8 @@ enum Scope {
     Node(String),
 }
 
-/// Removes `scope` and `node` from a query. `rule` is how the route merges answers.
+/// Parses a query, and returns its scope and its other keys. `prefers_fleet` makes the fleet the default scope.
+/// `rule` is `None` if the route cannot merge answers, and then `scope=fleet` is refused.
 fn split_scope(
     query: &str,
     prefers_fleet: bool,
@@ -135,7 +136,8 @@ impl Admin {
         // This node sends the body to its peers as JSON, whatever the caller declared. It must therefore check the
         // caller's content type itself.
         let body = read_body(request, route)?;
-        // Each node adds the tenant filter itself. This refuses a foreign one before any is asked.
+        // Each node adds the tenant filter itself. This check refuses a tenant that the caller may not see before
+        // any node is asked.
         rules::confine(&question.to_request(request), route, &names)?;
         asker.reads_history = ask::reads_history(route.action, &body);
         if let Scope::Node(id) = scope {
@@ -174,8 +176,10 @@ impl Admin {
     }
 }
 
-/// A client's request to start a replay, with the default of `skip_decisions` written out. That is done here and not where
-/// the job is made, because a stored job or a peer's request without the member includes decisions.
+/// Returns a client's request to start a replay with `skip_decisions: true` added, or `None` if that default does
+/// not apply. A *decision* is a delivery whose reply from the sink answers the provider. The default is applied
+/// here and not where the job is made, because a stored job or a peer's request without the member includes
+/// decisions.
 fn with_replay_defaults(request: &Request<Bytes>, route: &Route) -> Option<Request<Bytes>> {
     (route.action == Action::ReplayStart).then_some(())?;
     let mut body = read_body(request, route).ok()?;

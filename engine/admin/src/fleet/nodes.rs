@@ -148,7 +148,8 @@ fn view(core: &Core, fleet: &Fleet, own: Option<Heartbeat>) -> Nodes {
     }
 }
 
-/// `retention_ms` is that of this node's log.
+/// Builds the entry of one node in the list. `retention_ms` is the retention of this node's intake log. If it is
+/// unknown, the value from the listed node's heartbeat is used.
 fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     let (heartbeat, backup) = (node.heartbeat.as_ref(), node.backup.as_ref());
     let backup_at = heartbeat.and_then(|h| h.backup).map(|(_, at_ms)| at_ms);
@@ -159,7 +160,8 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     let state = node.state();
     let needs_log = is_dual && !matches!(state, PeerState::Rescued | PeerState::Retired);
     let seen_ms = heartbeat.map(|h| h.at_ms).max(backup_at).unwrap_or(0);
-    // A node that has retired itself does not start without the store.
+    // Warn that the node may have run again after its last known stop. That is impossible for a node that has
+    // retired itself, because it does not start without the backup store.
     let record = node.current_rescue().cloned().map(|record| {
         match node.has_left() || ankusa_wal::planted!(RescueTrustsOldStop) {
             true => record,
@@ -191,7 +193,7 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
             false => record.warnings.clone(),
         },
     });
-    // A node without heartbeats that has made a backup since is back in service.
+    // A node without heartbeats that has made a backup since its rescue is back in service.
     let is_back = node.beat == 0
         && node
             .rescue

@@ -15,10 +15,11 @@ use super::merge::{self, Rule};
 use crate::input::{LIMIT_DEFAULT, invalid};
 use crate::reply::{self, Refused};
 
-/// By node. `None` is the start.
+/// The cursor of each node that has more rows, by node id. `None` stands for the node's first page.
 type Cursors = BTreeMap<String, Option<String>>;
 
-/// `None` if it is not a number, which every node refuses.
+/// Returns the page size of the question, or `None` if `limit` is not a number. Every node then refuses the
+/// question.
 pub(super) fn limit(question: &Question) -> Option<usize> {
     (question.query.get("limit")).map_or(Some(LIMIT_DEFAULT), |text| text.parse().ok())
 }
@@ -79,7 +80,8 @@ pub(super) async fn next(
             Ok((status, page)) if status.is_success() && page["next"].is_string() => {
                 cursors.insert(node.clone(), page["next"].as_str().map(String::from));
             }
-            // The page names a node that did not answer. Later pages leave it out.
+            // The node has no more rows, or has not answered. In that case this page names it, and later pages
+            // leave it out.
             _ => drop(cursors.remove(node)),
         }
     }

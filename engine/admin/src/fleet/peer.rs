@@ -19,7 +19,7 @@ use crate::reply::{self, Refused, Reply};
 /// The only query key of a peer's request to start a replay job: the id of that job.
 pub(super) const JOB_KEY: &str = "job";
 
-/// `None` if the request is not from a peer.
+/// Authenticates and answers the request of a peer. Returns `None` if the request is not from a peer.
 pub(crate) async fn respond(admin: &Admin, request: &Request<Bytes>) -> Option<Reply> {
     let header = request.headers().get(HEADER)?.to_str().unwrap_or_default();
     let message = Message {
@@ -53,12 +53,13 @@ pub(crate) async fn respond(admin: &Admin, request: &Request<Bytes>) -> Option<R
     Some(Reply::from_parts(head, body.into()))
 }
 
-/// The text of [`Claim::principal`].
+/// Encodes the caller for [`Claim::principal`].
 pub(super) fn encode(principal: &Principal) -> String {
     BASE64_STANDARD.encode(reply::encode(principal))
 }
 
-/// The caller on whose behalf a peer asks. A peer's own requests name none.
+/// Returns the caller on whose behalf a peer asks, or `None` if it cannot be decoded. A peer's own requests name no
+/// caller, and get the role that the claim states.
 fn decode(claim: &Claim, has_token: bool) -> Option<Principal> {
     let Some(text) = &claim.principal else {
         let role = if claim.is_admin {

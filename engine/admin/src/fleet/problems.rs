@@ -14,12 +14,13 @@ use ankusa_runtime::names::SourceId;
 use ankusa_runtime::states::{PeerState, Presence, RescueState, SettingsState};
 use ankusa_runtime::text::time;
 
-/// A node that has stopped cleanly and holds hooks is only a warning for this long.
+/// For this long after a clean stop, a node that still holds hooks is only a warning. Then it becomes an error.
 const RESTART_MS: u64 = 5 * 60 * 1000;
 pub(crate) const LIKELY_LOSS: &str =
     " It was quarantining hooks shortly before, so a loss is likely.";
 
-/// The other nodes that concern this one.
+/// The other nodes whose problems this one reports: all of them with `fleet.shared`, and otherwise those that it
+/// rescues or has rescued.
 pub(crate) fn others(nodes: &Nodes) -> impl Iterator<Item = &FleetNode> {
     nodes.items.iter().filter(|node| {
         let by = node.rescue.as_ref().and_then(|rescue| rescue.by.as_ref());
@@ -70,7 +71,7 @@ pub(crate) fn find(nodes: &Nodes) -> Vec<Problem> {
     found
 }
 
-/// The nodes whose absence leaves this one alone.
+/// Returns a warning for each missing node, if this one is the only live node of its fleet.
 pub(crate) fn last_node(fleet: &ankusa_fleet::Fleet) -> Vec<Problem> {
     let view = fleet.registry.view();
     let is_alone = fleet.is_shared && fleet.live_nodes().len() == 1;
@@ -90,7 +91,7 @@ pub(crate) fn last_node(fleet: &ankusa_fleet::Fleet) -> Vec<Problem> {
     }))
 }
 
-/// A node without heartbeats that may have hooks, and that does not seem to run.
+/// Returns the problem of a node that has no heartbeats, may have hooks, and does not seem to run.
 fn stranded(nodes: &Nodes, node: &FleetNode) -> Option<Problem> {
     let presence = node
         .presence

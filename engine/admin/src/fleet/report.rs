@@ -71,7 +71,7 @@ impl Asker<'_> {
             .ok()?
             .ok()?;
         let mut missed = Report::deserialize(report).ok()?.missed;
-        // A cause that continues has its own problem.
+        // A cause that continues already has its own problem.
         missed
             .retain(|own| !own.continues && (has_departed || own.causes.contains(&Cause::Silence)));
         let total = view["problems_total"].as_u64()? as usize;

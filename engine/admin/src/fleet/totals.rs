@@ -49,7 +49,9 @@ macro_rules! totals {
     )+};
 }
 
-// The rows and cursor of a list, and the sinks and problems of a status, are merged in `merge`.
+// Each line is a response type, with each merge function followed by the members that it merges. The functions are
+// defined below; `first` keeps the value of the first node. The rows and cursor of a list, and the sinks and
+// problems of a status, are merged in `merge`.
 totals! {
     DeadLetters { first: items next, known_sum: total, everywhere: warning }
     DeadLetterCauses { first: items next, all: complete }
@@ -141,7 +143,7 @@ fn sum<T: Count>(own: &mut T, other: T) {
     *own = own.plus(other);
 }
 
-/// Unknown if one node does not know its part.
+/// Adds two optional counts. The sum is `None` if either is, because a partial sum would look complete.
 fn known_sum<T: Count>(own: &mut Option<T>, other: Option<T>) {
     *own = own.zip(other).map(|(a, b)| a.plus(b));
 }

@@ -30,7 +30,8 @@ use crate::routes::EVENTS;
 
 /// After this time a request returns what it has found, with a cursor.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(2);
-/// The sources without the field of a search that a page names.
+/// The limit on `unindexed_sources`, the sources that a search by `field` leaves out because they do not index that
+/// field.
 const UNINDEXED_MAX: usize = 20;
 
 impl From<HistoryError> for Refused {
@@ -112,7 +113,7 @@ fn selection(query: &Query<'_>) -> Result<Selection, Refused> {
     parse_selection(&members, |key| key)
 }
 
-/// Whether a search with this query misses the hooks that are archived but not in a history.
+/// Whether a search with this query needs a node's history, because the archived hooks alone cannot answer it.
 pub(crate) fn needs_history(query: &str) -> bool {
     let Ok(query) = Query::parse(query, EVENTS) else {
         return true;
@@ -128,8 +129,9 @@ pub(crate) fn usual_reach(
     selection: &Selection,
     purpose: Purpose,
 ) -> Reach {
-    // A replay of the archive sends the hooks of all nodes, so an erasure covers them too. The archive does not
-    // have their current state, and the nodes of a fleet divide it among themselves.
+    // A replay of the archive sends the hooks of all writers, so an erasure searches them all too. There are two
+    // exceptions: the archive cannot answer a filter on the current state, and the nodes of a fleet divide the
+    // writers among themselves.
     let is_alone = services.membership.shared().is_none();
     match purpose == Purpose::Erase && is_alone && selection.state.is_none() {
         true => Reach::WithArchive(Writers::ALL),

@@ -40,8 +40,8 @@ use super::{archive, hooks, quarantine};
 const EVENTS_MAX: usize = 100;
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 
-/// `GET /v1/hooks/{id}/history`. A sink's response can quote the hook, so these routes return
-/// responses only to a caller who may read its content.
+/// `GET /v1/hooks/{id}/history`: shows what happened to one hook. A sink's response can quote the hook, so it is
+/// included only for a caller who may read the content of hooks.
 pub(super) async fn show(
     core: &Rc<Core>,
     services: &Services,
@@ -161,7 +161,7 @@ async fn lookup(
     );
     let (stored, events): (Vec<_>, Vec<_>) = shards.await?.into_iter().unzip();
     let mut events = events.concat();
-    // An archive replay stores a newer copy under the same id.
+    // Prefer the copy with unfinished deliveries, because an archive replay stores a newer copy under the same id.
     let is_unfinished = |view: &HookHistory| view.deliveries.iter().any(|d| d.state != "finished");
     let stored = stored.into_iter().flatten();
     let (mut view, body) = stored
@@ -204,7 +204,8 @@ async fn lookup(
     Ok((view, body))
 }
 
-/// What tells an event from the other events of its hook. The disk has no time for a skipped hook.
+/// Returns the key by which an event in memory is matched with the same event on disk. The time of a skipped hook
+/// is left out, because the history on disk does not have it.
 fn identity(event: &EventView) -> (String, Option<String>, u16, u64) {
     let at = if event.result == "skipped" {
         0
@@ -219,7 +220,7 @@ fn redact(mut event: EventView, is_admin: bool) -> EventView {
     event
 }
 
-/// The time from which the history of every shard is complete.
+/// The time from which the history in memory is complete in every shard.
 async fn complete_since(core: &Rc<Core>) -> Result<Option<u64>, Refused> {
     let shards = every_shard(core, (), |_, shard, ()| async move {
         shard.dispatch.history().borrow().since_ms()

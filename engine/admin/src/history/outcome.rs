@@ -62,7 +62,8 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
     };
     let requests = || own().filter(|event| matches!(event.result.as_str(), "delivered" | "failed"));
     let attempt = requests().next();
-    // A retired node records the handover at its next start, after the other node's result.
+    // Prefer a delivery result to a *handover*, the record that another node has taken the hook. The handover can
+    // be the newer event, because a retired node records it only at its next start.
     let result = own().find(|event| event.result != "handed_over");
     let last = result
         .filter(|event| event.failure.is_none())
@@ -80,7 +81,7 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
         _ => "unknown",
     };
     delivery.outcome = Some(outcome.into());
-    // The history may have lost some.
+    // The history may have lost some requests, so the count is at least the number of attempts.
     delivery.requests =
         (delivery.attempts).map(|used| (requests().count() as u32).max(used.into()));
     if delivery
@@ -88,7 +89,8 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
         .as_ref()
         .is_none_or(|last| last.last_failure.is_none())
     {
-        // If the outcome is unknown, later attempts may have been evicted.
+        // If the outcome is unknown, later attempts may have been dropped from the history, so the last known one
+        // is not shown.
         let attempt = attempt.filter(|_| outcome != "unknown");
         delivery.last = Some(LastAttempt {
             last_status: attempt.and_then(|event| event.status),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::routes::Action;
 
-/// As the only required key: the body must not be empty.
+/// A special entry for `Operation::required`. It means that the body must have at least one member.
 pub(super) const ANY_MEMBER: &str = "*";
 
 const UNKNOWN_NAME: &str =

@@ -40,7 +40,8 @@ struct Call<'a> {
     input: Input,
     queue: Arc<Queue>,
     sink: Pull,
-    /// The index of the consumer's secret. It signs the receipts, so that they outlast the removal of another.
+    /// The index of the sink's secret that has signed the request. It also signs the receipts, so that they stay
+    /// valid when another secret is removed.
     secret: usize,
     is_forwarded: bool,
     peers: Vec<Peer>,
@@ -114,7 +115,8 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Asks another node, unless it has just failed to answer.
+    /// Forwards the request to `peer`, and returns its response. Returns null if the call fails, or if the node has
+    /// recently failed to answer.
     async fn ask(&self, peer: &Peer) -> Value {
         match self.port.peers.is_skipped(peer) {
             true => Value::Null,
@@ -127,7 +129,9 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Asks one node at a time, because every message that a node returns is already leased.
+    /// Handles `ReceiveMessage`: returns the messages of the first node that has any, and waits for some if the
+    /// request allows it. The nodes are asked one at a time, because every message that a node returns is already
+    /// leased.
     async fn receive(self) -> Result<Value, PullError> {
         let input = &self.input;
         let count = within(

@@ -16,19 +16,21 @@ use serde_json::json;
 use super::Port;
 use super::peers::Peer;
 
-/// The member of a forwarded `GetQueueAttributes` response.
+/// The name of the additional member with which a node reports the activity of a queue, in its response to a
+/// forwarded `GetQueueAttributes`.
 pub(super) const MEMBER: &str = "Activity";
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The queues that are checked at the same time.
+/// The most queues that are checked at the same time.
 const CHECKS_MAX: usize = 8;
 
-/// Runs until the process ends.
+/// Checks the idle queues at every `INTERVAL`, until the process ends.
 pub(super) async fn watch(port: &Port) {
     let (clock, mut known) = (&port.queues.clock, Vec::new());
     loop {
         clock.sleep(INTERVAL).await;
         let (peers, queues) = (port.peers.all(), port.queues.all());
-        // A node that has left may have served the last poll.
+        // Restart the idle time of every queue if a poll may have gone unnoticed. For example, a node that has left
+        // may have served the last one.
         let has_left = |old: &Peer| peers.iter().all(|peer| peer.id != old.id);
         if port.peers.exchange_failures()
             || known.iter().any(has_left)
@@ -58,7 +60,8 @@ async fn check(port: &Port, peers: &[Peer], queue: &Queue) {
     }
 }
 
-/// During a rotation, the other node may have only one of the secrets.
+/// Asks `peer` for the activity of its queue. Each secret is tried, because the other node may have only one of
+/// them during a rotation.
 async fn ask(port: &Port, peer: &Peer, queue: &Queue, secrets: &[Secret]) -> Option<Activity> {
     let body = json!({ "QueueName": queue.name.join(".") });
     for secret in secrets.iter().take_while(|_| !port.peers.is_skipped(peer)) {

@@ -1,8 +1,9 @@
 //! Receipt handles and message IDs. Pure.
 //!
-//! A handle is 32 hexadecimal digits and the ID of its node, so that any node of a fleet can pass it on.
-//! The digits are a [`Receipt`] and a tag. The tag tells a late handle from an invalid one. It can be
-//! short, because the signature of the request authorizes a delete, and only within its own queue.
+//! A consumer gets a *receipt handle* with each message, and uses it to delete the message. A handle is 32
+//! hexadecimal digits and the ID of its node, so that any node of a fleet can pass it on. The digits are a *tag*,
+//! which is a shortened HMAC, and a [`Receipt`]. The tag distinguishes an expired handle from an invalid one. It
+//! can be short, because the signature of the request authorizes a delete, and only within its own queue.
 
 use ankusa_config::Secret;
 use ankusa_delivery::dispatch::queue::lease::Receipt;
@@ -12,7 +13,8 @@ use ankusa_wal::{Seq, ShardId};
 use aws_lc_rs::{digest, hmac};
 
 const DIGITS: usize = 32;
-/// The widths of the shard, the seq, the hook's hash and the attempt.
+/// The number of bits for each field of a `Receipt`: the shard, the sequence number, the hook's hash and the
+/// attempt.
 const BITS: [u32; 4] = [10, 44, Receipt::HOOK_BITS, Receipt::ATTEMPT_BITS];
 
 pub(super) fn sign(receipt: Receipt, node: &str, queue: &SinkId, secret: &Secret) -> String {
@@ -58,7 +60,8 @@ pub(super) fn verify(handle: &str, queue: &SinkId, secrets: &[Secret]) -> Option
         .then_some(receipt)
 }
 
-/// The message ID of a further copy of a hook: the same for each receive, and different for each copy.
+/// Returns the message ID for an additional copy of a hook, such as a replayed one. It is the same for each
+/// receive, and different for each copy.
 pub(super) fn copy_id(node: &str, queue: &SinkId, offer: &Offer) -> String {
     let name = format!(
         "{} {} {} {} {node}",

@@ -24,10 +24,10 @@ use super::Port;
 use crate::Services;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The hooks that one scan discards.
+/// The most hooks that one scan discards.
 const SCAN_ROWS_MAX: usize = 4096;
 
-/// Runs until the core stops.
+/// Counts the backlog of each queue in this core's shards, and discards from the idle ones, until the core stops.
 pub(super) async fn watch(core: Rc<Core>, services: Services, port: Arc<Port>) {
     let (host, mut logged) = (core.host(), BTreeSet::new());
     // The last check that each shard and sink has used. A check allows only one scan, because a consumer may have
@@ -97,7 +97,7 @@ struct Pass<'a, D: Disk> {
     queue: &'a Queue,
     shard: &'a Rc<Shard<D>>,
     sink: SinkNo,
-    /// `discard_after_ms`.
+    /// The sink's `discard_after_ms`: the age from which a hook may be discarded.
     age: Duration,
     began_at: Instant,
 }

@@ -21,7 +21,7 @@ use super::transport::Transport;
 
 /// Marks a request that must neither wait nor be passed on. Its value is the ID of the node that it is for.
 pub(super) const FORWARDED: &str = "x-ankusa-forwarded";
-/// How long receives leave out a node that did not answer.
+/// How long a live node that did not answer is left out when a consumer asks for messages.
 const SKIP_TIME: Duration = Duration::from_secs(5);
 const WARNING_TIME: Duration = Duration::from_secs(60);
 
@@ -59,7 +59,7 @@ impl Peers {
         self.fleet.get_or_init(|| Arc::clone(fleet));
     }
 
-    /// Empty without a shared fleet.
+    /// This node's ID in the fleet, or an empty string without a shared fleet.
     pub(super) fn own_id(&self) -> &str {
         self.fleet.get().map_or("", |fleet| &fleet.id)
     }
@@ -96,7 +96,8 @@ impl Peers {
             .is_some_and(|last| !last.has_answered && self.clock.now() - last.at < time)
     }
 
-    /// The body of a successful response.
+    /// Forwards `request` to `peer`, and returns the body of a successful response. Otherwise it records the
+    /// failure and returns `None`.
     pub(super) async fn call(&self, peer: &Peer, request: &Request<Bytes>) -> Option<Value> {
         let path = request
             .uri()
@@ -121,7 +122,8 @@ impl Peers {
         None
     }
 
-    /// Reports the nodes that failed, in the heartbeat. Returns whether others may fail to reach this node.
+    /// Publishes in this node's heartbeat which nodes it has failed to reach. Returns whether the consumers of
+    /// other nodes may be unable to reach this one.
     pub(super) fn exchange_failures(&self) -> bool {
         self.fleet.get().is_some_and(|fleet| {
             let failed = lock(&self.failures).keys().cloned().collect();
@@ -130,7 +132,8 @@ impl Peers {
         })
     }
 
-    /// A silent node has a warning of its own.
+    /// Returns a warning for each live node to which a request has recently failed. A node whose heartbeats have
+    /// stopped is left out, because it already has a warning.
     pub(super) fn warnings(&self) -> Vec<Problem> {
         let (peers, mut failures) = (self.all(), lock(&self.failures));
         failures.retain(|_, last| self.clock.now() - last.at < WARNING_TIME);

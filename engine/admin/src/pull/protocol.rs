@@ -52,7 +52,8 @@ pub(super) enum PullError {
     Unsigned,
     #[error("X-Amz-Date differs from the node's clock by more than 5 minutes.")]
     Clock,
-    /// One error for both, so that a tenant cannot find the queues of others.
+    /// The secret is wrong, or the sink does not exist. Both give the same error, so that a tenant cannot find the
+    /// queues of others.
     #[error("The secret access key is not a secret of this pull sink, or there is no such sink.")]
     Denied,
     #[error(transparent)]
@@ -122,7 +123,7 @@ pub(super) struct Entry {
 #[serde(default, rename_all = "PascalCase")]
 struct HandlerResponse {
     status: u16,
-    /// The body, or without a status the error.
+    /// The body of the handler's response, or the error message if there was no response.
     text: String,
     timed_out: bool,
 }
@@ -133,7 +134,8 @@ impl Input {
             Some(url) => url.splitn(4, '/').nth(3).unwrap_or_default(),
             None => &self.queue_name,
         };
-        // A tenant can have the name of the account.
+        // Remove a leading account number only if a whole queue name follows, because a tenant can have that number
+        // as its name.
         let name = match name.split_once('/') {
             Some((ACCOUNT, rest)) if rest.split('.').count() == 3 => rest,
             _ => name,
@@ -183,7 +185,8 @@ pub(super) fn within(
 /// The messages of one response. Their IDs differ, because clients use them as the entry IDs of a batch.
 pub(super) fn messages(node: &str, queue: &SinkId, secret: &Secret, offers: &[Offer]) -> Value {
     let each = |(index, offer): (usize, &Offer)| {
-        // A rescue, a recovery or a moved dead letter can add a copy that has no mark.
+        // Two messages can have the same hook id even without `is_replayed`, because a rescue, a recovery or a
+        // moved dead letter can add a copy without that flag.
         let is_repeated = offers[..index]
             .iter()
             .any(|other| other.id == offer.id && !other.is_replayed);

@@ -27,9 +27,9 @@ use super::{Port, actions};
 
 /// The limit on the head of a request, and on its body.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// For the TLS handshake, the next request's head, and its body.
+/// The timeout for each of the TLS handshake, the next request's head, and its body.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// From one request to the next. It ends a connection whose client does not read.
+/// The longest time from one request to the next. It ends a connection whose client does not read.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -128,7 +128,7 @@ async fn read_and_respond(
     Ok(respond(port, request).await.map(Full::from))
 }
 
-/// `request` is `None` if its body could not be read.
+/// Handles one request, and builds its HTTP response. `request` is `None` if its body could not be read.
 pub async fn respond(port: &Port, request: Option<Request<Bytes>>) -> Response<Bytes> {
     let result = match request {
         Some(request) => actions::handle(port, &request).await,

@@ -19,7 +19,8 @@ use tokio::sync::mpsc;
 
 /// Limit on the requests that a core handles at once, and on those in its queue. Further ones wait.
 const REQUESTS_MAX: usize = 1024;
-/// The cores register their shards just after the port has begun to serve.
+/// How long a request waits if its shard is not registered yet. The cores register their shards just after the port
+/// has begun to serve.
 const REGISTRATION_TIME: Duration = Duration::from_millis(500);
 
 type Request = (
@@ -66,7 +67,7 @@ impl Shards {
     }
 }
 
-/// `None` if the shard or the sink no longer exists.
+/// Applies the settlement in its shard. Returns `None` if the shard or the sink no longer exists.
 async fn settle(
     core: &Core,
     queue: &Queue,

@@ -32,12 +32,13 @@ pub(super) fn verify(
     let names = field("SignedHeaders=")?.split(';').take(SIGNED_HEADERS_MAX);
     let headers =
         Vec::from_iter(names.map(|name| (name, header(request, name).unwrap_or_default())));
-    // Otherwise the signature of a request that returns a message would also delete it.
+    // The signature must cover the action. Otherwise the signature of a request that changes a lease could be
+    // reused to delete the message.
     if !headers.iter().any(|(name, _)| *name == "x-amz-target") {
         return Err(PullError::Unsigned);
     }
     let time = header(request, "x-amz-date").unwrap_or_default();
-    // The format sorts as text.
+    // Times in this format can be compared as text.
     let [earliest, latest] = [-CLOCK_TOLERANCE_S, CLOCK_TOLERANCE_S].map(|offset| {
         let limit = jiff::Timestamp::from_second(now.as_second() + offset).unwrap_or(now);
         limit.strftime(TIME_FORMAT).to_string()

@@ -48,7 +48,8 @@ impl Link {
 }
 
 impl Port {
-    /// `None` without `pull.port`.
+    /// Creates the port on a simulated network, and starts its background task. Returns `None` if `pull.port` is
+    /// not set.
     pub fn simulated(
         config: &Arc<Config>,
         outside: &Outside,

@@ -31,7 +31,7 @@ impl Transport {
             .map(std::fs::read)
             .transpose()
             .map_err(PortError::ReadCa)?;
-        // Idle connections count towards the other node's limit.
+        // Keep few idle connections, because they count towards the other node's limit on connections.
         let client = http_client::builder(ca.as_deref())?
             .no_proxy()
             .pool_max_idle_per_host(8);

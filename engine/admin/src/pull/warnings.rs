@@ -11,7 +11,8 @@ use ankusa_runtime::advice::Advice;
 use super::Port;
 use crate::Services;
 
-/// Busy consumers can reach the limit on leases for a moment.
+/// How long a sink must be at its limit on leases before that is reported. Busy consumers can reach the limit for a
+/// moment.
 const BLOCKED_TIME: Duration = Duration::from_secs(2);
 const START_CONSUMER: &str = "Start the consumer, or remove the sink if it is no longer needed.";
 

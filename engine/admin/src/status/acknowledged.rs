@@ -62,7 +62,7 @@ pub(crate) async fn acknowledge(
     let now_ms = core.host().wall_ms();
     let until = (for_ms > 0).then_some(now_ms + for_ms);
     let others = stored(core).into_iter().filter(|(other, _)| other != id);
-    // An acknowledgement of the code alone would otherwise still cover the problem.
+    // To end an acknowledgement, also remove any for the problem's code alone, which would still cover the problem.
     let ended_code = id.split(':').next().filter(|_| until.is_none());
     let (ended, current): (Vec<_>, Vec<_>) = others
         .partition(|(other, until_ms)| *until_ms <= now_ms || Some(other.as_str()) == ended_code);

@@ -12,7 +12,7 @@ use ankusa_runtime::text::{size, time};
 use crate::Services;
 
 const MORE_SPACE: &str = "Move archive.store to another volume or a bucket, enlarge the volume, or lower archive.retention_days, which deletes older bodies.";
-/// Deleting a smaller archive would not help.
+/// An archive below this size is not reported, because deleting it would not free enough space.
 const REPORTED_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) fn usage(services: &Services) -> Option<VolumeUsage> {

@@ -7,7 +7,7 @@ use ankusa_runtime::advice::Advice;
 use ankusa_runtime::text::duration;
 use ankusa_wal::Host;
 
-/// The failed runs in a row that make an error.
+/// After this many failed runs in a row, the problem is an error instead of a warning.
 const FAILURES_MAX: u32 = 3;
 
 pub(super) fn problems(worker: &Worker, host: &dyn Host) -> Vec<Problem> {

@@ -10,7 +10,8 @@ use ankusa_runtime::names::SinkId;
 
 use super::sinks::SinkRow;
 
-/// The tenants of the `active` sinks that have no room for another hook of their average size.
+/// Returns the tenants whose backlog quota has no room for another hook of their average size. Only the tenants of
+/// the sinks in `active` are checked.
 pub(super) async fn tenants(core: &Core, active: &[(SinkId, SinkRow)]) -> Vec<TenantAtQuota> {
     let (mut seen, mut full) = (BTreeSet::new(), Vec::new());
     for (SinkId { tenant, .. }, _) in active {

@@ -103,8 +103,9 @@ pub(super) fn dedupe(evicted: Option<HookId>, config: &Config, now_ms: u64) -> O
     })
 }
 
-/// Reports a retention that would not fit at the rate so far, once the history has reached half of its limit.
-/// That is judged by `peak_bytes`, because seals, merges and deletions make the size fall again.
+/// Warns if, at the rate so far, the history would reach its size limit before its retention ends. The check begins
+/// once `peak_bytes`, the largest size so far, is half of the limit. The current size is not used for that, because
+/// compacting and deleting files makes it fall again.
 pub(super) fn history(status: &Status, peak_bytes: u64, config: &Config) -> Option<Problem> {
     let history = status.history.as_ref()?;
     let (used, limit, days) = (

@@ -27,7 +27,8 @@ use crate::Admin;
 #[derive(Default)]
 pub(super) struct Inputs {
     pub(super) silent_cores: usize,
-    /// The cores whose silence is the only reason why the store counts as down.
+    /// The number of cores that have not answered the readiness check, if that is the only reason why the store
+    /// counts as down.
     pub(super) late_cores: usize,
     /// The newest hook whose dedupe key was evicted.
     pub(super) evicted: Option<ankusa_wal::HookId>,
@@ -60,7 +61,8 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
             |metric| registry.total(metric, 0),
         ),
         |metric| match metric {
-            // An automatic certificate can be short-lived, and has no files for the operator to replace.
+            // Skip the expiry check with ACME, because such a certificate can be short-lived, and has no files for
+            // the operator to replace.
             Metric::IngestCertificateEnd if acme.is_some() => 0,
             _ => registry.total(metric, 0),
         },
@@ -167,7 +169,8 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
             .map(|intake| &**intake)
             .and_then(super::intake::missing_replicas),
     );
-    // Last, because it leaves out the gaps that other problems show.
+    // This check runs last, because it leaves out the periods of possibly missed events that other problems already
+    // show.
     let of_gaps = super::missed::problems(admin, view, &inputs.traffic, &set).await;
     report_many(host, &mut set, of_gaps).await;
     let mut all = set.into_sorted();
@@ -194,7 +197,8 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     all
 }
 
-/// For a check that can find a problem in every source or sink.
+/// Adds the problems to `set`, and yields in between. Use it for a check that can find a problem in every source or
+/// sink.
 async fn report_many(host: &dyn Host, set: &mut Set, problems: impl IntoIterator<Item = Problem>) {
     for problem in problems {
         set.report(problem);

@@ -1,4 +1,7 @@
 //! Reports the sources and sinks that can accept no hook until the operator acts. Pure.
+//!
+//! A source is *closed* if its verification settings would let anyone pass, or if its stored settings cannot be
+//! decrypted.
 
 use ankusa_api::SinkStatus;
 use ankusa_config::resolved::Source;

@@ -25,7 +25,8 @@ pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Pro
     expiring.into_iter().chain(pending)
 }
 
-/// Adds to the problems of a bucket that the node keeps its old key, although `doctor` passes with the new one.
+/// Adds a step to each problem that a refused bucket key may cause: correct the key and reload. The node keeps the
+/// old key until then, even if `ankusa doctor` passes with the new one.
 pub(super) fn advise(config: &Config, all: &mut [Listed]) {
     for Listed { problem, .. } in all {
         let key = match problem.code {

@@ -15,8 +15,8 @@ use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::{SinkId, SourceId};
 use ankusa_wal::Host;
 
-/// A filter that matches nothing is reported after this many hooks. One that selects a tenth of the
-/// hooks gets this far in 0.5 % of cases.
+/// A filter that matches nothing is reported after it has skipped this many hooks. A filter that selects a tenth of
+/// the hooks skips this many in a row with a probability of 0.5 %.
 const SKIPPED_MIN: u64 = 50;
 /// How long an evaluation error is reported.
 const ERROR_SHOWN_MS: u64 = 24 * 3_600_000;

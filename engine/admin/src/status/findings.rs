@@ -115,7 +115,9 @@ fn overlaps(loss: &Loss, period: &Range<u64>) -> bool {
         && loss.until.is_none_or(|until| until >= period.start)
 }
 
-/// A tenant learns that a problem of a node affects its verdict, but not the names and paths in it.
+/// Converts a problem to a finding for the caller. A caller that is limited to tenants learns that some other
+/// problem affects its verdict, but not the names and paths in it. If it does not affect the verdict, the result is
+/// `None`.
 fn view(who: &Principal, own_id: &str, verdict: Verdict, problem: Problem) -> Option<Finding> {
     if who.is_limited()
         && !problem
@@ -146,7 +148,8 @@ fn view(who: &Principal, own_id: &str, verdict: Verdict, problem: Problem) -> Op
     })
 }
 
-/// Updates the list of nodes without a heartbeat. If the store does not answer, an earlier list is used.
+/// Updates the list of nodes without a heartbeat from the backup store. If the store does not answer, an earlier
+/// list is used. Returns a finding if no search has succeeded yet.
 async fn search_store(core: &Core, services: &Services) -> Option<(Verdict, Problem)> {
     let fleet = services.membership.get()?;
     if fleet.is_search_current() != Some(true) {
@@ -165,7 +168,8 @@ async fn search_store(core: &Core, services: &Services) -> Option<(Verdict, Prob
         .then_some((Verdict::Pending, problem))
 }
 
-/// What a rescue has not found, also after the operator has accepted that.
+/// Returns a finding for the hooks that the *rescue* of a lost node, the copying of its hooks to another node, may
+/// have missed. It is returned even after the operator has accepted that loss.
 fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
     let rescue = node.rescue.as_ref()?;
     let mut loss = rescue.loss.clone()?;
@@ -208,7 +212,7 @@ fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
     Some((verdict, problem.with_loss(loss)))
 }
 
-/// The other nodes whose hooks no report counts at present.
+/// Returns a finding for each other node whose hooks no report counts at present.
 fn of_peers(nodes: &Nodes) -> impl Iterator<Item = (Verdict, Problem)> {
     let runs = |subject: &Subject| {
         let mut running = nodes
@@ -280,7 +284,7 @@ pub(crate) fn of_traffic(
         .collect()
 }
 
-/// The backups of this node's ID that hold hooks which its store lacks.
+/// Returns a finding for each backup store that may hold hooks under this node's ID which the node lacks.
 fn of_backups(services: &Services) -> impl Iterator<Item = (Verdict, Problem)> {
     let stores = std::iter::once(&services.backups).chain(services.backups.secondary());
     stores.filter_map(|store| {
@@ -298,7 +302,8 @@ fn of_backups(services: &Services) -> impl Iterator<Item = (Verdict, Problem)> {
     })
 }
 
-/// The sources of which an earlier release has discarded a mismatch. Only the first and last time are known.
+/// Returns a finding for each source of which a release up to 0.12.0 may have discarded a *mismatch* in the period:
+/// a request with a known dedupe key, but another body or URL. Only the times of the first and the last are known.
 pub(crate) async fn of_sources(
     core: &Rc<Core>,
     who: &Principal,

@@ -8,7 +8,7 @@ use ankusa_problems::{Code, Problem, Subject};
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::metrics::{Metric, Registry};
 
-/// How long a loss is reported.
+/// How long a loss of keys is reported.
 const WINDOW_S: u64 = 3600;
 
 pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
@@ -30,7 +30,8 @@ pub(super) fn problem(registry: &Registry, now_ms: u64) -> Option<Problem> {
     })
 }
 
-/// With `fleet.shared`, the heartbeats report an absent node, and also know whether it was rescued.
+/// Warns if other nodes have stopped renewing their leases. With `fleet.shared` there is no warning, because the
+/// heartbeats already report an absent node, and also show whether it was rescued.
 pub(super) fn lapsed_leases(registry: &Registry, config: &Config) -> Option<Problem> {
     let nodes = match registry.total(Metric::DedupeFleetAbsentNodes, 0) {
         0 => return None,

@@ -64,7 +64,8 @@ pub(super) fn of_core(core: &Core) -> Vec<GroupStatus> {
     Vec::from_iter(shards.iter().flat_map(|own| own.dispatch.group_status()))
 }
 
-/// One problem for each sink. A group is blocked in the shard that has its dead letter.
+/// Combines the statuses of all shards, and returns at most one problem for each sink. A group is blocked in the
+/// shard that has its dead letter.
 pub(super) fn of_sinks(of_shards: Vec<GroupStatus>) -> Vec<Problem> {
     let mut sinks = BTreeMap::<SinkId, GroupStatus>::new();
     for mut status in of_shards {

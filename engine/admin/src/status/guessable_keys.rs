@@ -44,7 +44,7 @@ pub(super) fn problem(config: &Config, fleet: Option<&Fleet>) -> Option<Problem>
     ))
 }
 
-/// The secrets that are stored under a placeholder.
+/// Describes the secrets that are encrypted with a placeholder key.
 fn exposed(config: &Config, fleet: Option<&Fleet>) -> Vec<String> {
     let signs = config.has_guessable_signing_key();
     let mut found = Vec::new();
@@ -76,7 +76,7 @@ fn exposed(config: &Config, fleet: Option<&Fleet>) -> Vec<String> {
     found
 }
 
-/// The first of `count` names.
+/// Joins the first `NAMES_MAX` names, and says how many of `count` are left out.
 fn listed(names: &[String], count: usize) -> String {
     let shown = &names[..names.len().min(NAMES_MAX)];
     match count.saturating_sub(shown.len()) {

@@ -11,7 +11,8 @@ use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;
 use ankusa_runtime::text::time;
 
-/// The digest in a stored row of requests whose URL differed.
+/// In a stored row of discarded mismatches, this digest marks requests whose URL differed. Any other digest means
+/// that their body differed.
 const OF_URLS: &str = "ac9178d50e767d53";
 const CORRECTION: &str = "If they are different events, choose a dedupe key that is unique. If they are retries, set dedupe.on_mismatch to ignore.";
 

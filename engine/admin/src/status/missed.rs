@@ -20,7 +20,7 @@ use ankusa_runtime::text::time;
 
 use crate::{Admin, gaps, report};
 
-/// A shorter down period is taken for a restart.
+/// A shorter down period counts as a restart, and causes no notification.
 const RESTART_MS: u64 = 10_000;
 /// A provider with unknown retries is assumed to retry for this long.
 const ASSUMED_RETRIES_MS: u64 = 5 * MINUTE_MS;
@@ -136,7 +136,8 @@ struct Times {
     started_ms: u64,
     /// When the node was last found ready.
     ready_ms: u64,
-    /// How long it takes to learn that another node was running.
+    /// How long after the node is ready it takes to learn from the heartbeats whether another node was running. It
+    /// is 0 without a fleet.
     peers_ms: u64,
 }
 

@@ -76,7 +76,7 @@ const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const PROBLEMS_MAX: usize = 200;
 const TENANTS_MAX: usize = 20;
 
-/// Two counts for each tenant.
+/// Two counts for each tenant: the waiting and the dead deliveries, or the accepted and the refused requests.
 type TenantCounts = BTreeMap<String, [u64; 2]>;
 
 struct CoreReport {
@@ -189,7 +189,7 @@ async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantC
         sinks::views(core.host(), &config, active, queue.oldest_age_ms, who).await;
     let store = (config.wal.kind != WalType::None).then(|| StoreStatus {
         state: ready.store.into(),
-        // The gauge lags by one sweep, but includes a core that does not answer.
+        // If a core has not answered, use the gauge. It is updated only periodically, but includes that core.
         hooks: hooks.unwrap_or_else(|| gauge(Metric::StoreHooks)),
         disk_bytes: gauge(Metric::StoreDiskBytes),
         free_bytes: gauge(Metric::StoreFreeBytes),

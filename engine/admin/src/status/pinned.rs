@@ -1,5 +1,6 @@
-//! Pins the problems and notifications for each state of a store, log, backup, sink and peer, and each text of
-//! `at_risk`. Cases with the same result share an entry of `pinned.txt`.
+//! A snapshot test of the problems and notifications for each state of a store, log, backup, sink and peer, and of
+//! each text of `at_risk`. The expected results are in `pinned.txt`, where cases with the same result share an
+//! entry.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +46,7 @@ impl Results {
     }
 }
 
-/// Also sets the typed causes, which a response has only as text.
+/// Builds a status from JSON. It also sets the typed causes, which a response has only as text.
 pub(super) fn status(members: Value) -> Status {
     let mut status: Status = serde_json::from_value(members).expect("a status");
     for sink in &mut status.sinks {
@@ -106,7 +107,7 @@ fn of_sinks(results: &mut Results) {
     add("none", "closed", "still_failing", "status:500");
 }
 
-/// `newer` is a state that a later release may add.
+/// Adds the cases for each state of another node. `newer` stands for a state that a later release may add.
 fn of_peers(results: &mut Results) {
     let mut add = |case: String, peer: Value, settings: Value| {
         let nodes = json!({ "node": "a", "shared": true, "items": [peer], "settings": settings });
@@ -155,7 +156,8 @@ fn at_risk(
     risk::at_risk(config, placement, &status)
 }
 
-/// The letters stand for a local archive, backups and log, a gap in the log, changed keys, a mount and a quarantined hook.
+/// Adds the cases for `at_risk`. Each letter is a condition: `a` a local archive, `b` only local backups, `l` a
+/// local intake log, `g` a gap in the log, `k` changed keys, `m` a mount, and `q` a quarantined hook.
 fn of_risks(results: &mut Results) {
     let backups = "backup: { enabled: true, max_age_ms: 1h, signing_key: a-key-of-some-length, store: { type: local, root: /b } }";
     let dual =

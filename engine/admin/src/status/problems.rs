@@ -28,15 +28,17 @@ struct Problems(Vec<Problem>);
 
 const SLOW_CORE_STEP: &str = "Check the node's log and the CPU load of the host.";
 
-/// How many cores have not answered each of two requests in time.
+/// How many cores have not answered in time, for the request for their status and for the readiness check.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Unanswered {
     pub(super) status: usize,
-    /// Zero if a core that did answer has reported a fault of its store.
+    /// The cores that have missed the readiness check. It is 0 if a core that did answer has reported a fault of
+    /// its store.
     pub(super) readiness: usize,
 }
 
-/// The problems of the node, apart from its sinks.
+/// The problems of the node, apart from its sinks. `limit` is the limit that a full store has most likely reached,
+/// and `gauge` reads a metric.
 pub(super) fn find(
     status: &Status,
     unanswered: Unanswered,
@@ -104,7 +106,8 @@ pub(super) fn of_sink(status: &Status, sink: &SinkStatus) -> Vec<Problem> {
     found.0
 }
 
-/// For a node without `pull.port`. Another node can have created a managed source with a pull sink.
+/// Returns the problem of a pull sink on a node without `pull.port`. Call it only on such a node. The sink can
+/// exist there because another node has created its managed source.
 pub(super) fn without_pull_port(sink: &SinkStatus) -> Option<Problem> {
     (sink.kind.as_deref() == Some("pull")).then(|| {
         Problem::new(
@@ -150,7 +153,8 @@ impl Problems {
         };
         let (free, min_free) = (store.free_bytes, store.min_free_bytes);
         let usable = free.saturating_sub(min_free);
-        // After a backlog has drained, a small volume consists mostly of spare segments.
+        // After a backlog has drained, a small store consists mostly of empty WAL files that are kept for reuse.
+        // Its size then says nothing about the remaining space.
         let is_filled = live_bytes >= store.disk_bytes / 4;
         match store.state.known() {
             Some(StoreState::Full) => {
@@ -202,7 +206,8 @@ impl Problems {
                 .as_ref()
                 .map(|reason| format!(" ({reason})"))
                 .unwrap_or_default();
-            // A refused recovery begins with its error code, and is not a fault of the brokers.
+            // An `obstacle` means that recovery has refused the log, which is not a fault of the brokers. The
+            // reason then begins with an error code.
             let advice = if intake.obstacle.is_some() {
                 "Follow the message. docs/operate/host-loss.md explains its error code.".into()
             } else {
@@ -346,7 +351,8 @@ impl Problems {
         }
     }
 
-    /// Without a WAL there is no breaker, and each failure refuses a hook.
+    /// Reports a recent failure of a sink on a node without a WAL. Such a sink has no circuit breaker, and each
+    /// failure refuses a hook.
     fn check_direct_sink(&mut self, view: &SinkStatus, now_ms: u64) {
         if let Some(cause) = last_cause(view)
             && now_ms < view.failure.last_failure_at.unwrap_or(0) + RECENT_FAILURE_MS
@@ -425,7 +431,8 @@ impl Problems {
                 ),
             ));
         }
-        // A mismatch has its own problem, because it has not failed, and an ordinary replay leaves it out.
+        // Leave out the *mismatches*, the dead letters that had the dedupe key of another hook but different
+        // content. They have their own problem, because they have not failed, and an ordinary replay skips them.
         if let dead @ 1.. = view.dead - view.mismatches {
             let mut advice = Advice::new()
                 .run("See why they failed", format!("ankusa dlq list {options}"))
@@ -470,7 +477,8 @@ fn backlog_text(waiting: u64, retried_until_ms: Option<u64>) -> String {
     }
 }
 
-/// A missing token does not open the breaker, but is recorded again at least every 20 seconds.
+/// Whether hooks wait because the sink has no valid access token. That does not open the circuit breaker, but the
+/// failure is recorded again at least every 20 seconds, so a recent one shows it.
 fn waits_for_token(sink: &SinkStatus, now_ms: u64) -> bool {
     let failure = &sink.failure;
     let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < 30_000;

@@ -22,12 +22,12 @@ use crate::sources::{SinkLoad, type_name};
 
 /// The most sinks in a response.
 pub(super) const SINKS_MAX: usize = 1000;
-/// For how long a timeout beside slow successes is reported.
+/// For how long it is reported that requests time out while others succeed slowly.
 const QUEUEING_MS: u64 = 2 * 60_000;
 
 #[derive(Default)]
 pub(super) struct SinkRow {
-    /// `None` if the sink is no longer configured.
+    /// The type of the sink, such as `http`. `None` if the sink is no longer configured.
     kind: Option<&'static str>,
     forbidden_broker: Option<String>,
     load: SinkLoad,
@@ -221,7 +221,8 @@ pub(super) async fn views(
     (rows.len() + omitted, views)
 }
 
-/// The shortest time for which a hook of this age is still retried.
+/// Returns the shortest time for which a hook of this age is still retried. `outage_left_ms` is the remaining time
+/// for which an outage of the sink suspends the limit on attempts.
 fn retries_left_ms(retry: &RetryConfig, age_ms: u64, outage_left_ms: u64) -> u64 {
     let backoff = Backoff {
         first_ms: retry.base_ms,
@@ -239,7 +240,7 @@ fn retries_left_ms(retry: &RetryConfig, age_ms: u64, outage_left_ms: u64) -> u64
     }
 }
 
-/// The waiting, active and dead deliveries of all sinks.
+/// The waiting, in-flight and dead deliveries of all sinks.
 pub(super) fn totals(active: &[(SinkId, SinkRow)]) -> Queue {
     let sum = |count: fn(&SinkRow) -> u64| active.iter().map(|(_, row)| count(row)).sum::<u64>();
     Queue {

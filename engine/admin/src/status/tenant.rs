@@ -3,7 +3,8 @@
 
 use ankusa_api::{HistoryStatus, Queue, Status, StoreStatus};
 
-/// The sinks, refusals and quotas of `all` are already those of the caller's tenants, as is `quarantined`.
+/// Reduces the status to the members that such a caller may see. The caller of this function must already have
+/// limited the sinks, refusals and quotas in `all`, and the count `quarantined`, to the visible tenants.
 pub(super) fn narrow(all: Status, quarantined: u64) -> Status {
     Status {
         instance: all.instance,

@@ -31,7 +31,7 @@ pub(crate) struct Watch {
     /// When a check last found the node ready.
     pub(super) ready_ms: Cell<u64>,
     scraped_us: Cell<Option<u64>>,
-    /// In Prometheus text format, as of the last check.
+    /// The problem and tenant metrics of the last check, in Prometheus text format.
     metrics: RefCell<String>,
 }
 
@@ -70,7 +70,7 @@ impl Watch {
 
 async fn run(admin: Rc<Admin>) {
     let (core, watch) = (&admin.core, &admin.watch);
-    // A viewer's status does not quote the responses of sinks.
+    // Compute the status as a viewer, so that notifications do not quote the responses of sinks.
     let viewer = Principal::unlimited("system", Role::Viewer);
     let mut current = Notices::new();
     loop {
@@ -95,7 +95,8 @@ async fn run(admin: Rc<Admin>) {
         watch
             .metrics
             .replace(metrics(&problems, backlogs, &admin.traffic.tenant_totals()));
-        // The problems of a core that does not respond are unknown, and have not cleared.
+        // If a core does not respond, its problems are unknown. Keep the previous ones, so that they are not
+        // reported as cleared.
         if problems
             .iter()
             .all(|listed| listed.problem.code != Code::CoreUnavailable)

@@ -7,7 +7,8 @@ use ankusa_runtime::names::SourceId;
 
 const SECOND_SENDER: &str = "A provider's test mode or a second sender needs its own source.";
 
-/// `others_verify` says that the source has recently accepted other requests, which a new secret would lock out.
+/// Returns the advice for a source whose requests match no secret. `others_verify` says that the source has
+/// recently accepted other requests, which a new secret would lock out.
 pub(super) fn advice(names: SourceId<&str>, others_verify: bool) -> Advice {
     match others_verify {
         true => Advice::because(
@@ -19,7 +20,8 @@ pub(super) fn advice(names: SourceId<&str>, others_verify: bool) -> Advice {
     }
 }
 
-/// Without `--replace`, the node goes on accepting the old secret, and signs deliveries with it.
+/// Returns the steps that correct the secret. Without `--replace`, the node goes on accepting the old secret, and
+/// signs deliveries with it.
 pub(super) fn steps(names: SourceId<&str>) -> Advice {
     let source_options = names.name_options();
     Advice::new().step(SECOND_SENDER).run(

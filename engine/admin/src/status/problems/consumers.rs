@@ -12,7 +12,7 @@ use ankusa_runtime::states::SinkBreaker;
 
 use super::{backlog_of, last_cause, remedy};
 
-/// For how long a missed reply is reported.
+/// For how long a *missed reply* is reported: a request that was to get the sink's response, and did not.
 const MISSED_REPLY_MS: u64 = 15 * 60_000;
 /// For how long a timeout is reported. It covers the usual delays between two attempts.
 const TIMEOUT_MS: u64 = 2 * 3_600_000;

@@ -6,7 +6,7 @@ use ankusa_api::SinkStatus;
 use ankusa_delivery::dispatch::AttemptCause;
 use ankusa_runtime::advice::Advice;
 
-/// A sentence to append to a message.
+/// Returns a sentence about the sink's last response, to append to a message. It is empty if there is none.
 pub(super) fn last_response(sink: &SinkStatus) -> String {
     match (&sink.failure.last_response, sink.failure.cause) {
         (Some(target), Some(AttemptCause::Redirect(_))) => format!(" It redirects to {target:?}."),
@@ -102,7 +102,8 @@ pub(super) fn repair(sink: &SinkStatus) -> Advice {
     }
 }
 
-/// Frameworks refuse an unknown `Host`, redirect plain HTTP, and verify signatures over their public URL.
+/// Suggests giving the handler's public URL, if that may explain the failure. Web frameworks refuse an unknown
+/// `Host`, redirect plain HTTP, and verify signatures over their public URL.
 pub(super) fn public_url(sink: &SinkStatus) -> Advice {
     let options = sink.names().name_options();
     let target = sink.failure.last_response.as_deref();

@@ -48,7 +48,7 @@ pub(super) fn problem(runs: &[FailedRun]) -> Option<Problem> {
     })
 }
 
-/// The cause, and the step that repairs it.
+/// Returns the description of a failure, and the step that repairs it.
 fn explain(failure: ConnectFailure) -> (&'static str, &'static str) {
     match failure {
         ConnectFailure::CertificateRejected => (

@@ -1,9 +1,8 @@
 //! Runs a request on every core and waits for the answers, with a timeout.
 //!
-//! The request travels through the mesh as a call and runs in the other core's dispatch task queue. The
-//! answer returns the same way, so a waiting task is only woken by its own core. A core that misses the
-//! timeout is reported as an error, and its late answer is discarded. Runs on a shard core, outside the
-//! request path.
+//! The request travels through the *mesh*, the cores' inboxes, and runs in the other core's dispatch task queue.
+//! The answer returns the same way, so a waiting task is only woken by its own core. A core that misses the timeout
+//! is reported as an error, and its late answer is discarded. Runs on a shard core, outside the request path.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};

@@ -79,7 +79,7 @@ impl Core {
         &self.node.system
     }
 
-    /// The configuration in effect. A reload does not change the result.
+    /// The configuration in effect. A later reload does not change the returned value.
     pub fn config(&self) -> Arc<Config> {
         Arc::clone(&self.config.borrow())
     }
@@ -168,13 +168,13 @@ impl Core {
         self.node.order.get()?.as_ref()
     }
 
-    /// How long ago a write of this core has last failed.
+    /// The microseconds since a write of this core last failed. `None` if none has.
     pub fn since_failure_us(&self) -> Option<u64> {
         self.observer
             .since_failure_us(ankusa_wal::Host::mono_us(self.host()))
     }
 
-    /// What delivers in place of the shards under `wal.type: none`.
+    /// The component that delivers hooks without storing them. Set only under `wal.type: none`.
     pub fn direct(&self) -> Option<&Rc<Direct>> {
         self.direct.as_ref()
     }

@@ -66,7 +66,7 @@ impl Deref for Control {
 
 impl Drop for Control {
     fn drop(&mut self) {
-        // These refer to their core, which would otherwise never be freed.
+        // The pipeline and the shards refer to their core, which would otherwise never be freed.
         drop((self.core.ingest.take(), self.core.shards.take()));
     }
 }
@@ -116,7 +116,7 @@ impl Control {
         Ok(Control { core, hasher })
     }
 
-    /// The core's end of the mesh. The owner must receive its messages.
+    /// The core's end of the *mesh*, through which the cores send each other messages. The owner must receive them.
     pub fn port(&self) -> &Rc<Port<Message>> {
         &self.core.port
     }
@@ -136,7 +136,7 @@ impl Control {
         self.core.outside.shares
     }
 
-    /// The limits on large batches, for the pipeline.
+    /// The limits that the pipeline applies when it splits a large request into several hooks.
     pub fn batch_room(&self) -> Room {
         Room {
             shared: Arc::clone(&self.core.node.limits.large_batches),
@@ -144,7 +144,7 @@ impl Control {
         }
     }
 
-    /// Adds an open shard. The first becomes the home shard.
+    /// Adds an open shard. The first becomes the *home shard*, which takes the core's new hooks.
     pub fn add_shard(&self, shard: Rc<Shard<NodeDisk>>) {
         self.core.shards.borrow_mut().push(shard);
     }

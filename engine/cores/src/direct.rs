@@ -1,8 +1,8 @@
 //! `wal.type: none`: delivers a hook to the sinks that want it while the request waits.
 //!
 //! Each sink gets one attempt. There is no retry and no breaker, because the provider keeps the hook
-//! until every sink has confirmed it. The attempts run in their own task, so that the dedupe claim
-//! is settled even if the client disconnects. Each core has one instance.
+//! until every sink has confirmed it. The attempts run in their own task, so that the *claim*, which reserves the
+//! hook's dedupe key, is kept or freed even if the client disconnects. Each core has one instance.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -29,7 +29,7 @@ use crate::ingest::DirectDelivery;
 
 /// Minimum time between two log lines about failed deliveries.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// The seq of a hook that is not stored.
+/// The sequence number of a hook that is not stored, and so has no place in a shard.
 const NO_SEQ: Seq = Seq(0);
 
 /// Delivers the hooks of one core under `wal.type: none`, in place of a shard.
@@ -43,7 +43,7 @@ pub struct Direct {
 
 #[derive(Default)]
 struct Settings {
-    /// By source name.
+    /// The sinks and filters of each source, by the source's name.
     sinks: HashMap<Box<[u8]>, Rc<DirectSource>>,
     timeout_us: u64,
 }
@@ -70,7 +70,7 @@ pub struct SinkState {
 }
 
 impl Direct {
-    /// It refuses hooks until [`Direct::configure`] is called.
+    /// Creates the instance of one core. It refuses hooks until [`Direct::configure`] is called.
     pub fn new(
         host: Rc<dyn Host>,
         hasher: Option<Rc<Hasher>>,
@@ -144,7 +144,7 @@ impl Direct {
         reading.select(pause).await
     }
 
-    /// Returns whether the sink confirmed the hook before the deadline.
+    /// Delivers the hook to one sink. Returns whether the sink confirmed it before the deadline.
     async fn attempt(&self, sink: &DirectSink, envelope: &[u8], deadline_us: u64) -> bool {
         let began_us = self.host.mono_us();
         let timeout = async {
@@ -221,7 +221,8 @@ impl DirectDelivery for Direct {
             let confirmed = join_all(attempts).await;
             direct.in_flight.borrow_mut().give(load);
             let is_confirmed = !confirmed.contains(&false);
-            // A hook whose filter fails is always refused, and `status` must show why.
+            // Count the filters' results for a confirmed hook, and also if a filter has failed. Such a hook is
+            // always refused, and `status` must show why.
             if let Some(filters) = &source.filters
                 && (is_confirmed || decision.has_errors())
                 && let Ok(stored) = Envelope::parse(&hook)

@@ -44,7 +44,8 @@ pub enum FetchError {
 
 /// Sends requests under the egress rules of one configuration.
 pub struct Outbound {
-    /// A client runs a timer task, which most configurations do not need.
+    /// The HTTP client. It is created on first use, because it runs a timer task that most configurations do not
+    /// need.
     client: LazyCell<Client, Box<dyn FnOnce() -> Client>>,
     router: Router,
 }
@@ -83,7 +84,7 @@ impl Core {
 impl Outbound {
     async fn download(&self, url: &str) -> Result<Bytes, FetchError> {
         let url = parse_url(url).map_err(|_| FetchError::Url)?;
-        // Web application firewalls refuse a request without it.
+        // Web application firewalls refuse a request without a `User-Agent`.
         let agent = http::HeaderValue::from_static(concat!("ankusa/", env!("CARGO_PKG_VERSION")));
         match self
             .call(

@@ -16,7 +16,8 @@ use super::share::NodeLimits;
 pub struct NodeState {
     pub(crate) system: System,
     pub(crate) limits: NodeLimits,
-    /// Set when the number of shards is known. `None` with only one.
+    /// The order of deliveries across shards. It is set when the number of shards is known, to `None` if there is
+    /// only one.
     pub(crate) order: OnceLock<Option<Arc<NodeOrder>>>,
     pub(crate) gaps: Arc<Gaps>,
 }

@@ -81,7 +81,8 @@ impl Core {
         ClientConfig {
             tls: outside.tls.clone(),
             idle_max,
-            // The attempts in flight to a slow consumer vary by hundreds.
+            // Keep many idle connections for one destination, because the attempts in flight to a slow consumer
+            // vary by hundreds.
             idle_per_destination_max: defaults.idle_per_destination_max.max(idle_max / 2),
             connections_per_destination_max: connections,
             connections_max: connections,

@@ -53,7 +53,8 @@ impl Schedulers {
         self.0
     }
 
-    /// The concurrent attempts that one scheduler may make to a sink: the node's whole limit.
+    /// Returns how many concurrent attempts one scheduler may make to a sink. That is the node's whole limit,
+    /// `concurrency`, which is not divided among the schedulers.
     pub(crate) fn concurrency(self, concurrency: u64) -> u32 {
         u32::try_from(concurrency).unwrap_or(u32::MAX)
     }

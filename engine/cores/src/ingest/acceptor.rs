@@ -10,7 +10,8 @@ use ankusa_wal::{Disk, Refusal};
 
 /// Delivers hooks without storing them.
 pub trait DirectDelivery {
-    /// Starts the deliveries of a hook. On `Ok`, the item is settled later.
+    /// Starts the deliveries of a hook. On `Ok`, the result is passed to `Item::settle` later. The timeout counts
+    /// from `since_us`.
     fn submit(self: Rc<Self>, item: Rc<dyn Item>, since_us: u64) -> Result<(), NotTaken>;
 }
 

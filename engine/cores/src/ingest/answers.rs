@@ -29,7 +29,8 @@ pub(super) fn duplicate(id: HookId) -> Response {
     )
 }
 
-/// 201, with the ids of the first element and of the request.
+/// 201 for a request that was split into several hooks, its *elements*. It has the ids of the first element and of
+/// the request.
 pub(super) fn batch(first: HookId, batch: HookId, elements: usize, duplicates: usize) -> Response {
     let duplicate = if duplicates == elements && elements > 0 {
         r#","duplicate":true"#
@@ -44,7 +45,7 @@ pub(super) fn batch(first: HookId, batch: HookId, elements: usize, duplicates: u
     )
 }
 
-/// 202, with the id that the hook keeps if it is released.
+/// 202 for a quarantined request, with the id that the hook keeps if it is released.
 pub(super) fn quarantined(id: HookId, reason: &str) -> Response {
     Response::json(
         202,
@@ -62,7 +63,8 @@ pub(super) fn source_exists() -> Response {
     Response::fixed(200, "")
 }
 
-/// 422 and not 508, so that the sending node makes a dead letter and does not retry.
+/// 422 for a hook that has passed through too many nodes. It is not 508, so that the sending node makes a dead
+/// letter and does not retry.
 pub(super) fn delivery_loop() -> Response {
     Response::fixed(422, "{\"error\":\"delivery_loop\"}")
 }
@@ -79,7 +81,8 @@ pub(super) fn source_closed() -> Response {
     Response::fixed(503, r#"{"error":"source_closed"}"#).retry_after(60)
 }
 
-/// The response to a stored decision that its sink has not answered.
+/// 504 or 502 for a stored *decision*, a request whose provider waits for the consumer's answer, if its sink has
+/// not answered.
 pub(super) fn unanswered(has_timed_out: bool) -> Response {
     let status = if has_timed_out { 504 } else { 502 };
     Response::fixed(status, r#"{"error":"unanswered"}"#)
@@ -116,7 +119,7 @@ pub(super) fn method_not_allowed(allow: &'static str) -> Response {
     wrong_method().header("Allow", HeaderValue::Static(allow))
 }
 
-/// The caller adds `Allow`.
+/// 405 without an `Allow` header, which the caller adds.
 pub(super) fn wrong_method() -> Response {
     Response::fixed(405, "{\"error\":\"method_not_allowed\"}")
 }
@@ -147,7 +150,7 @@ pub(super) fn too_many_values() -> Response {
     )
 }
 
-/// The key and the value of a limit.
+/// The configuration key and the value of a limit on the request line and the headers.
 pub(super) fn head_setting(limit: HeadLimit) -> (&'static str, usize) {
     match limit {
         HeadLimit::Bytes(limit) => ("http.limits.head_bytes", limit),
@@ -163,13 +166,14 @@ pub(super) fn head_too_large(limit: HeadLimit) -> Response {
     )
 }
 
-/// The response to a hook that `on_intake_down: keep` has stored, but whose commit is incomplete. A proxy passes a 503
-/// on to another node, which would deliver the event too. Neither nginx nor HAProxy can do that with a 507.
+/// 507 for a hook that `on_intake_down: keep` has stored, but whose commit is incomplete. A proxy passes a 503 on
+/// to another node, which would deliver the event too. Neither nginx nor HAProxy can do that with a 507.
 pub(super) fn kept(outcome: Outcome, intake_retry_after_s: u64) -> Response {
     incomplete(507, outcome, intake_retry_after_s)
 }
 
-/// The response to a hook that may be carried.
+/// The response to a hook that may be *carried*: one of its two copies, in the WAL and in the intake log, has
+/// failed, and the node keeps trying to make it.
 fn incomplete(status: u16, outcome: Outcome, intake_retry_after_s: u64) -> Response {
     let (body, retry_after_s) = match outcome {
         Outcome::IntakeUnavailable => (r#"{"error":"intake_unavailable"}"#, intake_retry_after_s),
@@ -179,7 +183,7 @@ fn incomplete(status: u16, outcome: Outcome, intake_retry_after_s: u64) -> Respo
     Response::fixed(status, body).retry_after(retry_after_s)
 }
 
-/// The response to a hook that was not fully committed. Either nothing was stored, or the hook is carried.
+/// The response to a hook that was not fully committed. Either nothing was stored, or only one of its two copies.
 pub(super) fn unavailable(outcome: Outcome, intake_retry_after_s: u64) -> Response {
     match outcome {
         Outcome::StoreUnavailable | Outcome::IntakeUnavailable | Outcome::IntakePending => {

@@ -34,7 +34,7 @@ pub(super) struct Refused<'a> {
     pub(super) reason: &'static str,
     pub(super) client: Option<IpAddr>,
     pub(super) body_bytes: Option<u64>,
-    /// Set only if no source has the path.
+    /// The request's path if no source has it, and otherwise empty.
     pub(super) path: &'a [u8],
 }
 
@@ -183,7 +183,8 @@ impl<D: Disk> Ingest<D> {
                 format!("{tenant}/{name}")
             })
         };
-        // Forged requests must not use up the series.
+        // A flagged hook has failed verification. Its event type counts as `OTHER`, so that forged requests cannot
+        // use up the limited number of metric series.
         let is_known = !event.is_empty() && item.verification != Verification::Flagged;
         let event = if is_known {
             event

@@ -22,9 +22,10 @@ use super::verify::Reason;
 
 /// Cached certificates per core; the least recently used one is evicted.
 const CACHED_MAX: usize = 64;
-/// Concurrent downloads per core.
+/// The limit on a core's concurrent downloads, for a request whose client has already started one of them.
 const DOWNLOADS_MAX: usize = 4;
-/// The same for a client that has none running, so that a stranger cannot use up the provider's.
+/// The higher limit for a client that has no download running, so that a stranger's downloads cannot block the
+/// provider's.
 const FIRST_DOWNLOADS_MAX: usize = 16;
 const URL_BYTES_MAX: usize = 2048;
 /// The largest response that is read from a provider.
@@ -36,16 +37,16 @@ pub type Fetch = Box<dyn Fn(&str) -> LocalFuture<Result<Bytes, Box<dyn std::erro
 
 struct Certificate {
     key: PublicKey,
-    /// Seconds since the Unix epoch.
+    /// When the certificate is valid, in seconds since the Unix epoch.
     validity: RangeInclusive<i64>,
 }
 
-/// A download that all requests for the same URL wait for. `None`: it failed.
+/// A download that all requests for the same URL wait for. Its result is `None` if it failed.
 type Download = Shared<LocalFuture<Option<Rc<Certificate>>>>;
 
 struct Cached {
     url: String,
-    /// Whose request started the download.
+    /// The client whose request started the download.
     client: IpAddr,
     download: Download,
 }
@@ -54,7 +55,7 @@ struct Cached {
 #[derive(Default)]
 pub(super) struct Certificates {
     pub fetch: OnceCell<Fetch>,
-    /// By URL, the most recently used last.
+    /// The finished and running downloads, one for each URL, the most recently used last.
     entries: RefCell<Vec<Cached>>,
 }
 

@@ -25,7 +25,7 @@ pub(super) fn escape(value: &str, content_type: &str) -> String {
     }
 }
 
-/// The value of `{hmac:FIELD}`.
+/// Returns the HMAC-SHA256 of `value` in hex, for the placeholder `{hmac:FIELD}`.
 pub(super) fn sign(secret: &Secret, value: &[u8]) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.expose());
     hex::encode(hmac::sign(&key, value))

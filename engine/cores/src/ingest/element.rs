@@ -63,8 +63,9 @@ impl Element {
         &self.piece.body
     }
 
-    /// Set for the rest of a batch. Its id is derived like that of an element, so the erasure of the request covers
-    /// it. It has none of an element's headers, so every reader takes it for a whole batch.
+    /// Why the lines are invalid, if this is the rest of a batch. The ID of the rest is derived like that of an
+    /// element, so the erasure of the request covers it. It has none of an element's headers, so every reader takes
+    /// it for a whole batch.
     pub fn flaw(&self) -> Option<&ankusa_routing::SplitError> {
         self.piece.flaw.as_deref()
     }
@@ -84,7 +85,8 @@ impl Element {
         element_id::derive(self.request, self.number - 1, self.hooks, fingerprint)
     }
 
-    /// The element's dedupe key, from the result of the source's `dedupe`.
+    /// Returns the element's dedupe key. `extracted` is the key that the source's `dedupe` has found in it. If
+    /// there is none and the rule allows it, the hash of the body is used.
     pub(super) async fn key(
         &self,
         extracted: Result<DedupeKey, MissingKey>,
@@ -104,7 +106,8 @@ impl Element {
             .ok_or(MissingKey::Empty)
     }
 
-    /// The hash of its body without the fields of `dedupe.except`, if the fingerprint leaves those out.
+    /// Returns the hash of the body without the fields of `dedupe.except`, or `None` if the fingerprint covers the
+    /// entire body.
     pub(super) async fn hash(&self, rule: &Split, host: &dyn Host) -> Option<DedupeKey> {
         let hash = rule
             .key
@@ -171,8 +174,8 @@ pub fn content_type(of_request: &[u8], rule: &Split) -> &'static [u8] {
     }
 }
 
-/// The key of a whole batch or a rest: the hash of its body. That of an element could suppress another batch, or the
-/// intact line.
+/// Returns how the dedupe key of a whole batch or a rest is made: from the hash of its body. With the key of an
+/// element, it could make another batch, or the intact line, a duplicate.
 ///
 /// It keeps the parts of the elements' key that come from headers. If that key names the shop in a header, equal bodies
 /// from two shops hold different events.
@@ -225,7 +228,8 @@ pub struct StoredBatch<'a> {
 }
 
 impl<'a> StoredBatch<'a> {
-    /// `None` if the hook is an element, or still cannot be split.
+    /// Splits a stored hook, and returns it with its parts. Returns `None` if the hook is an element, or still
+    /// cannot be split.
     pub async fn split(
         hook: Envelope<'a>,
         source: &'a Source,
@@ -273,7 +277,8 @@ impl<'a> StoredBatch<'a> {
         Some((batch, pieces))
     }
 
-    /// Encodes an element. It has its dedupe key, from which the idempotency key is derived, but does not claim it.
+    /// Encodes an element as a stored hook. It contains its dedupe key, from which the idempotency key is derived,
+    /// but that key is not reserved, so it makes no other hook a duplicate.
     pub async fn envelope(&self, element: &Element, host: &dyn Host) -> Vec<u8> {
         let (hook, mut key) = (&self.hook, None);
         if let Some((plan, _)) = &self.source.dedupe {
@@ -291,7 +296,8 @@ impl<'a> StoredBatch<'a> {
             };
             let url = Url::of(self.source, hook.target);
             key = key.map(|key| url.scope(key, self.source));
-            // The key of a whole batch has the hash of its body, so only its URL can have differed.
+            // A *mismatch* had the key of another hook, but another body or URL, and needs a key of its own. The
+            // key of a whole batch has the hash of its body, so only its URL can have differed.
             if hook.is_mismatch() {
                 key = key.map(|key| key.of_mismatch(url.hash().as_bytes()));
             }

@@ -38,7 +38,7 @@ pub(super) struct Endpoint {
     pub too_large_log: Site,
     /// The source's path with the tenant, and without it.
     paths: [String; 2],
-    /// The body limit that the verifier imposes.
+    /// The largest body that the verifier can parse. `u64::MAX` means that the verifier does not parse the body.
     pub parsed_bytes_max: u64,
 }
 
@@ -144,7 +144,9 @@ impl Endpoint {
         target.into()
     }
 
-    /// What stands for the body in the dedupe key of a request such as a GET: its query, as a form, and then its method and path.
+    /// For a request without a body, such as a GET, returns the bytes that replace the body in its dedupe key: the
+    /// query, as a form, and then the method and the path. Returns `None` for a POST, and if there is a body or no
+    /// query.
     pub(super) fn query_as_body(&self, request: &Request) -> Option<Vec<u8>> {
         if !request.body.is_empty() || request.head().method() == b"POST" {
             return None;

@@ -27,7 +27,7 @@ pub(super) struct Fields<'a> {
     pub body: &'a [u8],
     json: OnceCell<Option<Value>>,
     form: OnceCell<Option<Form>>,
-    /// The JSON values that were parsed.
+    /// The number of JSON values that were parsed.
     values: Cell<usize>,
 }
 

@@ -1,8 +1,8 @@
 //! The fingerprint of a body: its CRC-32, stored in the last four bytes of the hook's id.
 //!
-//! It tells a retry from a different event with the same dedupe key. When the second request
-//! arrives, the first body may be gone or on another node, but every dedupe entry holds the first
-//! hook's id. The fingerprint therefore depends on nothing but the body. A collision hides a mismatch.
+//! It tells a retry from a different event with the same dedupe key. When the second request arrives, the first
+//! body may be gone or on another node, but every dedupe entry holds the first hook's id. The fingerprint therefore
+//! depends on nothing but the body. If two bodies have the same fingerprint, the second counts as a retry.
 
 use ankusa_routing::yield_if_due;
 use ankusa_wal::{HookId, Host};

@@ -11,7 +11,8 @@ const SLICE_BYTES: usize = 64 * 1024;
 /// The distinct decoded fields, sorted by name and then by value.
 pub(super) type Form = BTreeSet<(Vec<u8>, Vec<u8>)>;
 
-/// `None` if the body has more than [`VALUES_MAX`] fields, including empty ones.
+/// Decodes `body`, and awaits `pause` between steps. Returns `None` if the body has more than [`VALUES_MAX`]
+/// fields, including empty ones.
 pub(super) async fn read<F: Future<Output = ()>>(
     body: &[u8],
     pause: impl Fn() -> F,

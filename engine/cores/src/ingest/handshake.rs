@@ -33,7 +33,8 @@ pub(super) fn find<'a>(handshakes: &'a [Handshake], fields: &Fields<'_>) -> Opti
     })
 }
 
-/// `None` if the field cannot be read. The request is then treated as a hook rather than dropped.
+/// Returns whether the request meets the condition, or `None` if the field cannot be read. The request is then
+/// treated as a hook rather than dropped.
 fn evaluate(condition: &Condition, fields: &Fields<'_>) -> Option<bool> {
     let matches = match (&condition.field, &condition.value) {
         (Field::Json(path), None) => document::find(fields.json().ok()?, path).is_some(),
@@ -73,7 +74,8 @@ pub(super) async fn respond(
     })
 }
 
-/// `None` if a field is missing, or its value is not allowed in a header.
+/// Builds the response from the handshake's template. Returns `None` if a field is missing, or its value is not
+/// allowed in a header.
 fn build(handshake: &Handshake, fields: &Fields<'_>, secret: Option<&Secret>) -> Option<Response> {
     let render = |parts: &[Part], content_type: &str| -> Option<String> {
         let values = parts.iter().map(|part| match part {

@@ -57,15 +57,15 @@ pub(crate) struct IngestItem {
     pub(super) dedupe: Option<Dedupe>,
     pub(super) verification: Verification,
     pub(super) is_kept_in_outage: bool,
-    /// It comes from the quarantine.
+    /// Whether the hook is being released from quarantine.
     pub(super) is_from_quarantine: bool,
     pub(super) claim: Option<Claim>,
     pub(super) claims: Rc<dyn ClaimStore>,
-    /// The intake log half of the shard's commit, in `dual` mode.
+    /// The part of the shard's commit that publishes to the intake log. Set only in `dual` mode.
     pub(super) log: Option<Rc<dyn LogHalf>>,
     pub(super) host: Rc<dyn Host>,
     pub(super) verdict: Cell<Option<Verdict>>,
-    /// Set together with the verdict of a committed hook.
+    /// The hook's number within its shard. Set together with the verdict of a committed hook.
     pub(super) seq: Cell<Seq>,
     /// Whether the hook is carried, and the intake log has it. Set together with the verdict.
     pub(super) is_carried_in_log: Cell<bool>,
@@ -159,7 +159,7 @@ impl<'a> Kept<'a> {
         Kept::new(request, source, HeaderSet::kept(request, source))
     }
 
-    /// `set` is the result of [`HeaderSet::kept`].
+    /// Like `of`, for a caller that already has `set`, the result of [`HeaderSet::kept`].
     pub(super) fn new(request: &'a Request, source: &'a Source, set: HeaderSet) -> Kept<'a> {
         Kept {
             head: request.head(),
@@ -170,7 +170,8 @@ impl<'a> Kept<'a> {
         }
     }
 
-    /// Adds the headers of an element, and the hook's marks.
+    /// Adds the headers that the node derives from `tags`: those of one part of a split request, and the *marks*,
+    /// which record that a hook is special, such as a decision or a mismatch.
     pub(super) fn with(self, tags: Option<&'a Tags>) -> Kept<'a> {
         Kept { tags, ..self }
     }
@@ -179,7 +180,9 @@ impl<'a> Kept<'a> {
 impl Headers for Kept<'_> {
     fn visit(&self, each: &mut dyn FnMut(&[u8], &[u8])) {
         if let Some(tags) = self.tags {
-            // Each of these two marks must be the first header. A decision has no dedupe key, so no hook has both.
+            // Each of these two marks must be the first header. A *decision* is a request whose provider waits for
+            // the consumer's answer. A *mismatch* has the dedupe key of another hook, but another body or URL. A
+            // decision has no dedupe key, so no hook has both marks.
             if let Some(name) = self.deciding_sink {
                 each(DECISION_MARK, name.as_bytes());
             } else if let Some(original) = tags.mismatch_of
@@ -253,8 +256,8 @@ impl Item for IngestItem {
     }
 
     fn record_bytes(&self) -> usize {
-        // IMPORTANT: this must be an upper bound, or the hook may not fit the group that was sized for it. A
-        // header has at least three bytes of overhead in the head, and eight in the record.
+        // IMPORTANT: this must be an upper bound, or the hook may not fit the WAL write that was sized for it. A
+        // header has at least three bytes of overhead in the request, and eight in the record.
         let head = self.request.head_bytes().len();
         let headers = self.request.head().headers().count();
         let element = self.tags.as_ref().and_then(|tags| tags.element.as_ref());
@@ -285,7 +288,8 @@ impl Item for IngestItem {
     }
 
     fn wants_log(&self) -> bool {
-        // Also for a hook that every sink skips: its archive entry and dedupe key must survive the host.
+        // A hook that every sink skips is logged too, because its archive entry and dedupe key must survive the
+        // host.
         self.source.archive || !self.source.sinks.is_empty()
     }
 

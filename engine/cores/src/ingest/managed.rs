@@ -19,9 +19,9 @@ use super::sources::Source;
 pub trait Binding {
     /// The source's index in the core's observer. `key` is `tenant/name`.
     fn index(&self, key: &str) -> usize;
-    /// The number of a sink in the home shard.
+    /// The number of a sink in the core's *home shard*, the one that takes its new hooks.
     fn sink_no(&self, tenant: &[u8], source: &[u8], sink: &[u8]) -> Option<SinkNo>;
-    /// Keeps the numbers of the source's sinks for as long as a request may use it.
+    /// Keeps the shard from reusing the numbers of the source's sinks for as long as a request may use the source.
     fn keep_sinks(&self, source: &Rc<Source>);
 }
 
@@ -30,10 +30,11 @@ pub(super) struct ManagedTable {
     /// The largest body for which the node's buffers are sized.
     body_bytes_max: u64,
     binding: Box<dyn Binding>,
-    /// Can reach private addresses, so only sources with a preset's verification use it.
+    /// The certificate cache for sources that verify as a built-in provider preset does. Its downloads can reach
+    /// private addresses, so the other sources use `tenant_certificates`.
     preset_certificates: Rc<Certificates>,
     tenant_certificates: Rc<Certificates>,
-    /// By `tenant/name`.
+    /// The sources that have been built, by `tenant/name`.
     built: RefCell<HashMap<Box<[u8]>, Rc<Source>, foldhash::fast::RandomState>>,
 }
 
@@ -70,7 +71,8 @@ impl ManagedTable {
         self.config.managed.count() > 0 || self.may_be_incomplete()
     }
 
-    /// Whether `path`, which follows the prefix, belongs to a source that cannot be decrypted.
+    /// Whether `path`, the part of a request's path after `http.prefix`, belongs to a source whose stored settings
+    /// cannot be decrypted.
     pub(super) fn is_locked(&self, path: &[u8]) -> bool {
         let mut names = path.split(|byte| matches!(byte, b'/' | b'.'));
         let names = names.next().zip(names.next());
@@ -84,7 +86,7 @@ impl ManagedTable {
             .remove(managed::key(tenant, name).as_bytes());
     }
 
-    /// Empties the cache.
+    /// Empties the cache, and returns the sources that it held.
     pub(super) fn take_built(&self) -> impl Iterator<Item = Rc<Source>> + use<> {
         self.built.take().into_values()
     }

@@ -25,7 +25,7 @@ const EVENT_BYTES_MAX: usize = 32 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Verified,
-    /// The provider, or someone who imitates it.
+    /// The request has a mark but is not verified. It is from the provider, or from someone who imitates it.
     Marked,
     Stray,
 }
@@ -44,9 +44,10 @@ impl Origin {
 pub(super) struct Marks {
     /// The fields of which a single one marks a request.
     any: Vec<Field>,
-    /// The key and the type in the body. Names such as `id` are common, so these count only together.
+    /// The body fields that have the dedupe key and the event type. Names such as `id` are common, so these fields
+    /// mark a request only if it has all of them.
     of_event: Vec<Field>,
-    /// Whether a hook can have a head without a mark.
+    /// Whether a genuine hook can lack every mark in its head, so that only the body shows whether it is stray.
     needs_body: bool,
 }
 
@@ -126,7 +127,8 @@ impl Source {
         !self.marks().needs_body
     }
 
-    /// The signature of any provider counts, because the source may name the wrong one.
+    /// Whether the head has a mark of this source. The signature header of any provider counts, because the source
+    /// may be configured for the wrong one.
     fn has_mark_in(&self, head: &Head<'_>) -> bool {
         is_signed(head)
             || self.marks().any.iter().any(|field| match field {
@@ -136,14 +138,16 @@ impl Source {
             })
     }
 
-    /// For a request whose body is not read. That body can have the marks, unless the method is a browser's.
+    /// Classifies a request whose body is not read. It is marked if its head has a mark. A request whose method can
+    /// carry a hook is also marked if only its body could show the marks, or if the source accepts this client
+    /// without verification.
     pub(super) fn origin_of_head(&self, head: &Head<'_>) -> Origin {
         let may_be_hook = has_body(head) || self.endpoint.accepts(head.method());
         let needs_no_mark = !self.marks_heads() || self.trusts(head.peer().ip());
         Origin::marked_if(may_be_hook && needs_no_mark || self.has_mark_in(head))
     }
 
-    /// For a complete request that has not passed verification.
+    /// Classifies a complete request that has not passed verification.
     pub(super) fn origin_of(&self, request: &Request) -> Origin {
         let marks = self.marks();
         let fields = Fields::new(request);
@@ -163,7 +167,7 @@ impl Source {
 }
 
 impl SourceTable {
-    /// For a request whose path no source has. `None` if it does not even look like a hook.
+    /// Classifies a request whose path no source has. Returns `None` if it does not even look like a hook.
     pub(super) fn origin_of_misdirected(&self, head: &Head<'_>, route: &Route) -> Option<Origin> {
         let mut segments = head.path().rsplit(|byte| *byte == b'/');
         let last = segments.find(|segment| !segment.is_empty());
@@ -192,7 +196,8 @@ fn has_body(head: &Head<'_>) -> bool {
     matches!(head.method(), b"POST" | b"PUT" | b"PATCH")
 }
 
-/// HEAD, OPTIONS and a GET without a query carry no event, and usually come from an uptime monitor or a browser.
+/// Whether the request is a HEAD, an OPTIONS or a GET without a query. Those carry no event, and usually come from
+/// an uptime monitor or a browser.
 pub(super) fn is_probe(head: &Head<'_>) -> bool {
     match head.method() {
         b"HEAD" | b"OPTIONS" => true,

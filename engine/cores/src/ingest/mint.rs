@@ -1,5 +1,5 @@
-//! Generates hook ids: UUIDv7 (RFC 9562, section 5.7). The ids of one core increase, even within a
-//! millisecond or when the clock steps back. They follow only a large correction of the clock.
+//! Generates hook ids: UUIDv7 (RFC 9562, section 5.7). The ids of one core increase, even within a millisecond or
+//! when the clock steps back. They go back only if the clock does so by more than `JUMP_MS`.
 //!
 //! An id has 48 bits of milliseconds, a 12-bit counter, the core's number (8 bits) and 54 bits from the
 //! caller's random value. The core's number keeps two cores from generating the same id. Pure.
@@ -9,8 +9,9 @@ use std::cell::Cell;
 use ankusa_runtime::JUMP_MS;
 use ankusa_wal::HookId;
 
-/// The lowest value of the counter. Releases up to 0.2.0 start it below 256, so this bit marks the
-/// ids whose fingerprints can be compared between nodes. The id of an element lacks it too.
+/// The lowest value of the counter. Releases up to 0.2.0 start it below 256, so this bit marks the ids whose
+/// *fingerprints*, the body checksums in their last bytes, can be compared between nodes. The id of one part of a
+/// split request lacks the bit too.
 const COUNTER_MIN: u16 = 0x0800;
 
 /// Whether the id was made by a release after 0.2.0.
@@ -56,7 +57,7 @@ impl Minter {
         self.with_stamp(ms << 16 | u64::from(0x7000 | counter), random)
     }
 
-    /// An id whose time, version and counter are `stamp`.
+    /// Returns an id whose first 64 bits, which hold the time, the version and the counter, are `stamp`.
     pub(super) fn with_stamp(&self, stamp: u64, random: u64) -> HookId {
         let mut id = [0u8; 16];
         id[..8].copy_from_slice(&stamp.to_be_bytes());

@@ -70,7 +70,7 @@ pub(super) fn too_many_values(source: &Source) {
     }
 }
 
-/// Logs a request with a mark of its source that has a wrong method or cannot be read.
+/// Logs a request that looks like a hook of its source, but has a wrong method or cannot be read.
 pub(super) fn invalid(source: &Source, reason: &'static str) {
     let tenant = source.tenant.escape_ascii();
     let source = source.name.escape_ascii();

@@ -27,7 +27,7 @@ pub struct SkippedHook<'a> {
     pub body_bytes: usize,
 }
 
-/// Where a core records its decisions.
+/// Records the filters' decisions on one core, in the metrics and through two callbacks.
 pub struct RouteLog {
     pub metrics: Rc<CoreMetrics>,
     pub skipped: Box<dyn Fn(SkippedHook<'_>)>,
@@ -39,7 +39,7 @@ pub struct RouteLog {
 pub(super) struct Route {
     pub(super) group: Option<Result<GroupKey, RoutingError>>,
     pub(super) decision: Option<Decision>,
-    /// Set if the whole body was scanned.
+    /// The fields that were found in the body. Set only if the whole body was scanned.
     pub(super) found: Option<FoundFields>,
 }
 
@@ -83,10 +83,11 @@ async fn read<F: Future<Output = ()>>(
     let mut reading = ankusa_routing::Reading::new(config, stored.awaited(turns));
     let group = match config.group_by {
         None => None,
-        // A forged request must not take the turn or the place of a genuine hook.
+        // A request that is not verified gets no group, so that a forged one cannot delay or replace a genuine hook
+        // of that group.
         _ if hook.verification == Verification::Flagged => None,
         _ if (source.test.as_ref()).is_some_and(|test| test.skips_verification) => None,
-        // `status` reports it as a batch that was stored whole.
+        // A request that could not be split gets no group. `status` already reports that it was stored whole.
         _ if config.split.is_some() && hook.element().is_none() => None,
         _ => Some(reading.group(&pause).await),
     };

@@ -43,9 +43,11 @@ pub enum Screening {
     Reject(Reason),
     /// It is not a hook; send this response.
     Respond(Box<Response>),
-    /// A request to the provider failed; respond with 503 so that the provider retries.
+    /// The node could not reach the provider, for example to download its keys. Respond with 503 so that the
+    /// provider retries.
     Unavailable,
-    /// The source's settings verify nothing; respond with 503 so that the provider retries.
+    /// The source is *closed*, because its verification settings would let anyone pass. Respond with 503 so that
+    /// the provider retries.
     Closed,
 }
 
@@ -53,7 +55,8 @@ pub enum Screening {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
     Invalid(Reason),
-    /// A request to the provider failed, so the request may well be valid.
+    /// The node could not reach the provider, for example to download its keys, so the incoming request may be
+    /// valid.
     Unavailable,
 }
 
@@ -91,7 +94,8 @@ impl Source {
             };
         }
         if self.is_closed() {
-            // A source that keeps failed requests keeps these too, because its provider may never retry.
+            // A closed source treats each hook as having failed verification. If it flags or quarantines such
+            // hooks, it stores these too, because its provider may never retry.
             return match self.on_failure(Reason::BadSecret) {
                 Screening::Reject(_) => Screening::Closed,
                 kept if self.is_hook(request) => kept,
@@ -119,8 +123,9 @@ impl Source {
             && handshake::find(&self.endpoint.config.handshakes, &fields).is_none()
     }
 
-    /// Why a request gets 401 whatever its body is, if the body can be large. A small one costs less than a second
-    /// look at the head, and reading it keeps the connection usable.
+    /// Returns the reason for a 401 if the *head*, the request line and the headers, already shows that
+    /// verification will fail, so that a large body need not be read. A request with a small body is not checked
+    /// here. Reading that body costs less than checking the head twice, and keeps the connection usable.
     pub(super) fn rejects_head(&self, head: &Head<'_>, host: &dyn Host) -> Option<Reason> {
         let is_large_hook = match head.content_length() {
             Some(bytes) => bytes > SHORT_BODY_BYTES as u64,
@@ -141,7 +146,9 @@ impl Source {
         failure.filter(|reason| *reason != Reason::TimestampInFuture)
     }
 
-    /// The memory that [`Source::screen`] can keep for `body` while it waits. Parsed JSON is much larger than its text.
+    /// Estimates the memory that [`Source::screen`] can keep for `body` while it waits. Parsed JSON is much larger
+    /// than its text. Returns 0 if nothing parses the body; a `parsed_bytes_max` of `u64::MAX` means that the
+    /// verifier does not.
     pub(super) fn verification_bytes(&self, body: &[u8]) -> u64 {
         let may_be_handshake =
             !self.endpoint.config.handshakes.is_empty() && body.len() <= handshake::BODY_BYTES_MAX;
@@ -177,7 +184,8 @@ impl Source {
             return match fields.head.method() {
                 method if endpoint.accepts(method) => {
                     match self.conclude(request, verification.await) {
-                        // No change of the configuration would make it pass, so it is not quarantined.
+                        // A body with too many values gets 413. No change of the configuration would make it pass,
+                        // so it is not quarantined.
                         Screening::Reject(Reason::MalformedSignature)
                         | Screening::Quarantine(Reason::MalformedSignature)
                             if fields.has_too_many_values() =>
@@ -208,7 +216,7 @@ impl Source {
                 ankusa_limits::log_limited!(info, super::refusals::LOG_INTERVAL, %tenant, %source, status, "answered a handshake");
                 Screening::Respond(Box::new(response))
             }
-            // Also under `accept_flag`: a handshake is not a hook.
+            // A handshake that fails verification is rejected even under `accept_flag`, because it is not a hook.
             Err(Rejection::Invalid(reason)) => Screening::Reject(reason),
             Err(Rejection::Unavailable) => Screening::Unavailable,
         }

@@ -43,7 +43,7 @@ pub struct Source {
     pub(super) name_hash: u32,
     /// What happens to its hooks while fleet dedupe is unavailable.
     pub(crate) on_fleet_down: OnFleetDown,
-    /// Its sinks, by their numbers in the core's home shard.
+    /// Its sinks, by their numbers in the core's *home shard*, the one that takes the core's new hooks.
     pub sinks: Box<[SinkNo]>,
     /// Whether a sink has `forward: [credentials]`.
     pub(super) stores_credentials: bool,
@@ -63,7 +63,8 @@ pub struct Source {
     pub(super) limits: super::limits::SourceLimits,
     pub(super) event_types: RefCell<ankusa_runtime::metrics::KnownTypes>,
     pub(super) marks: OnceCell<super::marks::Marks>,
-    /// Its requests since the last collection.
+    /// This core's counts of its requests since they were last collected for `status`. `None` if there were no
+    /// requests.
     pub(super) traffic: RefCell<Option<super::traffic::Delta>>,
 }
 
@@ -180,7 +181,7 @@ pub struct SourceTable {
     prefix: Box<[u8]>,
     by_path: HashMap<Box<[u8]>, Rc<Source>, foldhash::fast::RandomState>,
     certificates: Rc<Certificates>,
-    /// For managed sources that choose their own certificate URLs.
+    /// The certificate cache of the managed sources that choose their own certificate URLs.
     tenant_certificates: Rc<Certificates>,
     managed: OnceCell<ManagedTable>,
     /// The tokens and passwords of the sources in `all`. Built for the first request to an unknown path.
@@ -217,7 +218,7 @@ impl SourceTable {
                     "sources.{name}.{key}: needs the archive, which runs only after a restart"
                 ));
             }
-            // The same holds for `ordered` and `wal.type`.
+            // Likewise, a reload can add `ordered` while a change of `wal.type` still waits for a restart.
             if let Some((key, why)) = source.routing().and_then(|r| r.conflict_with(config)) {
                 return Err(format!("sources.{name}.{key}: {why}"));
             }
@@ -360,7 +361,7 @@ impl SourceTable {
         found.is_some_and(|(managed, rest)| managed.may_be_incomplete() || managed.is_locked(rest))
     }
 
-    /// The source that a path without one was probably meant for.
+    /// Guesses the names of the source that a request was meant for, when no source has its path.
     pub fn intended(&self, path: &[u8]) -> SourceId {
         let rest = path.strip_prefix(&*self.prefix).unwrap_or_default();
         let names = Vec::from_iter(

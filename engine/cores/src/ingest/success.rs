@@ -24,7 +24,7 @@ pub(super) struct Template {
     parts: Vec<ResponsePart>,
     /// The JSON values that the parts read.
     json_fields: FieldSet,
-    /// In lower case.
+    /// The content type of the response, in lower case. It decides how values are escaped.
     content_type: String,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Received<'a> {
 }
 
 impl Template {
-    /// `None` if the body has no placeholder.
+    /// Prepares the template of a response. Returns `None` if the body has no placeholder.
     pub(super) fn of(response: &SuccessResponse) -> Option<Template> {
         let parts = response.body.as_ref().filter(|parts| parts.len() > 1)?;
         let paths = Vec::from_iter(parts.iter().filter_map(|part| match part {

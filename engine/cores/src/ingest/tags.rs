@@ -9,19 +9,21 @@ use ankusa_wal::format::filter_mark::FilterMark;
 
 use super::element::Element;
 
-/// Only the hooks of a source with `split` or `group_by` have this, and those with a mark.
+/// The optional facts of one hook. Only the hooks of a source with `split` or `group_by` have them, and those for
+/// which another field here is set.
 #[derive(Default)]
 pub(super) struct Tags {
     pub(super) group: GroupKey,
     pub(super) is_decision: bool,
-    /// For a decision, the value of the header `EVENT_SINKS`.
+    /// For a decision, the names of the sinks that get it as an ordinary event. They are stored in the header
+    /// `EVENT_SINKS`.
     pub(super) event_sinks: Box<str>,
     /// For a mismatch, the hook that had its dedupe key.
     pub(super) mismatch_of: Option<ankusa_wal::HookId>,
     pub(super) bare_key: Option<Box<super::pipeline::bare_key::BareClaim>>,
     pub(super) filter_mark: Option<FilterMark>,
     pub(super) element: Option<Element>,
-    /// Set in place of `element` for the invalid lines of a batch.
+    /// Set in place of `element` for the hook that holds the invalid lines of a split request.
     pub(super) rest: Option<Box<Element>>,
 }
 

@@ -31,7 +31,8 @@ pub fn separate_key(key: DedupeKey) -> DedupeKey {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Returns the response, and the ID of the hook if it is stored.
+    /// Passes a test request through the pipeline. Returns the response, and the ID of the hook if it is stored.
+    /// Unless `is_signed` is true, verification is skipped.
     pub async fn test_hook(
         &self,
         config: &Config,
@@ -65,7 +66,8 @@ fn copy_of(
     let (counts, egress) = (live.counts.clone(), source.egress.clone());
     let mut source = SourceConfig::clone(source);
 
-    // A release from quarantine would store the hook without its mark.
+    // Reject instead of quarantining, because a release from quarantine would store the hook without the mark of a
+    // test.
     if source.on_verify_failure == OnVerifyFailure::Quarantine {
         source.on_verify_failure = OnVerifyFailure::Reject;
     }

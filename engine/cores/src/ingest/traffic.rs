@@ -38,7 +38,8 @@ pub struct Counts {
     refused: [u32; Refusal::ALL.len()],
     /// The refused requests that look like a provider's and not like a scanner's, by [`Cause`].
     marked: [u32; Cause::ALL.len()],
-    /// The other requests from outside `allow_from`, if the source expects no mark.
+    /// The stray requests from outside `allow_from`. They are counted only if the source expects no mark, so that
+    /// they may be the provider's.
     strays_outside: u32,
     /// Requests that were put in quarantine, which are neither accepted nor refused.
     pub quarantined: u64,
@@ -83,12 +84,14 @@ impl Counts {
         of_cause.map(|(_, count)| count).sum()
     }
 
-    /// The refusals that have made their own gap, unless the request was kept.
+    /// The number of marked refusals with this cause. Each has already been recorded as a possibly missed event,
+    /// unless `on_intake_down: keep` has stored the request.
     pub fn marked(&self, cause: Cause) -> u64 {
         self.marked[cause as usize].into()
     }
 
-    /// The refusals that count towards a warning. A source with `allow_from` may expect no mark, not even a body.
+    /// The number of refusals with this cause that count towards a warning: the marked ones and, for verification,
+    /// `strays_outside`. A source with `allow_from` may expect no mark, not even a body.
     pub fn plausible(&self, cause: Cause) -> u64 {
         match cause {
             Cause::Verification => self.marked(cause) + u64::from(self.strays_outside),
@@ -163,7 +166,7 @@ pub type ConnectFailures = BTreeMap<IpAddr, Vec<(ConnectFailure, u64)>>;
 #[derive(Debug, Default)]
 pub struct Batch {
     pub sources: Vec<(SourceId, Delta)>,
-    /// By path, with bytes outside printable ASCII escaped.
+    /// The number of requests for each path that no source has. Bytes outside printable ASCII are escaped.
     pub unknown_paths: BTreeMap<String, u64>,
     pub unserved: UnservedCounts,
     pub connect_failures: ConnectFailures,

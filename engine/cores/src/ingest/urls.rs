@@ -103,7 +103,8 @@ impl Url {
     }
 }
 
-/// It is part of stored keys, so its definition never changes.
+/// Returns the first 16 bytes of the SHA-256 of `text`, in hex. The result is part of stored keys, so this
+/// definition must never change.
 fn hash(text: &str) -> String {
     hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16])
 }

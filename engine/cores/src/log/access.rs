@@ -12,7 +12,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Appends a probe record, which every reader skips.
 ///
-/// IMPORTANT: not for a log in a bucket, whose writer takes a foreign object for another node with its ID.
+/// IMPORTANT: do not call this for a log in a bucket. The running node would find an object that it has not
+/// written, and conclude that another node has its ID.
 pub fn try_write(log: &dyn IntakeLog, node: &str) -> Result<(), AskError> {
     let partition = block_on(log.assign_partition(node))?;
     block_on(log.confirmed_head(partition)).map(drop)

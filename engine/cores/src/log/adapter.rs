@@ -57,7 +57,8 @@ impl Adapter {
         }
     }
 
-    /// The log that has the records of another node.
+    /// Returns the adapter that reads the records of another node. Only in a bucket does each node have a log of
+    /// its own.
     pub fn of_node(&self, node: &str) -> Adapter {
         self.bucket()
             .map_or_else(|| self.clone(), |log| Adapter::Bucket(log.of_node(node)))

@@ -9,7 +9,7 @@ use ankusa_commit::dual::{Half, LogObserver};
 use ankusa_intake::Class;
 use ankusa_runtime::metrics::{self, CoreMetrics, IntakeClass, PublishOutcome};
 
-/// Counts publishes, their failures and the completion of carried hooks in these metrics.
+/// Counts in these metrics the publishes, their failures and the reconciled halves.
 pub struct LogMetrics(pub Rc<CoreMetrics>);
 
 impl LogObserver for LogMetrics {

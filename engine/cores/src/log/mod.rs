@@ -95,7 +95,7 @@ impl Intake {
         Some(bucket.and_then(|log| log.error()).unwrap_or(reason))
     }
 
-    /// A readiness of the adapter in words.
+    /// Describes a state of the log's client for a message.
     pub fn readiness_text(&self, readiness: Readiness) -> String {
         match (readiness, self.adapter.bucket()) {
             (Readiness::Unreachable, Some(_)) => "backup.store is unavailable".into(),

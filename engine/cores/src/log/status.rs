@@ -125,7 +125,7 @@ impl Status {
         lock(&self.obstacle).filter(|_| self.phase() != Phase::Serving)
     }
 
-    /// Like [`Status::set_boot_reason`].
+    /// Like [`Status::set_boot_reason`], and also records the kind of the obstacle.
     pub fn set_obstacle(&self, obstacle: Option<Obstacle>, why: Option<String>) -> bool {
         *lock(&self.obstacle) = obstacle;
         let mut now = lock(&self.boot);
@@ -187,8 +187,9 @@ impl Status {
     }
 }
 
-/// The log is `up` only while hooks are admitted. An idle node still becomes ready after an outage,
-/// because the log monitor closes the breaker with a probe record.
+/// Derives the state of the log. It is `up` only while hooks are admitted. After repeated failures the *breaker*
+/// refuses hooks until a publish succeeds. An idle node still becomes ready again, because the log monitor then
+/// publishes a record without a hook.
 fn state(phase: Phase, is_verified: bool, takes_hooks: bool) -> LogState {
     match phase {
         Phase::Refused => LogState::Down,

@@ -11,7 +11,8 @@ use super::adapter::jetstream_settings;
 /// A new topic gives the operator at least this long to replace a lost host.
 const RETENTION_MS_MIN: u64 = 48 * 3_600_000;
 
-/// Completes the Kafka commands in `text`. The tools take TLS settings and a login only from a file.
+/// If `is_secure` is true, adds `--command-config` to the Kafka commands in `text`. The tools take TLS settings and
+/// a login only from a file.
 pub fn with_command_config(text: &str, is_secure: bool) -> String {
     match is_secure {
         true => text.replace(

@@ -10,7 +10,8 @@ use std::ops::Range;
 use ankusa_wal::Seq;
 
 const RUNS_MAX: usize = 1 << 14;
-/// A run expires with its oldest hook, so it must not grow for ever.
+/// The most seqs in one run. A run is no longer trusted once its oldest hook has expired from the archive, so it
+/// must not grow for ever.
 const RUN_SEQS_MAX: u64 = 1 << 14;
 
 /// Consecutive seqs whose hooks were all sent to the archive.

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The dedupe files of all shards of a node.
 pub(crate) struct DedupeFiles {
     rows: Arc<Budget>,
-    /// By shard: when the last row of its oldest file expires.
+    /// For each shard, when the last row of its oldest file expires. `None` if it has no such file.
     oldest: Mutex<BTreeMap<u16, Option<u64>>>,
 }
 

@@ -1,6 +1,6 @@
 //! Reports how long keys are really kept: the TTL, or less once `dedupe.max_keys` forces evictions.
 //!
-//! Runs on a shard core, once per sweep.
+//! Runs on a shard core, in the periodic task that updates its gauges.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -47,7 +47,8 @@ impl WindowMonitor {
     }
 }
 
-/// Every key younger than the newest evicted one is still in the table.
+/// Returns for how many seconds keys are really kept: the age of `evicted`, the newest evicted key's hook, and at
+/// most the TTL. Every younger key is still in the table.
 pub fn window_s(evicted: Option<HookId>, ttl_s: u64, now_ms: u64) -> u64 {
     evicted.map_or(ttl_s, |id| age_s(id, now_ms).min(ttl_s))
 }

@@ -16,7 +16,7 @@ use crate::ingest::arrivals::Arrivals;
 use crate::ingest::routes::{RouteLog, SkippedHook};
 
 impl<D: Disk> Shard<D> {
-    /// The log of the pipeline that commits to this shard.
+    /// Returns the callbacks through which the pipeline records the sinks that a filter has skipped.
     pub fn route_log(&self, metrics: Rc<CoreMetrics>) -> RouteLog {
         let dispatch = self.dispatch.clone();
         let skipped = Box::new(move |hook: SkippedHook<'_>| {
@@ -40,7 +40,8 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Where that pipeline reports its requests. `None` if the history is not kept on disk.
+    /// Returns the callback through which the pipeline records arriving requests. `None` if the history is not kept
+    /// on disk.
     pub fn arrivals(&self) -> Option<Arrivals> {
         self.dispatch.history().borrow().feed.as_ref()?;
         let dispatch = self.dispatch.clone();

@@ -66,7 +66,7 @@ impl HomeKeeper {
         node_state(&self.facts())
     }
 
-    /// Records the data that a shard gives up. Blocks, so it is only for offline commands.
+    /// Records the damaged data that a repair discards from a shard. Blocks, so it is only for offline commands.
     pub fn note_gave_up(&self, gave_up: GaveUp) -> Result<(), HomeError> {
         self.write(|home| home.change(|facts| facts.note_gave_up(gave_up)))
     }
@@ -86,7 +86,8 @@ impl HomeKeeper {
         })
     }
 
-    /// Stores the values of `stamp` in the metadata. Writes nothing if they are unchanged.
+    /// Stores the values that are set in `stamp`, such as the identity of the intake log, in the metadata. Writes
+    /// nothing if they are unchanged.
     ///
     /// # Cancel safety
     /// Dropping the future stops the wait, but not the write.
@@ -108,7 +109,8 @@ impl HomeKeeper {
         self.work(move |home| home.grow(shards)).await
     }
 
-    /// The step that records the current store format before a shard writes keyed rows.
+    /// Returns the callback that raises the store's recorded format to the current one. A shard calls it before it
+    /// writes table rows.
     pub fn format_upgrade(&self) -> Upgrade {
         let keeper = self.clone();
         Box::new(move || Box::pin(keeper.clone().upgrade_format()))

@@ -89,8 +89,8 @@ impl<D: Disk> Drop for Shard<D> {
     }
 }
 
-/// The settings of a shard's store. The limits on hooks and dedupe keys are divided by `homes`.
-/// Pass 1 for a shard that uses [`Shard::share_limits`].
+/// Returns the settings of a shard's store. The node's limits on hooks and dedupe keys are divided by `homes`, the
+/// number of shards that take new hooks. Pass 1 for a shard that uses [`Shard::share_limits`].
 pub fn store_config(
     config: &Config,
     facts: &StoreFacts,
@@ -115,7 +115,9 @@ pub fn store_config(
         stall_ms: wal.stall_ms,
         relocate_below_percent: wal.relocate_below_percent,
         dedupe_keys_max: (config.dedupe.max_keys / homes).max(1),
-        // The more shards, the longer each waits for its next group, which makes the empty frame unnecessary.
+        // An idle shard writes an empty frame to record that its last groups are durable, unless a new group does
+        // so first. With more shards, each waits longer for its next group, so the idle time grows with their
+        // number.
         idle_claim_ms: (25 * shards).clamp(100, 1000),
         ..StoreConfig::default()
     }

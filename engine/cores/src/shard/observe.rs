@@ -41,10 +41,10 @@ const VERIFY_FAILED_EVERY: Duration = Duration::from_secs(60);
 /// Interval at which a core logs the missing dedupe keys of one source.
 const KEY_MISSING_EVERY: Duration = Duration::from_secs(300);
 
-/// The log rate limits for a source's failed verifications, by reason. The last is for `allow_from`.
+/// The log rate limits for a source's failed verifications, one for each `Reason`.
 type VerifySites = [Site; Reason::ALL.len()];
 
-/// By source name, shared by all cores. Locked only at startup and on reload.
+/// The log rate limits of each source, by its name. All cores share them. Locked only at startup and on reload.
 static VERIFY_SITES: Mutex<BTreeMap<String, Arc<VerifySites>>> = Mutex::new(BTreeMap::new());
 
 /// The metric label and log rate limits of one source.
@@ -111,8 +111,8 @@ impl CoreObserver {
         self.managed.borrow_mut().clear();
     }
 
-    /// Like [`CoreObserver::set_sources`], but each step of the result frees one old entry. There can be
-    /// tens of thousands.
+    /// Like [`CoreObserver::set_sources`], but returns an iterator that frees one old entry in each step. There can
+    /// be tens of thousands, so the caller can yield in between.
     pub fn replace_sources(&self, config: &Config) -> impl Iterator<Item = ()> + use<> {
         let (sources, managed) = (self.sources.take(), self.managed.take());
         self.set_sources(config);
@@ -142,7 +142,7 @@ impl CoreObserver {
             })
     }
 
-    /// Records the outcome of a group and how long its write and sync took.
+    /// Records the outcome of a group commit, and how long its write and sync took.
     pub(crate) fn group_settled(&self, outcome: GroupOutcome, micros: u64, now_us: u64) {
         self.metrics.observe(Metric::WalSyncDuration, micros);
         if outcome == GroupOutcome::Fenced {

@@ -102,7 +102,8 @@ impl<D: Disk> Shard<D> {
             }
             host.sleep(POLL_INTERVAL).await;
         }
-        // Afterwards the names are durable, and the hooks of finished requests are stored or pending.
+        // After this flush the names are durable, and the hooks of finished requests are stored or still wait for
+        // one of their two copies.
         if !self.commit.flush(WAIT_TIMEOUT).await {
             return;
         }

@@ -1,4 +1,4 @@
-//! The buckets of client addresses, in a lock-free table of fixed size.
+//! The token buckets that limit the rate of each client address, in a lock-free table of fixed size.
 //!
 //! An address hashes to a set of entries. A new address replaces the entry whose bucket is closest
 //! to full, so a flood of new addresses does not make the node forget the busiest clients.
@@ -12,7 +12,7 @@ use ankusa_net::server::client_network;
 
 use super::bucket::{Bucket, Rates};
 
-/// 131,072 entries of 24 bytes: 3 MiB.
+/// The number of sets. Together they have 131,072 entries of 24 bytes, which is 3 MiB.
 const SETS: usize = 1 << 14;
 const ENTRIES_PER_SET: usize = 8;
 

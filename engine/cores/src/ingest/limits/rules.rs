@@ -41,7 +41,8 @@ struct Rules {
     config: RateLimitsConfig,
     overrides: BTreeMap<String, RateLimit>,
     addresses: Option<Arc<Addresses>>,
-    /// By `tenant/source`, by `tenant`, and under the empty name for the node.
+    /// The shared buckets: a source's under `tenant/source`, a tenant's under `tenant`, and the node's under the
+    /// empty name.
     buckets: HashMap<String, Arc<(Rates, Bucket)>>,
 }
 
@@ -58,7 +59,8 @@ impl Rules {
         found.unwrap_or((RateLimit::default(), "none"))
     }
 
-    /// A bucket keeps its level as long as its rates do not change.
+    /// Returns the bucket with this name. It keeps its level as long as its rates do not change, and is otherwise
+    /// replaced with a full one.
     fn bucket(&mut self, name: String, rates: Rates, now_ns: u64) -> Arc<(Rates, Bucket)> {
         if let Some(same) = self.buckets.get(&name).filter(|known| known.0 == rates) {
             return Arc::clone(same);

@@ -1,11 +1,16 @@
 //! Deduplicates and commits one hook: a verified request, or a hook from quarantine.
 //!
-//! [`Ingest::prepare`] finds the dedupe key. [`Ingest::submit`] claims it and queues the hook, and
-//! [`Ingest::await_commit`] waits for the result. A batch takes the same steps for many elements at a time.
+//! [`Ingest::prepare`] finds the dedupe key. [`Ingest::submit`] *claims* it, which reserves it during the commit,
+//! and queues the hook. [`Ingest::await_commit`] waits for the result. A *batch*, a request that `split` divides
+//! into *elements*, takes the same steps for many elements at a time.
 //!
-//! Invariant: every claim that is granted here ends exactly once, by being promoted or freed. Until the hook is queued,
-//! this file must free the claim on each failure. After that, the [`IngestItem`] is responsible for it, even if the
-//! request's task is dropped. A claim that stayed pending would make every retry of the event wait and get 503.
+//! Invariant: every claim that is granted here ends exactly once. It is either *promoted*, so that later requests
+//! with the key are duplicates, or freed. Until the hook is queued, this file must free the claim on each failure.
+//! After that, the [`IngestItem`] is responsible for it, even if the request's task is dropped. A claim that stayed
+//! pending would make every retry of the event wait and get 503.
+//!
+//! A hook is *carried* if one of its two copies, in the WAL and in the intake log, has failed and the node keeps
+//! trying to make it. A *mismatch* is a request that has the dedupe key of another hook, but another body or URL.
 //!
 //! A test hook from the admin API has its own copy of the source, in which `test` is set. A tenant's *quota* limits its
 //! backlog of undelivered hooks. `routing::Decision` is the result of the source's filters, and is unrelated to a
@@ -44,8 +49,8 @@ pub(in crate::ingest) struct NewHook {
     pub(in crate::ingest) request: Request,
     pub(in crate::ingest) source: Rc<Source>,
     pub(in crate::ingest) id: HookId,
-    /// Releasing a hook from quarantine can be interrupted and repeated. Such a hook, and each of its elements, must
-    /// therefore get the same ID each time.
+    /// Whether the hook is being released from quarantine. A release can be interrupted and repeated, so such a
+    /// hook, and each of its elements, must get the same ID each time.
     pub(in crate::ingest) is_from_quarantine: bool,
     pub(in crate::ingest) received_at_ms: u64,
     pub(in crate::ingest) verification: Verification,
@@ -58,7 +63,7 @@ pub(in crate::ingest) struct NewHook {
 }
 
 impl NewHook {
-    /// Takes a request from a provider.
+    /// Makes a hook of a provider's request, and moves the content out of `request`.
     #[inline]
     pub(super) fn received(
         request: &mut Request,
@@ -122,8 +127,9 @@ impl NewHook {
         ([&self.source.tenant, &self.source.name], claim)
     }
 
-    /// The hook that has the key, if this one may be a mismatch of it. While that hook is carried, a sender that retries
-    /// can be refused instead.
+    /// Given why the claim has failed, returns the hook that has the key, so that this one can be checked for being
+    /// a mismatch of it. A carried holder is returned only if this hook is kept in an outage. Otherwise the request
+    /// is refused, and its sender retries.
     pub(super) fn holder_to_compare(&self, why: NotStored) -> Option<HookId> {
         match why {
             NotStored::Duplicate(holder) => Some(holder),
@@ -364,7 +370,7 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// The time by which dedupe keys expire.
+    /// The current time in seconds, on the clock by which dedupe keys expire.
     pub(super) fn now_s(&self) -> u32 {
         (self.host.steady_ms() / 1000) as u32
     }
@@ -383,8 +389,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// Makes a claim in Redis that this node has granted. `None` without fleet dedupe. The claim is freed unless the
-    /// future completes with it.
+    /// Repeats in Redis a claim that this node has granted. Returns `None` without fleet dedupe. The claim is freed
+    /// unless the future completes with it.
     #[inline]
     pub(super) fn claim_in_fleet<'a>(
         &'a self,
@@ -416,7 +422,8 @@ impl<D: Disk> Ingest<D> {
         NotStored::Duplicate(original)
     }
 
-    /// `retry.on_duplicate`: replays the dead letters of `original`, whose event the provider has sent again.
+    /// Replays the dead letters of `original`, whose event the provider has sent again, if the source has
+    /// `retry.on_duplicate`.
     pub(super) fn revive(&self, hook: &NewHook, original: HookId) {
         if hook.source.endpoint.config.retries_on_duplicate
             && let Some(retry) = &self.services.on_duplicate

@@ -70,7 +70,9 @@ impl<D: Disk> Ingest<D> {
 
     pub(super) async fn enqueue_element(&self, item: &Rc<IngestItem>, batch: &Admission) -> Queued {
         let since_us = self.host.mono_us();
-        // A mismatch has been checked against its own limits, and says nothing about the others.
+        // The first element decides for the whole batch, unless it is a *mismatch*, which has the dedupe key of
+        // another hook but another body or URL. That has been checked against its own limits, and says nothing
+        // about the others.
         let Some(decided) = (batch.result.get()).or(item.is_mismatch().then_some(Ok(()))) else {
             let wal = self.commit.wal();
             let has_room = wal.is_none_or(|wal| wal.has_room(batch.size.count));
@@ -104,9 +106,9 @@ impl<D: Disk> Ingest<D> {
         Ok(self.hold_until_stored(reservation))
     }
 
-    /// Mismatches and unwanted hooks are dead letters from the start. They stay until an operator acts, and a sender may
-    /// never stop adding them. They may therefore use only half of the store and of their tenant's `quota`. Without a WAL,
-    /// none can be kept.
+    /// Whether the node can keep `hook` as a dead letter. Mismatches, and hooks that no sink wants, are dead
+    /// letters from the start. They stay until an operator acts, and a sender may never stop adding them. They may
+    /// therefore use only half of the store and of their tenant's `quota`. Without a WAL, none can be kept.
     fn has_room_for_dead_letter(
         &self,
         hook: &NewHook,
@@ -121,7 +123,8 @@ impl<D: Disk> Ingest<D> {
             && backlog.is_none_or(|backlog| backlog.budget().stays_half_empty(size))
     }
 
-    /// Mismatches are not part of their tenant's backlog, so that they never make it refuse a hook.
+    /// Whether the node can keep `hook` as a mismatch. Mismatches are counted apart from their tenant's backlog, so
+    /// that they never make the tenant refuse a hook.
     pub(super) fn has_room_for_mismatch(&self, hook: &NewHook) -> bool {
         self.has_room_for_dead_letter(hook, Limiter::mismatches)
     }

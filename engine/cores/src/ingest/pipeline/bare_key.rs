@@ -1,8 +1,9 @@
 //! Keeps a signed request from being repeated with another query.
 //!
-//! The key of a request with a query includes that query, and so does the idempotency key that its consumers get. Most
-//! signatures do not cover the query. Such a request therefore also claims the *bare key*, which it would have without a
-//! query. If another request has the bare key and this one's own key is free, this one is a mismatch.
+//! The dedupe key of a request with a query includes that query, and so does the idempotency key that its consumers
+//! get. Most signatures do not cover the query. Such a request therefore also *claims*, or reserves, the *bare
+//! key*, which it would have without a query. If another request has the bare key and this one's own key is free,
+//! this one is a *mismatch*, which is kept as a dead letter and not delivered.
 //!
 //! The bare key is stored with an [alias](element_id::alias) of the hook's ID. A request without a query can thus tell a
 //! copy for another URL from its own earlier attempt, with its usual single claim.
@@ -31,12 +32,12 @@ pub(in crate::ingest) struct BareClaim {
     claims: Rc<dyn ClaimStore>,
     claim: Cell<Option<Claim>>,
     ttl_s: u32,
-    /// Writes the key to the WAL, for the hook with this seq.
+    /// Writes the key to the WAL, given the hook's sequence number in its shard.
     store: Box<dyn Fn(Seq)>,
 }
 
 impl BareClaim {
-    /// Call it when the hook has been committed.
+    /// Keeps the bare key for its time to live, and writes it to the WAL. Call it when the hook has been committed.
     pub(in crate::ingest) fn keep(&self, seq: Seq, now_s: u32) {
         if let Some(claim) = self.claim.take() {
             (self.claims).promote(claim, now_s.saturating_add(self.ttl_s), now_s);
@@ -57,7 +58,8 @@ impl Drop for BareClaim {
 #[derive(Clone, Copy)]
 pub(super) enum IfBusy {
     Wait,
-    /// For a batch that holds other keys, for which that request may be waiting.
+    /// Fail without waiting. A split request uses this while it holds other keys, because the other request may be
+    /// waiting for one of those.
     Refuse,
 }
 
@@ -73,7 +75,7 @@ impl<D: Disk> Ingest<D> {
         let UrlCheck::BareKey(key) = &dedupe.url else {
             return Ok(None);
         };
-        // The query of such a request is its content.
+        // For a request without a body, such as a GET, the query is the event itself, so it needs no bare key.
         if hook.source.endpoint.query_as_body(&hook.request).is_some() {
             return Ok(None);
         }
@@ -91,7 +93,8 @@ impl<D: Disk> Ingest<D> {
         let lookup = self.minter.mint(self.host.wall_ms(), self.host.random());
         match self.claim_as(hook, dedupe, lookup, if_busy).await {
             Ok(unused) => self.claims.release(unused),
-            // The hook's own claim finds the same holder.
+            // The hook's own key is taken too, so this is no new query. The caller's claim of that key finds the
+            // same holder.
             Err(NotStored::Duplicate(_) | NotStored::Carried(_)) => return Ok(None),
             Err(why) => return Err(why),
         }

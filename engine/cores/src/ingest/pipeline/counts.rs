@@ -21,9 +21,8 @@ pub const REFUSED: u8 = tally::CALLER + 2;
 /// A bit for each minute of the hour in which a verified request was refused. The node does not write this counter. A
 /// store can still have values that release 0.7.0 wrote, and the report shows those minutes as gaps.
 pub const REFUSAL_MINUTES: u8 = tally::CALLER + 7;
-/// `REFUSED_STRAY` counts the refused requests that were *stray*: they had nothing that their source expects in a hook,
-/// so no signature or credential, no dedupe key and no event type. `REFUSED_KEPT` counts those that
-/// `on_intake_down: keep` has stored nevertheless.
+/// The refused requests that were *stray*: they had nothing that their source expects in a hook, so no signature or
+/// credential, no dedupe key and no event type.
 pub const REFUSED_STRAY: u8 = tally::CALLER + 8;
 /// The refused requests that `on_intake_down: keep` has stored nevertheless.
 pub const REFUSED_KEPT: u8 = tally::CALLER + 9;
@@ -38,7 +37,7 @@ pub const MINUTE_MS: u64 = 60_000;
 pub enum Sender {
     /// The request has passed verification, and was refused for another reason.
     Verified = tally::CALLER + 4,
-    /// The provider or a stranger.
+    /// The request has not passed verification, and may be from the provider or from a stranger.
     Unverified = tally::CALLER + 5,
     /// The request lacks the signature that the provider always sends.
     Unsigned = tally::CALLER + 6,

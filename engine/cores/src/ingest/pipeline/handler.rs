@@ -136,8 +136,8 @@ impl<D: Disk> Handler for Ingest<D> {
         }
     }
 
-    /// The server has closed a request or connection to make room for others, or a TLS handshake or a PROXY protocol
-    /// header has failed.
+    /// Records that the server has closed a request or connection to make room for others, or that a TLS handshake
+    /// or a PROXY protocol header has failed.
     fn unserved(&self, cause: Unserved, client: IpAddr, is_client_verified: bool) {
         self.record_unserved(cause, client, is_client_verified);
     }

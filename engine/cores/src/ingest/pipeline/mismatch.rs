@@ -1,4 +1,5 @@
-//! Keeps a *mismatch*: a request that has the dedupe key of another hook, but another body or URL.
+//! Keeps a *mismatch*: a request that has the dedupe key of another hook, but another body or URL. To *claim* a key
+//! is to reserve it during the commit.
 //!
 //! The node cannot tell a different event from a retry with a counter, or from a forged body under a captured
 //! signature. It therefore neither discards nor delivers the request. It commits it with a mark, for which the store
@@ -46,7 +47,8 @@ impl NewHook {
             && memchr::memmem::find(&self.request.body, TEST_FIELD.as_bytes()).is_some()
     }
 
-    /// Whether a request with this body and a known key is kept.
+    /// Whether this hook becomes a mismatch if another hook has its key and a different body. Otherwise it is a
+    /// duplicate.
     pub(super) fn compares_bodies(&self) -> bool {
         !self.source.endpoint.config.ignores_mismatch
             && !self.is_generated_test()
@@ -73,7 +75,8 @@ impl<D: Disk> Ingest<D> {
         earlier: Option<Mismatch>,
     ) -> Option<Mismatch> {
         let difference = match earlier.map(|earlier| earlier.difference) {
-            // The event has come with a query, and this request has none.
+            // An *alias* in place of the holder's ID shows that the event has come with a query, and this request
+            // has none.
             None if element_id::is_alias(holder)
                 && hook.source.endpoint.config.urls != UrlRule::Merge =>
             {
@@ -82,7 +85,7 @@ impl<D: Disk> Ingest<D> {
             None if bodies_differ(&hook.source, holder, hook.id) && hook.compares_bodies() => {
                 Difference::Body
             }
-            // A body that was kept before can still arrive for another URL.
+            // The key is already that of a mismatch with this body, but that body can still arrive for another URL.
             None | Some(Difference::Body) if self.has_other_url(hook, dedupe, holder) => {
                 Difference::Url
             }
@@ -157,7 +160,8 @@ impl<D: Disk> Ingest<D> {
         Ok(())
     }
 
-    /// Replaces `dedupe` with the key of a mismatch. The request may be a resend, so it also revives the first hook.
+    /// Replaces `dedupe` with the key of a mismatch. The request may be a resend, so under `retry.on_duplicate`
+    /// this also replays the dead letters of the first hook.
     pub(super) async fn rekey(&self, hook: &NewHook, dedupe: &mut Dedupe, mismatch: Mismatch) {
         self.revive(hook, mismatch.original);
         let key = self

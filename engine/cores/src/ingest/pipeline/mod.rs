@@ -151,11 +151,12 @@ pub struct Services<D: Disk> {
     pub arrivals: Option<Arrivals>,
     /// The periods in which this core may have missed events.
     pub gaps: CoreGaps,
-    /// This core's budget for decompressed batches.
+    /// This core's memory budget for decompressed batches.
     pub batch_memory: ankusa_routing::BatchMemory,
     /// The deadline of a request. It limits the wait for `batch_memory`, and the time for splitting a large batch.
     pub request_deadline: std::time::Duration,
-    /// `None` without a WAL. A large batch then stays whole.
+    /// The node's limits on batches with very many elements. `None` without a WAL, and such a batch is then not
+    /// split.
     pub batch_room: Option<batch::Room>,
     /// A checksum of the URL of each recent hook with a dedupe key.
     pub recent_urls: std::sync::Arc<ankusa_runtime::RecentHooks>,

@@ -1,7 +1,9 @@
-//! Decides all that a hook needs before its claim: the headers that are stored, its sinks, and its dedupe key.
+//! Decides what a hook needs before its dedupe key is *claimed*, or reserved: the headers that are stored, its
+//! sinks, and that key.
 //!
-//! The key depends on how the hook has come: from a provider, as an element, from quarantine, or as a test. That is
-//! resolved here, once, so that the later steps only claim and queue. Runs on the request's core.
+//! The key depends on how the hook has come: from a provider, as an *element* of a request that `split` has
+//! divided, from quarantine, or as a test. That is resolved here, once, so that the later steps only claim and
+//! queue. Runs on the request's core.
 
 use ankusa_commit::claims::{KeyHash, dedupe_hash};
 use ankusa_routing::Decision;
@@ -20,7 +22,7 @@ use crate::ingest::urls::{self, Url, UrlCheck};
 
 const QUARANTINE_KEY_TTL_S: u32 = 72 * 3600;
 
-/// A hook's part that depends on its source's settings.
+/// What the source's settings have decided about a hook.
 pub(super) struct Prepared {
     /// The headers that are stored with the hook.
     pub(super) kept: HeaderSet,
@@ -49,8 +51,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// A sink that signs in the provider's format computes the same signature that was just verified. This notes that
-    /// the stored signature is right for this body and key, so that the delivery need not hash the body again.
+    /// Records that the hook's stored signature is right for its body and the source's key. A sink that signs in
+    /// the provider's format would compute the same signature, so its delivery need not hash the body again.
     fn note_signature(&self, hook: &NewHook) {
         if let Some(key) = &hook.source.signature_key
             && let Some(keys) = self.services.hashed_keys.as_ref()

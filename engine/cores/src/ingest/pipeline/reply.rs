@@ -94,7 +94,8 @@ impl Drop for PendingReply {
 }
 
 impl Source {
-    /// The first rule. `None` for a test hook of the admin API, whose caller may not be allowed to read responses.
+    /// The source's first rule for returning a sink's response, if it has one. Also `None` for a test hook of the
+    /// admin API, whose caller may not be allowed to read responses.
     pub(in crate::ingest) fn reply_rule(&self) -> Option<&Arc<ReplyRule>> {
         let rule = self.endpoint.config.replies.first();
         rule.filter(|_| self.test.is_none())
@@ -111,8 +112,8 @@ impl Source {
 }
 
 impl NewHook {
-    /// Notes which sinks get a decision as an event, so that no later change of the settings makes it theirs. `filtered`
-    /// is the result of the source's filters.
+    /// For a decision, records the other sinks, which get it as an ordinary event. A later change of the settings
+    /// then cannot make one of them the deciding sink. `filtered` is the result of the source's filters.
     pub(super) fn note_event_sinks(&mut self, filtered: Option<&Decision>) {
         let skipped = filtered.map(Decision::skipped).unwrap_or_default();
         let rule = self.source.reply_rule_for(skipped);
@@ -192,7 +193,8 @@ impl<D: Disk> Ingest<D> {
             let sink = source.sinks.get(rule.sink_index).copied();
             sink.filter(|_| !skipped.contains(rule.sink_index))
         };
-        // With `events: [user.create]`, the operator has not asked the handler to decide logins.
+        // If the sink's filter leaves the request out, the node's own response stands. For example, with `events:
+        // [user.create]` the operator has not asked the handler to decide logins.
         let is_left_out =
             rule.is_some_and(|rule| rule.yields_to_filter && wanted_by(rule).is_none());
         let replier = self.services.replier.as_ref();

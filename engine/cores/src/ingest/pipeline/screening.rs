@@ -205,7 +205,8 @@ impl<D: Disk> Ingest<D> {
         if_stored(answer, hook.was_kept)
     }
 
-    /// A body without a `Content-Length` could not be charged to its client's address before it was read.
+    /// Charges a body without a `Content-Length` to the rate limit of its client's address. Its size was not known
+    /// before it was read.
     fn charge_chunked_body(&self, request: &Request, source: &Source) -> Result<(), Limited> {
         if request.head().content_length().is_some() {
             return Ok(());

@@ -18,9 +18,9 @@ const COPY: &[u8] = b"copy";
 const STRAY: &[u8] = b"stray";
 const DECISION: &[u8] = b"decision";
 
-/// A row of the index. Its value is the time of receipt (8), the body size (8), and the text
-/// `tenant/source/reason`, followed by `/copy` if the hook was rescued from another node, by `/stray` if it has
-/// no mark of its source, and by `/decision` if it is a decision, which gets no 2xx.
+/// A row of the index. Its value is the time of receipt and the body size, in 8 bytes each, and then the text
+/// `tenant/source/reason`. That is followed by `/copy`, `/stray` and `/decision` if the fields `is_copy`,
+/// `is_stray` and `is_decision` are set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry<'a> {
     /// The hook's ID, which is the key of the row. A release keeps it.
@@ -35,7 +35,7 @@ pub struct Entry<'a> {
     pub source: &'a [u8],
     /// The word for the reason why verification failed.
     pub reason: &'a [u8],
-    /// The hook was rescued from another node.
+    /// The hook was copied from another node, after that node was lost.
     pub is_copy: bool,
     /// The request has nothing that its source expects in a hook, so it is probably not from the provider.
     pub is_stray: bool,
@@ -103,7 +103,7 @@ impl Headers for WithRawHead<'_> {
     }
 }
 
-/// The envelope to store for a request. Its seq is assigned when it is written.
+/// Encodes the envelope to store for a request. Its sequence number is assigned when it is written.
 pub(super) fn to_envelope(request: &Request, source: &Source, entry: &Entry<'_>) -> Vec<u8> {
     let head = request.head();
     let draft = HookDraft {

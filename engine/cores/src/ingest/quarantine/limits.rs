@@ -51,7 +51,8 @@ pub struct QuarantineLimits {
     hooks: AtomicU64,
     bytes: AtomicU64,
     tenants: Mutex<HashMap<String, Usage>>,
-    /// By `tenant/source`. A core locks it once per source and then keeps the bucket.
+    /// The rate limit of each source, by `tenant/source`. A core locks the map once per source and then keeps the
+    /// bucket.
     buckets: Mutex<HashMap<Vec<u8>, Arc<TokenBucket>>>,
 }
 
@@ -111,7 +112,7 @@ impl QuarantineLimits {
         })
     }
 
-    /// Replaces a part of the tenants' totals.
+    /// Subtracts `old` from the usage of each tenant, and adds `new`.
     pub(super) fn replace_sources(&self, old: &UsageBySource, new: &UsageBySource) {
         let mut tenants = lock(&self.tenants);
         for (SourceId { tenant, .. }, usage) in new {
@@ -127,7 +128,7 @@ impl QuarantineLimits {
         }
     }
 
-    /// Replaces the share of one core in the totals.
+    /// Replaces one core's previous report, `old`, with `new` in the node's totals.
     pub(super) fn replace(&self, old: Usage, new: Usage) {
         self.hooks
             .fetch_add(new.hooks.wrapping_sub(old.hooks), Relaxed);

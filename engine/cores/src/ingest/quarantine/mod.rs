@@ -39,10 +39,11 @@ use super::Source;
 
 /// While this much waits to be written on a core, further requests get 503 `overload`.
 const QUEUE_BYTES_MAX: u64 = 16 << 20;
-/// The size of a group, unless a single hook is larger.
+/// The size limit of a *group*, the queued requests that are written together. A single larger request is written
+/// alone.
 const GROUP_BYTES: usize = 256 << 10;
 
-/// Receives the seq at which a request is durable.
+/// Receives the sequence number at which a request is durable in the shard, or the reason why it is not.
 type Reply = Answering<Result<Seq, Outcome>>;
 
 struct Queued {
@@ -56,7 +57,7 @@ pub struct Quarantine<D: Disk> {
     host: Rc<dyn Host>,
     /// The home shard, which takes new and released hooks.
     commit: Commit<D>,
-    /// Its part of the intake log, in `dual` mode.
+    /// The home shard's connection to the intake log. Set only in `dual` mode.
     log: Option<Rc<ShardLog>>,
     /// All shards of the core.
     stores: Vec<Store<D>>,
@@ -143,7 +144,8 @@ impl<D: Disk> Quarantine<D> {
         self.by_source.borrow().clone()
     }
 
-    /// Takes the result of a scan of this core's shards.
+    /// Replaces the usage by source with `stored`, the result of a scan of this core's shards, plus the requests
+    /// that are still queued.
     pub fn set_by_source(&self, mut stored: UsageBySource) {
         for hook in self.queue.borrow().iter() {
             let usage = Usage {
@@ -220,7 +222,8 @@ impl<D: Disk> Quarantine<D> {
         true
     }
 
-    /// Must not run while a group of this queue is in flight.
+    /// Recomputes this core's usage from its shards and its queue, and updates the node's totals. It must not run
+    /// while a group is being written, because that group is no longer in the queue.
     fn recount(&self) {
         let mut usage = Usage {
             hooks: self.queue.borrow().len() as u64,
@@ -285,7 +288,8 @@ impl<D: Disk> Quarantine<D> {
         committed.or(timeout).await
     }
 
-    /// Makes the second copy of a request that is durable at `seq`.
+    /// Publishes an encrypted copy of a request that is durable at `seq` to the intake log. Returns `Quarantined`
+    /// when the log has confirmed it.
     async fn publish(
         &self,
         log: &ShardLog,

@@ -121,7 +121,8 @@ impl<D: Disk> Ingest<D> {
             is_wanted
         };
         let (outcome, _) = match source.split() {
-            // The caller deletes the batch after its last element.
+            // A request that is split stays in quarantine here. The caller deletes it after its last element is
+            // stored.
             Some(rule) => self.accept_batch(&mut hook, rule, &mut is_wanted).await,
             None => self.accept(&mut hook).await,
         };

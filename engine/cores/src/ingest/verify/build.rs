@@ -61,8 +61,8 @@ pub enum BuildError {
 }
 
 impl Verifier {
-    /// Builds the verifier of a validated section. That of [`VerifyConfig::Custom`] refuses every
-    /// request: use [`crate::ingest::Source::screen`], which has the entire request.
+    /// Builds the verifier of a validated section. The verifier of [`VerifyConfig::Custom`] refuses every request,
+    /// because such a scheme needs the entire request; use [`crate::ingest::Source::screen`] for it.
     pub fn build(config: &VerifyConfig) -> Result<Verifier, BuildError> {
         let (scheme, kind) = match config {
             VerifyConfig::None => ("none", Kind::Open),

@@ -1,6 +1,7 @@
 //! The verifier of one source, and the verification of one request.
 //!
-//! Pure; runs on the request's core. Keys are prepared once, when the source is built.
+//! Pure; runs on the request's core. Keys are prepared once, when the source is built. A *plan* says where a
+//! scheme's signature is and what it covers. The *candidates* are the signatures that a request offers.
 //!
 //! The signature header is checked first, then the timestamp, then the hash. A request with an unreadable
 //! signature or a timestamp outside the tolerance therefore causes no hashing of its body.
@@ -33,7 +34,8 @@ pub(super) enum Kind {
     Open,
     /// Refuse everything: the secret is not usable, or the scheme needs the entire request.
     Refusing,
-    /// As `Refusing`. The token, which `jwt` verifies, is in this header.
+    /// Refuse everything, like `Refusing`, because the module `jwt` verifies these requests. The token is in this
+    /// header.
     Jwt {
         header: Box<str>,
     },
@@ -59,7 +61,8 @@ pub(super) enum Keys {
 
 pub(super) struct HmacKeys {
     pub(super) keys: Vec<hmac::Key>,
-    /// The same keys for a batch. Empty unless the hash function is SHA-256.
+    /// The secrets of `keys`, for the core's `Hasher`, which hashes the bodies of several requests together. Empty
+    /// unless the hash function is SHA-256.
     pub(super) batch_secrets: Vec<Secret>,
 }
 
@@ -205,7 +208,8 @@ pub(crate) struct ShortCheck<'a> {
 }
 
 impl ShortCheck<'_> {
-    /// Like [`ShortCheck::finish`], in the core's batch if that is faster.
+    /// Computes and compares the signatures like [`ShortCheck::finish`]. If that is faster, `hasher` hashes the
+    /// body together with those of other requests.
     pub(crate) async fn finish_with(
         &self,
         hasher: Option<&Rc<Hasher>>,

@@ -58,7 +58,8 @@ pub(in crate::ingest) async fn verify(
         element,
         now_s,
         host,
-        // The elements of a request would wait for one batch each.
+        // The hasher gathers the work of several requests. The elements of one `for_each` array come one after
+        // another, so each would wait for it separately.
         hasher: hasher.filter(|_| config.for_each.is_none()),
     };
     let Some(path) = &config.for_each else {
@@ -279,7 +280,8 @@ impl<'a> Scope<'a> {
         Ok(message)
     }
 
-    /// The value of `{headers:LIST}`.
+    /// Returns the value of the placeholder `{headers:LIST}`: the headers that the header `list` names, as
+    /// `name:value` pairs joined with `;`.
     fn listed(&self, scheme: &Scheme, list: &str) -> Result<Vec<u8>, Reason> {
         let list = self.require(&Field::Header(list.into()))?;
         if list.len() > SIGNATURE_FIELD_BYTES_MAX {

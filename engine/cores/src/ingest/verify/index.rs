@@ -14,7 +14,7 @@ use super::check::{credentials, sha256};
 use super::encoding::decode_base64;
 use crate::ingest::fields::{parameter, replace};
 
-/// Where a head has a credential.
+/// Where a request has a credential, in its headers or its query.
 #[derive(PartialEq)]
 enum Place {
     Header { name: String, scheme: String },
@@ -22,7 +22,8 @@ enum Place {
     Query(String),
 }
 
-/// The SHA-256 of each credential, by its place. The time of a lookup so reveals nothing about a credential.
+/// The SHA-256 of each credential, by its place. Only hashes are compared, so the time of a lookup reveals nothing
+/// about a credential.
 #[derive(Default)]
 pub(in crate::ingest) struct CredentialIndex(Vec<(Place, HashSet<Vec<u8>>)>);
 

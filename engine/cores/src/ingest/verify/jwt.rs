@@ -24,7 +24,7 @@ use crate::ingest::screen::Rejection;
 
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 const BODY_TOKEN_BYTES_MAX: usize = 256 * 1024;
-/// The keys that are tried for one token.
+/// The most keys that are tried for one token.
 const CANDIDATES_MAX: usize = 8;
 /// Bytes hashed between two chances to yield.
 const SLICE_BYTES: usize = 64 * 1024;
@@ -86,7 +86,7 @@ pub async fn bearer_claims(
     }
 }
 
-/// Checks everything except the hash of the body.
+/// Verifies a token and returns its claims. It checks everything except the hash of the body.
 async fn read_claims(
     config: &JwtConfig,
     (token, bytes_max): (&[u8], usize),
@@ -103,7 +103,7 @@ async fn read_claims(
     let decoded = match &config.keys {
         JwtKeys::Fixed(keys) => decode(keys),
         JwtKeys::Url(url) => {
-            // `now_s` is in the past for a quarantined hook.
+            // The key cache needs the current time, but `now_s` is in the past for a quarantined hook.
             let clock_s = host.map_or(now_s, |host| host.mono_us() / 1_000_000);
             let fetch = fetch.ok_or(Rejection::Unavailable)?;
             key_set
@@ -125,7 +125,7 @@ fn decode(
     keys: &[SigningKey],
 ) -> Option<Result<Value, Reason>> {
     let mut validation = Validation::new(header.alg);
-    // The library would compare it with the current time.
+    // The library would compare `exp` with the current time, but it must be compared with the time of receipt.
     validation.validate_exp = false;
     validation.required_spec_claims.clear();
     validation.validate_aud = !config.audiences.is_empty();
@@ -166,7 +166,8 @@ fn check_claims(config: &JwtConfig, claims: &Value, now_s: u64) -> Result<(), Re
     };
     let tolerance_s = config.tolerance_s as f64;
     let has = |name| claims.get(name).is_some();
-    // Senders whose token has no time at all also lack an issuer or an audience.
+    // A token without `exp` is accepted only if it covers the body. It then needs `iat`, unless no issuer or no
+    // audience is configured, because senders whose tokens have no time at all also lack one of those.
     let is_minimal = config.issuers.is_empty() || config.audiences.is_empty();
     if !(has("exp") || config.binds_body() && (has("iat") || is_minimal)) {
         return Err(wrong_claim("exp"));

@@ -1,4 +1,4 @@
-//! The cached key set of one source on one core, or of `admin.oidc`.
+//! Downloads and caches the JSON Web Key Set of one source on one core, or of `admin.oidc`.
 //!
 //! Anyone can send a token with an unknown key ID, so downloads are rate-limited. A token is refused
 //! for an unknown key only on the basis of a download that ended after the token arrived: the issuer
@@ -24,10 +24,11 @@ const REFRESH_S: u64 = 3600;
 const AGE_S_MAX: u64 = 86_400;
 
 type Keys = Rc<[SigningKey]>;
-/// `None`: the download failed.
+/// A download that several requests can wait for. Its result is `None` if it failed.
 type Download = Shared<LocalFuture<Option<Keys>>>;
 
-/// Both members have the time at which the download began.
+/// The keys of the last successful download, and the latest download, which may still run. Each is stored with the
+/// time at which its download began.
 #[derive(Default)]
 pub struct KeySet {
     cached: RefCell<Option<(u64, Keys)>>,

@@ -46,7 +46,7 @@ enum TimestampFrom {
     Pair,
 }
 
-/// A timestamp and an id fit without an allocation.
+/// Signed bytes other than the body. A timestamp and an id fit without an allocation.
 type SignedBytes = SmallVec<u8, 64>;
 
 /// What a plan read from one request.

@@ -1,4 +1,7 @@
-//! The format of the log's objects. No I/O.
+//! The format of the objects of the intake log in a bucket. No I/O.
+//!
+//! A *position* is the number of a record in the log. A *marker* is an object without records, which a writer
+//! creates at the end of the log before it appends.
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -19,7 +22,7 @@ use aws_lc_rs::{constant_time, digest, hmac};
 const MAGIC: &[u8; 8] = b"ankusaL1";
 pub(super) const HEADER_BYTES: usize = 36;
 const TAG_BYTES: usize = 32;
-/// Every other object is larger, so a listing shows which objects are markers.
+/// The size of a marker. Every other object is larger, so a listing shows which objects are markers.
 pub(super) const MARKER_BYTES: u64 = (HEADER_BYTES + TAG_BYTES) as u64;
 pub(super) const RECORDS_MAX: usize = 16_384;
 
@@ -96,7 +99,7 @@ fn tag(key: &hmac::Key, node: &str, position: u64, bytes: &[u8]) -> hmac::Tag {
 }
 
 impl Keys {
-    /// Returns `None` if there is no secret.
+    /// Derives the keys from the configured secrets. Returns `None` if there is no secret.
     pub(super) fn derive<'a>(secrets: impl Iterator<Item = &'a [u8]>) -> Option<Keys> {
         let keys = Vec::from_iter(secrets.map(|secret| {
             let root = hmac::Key::new(hmac::HMAC_SHA256, secret);

@@ -41,14 +41,15 @@ use self::signers::Signers;
 pub(crate) use prefix::Prefix;
 pub use prefix::{Pass, ROOT};
 
-/// How often the bounds come from a listing, which costs as much as a write.
+/// How often the floor and the head are read from a listing, which costs as much as a write.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The warning about a bucket with versioning. The caller puts the name of the store before it.
 pub const VERSIONING_ADVICE: &str = "has versioning, so deleted objects are billed and slow down \
     listings. Check that a lifecycle rule expires old versions and delete markers";
 
-/// The first trim of a process lists the whole log, and then one in this many: daily by default.
+/// The first trim of a process lists the whole log, and so does one in this many afterwards. With the default
+/// backup interval, that is daily.
 const FULL_TRIM_EVERY: u64 = 1440;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -69,7 +70,7 @@ struct Client {
     system: System,
     keys: Arc<Keys>,
     store: Mutex<Arc<dyn BackupStore>>,
-    /// Has the credentials of `store`.
+    /// The configuration in effect, which has the credentials of `store`.
     config: Mutex<Arc<Config>>,
     /// Passes jobs to a thread that starts one thread for each. If a core started those threads, they would inherit
     /// its CPU affinity.
@@ -81,7 +82,8 @@ struct Client {
 struct State {
     /// The records that wait for the writer. The queue has no limit, because each publisher limits its own records.
     queue: VecDeque<Queued>,
-    /// The progress records that wait for hooks, at most one for each shard and publish timeout.
+    /// The *progress records*, which list deliveries that have ended. They wait here to share an object with hooks.
+    /// There is at most one for each shard and publish timeout.
     progress: Vec<Queued>,
     /// When `progress` is written although no hook has come. `None` while it is empty.
     progress_due_at: Option<Instant>,
@@ -93,7 +95,8 @@ struct State {
     is_writing: bool,
     /// Counts the starts of the writer's thread.
     runs: u64,
-    /// The position after the writer's last object, if it may continue there.
+    /// The position after the writer's last object. `None` if the writer must first find the head again, as after a
+    /// failed write or after another process has appended.
     next: Option<u64>,
     /// The first position and the head, as last known. The head is never lowered, so that this process uses no
     /// position twice.
@@ -109,25 +112,27 @@ struct State {
     trim_fault: Option<String>,
     /// When hooks last piled up behind an upload, and its bytes per second.
     saturated: Option<(Instant, u64)>,
-    /// The trims that have succeeded.
+    /// The number of trims that have succeeded.
     trims: u64,
     node_log: Option<Arc<NodeLog>>,
 }
 
 impl State {
-    /// A read error opens the breaker, so one lost request does not count while writes may work.
+    /// Records the result of a read. A read error makes the node refuse hooks although writes may still work, so it
+    /// counts only if access is denied or the previous read has failed too.
     fn note_read(&mut self, error: Option<AskError>) {
         let is_repeated = std::mem::replace(&mut self.has_failed_read, error.is_some());
         self.read_error = error.filter(|error| is_repeated || matches!(error, AskError::Denied(_)));
     }
 
-    /// Takes over the result of a listing.
+    /// Merges the result of a listing into `bounds`, and returns them. A head above the known one means that
+    /// another process has appended.
     fn learn(&mut self, found: Bounds) -> Bounds {
         let known = self.bounds.unwrap_or(found).head;
         if found.head > known {
             self.next = None;
-            // IMPORTANT: before any shard learns the new head. An offset that passed another writer's
-            // hooks would let them be trimmed unread.
+            // IMPORTANT: report the other writer's records as unread before any shard learns the new head. If a
+            // shard stored a position beyond those hooks, a trim could delete them unread.
             if let Some(log) = self
                 .node_log
                 .as_ref()
@@ -150,7 +155,7 @@ fn open_store(system: &System, config: &Config) -> io::Result<Arc<dyn BackupStor
     }))
 }
 
-/// Runs a job on a new thread, or on this one if there can be no more.
+/// Runs a job on a new thread, or on this one if no thread can be started.
 fn start(job: Job) {
     let job = Arc::new(Mutex::new(Some(job)));
     let run = move || lock(&job).take().into_iter().for_each(|job| job());
@@ -207,8 +212,10 @@ impl BucketLog {
         });
     }
 
-    /// Prepares the log for a store that last used the log `known`. Until a backup has the store's
-    /// `incarnation`, no older process of this ID trims what the store has not read.
+    /// Prepares the log for a node whose data directory last used the log with the identity `known`. It creates the
+    /// directories, checks conditional writes, and writes a *pin* for `incarnation`, the number that each restore
+    /// raises. Until a backup has that incarnation, the pin keeps older processes of this ID from trimming records
+    /// that this one has not read.
     pub fn attach(
         &self,
         node_log: &Arc<NodeLog>,
@@ -357,7 +364,8 @@ impl BucketLog {
         let bounds = state.learn(found);
         drop(state);
         if self.is_own && known.is_some_and(|known| found.head < known.head) {
-            // The newest objects were deleted. Only a later one makes that gap visible to a replacement.
+            // The newest objects were deleted. Write a new one, because only a later object makes that gap visible
+            // to a replacement of this node.
             drop(self.confirmed_head(0));
         }
         Ok(bounds)

@@ -26,13 +26,13 @@ use super::format::{HEADER_BYTES, Invalid, Keys, MARKER_BYTES, RECORDS_MAX};
 
 /// The folder of all logs in the store. `=` is not valid in a node name, so no node's backups have this prefix.
 pub const ROOT: &str = "intake=log";
-/// The start of every identity.
+/// The text with which every identity of a log in a bucket begins.
 pub(super) const IDENTITY: &str = "bucket-";
-/// More than a full object and the largest record.
+/// The most bytes that are read of one object. It is more than a full object plus the largest record.
 const OBJECT_BYTES_MAX: u64 = 256 << 20;
 const PARALLEL_DELETES: usize = 8;
-/// The content of a floor that is not inside an object. A listing shows its size, which differs from
-/// that of the floors of release 0.5.0.
+/// The content of a floor file whose position is the start of an object. Release 0.5.0 wrote floors that can be
+/// inside an object. Their files have another size, so a listing tells the two apart.
 const ALIGNED: &[u8] = b"aligned\n";
 
 #[derive(Clone)]
@@ -43,7 +43,8 @@ pub struct Prefix {
     pub(super) node: String,
 }
 
-/// From where a trim lists. With soft delete, which no response reveals, a listing pays for the deleted objects.
+/// Where the listing of a trim begins. In a bucket with soft delete, which no response reveals, a listing is slowed
+/// down by the deleted objects that it crosses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pass {
     /// List from the oldest recorded floor. In a bucket, this skips the names that earlier trims have deleted.
@@ -95,7 +96,7 @@ impl Prefix {
         bytes
     }
 
-    /// A directory that is not mounted must not be taken for an empty log.
+    /// Fails if the store is a directory that is not mounted, which must not be taken for an empty log.
     pub fn check_mounted(&self) -> Result<(), AskError> {
         self.objects().check_mounted(None).map_err(|error| {
             AskError::Unreachable(format!(
@@ -104,7 +105,8 @@ impl Prefix {
         })
     }
 
-    /// Creates the directories of a store durably. An earlier process may have ended before its syncs.
+    /// Creates the log's directories and syncs them, even if they exist, because an earlier process may have ended
+    /// before its syncs. Unless `may_create_root` is true, the store's own directory must already be there.
     pub(super) fn make_dirs(&self, may_create_root: bool) -> Result<(), AskError> {
         if !may_create_root {
             self.check_mounted()?;
@@ -179,7 +181,8 @@ impl Prefix {
         )))
     }
 
-    /// The verified records of a listed object.
+    /// Reads the object with this position and size, and returns its verified records. The inner error means that
+    /// the object is missing or damaged.
     pub(super) fn load(
         &self,
         (position, size): (u64, u64),
@@ -247,15 +250,17 @@ impl Prefix {
         Ok(names)
     }
 
-    /// No object with a lower name has a record that is kept.
+    /// Returns the position from which a listing must begin. No object with a lower name has a record that is kept.
     pub(super) fn first_name(&self) -> Result<u64, AskError> {
         Ok(self.first_names()?.pop().unwrap_or(0))
     }
 
-    /// Includes the objects that an interrupted trim has left: the oldest floor stays until they are deleted. Only
-    /// a full pass also finds a late write below that floor.
+    /// Lists the objects that a trim must consider. That includes those which an interrupted trim has left, because
+    /// the oldest floor stays until they are deleted. Only with `is_full` does it also find a late write below that
+    /// floor.
     fn list_for_trim(&self, is_full: bool) -> Result<Vec<(u64, u64)>, AskError> {
-        // This can time out if the bucket once had versioning.
+        // A listing from the start can time out if the bucket once had versioning. Fall back to the oldest floor
+        // then.
         if is_full && let Ok(listed) = self.list(0) {
             return Ok(listed);
         }
@@ -287,7 +292,8 @@ impl Prefix {
         }
     }
 
-    /// The head is above every record that was confirmed before this call.
+    /// Returns the floor and the head, from a listing. The head is above every record that was confirmed before
+    /// this call.
     pub fn bounds(&self) -> Result<Bounds, AskError> {
         self.bounds_of(&self.list(self.first_name()?)?)
     }
@@ -308,7 +314,7 @@ impl Prefix {
                     Err(_) => RECORDS_MAX as u64,
                 };
         }
-        // IMPORTANT: read last, so that it covers whatever a trim has deleted meanwhile.
+        // IMPORTANT: read the floor last, so that it is above whatever a trim has deleted since the listing.
         let earliest = self.floor()?;
         Ok(Bounds {
             earliest,

@@ -32,14 +32,15 @@ struct Reader<'a> {
     prefix: &'a Prefix,
     feed: &'a mut Feed,
     chunker: Chunker,
-    /// The next position.
+    /// The next position to read.
     at: u64,
     below: u64,
     /// Why the object at `at` cannot be read.
     cause: Invalid,
 }
 
-/// The objects below `below` must have been written before this call: a listing can miss newer ones.
+/// Sends the records from the position in `request` up to `below`, exclusive, to `feed`. The objects below `below`
+/// must have been written before this call, because a listing can miss newer ones.
 pub(super) fn replay(
     prefix: &Prefix,
     request: ReplayRequest,
@@ -96,8 +97,9 @@ impl Reader<'_> {
         }
     }
 
-    /// Each object gives the name of the next. Stops at one that is missing, damaged or large.
-    /// With `reads_ahead`, all possible names are requested at once.
+    /// Reads a range of at most `SHORT_POSITIONS` without a listing. The number of records in each object gives the
+    /// name of the next. Stops at an object that is missing, damaged or large. With `reads_ahead`, all possible
+    /// names are requested at once.
     fn read_short_range(&mut self, reads_ahead: bool) -> Result<(), AskError> {
         if self.below > self.at + SHORT_POSITIONS {
             return Ok(());

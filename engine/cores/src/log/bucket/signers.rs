@@ -1,8 +1,9 @@
-//! The threads that encode and sign objects while the writer uploads earlier ones. In a directory, they also
-//! write the files, so that the writer only links them.
+//! The *signers*: threads that encode and sign the objects of the intake log while the writer uploads earlier ones.
+//! If the store is a directory, they also write the files, so that the writer only links them.
 //!
-//! A signature covers the object's position, so it is made for the position that the writer expects. After a
-//! failed write or a collision, the writer signs the object again.
+//! A signature covers the object's *position*, the number of its first record, so it is made for the position that
+//! the writer expects. After a failed write, or if another process has taken that position, the writer signs the
+//! object again.
 
 use std::io;
 use std::sync::mpsc::{Sender, channel};
@@ -25,9 +26,9 @@ const CORES_PER_THREAD: usize = 4;
 /// An object that has not been created yet.
 pub(super) struct Draft {
     pub(super) body: Body,
-    /// The position of a signature that no request has used.
+    /// The position for which `body` is signed, until a write has used that signature.
     signed_for: Option<u64>,
-    /// In a directory: the file with that signature.
+    /// If the store is a directory, the temporary file that already holds the signed object.
     staged: Option<Staged>,
 }
 
@@ -106,7 +107,8 @@ impl Signers {
         self.threads + 1
     }
 
-    /// Does not block. The records take about `bytes`.
+    /// Has a signer encode `records`, which take about `bytes`, as one object. It also signs the object if
+    /// `position` is known. Does not block.
     pub(super) fn sign(
         &self,
         prefix: Prefix,

@@ -3,12 +3,15 @@
 //! An object is named after the *position*, or number, of its first record, and is never replaced. A *collision*
 //! means that another process has created that name first. The *head* is the position after the log's last record.
 //!
-//! A writer may create the name that follows its own last object. In every other case, such as after a collision or a
-//! write with an unknown outcome, it first creates a *marker* at the head. That is an object without records, which
-//! no trim deletes, so that a writer which has fallen behind collides with it.
+//! A writer may create the name that follows its own last object. In every other case, such as after a collision or
+//! a write with an unknown outcome, it first creates a *marker* at the head. That is an object without records. A
+//! *trim*, which deletes old objects, leaves markers, so that a writer which has fallen behind collides with one.
 //!
-//! A *progress record* has no hook, so it waits to share an object with hooks. A *probe* is a write that only
-//! confirms the head. Blocking; the writer's thread exists only while there is work.
+//! A *progress record* lists deliveries that have ended. To save a request, it waits briefly for an object with
+//! hooks. A *probe* is a write that only confirms the head. The *signers* are threads that encode and sign objects
+//! while the writer uploads earlier ones. A *batch* is the records of one object.
+//!
+//! Blocking; the writer's thread exists only while there is work.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -46,7 +49,7 @@ const LARGE_BYTES: usize = 1 << 20;
 
 /// An upload that takes this long leaves the hooks behind it little of their publish timeout.
 const SLOW: Duration = Duration::from_millis(500);
-/// How long such an upload explains refused hooks.
+/// For this long after a slow or full upload, `status` names the upload rate as the cause of refused hooks.
 const SATURATED_FOR: Duration = Duration::from_secs(600);
 
 const FAILURE: Failure = Failure {
@@ -233,7 +236,8 @@ impl BucketLog {
             Queued::answer(records, Ok(*position));
             self.cancel_repeats(records);
         } else {
-            // The breaker ignores progress records, so the first hook must get the failure that counts.
+            // The breaker, which refuses hooks after repeated failures, must count one failure for the object. It
+            // ignores progress records, so the first hook must get the failure that counts.
             let hook = records
                 .iter()
                 .position(|record| record.kind() == Kind::Hook);
@@ -241,15 +245,18 @@ impl BucketLog {
             Queued::answer(counted, Err(FAILURE));
             Queued::answer(others, Err(UNCOUNTED_FAILURE));
         }
-        // After a collision the head comes from a listing. A busy writer must not keep its replacement
-        // from starting.
+        // A probe succeeds even if another process has taken every name, and then returns the head from the last
+        // listing. Recovery waits for a probe, so a replacement could otherwise not start while the old host keeps
+        // writing.
         probes
             .into_iter()
             .for_each(|probe| probe.answer(first.clone().map(|_| head)));
     }
 
-    /// A record whose upload outlasts the publish timeout is queued again meanwhile. Its late
-    /// confirmation completes the hook, and a hook that it does not complete is published once more.
+    /// Removes the queued copies of the large records in `written`, so that they are not uploaded twice. Such a
+    /// copy exists if the upload took longer than the publish timeout. The copy is answered with a failure, which
+    /// is safe: either the confirmation of the first upload completes the commit, or the shard publishes the hook
+    /// again.
     fn cancel_repeats(&self, written: &[Queued]) {
         for large in written
             .iter()
@@ -266,7 +273,8 @@ impl BucketLog {
         }
     }
 
-    /// Returns the position of the first record, or `None` if another writer took every name.
+    /// Writes `draft` at the head, and tries again after a collision. Returns the position of its first record, or
+    /// `None` if another writer took the name in every attempt.
     fn write(&self, prefix: &Prefix, draft: &mut Draft) -> Result<Option<u64>, AskError> {
         for attempt in 0..ATTEMPTS {
             if attempt > 1 {
@@ -290,7 +298,9 @@ impl BucketLog {
         Ok(None)
     }
 
-    /// Creates a marker at the head. Returns the position after it, unless the head has moved.
+    /// Creates a marker at the head. Returns the position after it, or `None` if the head has moved.
+    /// `is_head_listed` is true if the known head is from a listing after the last write, so that no new listing is
+    /// needed.
     fn join(&self, prefix: &Prefix, is_head_listed: bool) -> Result<Option<u64>, AskError> {
         self.check_once(prefix)?;
         let listed = self.state().bounds.filter(|_| is_head_listed);
@@ -299,13 +309,16 @@ impl BucketLog {
         if planted!(BucketWritesNoMarker) {
             return Ok(Some(head));
         }
-        // IMPORTANT: the name may be free only because a trim has deleted it since the listing.
+        // IMPORTANT: a trim deletes the objects below the *floor*, the first position that is kept. The name may be
+        // free only because a trim has run since the listing, so the marker counts only if it is not below the
+        // floor.
         let is_joined = self.put(prefix, head, &mut Draft::unsigned(Body::with_capacity(0)))?
             && (prefix.floor()? <= head || planted!(BucketWriterIgnoresFloor));
         Ok(is_joined.then_some(head + 1))
     }
 
-    /// Creates one object. The client of a bucket resends a request that makes no progress.
+    /// Creates one object, and raises the known head past it. Returns false if its name is taken. The client of a
+    /// bucket itself resends a request that makes no progress.
     fn put(&self, prefix: &Prefix, position: u64, draft: &mut Draft) -> Result<bool, AskError> {
         let is_created = match draft.create(prefix, position) {
             Err(_) if planted!(BucketTimeoutConfirms) => true,

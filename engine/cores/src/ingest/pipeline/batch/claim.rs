@@ -1,7 +1,11 @@
 //! Claims the dedupe keys of a window of elements, and queues the elements in their order.
 //!
-//! A claim can take a round trip to another core and one to Redis, so the keys of a window are claimed together. Two
-//! rules keep that fast and free of deadlocks:
+//! An *element* is one hook of a *batch*, a request that `split` has divided, and a *window* is the elements that
+//! are submitted together. A *claim* reserves a dedupe key during the commit. A *mismatch* has the key of another
+//! hook, but another body or URL, and is stored as a dead letter under a key of its own.
+//!
+//! A claim can take a round trip to another core and one to Redis, so the keys of a window are claimed together.
+//! Two rules keep that fast and free of deadlocks:
 //!
 //! - A batch claims each key once. A later element with that key is compared with the first, and waits for nothing.
 //! - A batch waits for a key only while all its other claims belong to queued hooks, which need no further claim. It
@@ -34,13 +38,13 @@ const CONGESTION_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An element that is ready for its claim.
 pub(super) struct Candidate {
-    /// In its window.
+    /// The element's index in its window.
     pub(super) position: usize,
     pub(super) hook: NewHook,
     pub(super) prepared: Prepared,
-    /// All 32 bits. The ID has room for only 12 or 24.
+    /// The checksum of the element's body, with all 32 bits. The hook's ID has room for only 12 or 24 of them.
     pub(super) fingerprint: u32,
-    /// Set once the key is that of a mismatch.
+    /// Set once the element has turned out to be a mismatch, and has been given the key of one.
     pub(super) mismatch: Option<Mismatch>,
 }
 
@@ -57,11 +61,11 @@ pub(super) struct Window {
 #[derive(Clone, Copy)]
 struct Holder {
     id: HookId,
-    /// Known if an element of this batch has the hook's body.
+    /// The checksum of the hook's body. It is known only if the hook is an element of this batch.
     fingerprint: Option<u32>,
 }
 
-/// The keys that a batch has asked for. An error is the reason why the claim has failed.
+/// The hook that has each key that a batch has asked for, or the reason why the claim has failed.
 #[derive(Default)]
 pub(super) struct Holders(HashMap<KeyHash, Result<Holder, NotStored>, RandomState>);
 
@@ -82,13 +86,13 @@ impl Drop for NodeClaim<'_> {
 
 /// How far the claim of a candidate has come.
 enum State<'a> {
-    /// It has no key, an earlier element has the same one, or it has not asked yet.
+    /// The candidate has no key, an earlier element has the same one, or the key has not been asked for yet.
     Unasked,
     Busy,
     OnNode(NodeClaim<'a>),
     Granted(FreeOnDrop<'a>),
     Refused(NotStored),
-    /// This hook has the event, with another query.
+    /// The hook with this ID has the same event, but came with another query.
     OtherQuery(HookId),
 }
 
@@ -110,7 +114,7 @@ impl Entry<'_> {
 enum Fate<'a> {
     Store(Option<FreeOnDrop<'a>>),
     ClaimAgain(Mismatch),
-    /// It is a mismatch for which the node has no room. Other elements need not suffer from that.
+    /// The candidate is a mismatch for which the node has no room. That does not stop the later elements.
     NoRoom(NotStored),
     Answer(NotStored),
 }
@@ -118,8 +122,8 @@ enum Fate<'a> {
 /// Whether this result of one element keeps the later ones from being submitted.
 fn ends_batch(why: NotStored, is_kept_in_outage: bool) -> bool {
     match why {
-        // Under `on_intake_down: keep`, the provider is not expected to retry. The later elements must then be stored
-        // even if this one's key belongs to a carried hook.
+        // Under `on_intake_down: keep`, the provider is not expected to retry. The later elements must then be
+        // stored even if this one's key belongs to a *carried* hook, whose commit is incomplete.
         NotStored::Carried(_) => !is_kept_in_outage,
         NotStored::Unavailable(_) | NotStored::Limited(_) => true,
         NotStored::Duplicate(_) | NotStored::Kept(_) | NotStored::Unwanted => false,
@@ -127,7 +131,8 @@ fn ends_batch(why: NotStored, is_kept_in_outage: bool) -> bool {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Begins the commit of `candidates`. Mismatches follow the others, because they are not delivered.
+    /// Claims the keys of `candidates` and queues them for their commit. Mismatches are queued after the others,
+    /// which changes no order of delivery, because they are not delivered.
     pub(super) async fn submit_window(
         &self,
         candidates: Vec<Candidate>,
@@ -179,7 +184,8 @@ impl<D: Disk> Ingest<D> {
         window
     }
 
-    /// Claims the bare keys, if the request has a query that needs them. Waits only for the first.
+    /// If the request has a query that needs it, claims each element's *bare key*, the key that it would have
+    /// without the query. Waits only for the first.
     async fn claim_bare_keys(&self, entries: &mut [Entry<'_>], holders: &Holders) {
         let mut asked = HashSet::<KeyHash, RandomState>::default();
         let mut wanted = Vec::from_iter(entries.iter_mut().filter(|entry| {
@@ -271,8 +277,8 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// A single request is refused while messages to other cores are backed up. A batch waits, because its own
-    /// messages may be the cause.
+    /// Waits, for at most the request deadline, while messages to other cores are backed up. A single request is
+    /// refused in that case. A batch waits, because its own messages may be the cause.
     async fn until_uncongested(&self) {
         let end_us = self.host.mono_us() + self.services.request_deadline.as_micros() as u64;
         while (self.congested)() && self.host.mono_us() < end_us {
@@ -311,7 +317,8 @@ impl<D: Disk> Ingest<D> {
         join_all(in_fleet).await;
     }
 
-    /// Decides from the result of the candidate's claim, or from that of an earlier element with its key.
+    /// Decides what to do with a candidate, from the result of its claim or of that of an earlier element with its
+    /// key. Records the key's holder in `holders`.
     fn fate<'a>(
         &self,
         candidate: &mut Candidate,
@@ -404,7 +411,7 @@ impl<D: Disk> Ingest<D> {
         );
         let queued_us = self.host.mono_us();
         let reservation = self.enqueue_element(&item, admission).await?;
-        // The item settles the claim from here on.
+        // From here on the item keeps or frees the claim, so the guard must not free it.
         std::mem::forget(claim);
         Ok(Submitted {
             item,

@@ -1,5 +1,5 @@
-//! Decides whether a batch is split or stays whole. Requests, releases from quarantine and resends all pass through
-//! here.
+//! Decides whether a batch is split or stays whole. A *batch* is a request that `split` can divide into *elements*,
+//! each of which becomes a hook. Requests, releases from quarantine and resends all pass through here.
 //!
 //! A batch stays whole if the node could never store one of its elements, or all of them together. A *large batch* has
 //! more than 10,000 elements, or expands to more than 100 times its size. Its elements take seconds and much room, so it
@@ -36,7 +36,7 @@ const TURN_INTERVAL: Duration = Duration::from_millis(5);
 /// Where a batch comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::ingest) enum Origin {
-    /// Its sender waits.
+    /// A request whose sender waits for the response.
     Request {
         started_us: u64,
         is_kept_in_outage: bool,
@@ -244,12 +244,14 @@ impl<D: Disk> Ingest<D> {
         }
     }
 
-    /// The time of a request for waiting and splitting. The other half of the deadline covers a wrong estimate.
+    /// How long a request may spend waiting for the turn and being split: half of its deadline. The other half
+    /// covers a wrong estimate.
     pub(super) fn allowed_us(&self) -> u64 {
         self.services.request_deadline.as_micros() as u64 / 2
     }
 
-    /// What remains of that time. Only a request has a deadline.
+    /// How much of `allowed_us` is left. `None` unless the batch is a request, because only a request has a
+    /// deadline.
     pub(super) fn left_us(&self, origin: Origin) -> Option<u64> {
         let Origin::Request { started_us, .. } = origin else {
             return None;
@@ -271,7 +273,7 @@ impl<D: Disk> Ingest<D> {
     }
 }
 
-/// Fails if the headers of all elements together would exceed their limit.
+/// Adds up the number and the size of the elements. Fails if their headers together would exceed their limit.
 fn measured(
     whole: &Whole<'_>,
     pieces: Vec<Piece>,

@@ -85,9 +85,9 @@ impl<D: Disk> Ingest<D> {
             Ok(divided) => divided,
             Err(NotDivided::Answered(not_stored)) => return self.answer(hook, not_stored),
             Err(NotDivided::Whole(error)) => {
-                // The hook claims this key itself.
+                // A batch that is stored whole claims this dedupe key in `accept`, so free it first.
                 drop(whole_key);
-                // The wait for the turn must not use up the time of the commit.
+                // Restart the deadline. The wait behind other large batches must not use up the time of the commit.
                 hook.started_us = self.host.mono_us();
                 return self.accept_whole(hook, &error).await;
             }
@@ -106,7 +106,8 @@ impl<D: Disk> Ingest<D> {
         self.answer_batch(hook, tally)
     }
 
-    /// Returns a function that gives the size of the next window, from the number of submitted elements.
+    /// Returns a function that gives the size of the next *window*, the elements that are submitted together, from
+    /// the number submitted so far.
     fn windows(&self, hold: &Hold, size: Amount, origin: Origin) -> impl FnMut(usize) -> usize {
         let room = self.services.batch_room.as_ref();
         let allowed_us = self.allowed_us();
@@ -149,7 +150,8 @@ impl<D: Disk> Ingest<D> {
         (outcome, response)
     }
 
-    /// Lets `status` say why the batch `id` is whole, unless that is no fault.
+    /// Records for `status` why the batch `id` was stored whole. Causes that are no fault, such as an empty batch,
+    /// are left out.
     pub(in crate::ingest) fn report_whole(&self, id: HookId, source: &Source, error: &SplitError) {
         if !matches!(
             error,

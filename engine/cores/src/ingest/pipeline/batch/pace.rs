@@ -28,7 +28,8 @@ const FIRST_WINDOW_BYTES: u64 = 256 << 10;
 /// The elements of the first window with fleet dedupe. Each window waits for Redis, and its keys go there in several
 /// calls, so that Redis works on one while the next is in transit.
 const FLEET_WINDOW: u64 = 4 * WINDOW as u64;
-/// Larger windows save little, and a hook of another request can wait behind two of them, because two are in flight.
+/// The largest window. Larger ones save little, and a hook of another request can wait behind two of them, because
+/// two are in flight.
 const WINDOW_MAX: Amount = Amount::new(4_096, 4 << 20);
 
 /// How far a window may grow.
@@ -41,8 +42,8 @@ pub(super) struct WindowLimits {
 }
 
 impl WindowLimits {
-    /// Each window gets at most a quarter of the commit queue and of `intake.pending`. Two windows are in flight, so a
-    /// batch takes at most half.
+    /// Derives the limits from the configuration. Each window gets at most a quarter of the commit queue and of
+    /// `intake.pending`. Two windows are in flight, so a batch takes at most half.
     pub(super) fn of(config: &Config) -> WindowLimits {
         let mut queue = Amount::new(config.queue.max_records, config.queue.max_bytes);
         let mut timeout_ms = config.wal.stall_ms;

@@ -18,7 +18,7 @@ use super::pace::{Estimate, WindowLimits};
 
 /// What all cores of a node share for their batches.
 pub struct Shared {
-    /// Has room for one large batch.
+    /// The turn, as a budget that has room for one large batch.
     pub(super) turn: Arc<Budget>,
     /// The bodies of the large batches that wait or are being split. They also count against the HTTP server's limit
     /// on body memory, `queue.max_bytes`, so they get only half of that, and leave the rest to other requests.
@@ -60,12 +60,13 @@ pub(super) fn fits(budget: &Budget, size: Amount) -> bool {
 pub struct Room {
     /// The limits and measurements that all cores share.
     pub shared: Arc<Shared>,
-    /// Set in `dual` mode.
+    /// The state of the intake log. Set only in `dual` mode.
     pub log: Option<Arc<NodeLog>>,
 }
 
 impl Room {
-    /// The configuration has room for any body that is accepted, but an element of a gzip body can be larger.
+    /// Fails if an element is too large for the WAL or, with `is_logged`, for the intake log. The configuration
+    /// ensures room for any body that is accepted, but an element of a gzip body can be larger.
     pub(super) fn check_elements(
         &self,
         pieces: &[Piece],

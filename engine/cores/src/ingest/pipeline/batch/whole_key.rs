@@ -1,14 +1,15 @@
 //! Makes the retry of a large batch a duplicate, whether the node would split that retry or store it whole.
 //!
-//! A request that is stored whole has a dedupe key with the hash of its body, the *whole key*. Its elements have
-//! other keys. The node can decide differently for two copies of one request:
+//! A *batch* is a request that `split` divides into *elements*, each of which becomes a hook. A batch that is
+//! stored whole has a dedupe key with the hash of its body, the *whole key*. Its elements have other keys. The node
+//! can decide differently for two copies of one request:
 //!
 //! 1. The node splits a batch, and responds after the sender's timeout.
 //! 2. The sender repeats the batch. The first copy has used up the time or the room, so this one is stored whole.
 //! 3. No hook has the whole key, so the consumer would get every event again.
 //!
-//! The node therefore claims the whole key while it splits a large batch, and promotes it when every element is
-//! committed. It frees the key instead in two cases:
+//! The node therefore *claims*, or reserves, the whole key while it splits a large batch. When every element is
+//! committed, it *promotes* the claim, so that later copies are duplicates. It frees the key instead in two cases:
 //!
 //! - An element was a duplicate. A wrong `dedupe` setting may have discarded it, and the same request must deliver it
 //!   after the setting is corrected.
@@ -55,7 +56,8 @@ impl<D: Disk> Ingest<D> {
         let claimed = self.claim(&hook.source, &dedupe, hook.id, hook.started_us);
         let claim = match claimed.await {
             Ok(claim) => claim,
-            // The elements, or the whole request, are kept as mismatches.
+            // The same body has come for another URL. It is no duplicate: its elements, or the whole request, are
+            // kept as dead letters later.
             Err(why)
                 if let Some(first) = hook.holder_to_compare(why)
                     && self.has_other_url(hook, &dedupe, first) =>

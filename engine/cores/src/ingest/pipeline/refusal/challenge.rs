@@ -55,7 +55,8 @@ fn is_basic(source: &Source) -> bool {
 }
 
 impl<D: Disk> Ingest<D> {
-    /// Returns whether the refusal is a challenge, whose gap and count for `status` now wait.
+    /// If the refusal is a challenge, queues it and returns true. The caller must then leave its gap and its count
+    /// for `status` to `end_challenges`.
     pub(super) fn defer_challenge(&self, refusal: &Refusal<'_>) -> bool {
         // Without the body, nothing would tell the repeated request from another event.
         let (Kind::Unverified(Reason::MissingSignature), Some(head), Some(body)) =

@@ -41,7 +41,7 @@ pub(super) enum Kind {
     Unverified(Reason),
     /// The verification needed a request to the provider, for example for its keys, and that has failed.
     ProviderUnavailable,
-    /// The source's settings verify nothing.
+    /// The source is *closed*, because its verification settings would let anyone pass.
     Closed,
     /// Nodes have delivered this event too often, as its header `x-ankusa-hops` shows.
     DeliveryLoop,
@@ -95,7 +95,8 @@ struct Labels {
     /// The counter in `ankusa status`, which also selects the problem that it shows. If this is `None`, neither
     /// `status` nor `ankusa report` counts the request.
     counted_as: Option<SourceRefusal>,
-    /// The cause of the gap that the refusal can add to the report.
+    /// The cause of the *gap* that the refusal can add to the report. A gap is a period in which an event may have
+    /// been missed.
     gap: Cause,
 }
 

@@ -1,8 +1,9 @@
 //! Counts the requests that get 503 `starting`, before any core serves.
 //!
-//! The thread that answers them has no store, and knows only the sources of the file. It adds their gaps at once, so
-//! that a start which never completes still records them. Everything else waits in [`StartupRefusals`] until a core
-//! serves and writes it to the metrics, the report and the history.
+//! The thread that answers them has no store, and knows only the sources of the configuration file. It adds their
+//! *gaps*, the periods in which an event may have been missed, at once, so that a start which never completes still
+//! records them. Everything else waits in [`StartupRefusals`] until a core serves and writes it to the metrics, the
+//! report and the history.
 //!
 //! A *marked* request has something that its source expects in a hook, and a *stray* request has not. No request is
 //! verified, because its body is not read.
@@ -27,7 +28,8 @@ use crate::ingest::pipeline::counts::{REFUSED, REFUSED_STRAY, Sender};
 use crate::ingest::sources::{Route, Source, SourceTable};
 use crate::ingest::{Ingest, answers};
 
-/// Any client can choose a name that the file lacks, so only this many are counted separately.
+/// How many source names outside the configuration file are counted separately. There is a limit because any client
+/// can make up such names.
 const OTHER_NAMES_MAX: usize = 4096;
 
 /// Some requests to one source.
@@ -84,7 +86,7 @@ impl ByMark {
 /// The refusals that no core has recorded yet.
 #[derive(Default)]
 struct Unrecorded {
-    /// Includes the requests for paths that no source can have.
+    /// The number of all refused requests, including those for paths that no source can have.
     total: u64,
     in_file: BTreeMap<SourceId, ByMark>,
     /// The names that may belong to managed sources. Without the source's settings, only a signature counts as a mark.
@@ -219,7 +221,8 @@ impl<D: Disk> Ingest<D> {
         self.count_startup_refusals(&source, counts);
     }
 
-    /// The report counts the requests in the hour of the last one, and the history gets one entry for the marked ones.
+    /// Adds the refusals of one source to the report's counts, in the hour of the last request. The history gets
+    /// one entry for the marked ones.
     fn count_startup_refusals(&self, source: &Source, counts: ByMark) {
         let add = |requests: Option<Requests>, counters: &[u8]| {
             let Some((requests, commit)) = requests.zip(self.commit.wal()) else {

@@ -52,7 +52,7 @@ struct PinnedFiles<'a> {
     checkpoint: Cell<Option<Box<dyn ReadFile>>>,
 }
 
-/// Where a shard ends in a backup.
+/// Where a shard ends in a backup: its WAL position, and the number of the first hook that is not included.
 #[derive(Clone, Copy)]
 pub(super) struct ShardEnd {
     lsn: Lsn,
@@ -69,7 +69,7 @@ struct Outcome {
 struct Prepared {
     id: ShardId,
     end: ShardEnd,
-    /// The limit on copies that run with it.
+    /// How many copies may run at once while this one runs, including itself.
     running_max: usize,
     go: SyncSender<()>,
     outcome: Receiver<Outcome>,
@@ -93,7 +93,8 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         }
     }
 
-    /// Adds every shard, and replaces its end in the previous backup. After an error, `ends` is invalid.
+    /// Adds every shard to the run. `ends` has each shard's end in the previous backup, and is updated to its end
+    /// in this one. After an error, `ends` is invalid.
     pub(super) fn add_all(mut self, ends: &mut [Option<ShardEnd>]) -> Result<(), RunError> {
         let pause = (ends.len() > 1)
             .then(|| pause_order(self.parts))
@@ -132,7 +133,8 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
             .try_for_each(|own| own?.map_or(Ok(()), |own| self.start(own)))
     }
 
-    /// `None` if the previous backup has the shard. Otherwise replaces its `end`.
+    /// Prepares the copy of a shard, and updates `end` to where that copy ends. Returns `None` if the shard is
+    /// unchanged and the run reuses its copy from the previous backup.
     fn prepare_unless_same(
         &mut self,
         id: ShardId,
@@ -161,7 +163,9 @@ impl<'a, 'prefix> Copies<'a, 'prefix> {
         self.finish(started)
     }
 
-    /// IMPORTANT: no copy may outlast its run, even a failed one. The next run deletes leftovers.
+    /// Waits for all running copies. Returns the error in `started`, or else the first error of a copy.
+    ///
+    /// IMPORTANT: no copy may outlast its run, even a failed one, because the next run deletes leftover files.
     fn finish(mut self, started: Result<(), RunError>) -> Result<(), RunError> {
         let ended = self.wait_until_running(usize::from(planted!(BackupOutrunsACopy)));
         started.and(ended)
@@ -343,7 +347,7 @@ fn receive<T>(parts: &Parts, shard: ShardId, answer: &Receiver<T>) -> Result<T, 
     answer.map_err(|_| RunError::Checkpoint(shard.0, "the core did not answer".into()))
 }
 
-/// Pauses the turns of ordered groups. `None` if no sink is ordered.
+/// Pauses deliveries in ordered groups until the returned token is dropped. Returns `None` if no sink is ordered.
 fn pause_order(parts: &Parts) -> Result<Option<Token>, RunError> {
     let (reply, answer) = sync_channel(1);
     call(&parts.system, &parts.mesh, ShardId(0), move |core| {

@@ -12,7 +12,7 @@ use crate::Trigger;
 /// The wait after a request, so that one backup covers a burst of changes.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// The burst of a trigger, and the time between its backups after the burst.
+/// The rate limit of a trigger: how many backups it may cause at once, and the time between further ones.
 fn rate(trigger: Trigger) -> Rate {
     let (burst, interval_s) = match trigger {
         Trigger::Quarantine => (6, 15.0),

@@ -73,8 +73,9 @@ impl Trigger {
 pub struct Coverage {
     /// The first seq that it does not include.
     pub next_seq: Seq,
-    /// When a backup of an earlier process was written. A store that was rolled back or restored
-    /// from an older backup can use its seqs again.
+    /// If an earlier process wrote the backup, the time at which it did. A hook that was received later is not
+    /// included whatever its seq is, because a data directory that was rolled back or restored can use its seqs
+    /// again.
     pub made_at_ms: Option<u64>,
 }
 
@@ -85,7 +86,7 @@ impl Coverage {
     }
 }
 
-/// [`Shared::copied_bytes`] at some time.
+/// A reading of [`Shared::copied_bytes`], with its time.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyMark {
     /// When the counter was read.
@@ -124,7 +125,8 @@ pub struct Shared {
     pub begun: AtomicU64,
     /// The number of runs that this process has ended, with or without success.
     pub ended: AtomicU64,
-    /// The store has nothing from before this run. 0 while it has backups of an earlier process.
+    /// The number of the oldest run whose backup may still be in the store. 0 while the store has backups of an
+    /// earlier process.
     pub oldest_run: AtomicU64,
     /// The intake log in this store has no records below this position.
     pub log_floor: AtomicU64,
@@ -136,7 +138,7 @@ pub struct Shared {
     pub bytes_per_s: AtomicU64,
     /// The most files that a shard has been allowed to copy at once.
     pub most_files: AtomicUsize,
-    /// The start of the running backup.
+    /// The time and the byte counter at the start of the running backup, if there is one.
     pub running: Mutex<Option<CopyMark>>,
     /// The last backup that this process has completed.
     pub completed: Mutex<Option<Completed>>,
@@ -144,11 +146,12 @@ pub struct Shared {
     pub needed_run: AtomicU64,
     /// When the shutdown lifted the rate limit.
     pub hurried: std::sync::OnceLock<CopyMark>,
-    /// Makes the worker skip its pauses between pieces.
+    /// Set at shutdown. The worker then copies without the pauses of the rate limit.
     pub is_hurried: AtomicBool,
-    /// The node is stopping, and a later process can delete the expired backups.
+    /// Set when the node is stopping. The worker then leaves the deletion of expired backups to the next process.
     pub expects_restart: Arc<AtomicBool>,
-    /// The previous owner of the prefix had this store's incarnation, as after every restart.
+    /// Whether the previous owner of the prefix had the same *incarnation* as this data directory, as after every
+    /// restart. The incarnation is a number that each restore raises.
     pub follows_own_incarnation: Arc<AtomicBool>,
     /// Makes the worker abort the running backup.
     pub is_given_up: AtomicBool,
@@ -167,7 +170,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Returns the number of the next run.
+    /// Records in `needed_run` that the next run is needed, and returns the number of that run.
     fn need_next_run(&self) -> u64 {
         let run = self.begun.load(Ordering::SeqCst) + 1;
         self.needed_run.fetch_max(run, Ordering::SeqCst);
@@ -363,8 +366,8 @@ impl Backups {
         self.last_on(&System::REAL, timeout, || (), tick, |_, _| None)
     }
 
-    /// Shortens the final backup by copying what the open shards have so far. The result tells whether
-    /// every store has finished.
+    /// Shortens the final backup by copying what the open shards have so far. Returns a function that tells,
+    /// without blocking, whether every store has finished that copy.
     pub fn copy_ahead(&self, system: &System) -> impl FnMut() -> bool + use<> {
         let mut pending = Vec::from_iter(self.stores().filter_map(|store| {
             store.shared.expects_restart.store(true, Ordering::SeqCst);
@@ -380,9 +383,10 @@ impl Backups {
         }
     }
 
-    /// Like [`Backups::last`]. If backups are enabled, `meanwhile` runs during the backup. `gives_up`
-    /// gets a store and its mark at the start of this call, and ends the wait for that store by returning the
-    /// bytes that it lacks.
+    /// Takes the final backup like [`Backups::last`]. If backups are enabled, `meanwhile` runs during the backup.
+    ///
+    /// `gives_up` is called repeatedly with a store and its `CopyMark` from the start of this call. To end the wait
+    /// for that store, it returns the number of bytes that remain to be copied.
     pub fn last_on(
         &self,
         system: &System,

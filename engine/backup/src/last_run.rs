@@ -24,7 +24,7 @@ pub struct RunInfo {
     pub node_name: String,
     /// The topic or stream of the intake log.
     pub topic: Option<String>,
-    /// The backup that the process took after it had stopped accepting hooks.
+    /// The number of the backup that the process took after it had stopped accepting hooks, if it did.
     final_backup: Option<u64>,
     /// `backup.interval_ms`. `None` up to release 0.5.0.
     pub interval_ms: Option<u64>,
@@ -40,7 +40,7 @@ fn load(folder: &dyn Folder) -> io::Result<Option<RunInfo>> {
     }
 }
 
-/// Makes a node ID without backups known to other nodes.
+/// Writes the file for a node that has no backup yet, so that other nodes can see that its ID is in use.
 pub fn register(folder: &dyn Folder, config: &Config) -> io::Result<()> {
     if catalog::numbers(folder)?.is_empty() {
         folder.make_dir("")?;
@@ -54,7 +54,8 @@ pub fn is_registered(folder: &dyn Folder) -> io::Result<bool> {
     Ok(load(folder)?.is_some_and(|run| run.writer.is_empty()))
 }
 
-/// Records with the backups of `dual` mode that `store` now runs in `disk` mode.
+/// Sets `has_left_dual` in the prefix that the node used in `dual` mode, because it now runs in `disk` mode. Does
+/// nothing if the prefix belongs to another data directory than `store`, or to a later restore of it.
 pub(super) fn leave_dual(folder: &dyn Folder, store: &StoreFacts) -> io::Result<()> {
     let is_own = |owner: Owner| owner.store == store.uuid && owner.incarnation <= store.incarnation;
     if let Some(mut run) = load(folder)?.filter(|run| run.topic.is_some() && !run.has_left_dual)
@@ -99,7 +100,7 @@ impl RunInfo {
     /// The facts about the process that wrote `manifest`, if the file has them.
     pub fn read(folder: &dyn Folder, manifest: &Manifest) -> Option<RunInfo> {
         let mut info = load(folder).ok()??;
-        // A later process has taken over the prefix, and may have accepted hooks.
+        // If a later process has taken over the prefix, it may have accepted hooks, so the backup is not final.
         let owner = owner::read(folder).ok().flatten();
         if owner.is_none_or(|owner| owner.writer != info.writer) {
             info.final_backup = None;

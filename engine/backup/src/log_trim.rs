@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Trimmer {
-    /// The last complete trim.
+    /// The log and the floor of the last trim that completed.
     done: Trim,
     /// The replacement without a backup for which the trim waits.
     pin: Option<SeenPin>,
@@ -102,7 +102,8 @@ pub fn problem(core: &Core) -> Option<Problem> {
 }
 
 impl Trimmer {
-    /// `limit` can lower the floor that the backups allow.
+    /// Deletes the records below the floor that the backups allow. `limit` gets that floor, and may return a lower
+    /// one. Fails while a replacement without a backup has a pin.
     fn trim(
         &mut self,
         system: &System,
@@ -124,7 +125,7 @@ impl Trimmer {
                         incarnation = incarnation.max(u64::from(manifest.store.incarnation));
                     }
                     Err(error) if error.is_damage() => {}
-                    // It has expired since the listing.
+                    // The backup has expired and was deleted since the listing.
                     Err(catalog::CatalogError::Io { source, .. })
                         if source.kind() == std::io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error.into()),

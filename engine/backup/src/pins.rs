@@ -17,7 +17,7 @@ use ankusa_wal::host::LocalFuture;
 use ankusa_wal::store::Pin;
 use ankusa_wal::{BackupSource, Lsn, ShardId, TaskClass};
 
-/// Writes into a shard what its backup must include beside the hooks.
+/// A function that runs before each checkpoint, and writes into the shard what the backup needs besides the hooks.
 pub type BeforeCheckpoint = fn(Rc<Core>, Rc<Shard<NodeDisk>>) -> LocalFuture<()>;
 
 /// A shard's reply to a backup request.
@@ -47,7 +47,7 @@ pub(crate) fn ask(
     };
     let (host, core) = (core.shared_host(), Rc::clone(core));
     host.start(TaskClass::Maintenance, async move {
-        // A stopping core has done this before it closed the shard.
+        // A stopping core has already called `before`, when it closed the shard.
         if !core.is_stopping() {
             before(Rc::clone(&core), Rc::clone(&shard)).await;
         }

@@ -43,7 +43,8 @@ pub fn is_on_system_disk(dir: &Path) -> bool {
     })
 }
 
-/// Finds a directory in the text of `/proc/self/mounts`. Of two mounts on one point, the later is visible.
+/// Returns the mount point and the file system of `dir`, given the text of `/proc/self/mounts`. Of two mounts on
+/// one point, the later is visible.
 fn mount_in(mounts: &str, dir: &Path) -> Option<String> {
     let entries = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ');
@@ -62,7 +63,8 @@ fn store_mount(config: &Config) -> Option<String> {
 }
 
 impl Placement {
-    /// Blocks until `backup.store` is mounted, so that an empty mount point is not judged in its place.
+    /// Waits until `backup.store` is mounted, and then calls `inspect`. Otherwise the empty mount point would be
+    /// inspected in place of the store.
     pub fn inspect_when_mounted(config: &Config) -> Placement {
         let store = config
             .store_identity("backup.store")
@@ -76,7 +78,8 @@ impl Placement {
         Placement::inspect(config)
     }
 
-    /// Blocking. None of the paths can change without a restart.
+    /// Inspects the configured directories. This blocks. One call is enough, because none of the paths can change
+    /// without a restart.
     pub fn inspect(config: &Config) -> Placement {
         let Some((data_device, trust)) = locate(&config.node.data_dir).filter(|_| config.has_wal())
         else {
@@ -103,8 +106,8 @@ impl Placement {
         }
     }
 
-    /// Each problem with the key to change. A local archive is a problem only on a node with backups,
-    /// which is meant to survive its host.
+    /// Returns each problem with the configuration key to change. A local archive is a problem only on a node with
+    /// backups, which is meant to survive its host.
     pub fn problems(&self, config: &Config) -> Vec<(&'static str, Problem)> {
         let mut found = Vec::new();
         let mut add = |key, code, message: &str, place: &str| {

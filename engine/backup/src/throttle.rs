@@ -21,8 +21,9 @@ pub(super) const PIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How far a copy may run ahead of its rate. Commits wait behind the reads of a burst.
 const BURST_US: u64 = 2_000;
 
-/// The part of the rate limit for each file that is copied at once. It equals the default limit. At that rate,
-/// more files would only take the link from other connections, and send their parts in bursts that delay commits.
+/// A shard may copy one file at a time for each multiple of this in the rate limit. It equals the default limit. At
+/// that rate, more files would only take the link from other connections, and send their parts in bursts that delay
+/// commits.
 const FILE_BYTES_PER_S: u64 = 64 << 20;
 
 /// Limits the copy rate until the node shuts down, and enforces [`PIN_TIMEOUT`]. Clones share both.
@@ -60,7 +61,7 @@ impl PinTime {
         }))
     }
 
-    /// Pauses that overlap extend the deadline once.
+    /// Extends the deadline by a pause for the rate limit. Time in which several threads pause counts once.
     fn pause(&mut self, now: Instant, pause: Duration) {
         self.deadline += (now + pause).saturating_duration_since(self.paused_until.max(now));
         self.paused_until = self.paused_until.max(now + pause);
@@ -80,7 +81,7 @@ impl Throttle {
         }
     }
 
-    /// Starts the time of one shard's pin, which only later clones share.
+    /// Starts a new `PIN_TIMEOUT` for one shard. Clones that are made after this call share its deadline.
     pub(super) fn begin_shard(&mut self) {
         self.pin = PinTime::start(self.system.now());
     }
@@ -97,7 +98,8 @@ impl Throttle {
         files
     }
 
-    /// The pause that these bytes cost at the current limit.
+    /// Charges `bytes` to the rate limit, and returns how long the caller must pause. The pause extends the
+    /// deadline.
     fn pause_for(&self, bytes: u64) -> Duration {
         let now = self.system.now();
         let bytes_per_s = self.shared.bytes_per_s.load(Ordering::Relaxed);

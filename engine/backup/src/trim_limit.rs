@@ -16,7 +16,7 @@ pub struct TrimLimit {
     /// The floor of the running trim, or 0.
     trimming: u64,
     rewinds: usize,
-    /// The lowest rewound position that no backup may show yet.
+    /// The lowest position of the rewinds that no backup is known to include yet. No trim may pass it.
     held: Option<u64>,
     /// The first backup run that began after the last rewind.
     covering_run: u64,
@@ -31,14 +31,16 @@ impl TrimLimit {
         position
     }
 
-    /// Call it when the offsets are durable. `begun` counts the backup runs so far.
+    /// Ends a rewind. Call it when the lowered offsets are durable. `begun` is the number of backup runs begun so
+    /// far.
     pub fn end_rewind(&mut self, begun: u64) {
         assert!(self.rewinds > 0);
         self.rewinds -= 1;
         self.covering_run = begun + 1;
     }
 
-    /// Returns the floor to trim to. `floor` is what the backups up to `run` need.
+    /// Begins a trim, and returns the floor to trim to. `floor` is the first position that the backups need, and
+    /// `run` is the number of the newest backup run among them.
     pub fn begin_trim(&mut self, floor: u64, run: u64) -> u64 {
         if self.rewinds == 0 && run >= self.covering_run {
             self.held = None;

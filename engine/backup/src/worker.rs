@@ -150,7 +150,8 @@ struct Worker {
     prefix: Prefix,
     /// Where each shard ended in the last backup of this process.
     last_ends: Vec<Option<ShardEnd>>,
-    /// The successful runs whose backups are still within `backup.keep` after the next one.
+    /// The numbers of the successful runs whose backups will still be among the newest `backup.keep` after the next
+    /// backup, oldest first.
     kept_runs: VecDeque<u64>,
     early: EarlyBackups,
     /// The next backup is the final one of a clean stop.
@@ -282,7 +283,7 @@ impl Worker {
 
     /// Writes [`RunInfo`] after the first backup of this process and after its final one.
     fn record_run(&mut self, number: u64) {
-        // The prefix may have been emptied or set aside if this is its first backup.
+        // Backup 1 always writes the file, because the prefix may have been emptied or set aside.
         if self.is_run_recorded && !self.is_final && number > 1 {
             return;
         }
@@ -316,7 +317,8 @@ impl Worker {
         }
     }
 
-    /// Copies ahead for the final backup, which repeats whatever fails here.
+    /// Copies the shards that have changed, so that the final backup has less to copy. A failure is only logged,
+    /// because the final backup copies whatever is missing.
     fn prepare_last(&mut self) {
         // Without a successful backup, this process may not own the prefix, or the store may hang.
         if self.last_ends.is_empty() {
@@ -419,7 +421,7 @@ impl Worker {
         {
             tracing::warn!(%error, "cannot record the return to disk mode in the backup store");
         }
-        // The list is empty before the first backup and after a failed one.
+        // `last_ends` is empty before the first backup and after a failed one.
         let newer = last_ends.is_empty().then(|| newer_backup(parts));
         prefix.set_newer_backup(newer.flatten());
         last_ends.resize(usize::from(facts.shards), None);
@@ -433,8 +435,8 @@ impl Worker {
     }
 }
 
-/// The node's newest backup, if it was written in the other mode. An unreadable prefix of another
-/// node must not prevent backups, so an error is only logged.
+/// Returns the node's newest backup if it is in the prefix of the other mode, `disk` or `dual`. An unreadable
+/// prefix of another node must not prevent backups, so an error is only logged.
 fn newer_backup(parts: &Parts) -> Option<Manifest> {
     let found = newest_in_other_prefix(&*parts.store.objects, &parts.key, &names_of(&parts.config));
     found.unwrap_or_else(|error| {

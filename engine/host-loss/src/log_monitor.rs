@@ -37,7 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of probe records while a carried hook fails repeatedly.
 const CONFIRM_US: u64 = 5_000_000;
-/// Rounds between two checks of the topic settings. An unsafe setting goes unnoticed for this long.
+/// The number of rounds of `query_log` between two checks of the topic settings. An unsafe setting goes unnoticed
+/// for this long.
 const VERIFY_ROUNDS: u32 = 10;
 /// How long the throttle gauge keeps a peak, so that a scrape sees it.
 const THROTTLE_PEAK_US: u64 = 60_000_000;
@@ -260,7 +261,8 @@ async fn bounds(intake: &Intake, partition: u32, asked: HeadAsked) -> Result<Bou
     }
 }
 
-/// After the log has lost records, checks whether the topic was re-created.
+/// After the log has lost records, checks whether the topic was re-created, and then lets the shards republish. If
+/// the log does not answer, the shards keep waiting, unless `is_last` says that this is the final attempt.
 async fn check_identity(core: &Rc<Core>, intake: &Arc<Intake>, is_last: bool) {
     let epoch = intake.log.epoch();
     match intake.adapter.log().verify(intake.topic.expected).await {
@@ -304,7 +306,8 @@ async fn stamp_identity(core: &Rc<Core>, intake: &Arc<Intake>) {
     }
 }
 
-/// Stores the first topic id reported by brokers that had none when the node started.
+/// Stores `found` as the log's identity if none is stored yet. Some brokers report no topic ID when the node
+/// starts, and one later.
 async fn adopt_identity(core: &Core, found: Option<String>) {
     let is_known = |id: &Option<String>| id.as_deref().is_some_and(is_known_identity);
     if !is_known(&found) || is_known(&core.store().facts().intake_log) {
@@ -338,8 +341,8 @@ async fn read_below(core: &Rc<Core>) -> Option<u64> {
     least
 }
 
-/// Recent log heads with the times at which they were first seen, oldest first. They give the age of the
-/// oldest record beyond the stored offset, accurate to one polling interval.
+/// Recent log heads with the times at which they were first seen, oldest first. They give the *lag*, the age of the
+/// oldest record beyond the position that the shards have stored, accurate to one polling interval.
 #[derive(Default)]
 struct Lag {
     heads: VecDeque<(u64, u64)>,

@@ -47,7 +47,8 @@ pub struct WriteError {
 pub struct Loss {
     /// When the restored backup began. `None` if hooks of any age may be lost.
     pub backup_ms: Option<u64>,
-    /// The oldest hook in the backup's quarantine. A lost release leaves a key with that old ID.
+    /// The oldest hook in the backup's quarantine. If a hook was released after the backup and then lost, its
+    /// dedupe key in Redis has such an old ID, so the period must begin there.
     pub oldest_quarantined: Option<HookId>,
 }
 
@@ -73,14 +74,14 @@ pub struct LostPeriods {
     pub periods: Periods,
     /// The loss since the node last started, if any.
     open: Option<OpenPeriod>,
-    /// The latest loss that a running node has reported.
+    /// The latest loss that a running node has reported. It is the source of the warning in `status`.
     warning: Option<Warning>,
     /// The UUID of the store, once it has been compared with the one that Redis has for the node.
     compared_store: Option<String>,
     /// Set if the store was restored from a backup whose release did not write quarantined hooks to the intake log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quarantine: Option<QuarantineLoss>,
-    /// The number and start time of the backup from which the store was restored.
+    /// The number of the backup from which the store was restored, and when that backup began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<(u64, u64)>,
     /// The choice that the operator has made for that restore; see [`Request::repeats_deliveries`]. It applies until
@@ -92,7 +93,8 @@ pub struct LostPeriods {
     /// What a planned replacement has lost if the node ran again after its clean stop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned: Option<RecentLoss>,
-    /// The leases in Redis whose hooks were all in this directory when the node last stopped.
+    /// The IDs of the node's leases in Redis at its last stop. Fleet dedupe writes each key under a lease, and all
+    /// hooks of these leases were in this directory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stopped_leases: Vec<u32>,
 }
@@ -100,7 +102,7 @@ pub struct LostPeriods {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Warning {
     since_ms: u64,
-    /// Zero if it is unknown.
+    /// The time from which providers should resend. Zero if it is unknown.
     resend_from_ms: u64,
 }
 
@@ -153,7 +155,9 @@ impl LostPeriods {
         self.open.is_some()
     }
 
-    /// Records a planned replacement, which causes no warning. Fleet dedupe still gets its period.
+    /// Records a *planned replacement*, a restore of the final backup of a clean stop at `stop_ms`. It causes no
+    /// warning, but fleet dedupe still gets its period. `is_lossy` is false if only quarantined hooks can be
+    /// missing. `had_loss` is true if a period was open before the restore, and that period then stays open.
     pub(super) fn set_planned(
         &mut self,
         stop_ms: u64,
@@ -223,7 +227,8 @@ impl LostPeriods {
         file
     }
 
-    /// Also starts the warning, which includes an earlier loss that is still being reported.
+    /// Ends the open period, if there is one, and starts the warning about it. The warning includes an earlier loss
+    /// that is still being reported.
     fn end_open_period(&mut self, now_ms: u64) {
         let Some(open) = self.open.take() else {
             return;
@@ -253,7 +258,8 @@ impl LostPeriods {
         }
     }
 
-    /// The node's entry in Redis. If that names another store, its hooks are recorded as lost.
+    /// Returns what fleet dedupe registers in Redis for this node, or `None` if the node has no WAL. If Redis shows
+    /// that the node ran on another data directory before, the hooks of that directory are recorded as lost.
     pub fn registration(
         &self,
         system: &System,
@@ -354,8 +360,8 @@ pub fn announce(config: &Config) {
     }
 }
 
-/// Records and publishes the loss of the hooks that only the backups held. The command may run on
-/// another host than the node, so a failure is only reported.
+/// Records and publishes a loss for `ankusa backup set-aside`, which gives up the hooks that only the backups held.
+/// The command may run on another host than the node, so a failure is only reported.
 pub fn announce_set_aside(config: &Config) {
     let dir = &config.node.data_dir;
     if config.dedupe.scope == DedupeScope::Fleet || dir.exists() {
@@ -367,7 +373,8 @@ pub fn announce_set_aside(config: &Config) {
     }
 }
 
-/// Publishes the loss of hooks that an incomplete rescue could not copy.
+/// Publishes to Redis that hooks of `node` are lost, because the *rescue* that copied them to this node was
+/// incomplete.
 pub fn publish_of_peer(
     system: &System,
     config: &Config,

@@ -46,7 +46,8 @@ pub struct RecentLoss {
 }
 
 impl RecentLoss {
-    /// The previous host can still acknowledge hooks for a while after its replacement has started.
+    /// The end of the period. It is later than `at`, because the previous host can still acknowledge hooks for a
+    /// while after its replacement has started.
     pub fn until_ms(&self) -> u64 {
         self.at.saturating_add(MARGIN_MS)
     }
@@ -67,7 +68,8 @@ impl RecentLoss {
     }
 }
 
-/// Leaves out the old losses, and joins the others into one of each kind. Pure.
+/// Drops the losses that are older than a day, and merges the others that agree in `after_clean_stop` and
+/// `only_quarantined`. Pure.
 pub fn merge(all: impl IntoIterator<Item = RecentLoss>, now_ms: u64) -> Vec<RecentLoss> {
     let mut kinds = BTreeMap::<_, RecentLoss>::new();
     for loss in all
@@ -144,7 +146,7 @@ pub struct Losses {
 }
 
 impl Losses {
-    /// `was_empty` tells whether this process has found its data directory empty.
+    /// Takes the losses from `periods`. `was_empty` tells whether this process has found its data directory empty.
     pub fn new(
         periods: &crate::lost_periods::LostPeriods,
         was_empty: bool,
@@ -169,7 +171,8 @@ fn has_had_twin(losses: &Losses) -> bool {
             .load(Ordering::SeqCst)
 }
 
-/// Keeps the row current. A later round repeats a failed write.
+/// Keeps the row of losses in shard 0 current until the core stops. A failed write is repeated in the next round.
+/// Returns at once on any core but core 0.
 pub async fn store(core: Rc<Core>, losses: Losses) {
     let (0, Ok(home)) = (core.index(), core.home()) else {
         return;

@@ -37,7 +37,8 @@ fn done<T: 'static>(value: T) -> PortFuture<'static, T> {
 }
 
 impl DryPort {
-    /// Creates the port from each shard's state and the first seq that the shard would assign when opened.
+    /// Creates the port from each shard's state and its next *seq*, the number that it would give its next hook
+    /// when opened.
     pub fn new(
         node: NodeState,
         shards: Vec<(State, Seq)>,

@@ -28,7 +28,7 @@ use ankusa_wal::{Damage, Seq, ShardId, mutations};
 /// Limit on the ranges listed in one report line.
 const NAMED_MAX: usize = 100;
 
-/// The lost hooks of a shard, which the replay tries to recover.
+/// The lost hooks of a shard, which the replay tries to recover. A *seq* is the number of a hook within its shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Healing {
     /// The lost seq ranges and hooks.

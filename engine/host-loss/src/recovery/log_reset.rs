@@ -15,7 +15,7 @@ use ankusa_wal::{Host, TaskClass};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts the task.
+/// Starts the task that requests a backup whenever the log's epoch or identity has changed.
 pub fn start(core: &Rc<Core>, backups: &Backups, intake: &Arc<Intake>) {
     core.host().start(
         TaskClass::Dispatch,

@@ -86,7 +86,7 @@ pub async fn at_boot(
         port.0.count(summary.counts);
         let result = ReplayResult::SkippedUnknown as usize;
         let registry = core.registry();
-        // The unknown records that shards found (`held`) have already been counted.
+        // `count` has already added the unknown records that the shards found (`held`), so add only the others.
         let by_headers = summary.skipped_unknown() - summary.counts.held;
         registry.node_add(Metric::IntakeReplay, result, by_headers);
         port.0.log_repairs(&healing).await;

@@ -28,7 +28,7 @@ use ankusa_cores::ingest::quarantine_keys;
 use ankusa_cores::log::Topic;
 use ankusa_recovery::{Options, Start};
 
-/// Records in a batch.
+/// The most log records in one batch that is applied to a shard.
 const CHUNK_RECORDS: usize = 500;
 
 /// Limit per shard on batches that are submitted but not yet durable.
@@ -47,7 +47,7 @@ pub fn options(config: &Config, intake: &IntakeConfig, shards: usize) -> Options
         allow_gap: false,
         dry_run: false,
         chunk_records: CHUNK_RECORDS,
-        // Leave room for per-record overhead, so that a batch fits in one group.
+        // Leave room for per-record overhead, so that a batch fits in one group commit of the WAL.
         chunk_bytes: config.wal.group_max_bytes as usize / 4 * 3,
         inflight: BATCHES_PER_SHARD * shards.max(1),
         ended_bytes_max: ended_bytes_max(config),
@@ -55,12 +55,14 @@ pub fn options(config: &Config, intake: &IntakeConfig, shards: usize) -> Options
     }
 }
 
-/// The memory for the ends that the progress records of a lost host name.
+/// The memory limit, in bytes, for remembering which deliveries a lost host had already ended. The intake log lists
+/// those in its *progress records*.
 pub fn ended_bytes_max(config: &Config) -> usize {
     config.recovery_bytes() / 2
 }
 
-/// The memory in which one of `shards` remembers the dedupe keys of the hooks that it recovers, for the history.
+/// The memory limit, in bytes, for the dedupe keys that one of `shards` remembers for the history of its recovered
+/// hooks.
 pub fn subject_bytes_max(config: &Config, shards: u16) -> usize {
     config.recovery_bytes() / 4 / usize::from(shards.max(1))
 }

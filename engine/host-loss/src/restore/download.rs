@@ -12,7 +12,7 @@ pub(super) fn threads(system: &System, config: &Config, store: &dyn BackupStore)
         return 1;
     }
     let mut config = config.clone();
-    // Only `serve` has looked at its memory limit.
+    // Only `serve` has already applied the process's memory limit to the configuration.
     if config.memory_limit().is_none() && system.simulator().is_none() {
         config.fit_memory(memory::limit());
     }

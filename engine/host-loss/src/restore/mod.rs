@@ -41,7 +41,8 @@ pub struct Request {
     pub actor: &'static str,
     /// Which backups may be used.
     pub choice: Choice,
-    /// Restricts the restore to one store. The other is still read for its incarnation.
+    /// Restricts the restore to one store. The other is still read, because the restored node's *incarnation*, a
+    /// number that each restore raises, must exceed those in both.
     pub only: Option<Role>,
     /// Whether to restore from one store although the other is unavailable.
     pub may_fall_back: bool,
@@ -58,7 +59,7 @@ pub struct Restored {
     pub plan: Plan,
     /// The store from which the backup was read.
     pub role: Role,
-    /// The prefix that was read.
+    /// The location of the node's folder in that store, for messages.
     pub place: String,
     /// The stores and newer backups that could not be used, each with its cause.
     pub skipped: Vec<String>,
@@ -227,7 +228,8 @@ pub fn run(
 }
 
 impl Choice {
-    /// Keeps the candidates that this choice allows.
+    /// Keeps the candidates that this choice allows. Except with `NewestValid`, that is the first match in each
+    /// store.
     pub fn filter(self, mut candidates: Vec<Candidate>) -> Vec<Candidate> {
         if let Choice::Number(number) = self {
             candidates.retain(|candidate| candidate.number == number);

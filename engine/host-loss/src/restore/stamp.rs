@@ -1,5 +1,6 @@
-//! The last step of a restore: opens each restored shard, records the new incarnation in it
-//! and pauses its replay jobs. The first shard also gets the lifecycle event and the audit record.
+//! The last step of a restore: opens each restored shard, records the new *incarnation* in it and pauses its replay
+//! jobs. The incarnation is a number that each restore raises. The first shard also gets the lifecycle event and
+//! the audit record.
 //!
 //! Blocking; the shards are opened on a temporary executor.
 
@@ -26,7 +27,8 @@ use crate::restore::{Request, Restored};
 /// that the node has run again without reaching the backup store.
 const PLANNED_MS: u64 = 3_600_000;
 
-/// Also records the lost period, unless the intake log has the hooks since the backup.
+/// Writes the new incarnation to every shard in `into`, and records the restore in `lost-periods.json`. That
+/// includes a period of possible loss, unless the intake log has the hooks since the backup.
 pub(super) fn stamp_shards(
     system: &System,
     config: &Config,

@@ -104,7 +104,8 @@ pub(super) async fn store(
     })
 }
 
-/// The other process may have more shards, so its shard numbers are taken modulo `shard_count`.
+/// Stores the records that belong to this core's shards, and returns the counts. The other process may have more
+/// shards, so its shard numbers are taken modulo `shard_count`.
 async fn store_on_core(
     core: Rc<Core>,
     erased: Arc<ErasedIds>,
@@ -126,8 +127,8 @@ async fn store_on_core(
     Ok(counts)
 }
 
-/// Lowers every shard offset below `position`, and retries until that is durable. The caller must
-/// limit the offsets first.
+/// Lowers every shard offset below `position`, and retries until that is durable. The caller must first call
+/// `limit_offset`, or a later commit could raise the offsets again.
 pub(super) async fn rewind(core: &Rc<Core>, position: u64) {
     loop {
         let answers = ask::every_core(core, TIMEOUT, move |core| {

@@ -52,7 +52,8 @@ pub(super) fn explain(
     });
     match *refusal {
         Refusal::Truncated { wanted, earliest } => {
-            // `take-over` has raised the store's incarnation, and the other host has kept running since.
+            // If the backup has a lower incarnation, `take-over` has raised the store's, and the other host has
+            // kept running since.
             if let Some(Newest { manifest, .. }) = newest
                 && manifest.store.incarnation < store.incarnation
                 && manifest.offset().is_some_and(|at| at + 1 >= earliest)

@@ -36,12 +36,13 @@ fn own_prefix(stores: &Stores) -> Objects {
     Objects(stores.list[0].objects.folder(&stores.names.prefix))
 }
 
-/// The owner of the node's ID, unless it is known to have ended.
+/// Returns the owner of the node's ID, or `None` if there is none or it is known to have ended. It has ended if it
+/// stopped cleanly, or if it ran on this same data directory.
 pub fn possible_owner(config: &Config, stores: &Stores) -> Result<Option<Owner>, Unavailable> {
     let folder = own_prefix(stores).0;
     let owner = match owner::read(&*folder) {
         Ok(Some(owner)) => owner,
-        // The backups report an invalid file.
+        // An invalid owner file counts as no owner here. The backup worker reports it.
         Ok(None) | Err(SendError::Foreign { .. }) => return Ok(None),
         Err(error) => return Err(stores.list[0].unavailable(&error)),
     };
@@ -55,8 +56,9 @@ pub fn possible_owner(config: &Config, stores: &Stores) -> Result<Option<Owner>,
     Ok((!is_predecessor && has_stopped() != Some(true)).then_some(owner))
 }
 
-/// Whether a start on the existing data directory could take the ID from a running node. A superseded store
-/// takes nothing, and starts in order to report that.
+/// Whether a start on the existing data directory could take the ID from a running node. Returns false if the
+/// directory is *superseded*, which means that another one has the right to the ID. The node then takes nothing,
+/// and starts in order to report that.
 pub fn may_displace_owner(system: &System, config: &Config) -> bool {
     let dir = &config.node.data_dir;
     if FlagFile::TakeOver.take(dir) || FlagFile::Superseded.is_set(dir) {
@@ -103,7 +105,8 @@ pub fn wait(
             outage = system.deadline(SILENCE);
         }
         match result {
-            // The store's client has retried through a fault, which may have hit the owner too.
+            // A slow poll means that the store's client has retried through a fault, which may have hit the owner
+            // too.
             Ok(false) if has_answered && slow.has_passed() => silence = system.deadline(SILENCE),
             Ok(false) if silence.has_passed() => break,
             Ok(false) => {}
@@ -128,19 +131,20 @@ pub fn wait(
 /// The question that waits for an answer.
 struct Asked {
     question: [u8; 16],
-    /// The answer to an earlier one.
+    /// The content of the answer file when the question was written.
     last_answer: Vec<u8>,
     repeat: Deadline,
 }
 
-/// Returns whether the answer has changed, and then asks again. Any change counts, because several nodes may ask.
+/// Reads the answer file, and returns whether it has changed since the question in `asked`. Writes a new question
+/// on the first call and after each change. Any change counts, because several nodes may ask.
 fn poll(system: &System, prefix: &Objects, asked: &mut Option<Asked>) -> Result<bool, StoreError> {
     let last_answer = prefix.get(ANSWER)?.unwrap_or_default();
     if let Some(asked) = asked
         .as_mut()
         .filter(|asked| asked.last_answer == last_answer)
     {
-        // An owner cannot answer while the store fails only writes.
+        // Write the question again, to notice a store that fails only writes. The owner cannot answer then.
         if asked.repeat.has_passed() {
             prefix.replace(QUESTION, &asked.question)?;
             asked.repeat = system.deadline(ANSWER_INTERVAL);
@@ -160,8 +164,9 @@ fn poll(system: &System, prefix: &Objects, asked: &mut Option<Asked>) -> Result<
         .is_some())
 }
 
-/// Answers a question other than `answered`, if the node is ready. Returns whether another node waits; the first
-/// question may be an old one.
+/// Copies the current question to the answer file if the node is ready and the question differs from `answered`,
+/// the one that it answered last. Returns true if another node is waiting. The first question of a process does not
+/// show that, because it may be an old one.
 pub fn answer(
     stores: &Stores,
     answered: &mut Vec<u8>,

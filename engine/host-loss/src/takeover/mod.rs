@@ -41,7 +41,8 @@ const OVERLAP_US: u64 = 15_000_000;
 /// How long a clean stop waits for the log to be read.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts the tasks once the boot has read the log below `position`.
+/// Starts the tasks that check the owner and watch the log. Call it when startup recovery has read the log below
+/// `position`.
 pub fn start(
     core: &Rc<Core>,
     erased: &Arc<ErasedIds>,
@@ -67,8 +68,8 @@ pub fn start(
         .start(TaskClass::Dispatch, async move { watch.run().await });
 }
 
-/// Waits until the offset may advance to the head of the log, so that a clean stop leaves nothing
-/// to replay.
+/// Waits, for at most `STOP_TIMEOUT`, until the log has been read to its end for hooks of another process. The
+/// shards can then store that position, so that a clean stop leaves nothing to replay.
 pub async fn wait_until_read(intake: &Intake, host: &dyn Host) {
     let (overlap, head) = (&intake.log.overlap, intake.log.head());
     let read = async {

@@ -37,17 +37,17 @@ struct Ownership {
     watch: Rc<Watch>,
     prefix: PrefixClient,
     was_owner: bool,
-    /// Whether the new owner of the prefix reads the same intake log.
+    /// Whether the new owner of the prefix reads the same intake log as this process.
     shares_log: bool,
-    /// Two heads of the log that were seen while this process was the owner, oldest first. A survivor may lack the
-    /// hooks from the first one on. The older head is used because two processes can claim the prefix at nearly the
-    /// same time, and both then believe for a moment that they own it.
+    /// Two *heads*, or end positions, of the log that were seen while this process was the owner, oldest first. A
+    /// survivor may lack the hooks from the first one on. The older head is used because two processes can claim
+    /// the prefix at nearly the same time, and both then believe for a moment that they own it.
     heads: [u64; 2],
-    /// The log epoch of `heads`.
+    /// The log's *epoch* when `heads` were seen. It changes when the log loses records, which makes them invalid.
     epoch: u64,
     heads_due_us: u64,
     notes_due_us: u64,
-    /// A note that was acted on, and the backup run that makes it unnecessary.
+    /// The name of a note that was acted on, and the number of the backup run after which it can be deleted.
     handled: Option<(String, u64)>,
 }
 
@@ -78,7 +78,9 @@ pub async fn stop_acking(
     }
 }
 
-/// Runs until the process ends. The first hook of this process is at or above `position`.
+/// Checks the owner until this process is superseded, and then refuses hooks and leaves a note. Never returns. The
+/// first hook of this process is at or above `position`. `is_takeover` is true if another process may have used the
+/// prefix.
 pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, is_takeover: bool) {
     let (core, intake) = (Rc::clone(&watch.core), Arc::clone(&watch.intake));
     let mut ownership = Ownership {
@@ -108,7 +110,8 @@ pub(super) async fn run(watch: Rc<Watch>, prefix: PrefixClient, position: u64, i
         }
         core.host().sleep(CHECK_INTERVAL).await;
     };
-    // The survivor's hooks may be below this store's offset, in case this store is started again.
+    // Lower the log position that the shards have stored. If this data directory is started again, its recovery
+    // must read the survivor's hooks, which may be below that position.
     let rewind = adopt::rewind(&core, ownership.heads[0]);
     let hand_over = futures_lite::future::zip(rewind, ownership.leave_note());
     futures_lite::future::zip(
@@ -141,14 +144,16 @@ impl Ownership {
         let Some(writer) = self.watch.backups.shared.writer.get() else {
             return Ok(None);
         };
-        // IMPORTANT: both are sampled before the owner is read, or a stale owner could look new.
+        // IMPORTANT: the head and the last backup are sampled before the owner is read, or a stale owner could look
+        // new.
         let (head, (.., last)) = (log.head(), self.watch.backups.runs());
         self.was_owner |= last.number.is_some() || last.conflict == Some(Conflict::Shared);
         let (config, own) = (core.config(), writer.clone());
         let dir = config.node.data_dir.clone();
         let is_first = self.notes_due_us == 0;
         let survey = self.prefix.call(core.host(), &config, move |folder, key| {
-            // A store that serves has been restored, or moved to another prefix, since it was superseded.
+            // A data directory that serves is no longer superseded: it has been restored, or moved to another
+            // prefix.
             if is_first {
                 FlagFile::Superseded.take(&dir);
             }
@@ -172,7 +177,8 @@ impl Ownership {
         Ok(None)
     }
 
-    /// Rewinds to the position of a note. The note is deleted once a backup holds the result.
+    /// Looks for a note, and has the log read again from its position. The note is deleted once a backup holds the
+    /// result.
     async fn handle_note(&mut self) -> Result<(), PrefixError> {
         let core = &self.watch.core;
         let (host, config) = (core.host(), core.config());

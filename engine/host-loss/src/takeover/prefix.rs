@@ -44,7 +44,7 @@ pub enum PrefixError {
     Failed(Cause),
 }
 
-/// The handle of the thread. One call runs and at most one waits.
+/// Runs calls on the prefix in a thread of its own. One call runs and at most one waits.
 pub struct PrefixClient {
     system: System,
     pool: Pool,
@@ -66,7 +66,7 @@ pub struct Survey {
     is_known: bool,
     /// The data directory records that it was superseded.
     is_flagged: bool,
-    /// The data directory has [`FlagFile::NewNode`].
+    /// The data directory has [`FlagFile::NewNode`], which `init --join` sets.
     is_joining: bool,
     pub(super) owner: Option<Owner>,
     pub(super) has_backups: bool,
@@ -206,7 +206,7 @@ impl Survey {
         self.is_joining && self.is_unused() && store.intake_partition.is_none()
     }
 
-    /// Whether a process that starts on `store` is superseded.
+    /// Returns the reason if a process that starts on `store` is superseded.
     pub fn supersedes(&self, store: &StoreFacts) -> Option<Superseded> {
         match &self.owner {
             Some(owner) => judge(store, owner, self.has_backups, self.is_flagged),
@@ -214,7 +214,7 @@ impl Survey {
         }
     }
 
-    /// Whether the prefix was read, and holds no other store than `store`.
+    /// Whether the prefix was read, and does not belong to another data directory than `store`.
     pub fn is_of(&self, store: &StoreFacts) -> bool {
         self.is_known && self.supersedes(store) != Some(Superseded::OtherStore)
     }

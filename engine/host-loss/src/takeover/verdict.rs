@@ -26,7 +26,9 @@ pub enum Superseded {
     InSecondary,
 }
 
-/// Judges an `owner` that is not this process. `was_owner`: this process owned the prefix earlier.
+/// Returns why `owner`, which is another process, supersedes this one, or `None` if this process may take the
+/// prefix. `has_backups` tells whether the prefix has a backup, and `was_owner` whether this process owned it
+/// earlier.
 pub(super) fn judge(
     store: &StoreFacts,
     owner: &Owner,
@@ -44,8 +46,8 @@ pub(super) fn judge(
 }
 
 impl Superseded {
-    /// The text for `/ready` and the log. `shares_log`: the other process can find all of this store's hooks in
-    /// the intake log.
+    /// Returns the text for `/ready` and the log. `shares_log` is true if the other process can find all of this
+    /// store's hooks in the intake log.
     pub(super) fn message(self, node: &str, prefix: &str, shares_log: bool) -> String {
         let is_same_store = self != Superseded::OtherStore;
         let step = match shares_log && is_same_store {

@@ -29,7 +29,7 @@ use super::{OVERLAP_US, TICK};
 
 const READ_INTERVAL_US: u64 = 1_000_000;
 
-/// A sample finds a process that cannot reach the backup store, or uses another one.
+/// The time between samples. A sample finds a process that cannot reach the backup store, or uses another one.
 const SAMPLE_INTERVAL_US: u64 = 30_000_000;
 const SAMPLE_POSITIONS: u64 = 256;
 
@@ -43,9 +43,10 @@ pub(super) struct Watch {
     pub(super) intake: Arc<Intake>,
     /// The next position to read.
     next: Cell<u64>,
-    /// Set while every record is read: the time after which that may end.
+    /// The time after which the watch may stop being active. `None` while it only takes samples.
     until_us: Cell<Option<u64>>,
-    /// Counts the rewinds of `next`, so that a read in progress does not undo one.
+    /// How often `read_again_from` has moved `next` back. A read in progress stops when this changes, so that it
+    /// does not advance `next` again.
     rewinds: Cell<u64>,
     /// The log epoch of `next`.
     epoch: Cell<u64>,
@@ -184,7 +185,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Reads from `from` to the head. A sample leaves earlier records unread, so `next` stays.
+    /// Reads from `from` to the end of the log, and stores the hooks that this node lacks. If `is_sample` is true,
+    /// earlier records remain unread, so `next` does not advance.
     async fn read(&self, from: u64, is_sample: bool) -> Result<(), AdoptError> {
         let (core, intake, rewinds) = (&self.core, &self.intake, self.rewinds.get());
         let is_obsolete = || {

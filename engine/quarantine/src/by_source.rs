@@ -47,7 +47,7 @@ impl Quarantined {
         self.is_configured(config) && !config.is_managed(&self.tenant, &self.source)
     }
 
-    /// Whether a release can find the source.
+    /// Whether the source exists, in the file or as a managed source. Its hooks cannot be released otherwise.
     pub fn is_configured(&self, config: &Config) -> bool {
         config.has_source(&self.tenant, &self.source)
     }
@@ -144,7 +144,7 @@ fn list(counts: Counts) -> Vec<Quarantined> {
     counts.into_iter().map(entry).collect()
 }
 
-/// The warnings for quarantined hooks whose sources a configuration does not have.
+/// Returns warnings about the quarantined hooks in `removed`, whose sources are not in the configuration.
 pub fn warnings(mut removed: Vec<Quarantined>) -> Vec<String> {
     removed.sort_by_key(|source| std::cmp::Reverse(source.hooks));
     let others = removed.split_off(removed.len().min(WARNINGS_MAX));

@@ -97,7 +97,8 @@ async fn publish_usage(core: Rc<Core>, quarantine: Rc<Quarantine<NodeDisk>>) {
 /// The times of receipt before which quarantined requests expire.
 #[derive(Clone, Copy)]
 struct Expiry {
-    /// For a request that may be a provider's acknowledged event. Never later than `others_ms`.
+    /// The limit for a request that may be a provider's acknowledged event, or 0 if those never expire. It is never
+    /// later than `others_ms`, the limit for all other requests.
     acknowledged_ms: u64,
     others_ms: u64,
 }
@@ -156,7 +157,8 @@ async fn expire(core: Rc<Core>, retention: Arc<RetentionHold>) {
     }
 }
 
-/// The gap of an expired hook lasts until its deletion, so that the daily check reports it.
+/// Records a gap for each hook in `expired` that is not stray. The gap lasts from the hook's receipt until now, so
+/// that a daily report includes it.
 fn add_gaps(core: &Core, state: &State, expired: &[HookId]) {
     let index = state.table(table::QUARANTINE);
     let entries = expired
@@ -173,7 +175,8 @@ fn add_gaps(core: &Core, state: &State, expired: &[HookId]) {
     }
 }
 
-/// The expired hooks among the next rows after `cursor`, which returns to the start after the last old hook.
+/// Examines one slice of rows after `cursor`. Returns the IDs of the expired hooks, and their counts by source.
+/// Advances `cursor`, or resets it to `None` when no more rows are old enough to expire.
 fn expired(
     state: &State,
     expiry: Expiry,

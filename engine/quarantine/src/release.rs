@@ -32,7 +32,7 @@ use super::{Direction, SLICE_ROWS, is_selected, scan};
 const STEP_HOOKS: usize = 64;
 const STEP_BYTES: u64 = 1 << 20;
 
-/// A running or paused release that has yet to handle one of these hooks in the shard. `rows` are
+/// Returns the ID of a running or paused release job that has yet to handle one of the hooks in `rows`, which are
 /// results of [`scan`].
 pub async fn pending_release(
     host: &dyn Host,
@@ -68,9 +68,10 @@ pub async fn pending_release(
 pub struct Release {
     /// The core that owns the shard. Its pipeline verifies and commits the hooks.
     pub core: Rc<Core>,
-    /// The IDs of erased hooks. An erased element of a batch is not stored again.
+    /// The IDs of erased hooks. If a request is split into several hooks, the erased ones are not stored again.
     pub erased: Arc<ErasedIds>,
-    /// The shard that holds the quarantined hooks. The released ones go to the core's home shard.
+    /// The shard that holds the quarantined hooks. The released ones go to the core's *home shard*, the one that
+    /// takes its new hooks.
     pub shard: Rc<Shard<NodeDisk>>,
 }
 
@@ -85,7 +86,8 @@ impl Replayer for Release {
 }
 
 impl Release {
-    /// The cursor stops before the first hook that must be tried again.
+    /// Runs one step: releases the next hooks, and deletes their quarantined copies. The returned cursor stops
+    /// before the first hook that must be tried again.
     async fn release_page(&self, page: Page) -> Result<Step, NotReleased> {
         let mut ids = self.next_ids(&page, &page.cursor).await;
         let is_end = ids.is_empty();
@@ -137,13 +139,14 @@ impl Release {
                 step.cursor = id.0.into();
             }
         }
-        // The job need not wait out its rate after the last batch.
+        // A request that was split counts as many hooks for the rate limit. Check for the end now, so that the job
+        // does not wait for its rate only to find nothing left.
         if extra_hooks > 0 && failure.is_none() {
             step.is_end = self.next_ids(&page, &step.cursor).await.is_empty();
         }
         if !page.dry_run {
-            // A commit ends the quarantined copy only if it stores the same hook in the same shard. A duplicate, a
-            // batch, and a hook that moved to the core's home shard must be deleted here.
+            // A commit ends the quarantined copy only if it stores the same hook in the same shard. The copy of a
+            // duplicate, of a split request, or of a hook that moved to the core's home shard must be deleted here.
             let ids = Vec::from_iter(released.iter().map(|(id, _)| *id));
             (super::delete(&self.core, &self.shard, &ids, End::Moved).await)
                 .map_err(|_| NotReleased::Refused(IngestOutcome::StoreUnavailable))?;
@@ -213,7 +216,8 @@ impl Release {
         if self.core.host().must_yield() {
             self.core.host().yield_now().await;
         }
-        // If only the intake log took an earlier attempt, the reconciler writes that copy.
+        // An earlier attempt may have reached only the intake log. The node then completes that commit in the
+        // background, so the hook must not be committed again.
         let is_carried =
             |shard: &Rc<Shard<_>>| shard.log().is_some_and(|log| log.halves(id).is_some());
         if !dry_run && self.core.shards().iter().any(is_carried) {

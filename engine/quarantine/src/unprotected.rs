@@ -23,8 +23,8 @@ use ankusa_wal::{Disk, HookId, Host, Seq, State};
 
 use super::{REFRESH_INTERVAL, SLICE_ROWS};
 
-/// The pause after a scan for each row. It keeps the scans of a full quarantine to a small part of
-/// a core.
+/// After a scan, the task pauses this long for each row that it read. That keeps the scans of a full quarantine to
+/// a small part of a core.
 pub(super) const PAUSE_PER_ROW: Duration = Duration::from_micros(10);
 const RECOUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -81,7 +81,8 @@ pub fn count(core: &Core, backups: &Backups) -> u64 {
     core.shards().iter().map(of_shard).sum()
 }
 
-/// Counts for the whole node. Unlike the gauge, the result includes a backup that has just finished.
+/// Counts the quarantined hooks of the whole node that no backup includes. Unlike the gauge, the result takes a
+/// backup that has just finished into account. Returns `None` if a core does not answer.
 pub async fn recount(core: &Rc<Core>, backups: &Backups) -> Option<u64> {
     let counts = ask::every_core(core, RECOUNT_TIMEOUT, {
         let backups = backups.clone();

@@ -12,7 +12,8 @@ use super::{Code, Listed, Problem, Severity, Subject};
 pub struct Cause {
     /// The ID of a problem that follows from no other.
     pub id: String,
-    /// The problem is no more severe than a cause, and reports no loss.
+    /// Whether the problem that follows needs no alert of its own: it is no more severe than one of its causes, and
+    /// reports no loss.
     pub is_redundant: bool,
 }
 
@@ -39,7 +40,8 @@ const SINK: &[Code] = &[
 ];
 
 impl Circumstances {
-    /// The signs that `backup.store` is unavailable. If `code` is one, only those before it.
+    /// The codes that show that `backup.store` is unavailable. If `code` is one of them, only the codes before it
+    /// in the list are returned, so that two of them cannot follow from each other.
     fn store_signs(&self, code: Code) -> Vec<Code> {
         let signs = [
             self.has_bucket_log.then_some(Code::IntakeUnavailable),
@@ -130,7 +132,7 @@ impl Circumstances {
     }
 }
 
-/// The subject, and those that contain it.
+/// Returns `subject` and the subjects that contain it: the node, and its tenant if it has one.
 fn scopes(subject: &Subject) -> Vec<Subject> {
     let tenant = subject.owners().tenant.cloned().map(Subject::Tenant);
     [subject.clone(), Subject::Node]
@@ -139,7 +141,8 @@ fn scopes(subject: &Subject) -> Vec<Subject> {
         .collect()
 }
 
-/// Sets the cause and the server of each problem that has one.
+/// Sets `cause` in each problem that follows from another, and `server` in each problem of a sink that cannot reach
+/// its server.
 pub fn link(all: &mut [Listed], circumstances: &Circumstances) {
     // A problem of the whole node can follow from one of any subject, which is filed under `None`.
     let mut open = BTreeMap::new();

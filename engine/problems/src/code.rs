@@ -170,7 +170,7 @@ codes! {
     DedupeUrlChanges = "dedupe_url_changes", Source, Never, Harmless;
     DeliveryLoop = "delivery_loop", Source, General, Gap(Refused);
     GroupMissing = "group_missing", Source, General, Harmless;
-    // Its prefix keeps it out of `AnkusaProblem` in the alert rules that users have installed.
+    // The `hooks_` prefix keeps this code out of `AnkusaProblem` in the alert rules that users have installed.
     HooksGap = "hooks_gap", Source, Never, Harmless;
     HooksRateLimited = "hooks_rate_limited", Source, Own, Gap(RateLimited);
     HooksTooLarge = "hooks_too_large", Source, Own, Gap(TooLarge);
@@ -242,7 +242,8 @@ impl Code {
         )
     }
 
-    /// Whether an acknowledgement that release 0.4.0 has stored names the code alone, although the problem has a subject.
+    /// Whether release 0.4.0 used the code alone as the problem's ID. An acknowledgement that it has stored then
+    /// has no subject.
     pub fn was_an_id(self) -> bool {
         matches!(
             self,

@@ -83,11 +83,11 @@ pub struct Problem {
     pub members: BTreeSet<String>,
     /// Its cause may have been repaired. It keeps an alert open, but raises none.
     pub may_be_repaired: bool,
-    /// The events should arrive without the operator.
+    /// Whether the problem is only a note, because the affected events should arrive without the operator's help.
     pub is_note: bool,
     /// For a sink that cannot reach its server, its tenant and that server. One alert can name all such sinks.
     pub server: Option<String>,
-    /// Set when all problems are known.
+    /// The problem from which this one follows, if any. `causes::link` sets it when all problems are known.
     pub cause: Option<causes::Cause>,
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Code, Problem, Scope, Severity};
 
-/// Further problems with the same code and severity are listed after those of other codes.
+/// How many problems with one code and severity are listed first. Further ones follow those of other codes.
 const LEADING_PER_CODE: usize = 3;
 
 /// A problem in a [`Set`], with its acknowledgement.
@@ -29,7 +29,7 @@ impl Listed {
 /// The problems that the checks have found for one caller, at most one for each ID.
 #[derive(Default)]
 pub struct Set {
-    /// The tenants to which the caller is limited.
+    /// The tenants to which the caller is limited. `None` if the caller may see everything.
     tenants: Option<BTreeSet<String>>,
     /// The end of each current acknowledgement, by problem ID.
     acknowledged: BTreeMap<String, u64>,
@@ -49,12 +49,13 @@ impl Set {
         }
     }
 
-    /// Of several problems with one ID, the first of the highest severity is kept.
+    /// Adds a problem, unless the caller may not see it. Of several problems with one ID, the first of the highest
+    /// severity is kept.
     pub fn report(&mut self, problem: Problem) {
         let is_visible = match (&self.tenants, problem.subject.owners().tenant) {
             (None, _) => true,
             (Some(own), Some(tenant)) => own.contains(tenant),
-            // The check gets only the paths below the caller's tenants.
+            // This problem has no tenant, but its check gets only the paths below the caller's tenants.
             (Some(_), None) if problem.code == Code::UnknownSource => true,
             (Some(_), None) => problem.code.concerns_all_tenants(),
         };

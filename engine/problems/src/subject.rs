@@ -89,7 +89,8 @@ impl Subject {
         }
     }
 
-    /// A name that does not fit in an ID is shortened, and a hash keeps it distinct.
+    /// Returns the name as it appears in a problem's ID, or `None` for the node. A name that is too long or has
+    /// other characters than `is_in_name` allows is shortened, and a hash keeps it distinct.
     pub(super) fn name_in_id(&self) -> Option<String> {
         let name = self.name()?;
         if name.len() <= NAME_BYTES_MAX && name.chars().all(is_in_name) {

@@ -51,7 +51,8 @@ fn test_sink(config: &Config, sink: &SinkName, test: impl Fn(Sink<'_>) -> bool) 
         .map(test)
 }
 
-/// Whether the hook is a decision for this sink. Other sinks get it as an event.
+/// Whether the hook is a decision that this sink decides. If the sink is no longer configured, its name is compared
+/// with the name of the deciding sink that is stored in the hook.
 fn is_decided_by(config: &Config, envelope: &[u8], sink: &SinkName) -> bool {
     Envelope::parse(envelope).is_ok_and(|hook| {
         deciding_sink(&hook).is_some_and(|name| {
@@ -131,7 +132,8 @@ impl<'a, D: Disk> Finder<'a, D> {
         *self.sinks.entry(sink).or_insert_with(|| {
             let state = self.store.state();
             state.names().get(sink).is_some_and(|name| {
-                // A reload may have given the sink's role to another one.
+                // Every sink of a source with `decisions` counts, not only the one that decides now. Another sink may
+                // have been the deciding one before a reload.
                 let has_decisions =
                     |own: Sink<'_>| own.source.sinks.iter().any(|sink| sink.handler.decides);
                 test_sink(&self.config, name, has_decisions) != Some(false)
@@ -150,6 +152,7 @@ impl<'a, D: Disk> Finder<'a, D> {
         self.dead_row(seq, sink).is_some()
     }
 
+    /// Whether the dead letter may be a decision, judged without reading its request.
     fn is_candidate(&mut self, seq: Seq, sink: SinkNo) -> bool {
         self.may_decide(sink)
             && self

@@ -21,7 +21,8 @@ use serde_json::json;
 const REPORTED_MS: u64 = 24 * 3_600_000;
 const CLEANING_INTERVAL_MS: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a `Cause::Mismatched` row is kept. The report needs it for as long as it has the counts of its hour.
+/// How long a `Cause::Mismatched` row is kept. The report needs the row for as long as it keeps the counts of the hour
+/// in which the hooks were dropped.
 const MISMATCH_KEPT_MS: u64 = 91 * 24 * 3_600_000;
 /// Rows that are deleted in one round.
 const ROWS_MAX: usize = 256;
@@ -30,12 +31,12 @@ const ROWS_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// By `discard_after_ms` of this tenant, source and sink.
+    /// The deliveries to this sink were discarded because of its `discard_after_ms`.
     Discarded(SinkId),
-    /// By `quarantine.retention_days`, of this tenant and source.
+    /// The quarantined hooks of this source expired after `quarantine.retention_days`.
     Expired(SourceId),
-    /// As duplicates with another body or URL, with a digest of the source's `dedupe` setting. Only releases up to
-    /// 0.12.0 have stored such rows.
+    /// Requests to this source were dropped as duplicates, although their body or URL differed from that of the
+    /// original. The string is a digest of the source's `dedupe` setting. Only releases up to 0.12.0 stored such rows.
     Mismatched(SourceId, String),
 }
 

@@ -4,8 +4,9 @@
 //! seq, with the source's current sinks. A later replay of the intake log counts the hook as present. Runs on
 //! the shard's core.
 //!
-//! Invariants: the old delivery is discarded only after the copy is durable, because a fence rolls back a
-//! hook but not the end of a delivery. A hook gets only one copy, however often it is resent.
+//! Invariants: the old delivery is discarded only after the copy is durable, because after a failed write the shard
+//! drops the hooks of that write but keeps the records that end deliveries. A hook gets only one copy, however often it
+//! is resent.
 //!
 //! A *group* is the records that a shard writes together. A *fence* is the shard's reaction to a failed write. The
 //! *mark* of a copy is the `Resequenced` record that links the old seq to the new one.

@@ -1,7 +1,7 @@
 //! The replay of dead letters to their own sinks: makes them due again, oldest first. Runs on the shard's core.
 //!
 //! A job takes only the deliveries that were dead when it started. It therefore needs no stored cursor: a delivery that
-//! it has resent is no longer dead, and one that fails again has died too late.
+//! it has resent is no longer dead, and one that fails again has a time of death after the job's start.
 //!
 //! Two kinds of dead letter are not simply made due. A hook that was recovered without its source goes to the
 //! [`Reviver`]. A *whole batch*, a request with several events that was stored without being split, is replaced by its

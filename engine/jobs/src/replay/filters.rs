@@ -1,8 +1,9 @@
 //! Applies the current filters of a source to the hooks of a replay. Runs on the shard's core.
 //!
-//! A sink's *filter* decides whether it wants a hook. A hook can be queued without a match, for example if the filter
-//! could not be evaluated. It then has a *mark*, the [`FilterMark`] in its envelope, and the filter is applied again at
-//! each attempt. A delivery that the filter stops is *held back* as a dead letter.
+//! A sink's *filter* decides whether it wants a hook. A hook can be queued for a sink although the filter did not
+//! accept it, for example if the filter could not be evaluated. It then has a *mark*, the [`FilterMark`] in its
+//! envelope, and the filter is applied again at each attempt. A delivery that the filter stops is *held back* as a dead
+//! letter.
 
 use ankusa_cores::Core;
 use ankusa_cores::shard::Shard;

@@ -49,7 +49,8 @@ pub struct Page {
     pub cursor: Vec<u8>,
     /// The maximum number of hooks to move, at least 1.
     pub limit: usize,
-    /// The last hook to move, if other shards have later hooks of the job that must go first.
+    /// The last hook that this step may move. It is set if the job runs in several shards, so that this shard does not
+    /// get ahead of the older hooks in the others.
     pub until: Option<HookId>,
     /// Whether the step only counts. Its `Step::batch` is then not committed.
     pub dry_run: bool,
@@ -187,7 +188,8 @@ pub fn error_of(state: &State, id: ReplayId) -> Option<String> {
     Some(String::from_utf8_lossy(row).into_owned())
 }
 
-/// The start time of a job. It covers all hooks that exist now, even if the clock was set back.
+/// Returns the start time of a job, which takes only what exists by then. The result is later than `now_ms` if the
+/// clock was set back, so that the job still includes the newest dead letter or quarantined hook.
 pub fn start_time(state: &State, kind: Kind, now_ms: u64) -> u64 {
     now_ms.max(match kind {
         Kind::Dlq => u64::from(state.last_death_s()) * 1000,

@@ -36,7 +36,8 @@ pub(super) struct AutoPace {
 }
 
 impl AutoPace {
-    /// Returns the number of rows for the next step, given that those of the last one waited for `waited_us`.
+    /// Returns the number of rows for the next step. The sinks needed `waited_us` to take the rows of the last step.
+    /// The number at most halves or doubles from one step to the next.
     pub(super) fn take(&mut self, waited_us: u64, rows_max: usize) -> usize {
         let fitting = self.rows as u64 * 100_000 / waited_us.max(1);
         self.rows = (fitting as usize)
@@ -54,7 +55,8 @@ pub(super) fn next_round_ms(last: Round, per_second: u16) -> u64 {
     }
 }
 
-/// The hooks that a job with a fixed rate sends in one tick, or the most that one with [`RATE_AUTO`] does.
+/// The most hooks that one round can have. With a fixed rate, this is the budget of one tick. With `RATE_AUTO`, it is
+/// `STEP_HOOKS_MAX`.
 pub(super) fn round_hooks_max(per_second: u16) -> usize {
     (usize::from(per_second) / TICKS_PER_SECOND as usize).clamp(1, super::STEP_HOOKS_MAX)
 }

@@ -126,9 +126,10 @@ impl Redirect {
                 step.skipped += from.len() as u64;
                 continue;
             };
-            // A mismatch has the dedupe key of another hook but other content, and is sent only if the operator names
-            // it. If it was recovered without its source, its dead letter does not have the reason `mismatch`, so a job
-            // can select it by accident. Its copy then stays a mismatch.
+            // A mismatch is a hook with the dedupe key of another hook but other content. It may be sent only if the
+            // operator has selected it by its ID or by the reason `mismatch`. The dead letter of a hook that was
+            // recovered without its source does not show that it is a mismatch, so a job can select it by accident. In
+            // that case the copy is not released, and stays a mismatch.
             if !is_unrouted || page.selection.names_mismatch(envelope::peek(&copy).0) {
                 mismatch::release(&mut copy);
             }
@@ -160,8 +161,9 @@ impl Redirect {
         if step.moved == 0 {
             return Ok(step);
         }
-        // IMPORTANT: the copies must be durable before the caller commits the discards. A failed
-        // write takes back the hooks of its group, but not its delivery records.
+        // IMPORTANT: the copies must be durable before the caller commits the records that discard the dead letters.
+        // After a failed write, the shard drops the hooks of that commit but keeps its delivery records, so a single
+        // commit could lose the hooks.
         let deliveries = super::split::write_copies(&self.home, copies, replay).await?;
         if self.home.id == self.shard.id {
             step.deliveries = deliveries;
@@ -212,6 +214,7 @@ impl Redirect {
         }
         step.skipped = std::mem::take(&mut walk.skipped);
         step.is_end = walk.is_ended();
+        // The position is in `walk`. The cursor only has to change, so that the job's task sees progress.
         step.cursor = self.core.host().random().to_le_bytes().into();
         self.walk.set(walk);
         Ok((moves, step))
@@ -255,13 +258,15 @@ impl Redirect {
             configured_sinks(&self.home.store.state(), sources, names, sink)
         };
         let to_sink = selection.to_sink.as_deref().map(str::as_bytes);
-        // A sink that still exists keeps its dead letters unless the job names it.
+        // If the job has `to_sink` but no `sink` filter, it moves only the dead letters of sinks that are no longer
+        // configured.
         let is_named = selection.sink.is_some() || to_sink.is_none();
         if !is_named && !sinks_of(&old.source, Some(&old.name)).is_empty() {
             return Target::NotSelected;
         }
         let source = selection.to_source.as_deref().map(str::as_bytes);
-        // A hook that was recovered without its source has not reached any sink.
+        // A hook that was recovered without its source has not reached any sink, so it goes to all sinks of the target
+        // source.
         let sink = (!Reviver::is_waiting(old)).then(|| to_sink.unwrap_or(&old.name));
         match sinks_of(source.unwrap_or(&old.source), sink) {
             sinks if sinks.is_empty() => Target::Missing,

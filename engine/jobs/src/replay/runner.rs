@@ -40,7 +40,8 @@ pub trait Environment {
     /// Whether backups are enabled.
     fn has_backups(&self) -> bool;
 
-    /// Requests a backup ahead of the schedule. Returns how many each backup store had begun before.
+    /// Requests a backup ahead of the schedule. Returns, for each backup store, the number of backups that had begun
+    /// before the request.
     fn request_backup(&self) -> Vec<u64>;
 
     /// The outcome of the backups that began after `request_backup` returned `begun`. `None` until one has succeeded or
@@ -167,6 +168,8 @@ impl Runner {
             self.unfinished.insert(part.id);
         }
         if let Some(Site { environment, .. }) = &self.site
+            // A job has ended since the last tick. A backup records that, so that a restore does not bring the job
+            // back.
             && !previous.is_subset(&self.unfinished)
         {
             environment.request_backup();

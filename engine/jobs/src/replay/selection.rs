@@ -42,8 +42,9 @@ pub const STATES: [&str; 14] = [
     "unknown",
 ];
 
-/// The values of the `outcome` filter, which are counts of the report. Unlike a state, an outcome belongs to
-/// one delivery, or stays true when the hook moves on.
+/// The values of the `outcome` filter. Each selects the hooks behind one count of `ankusa report`. A hook has only one
+/// state, but can have several outcomes: its deliveries can end differently, and an outcome such as `accepted` stays
+/// true when the state changes.
 pub const OUTCOMES: [&str; 11] = [
     "accepted",
     "quarantined",
@@ -406,8 +407,9 @@ impl Selection {
             || self.delivered_period().is_some()
     }
 
-    /// Returns a selection of the hooks that have no recorded outcome and might otherwise match. `None` if no filter
-    /// needs a recorded outcome.
+    /// Returns a selection of the hooks that have no recorded outcome and might otherwise match. `selects_sink` means
+    /// that the `sink` filter needs a recorded outcome too. Returns `None` if no filter needs one, or if the filters
+    /// select only hooks that are unfinished or refused.
     pub fn with_unknown_outcome(&self, selects_sink: bool) -> Option<Selection> {
         let ends = || self.state.iter().chain(&self.outcome).map(String::as_str);
         let excludes_finished =

@@ -141,8 +141,9 @@ impl<'a> Splitter<'a> {
         if !self.store(&hook, sinks, step).await? {
             return Ok(false);
         }
-        // IMPORTANT: the dead letters end in a later commit than the one that stores the elements. A failed write takes
-        // back its hooks but not its delivery records, so a single commit could lose the batch.
+        // IMPORTANT: the dead letters end in a later commit than the one that stores the elements. After a failed
+        // write, the shard drops the hooks of that commit but keeps its delivery records, so a single commit could lose
+        // the batch.
         let mut ends = Batch::default();
         for sink in sinks {
             ends.record(Record::Delivery(End::Moved.delivery(

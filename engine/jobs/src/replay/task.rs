@@ -50,7 +50,8 @@ struct Turn {
     upcoming: Option<Vec<HookId>>,
     /// The last hook that the current round grants. `None` while the part has no share of a round.
     until: Option<HookId>,
-    /// Whether the last step stored the hooks of a split request, in a job with [`RATE_AUTO`].
+    /// Whether the last step stored the hooks of a split request, in a job with `RATE_AUTO`. The next step then waits
+    /// until the sinks can take more.
     has_sent_batch: bool,
 }
 
@@ -205,7 +206,8 @@ impl<D: Disk> Task<D> {
             (known, _) => known.unwrap_or_default(),
         };
         let Some(&first) = upcoming.first() else {
-            // This step ends the part.
+            // The part has no hooks left to offer. It runs a step outside the rounds, which records that the part is
+            // done.
             self.turn.until = None;
             let used = self.try_step(part, limit).await;
             return if used.is_some() {
@@ -239,8 +241,9 @@ impl<D: Disk> Task<D> {
             self.rounds()
                 .inspect(|rounds| rounds.add_to_round(self.id.0, elements));
             if part.per_second == RATE_AUTO {
-                // The part keeps the rest of its share, or the job would stall: at an ordered sink, the later hooks of
-                // this round wait for that rest, and the next round waits for them.
+                // Keep `turn.until`, so that the part sends the rest of its share without a new round. Otherwise the
+                // job would stall. At an ordered sink, the later hooks that other parts have sent in this round wait
+                // for that rest, and no new round begins while they wait.
                 self.turn.has_sent_batch = true;
                 return ROUND_POLL;
             }
@@ -300,7 +303,8 @@ impl<D: Disk> Task<D> {
         let state = self.shard.store.state();
         self.watched.newest().into_iter().any(|(sink, seq)| {
             let row = state.row_of(seq, sink).map(|row| state.row(row).state);
-            // A dead letter that blocks the row may be one that this job has yet to send.
+            // In an ordered sink, a delivery can be blocked by an earlier dead letter. The job does not wait for such a
+            // delivery, because it may itself have yet to send that dead letter.
             let is_pending = matches!(row, Some(RowState::Due { .. }))
                 && !self.has_waited_enough()
                 && self.shard.dispatch.group_wait(seq, sink) != Some("dead_letter");
@@ -389,7 +393,8 @@ impl<D: Disk> Task<D> {
             elements: step.extra_hooks,
         };
         let is_idle = used.hooks == 0 && !step.is_end && step.cursor == cursor;
-        // The job can have been cancelled or replaced in the meantime.
+        // A step that made no progress is not committed, and neither is one of a job whose slot another job has taken.
+        // It uses up the whole limit, so that the task waits before it tries again.
         let Some((slot, mut part)) = self.part().filter(|_| !is_idle) else {
             return Ok(Used {
                 hooks: limit,
@@ -402,7 +407,8 @@ impl<D: Disk> Task<D> {
         } else {
             self.cursor = step.cursor;
             if cursor.is_empty() {
-                // The search has started again, and meets the skipped rows again.
+                // An empty cursor means that the search of the dead letters has started from the beginning. It finds
+                // the skipped ones again, so their count is reset.
                 part.skipped = 0;
             } else if step.moved + step.skipped == 0 && !step.is_end {
                 self.host.yield_now().await;
@@ -439,12 +445,14 @@ impl<D: Disk> Task<D> {
             added.borrow_mut().push((seq, sink));
         };
         let written = self.shard.commit.write_rows_with(batch, on_delivery).await;
-        // IMPORTANT: also after an error, because a failed write does not take back delivery records.
+        // IMPORTANT: this must also run after an error. The shard keeps the delivery records of a failed write, so the
+        // deliveries are due in either case.
         self.schedule(&step.made_due);
         drop(sink_names);
         written?;
         if step.moved > 0 && self.rounds().is_some() {
-            // Copies go to the core's home shard.
+            // Wait until the other shards can see the step's deliveries to ordered sinks. A job with a stored cursor
+            // makes copies of its hooks, and those are in the shard that takes this core's new hooks.
             match home.filter(|_| stores_cursor) {
                 Some(home) => home.dispatch.until_published(self.id).await,
                 None => self.shard.dispatch.until_published(self.id).await,
@@ -474,7 +482,8 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// Ends the job once a backup has its deliveries. Returns early if the job stops running.
+    /// Ends the job once a backup has its deliveries. The copies that the job has stored are not in the intake log, so
+    /// only a backup protects them from the loss of the host. Returns early if the job stops running.
     async fn finish_after_backup(
         &self,
         environment: &dyn super::runner::Environment,

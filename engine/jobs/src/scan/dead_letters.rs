@@ -49,7 +49,7 @@ impl DeadFilter {
 
     /// Whether the names and the time of receipt match, whatever the state of the delivery.
     pub(super) fn has_hook_and_sink(&self, state: &State, hook: &Hook, row: &Row) -> bool {
-        // A repair can discard the name of a sink.
+        // A repair of the store can discard the name of a sink. Its deliveries then match only if no name is asked for.
         let name = state.names().get(row.sink);
         name.map_or(self.wanted.is_all(), |name| self.wanted.is(name))
             && (self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX))

@@ -107,6 +107,8 @@ async fn write<D: Disk>(host: &dyn Host, shard: &Shard<D>, letters: &[(Hook, Row
         !row.is_some_and(|row| state.row(row).state.is_dead_letter())
     };
     let purge = |(hook, row): &(Hook, Row)| {
+        // A cancelled delivery or a mismatch (another hook's dedupe key with other content) was not meant to reach the
+        // sink any more. Its purge is therefore recorded differently from that of a failed delivery.
         let end = match row.state {
             RowState::Failed { reason, .. } if reason == CANCELLED => End::PurgedCancelled,
             RowState::Mismatch { .. } => End::PurgedCancelled,

@@ -87,8 +87,9 @@ impl<D: Disk> Scan<'_, D> {
         None
     }
 
-    /// The periods of receipt whose hooks are left out. A hook with a time after now is counted if it is before
-    /// `end_ms`, because it was received before the clock was set back.
+    /// Returns the two ranges of receipt times whose hooks are not counted: from `before_ms` until now, and from
+    /// `end_ms` on. A hook whose time lies between now and `end_ms` is counted, because it was received before the
+    /// clock was set back.
     fn later(&self) -> [Range<u64>; 2] {
         let since_cutoff = self.before_ms.unwrap_or(u64::MAX)..self.host.wall_ms() + 1;
         [since_cutoff, self.end_ms..u64::MAX]

@@ -18,7 +18,8 @@ pub(super) type Address = (String, u16);
 pub(super) struct Aliases(BTreeMap<Address, Address>);
 
 impl Aliases {
-    /// Adds an alias of `server` under `host`, and returns it. It is none of the `real` addresses.
+    /// Adds an alias of `server` under `host`, and returns it. Its port is chosen so that the alias differs from all
+    /// other aliases and from the addresses in `real`.
     pub(super) fn add(&mut self, host: &str, server: Address, real: &[Address]) -> Address {
         let mut alias = (host.to_owned(), 1);
         while alias.1 < u16::MAX && (real.contains(&alias) || self.0.contains_key(&alias)) {

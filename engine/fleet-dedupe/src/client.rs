@@ -80,7 +80,7 @@ impl FleetClient {
                 for (id, answer) in answers {
                     let waiter = receiver.waiting.borrow_mut().remove(&id);
                     if let Some(waiter) = waiter {
-                        // A cancelled request has already released its claim.
+                        // The send fails if the request was cancelled. Such a request has already released its claim.
                         let _ = waiter.send(answer);
                     }
                 }

@@ -96,7 +96,8 @@ impl Connector {
 
     /// Returns a new connection and the address of its server.
     pub(super) async fn connect(&self) -> Result<(Connection, ConnectionAddr), FleetError> {
-        // A Sentinel that is cut off from the others keeps naming the old primary.
+        // Ask a different Sentinel first on each attempt, because one that is cut off from the others keeps naming the
+        // old primary.
         self.next_sentinel.set(self.next_sentinel.get() + 1);
         let server = self.primary().await?;
         let connection = match self.config.mode {
@@ -197,7 +198,8 @@ impl Connector {
             let connecting = client.get_multiplexed_async_connection_with_config(&config);
             Connection::Single(within(&self.system, self.timeout, connecting).await?)
         };
-        // A server that wants a password says so only for short commands. A batch gets a protocol error.
+        // Test the connection with a short command. A server that requires a password reports that for `PING`, but
+        // answers a large batch with a protocol error that hides the cause.
         let ping = redis::cmd("PING");
         match within(&self.system, self.timeout, connection.query::<()>(&ping)).await {
             Ok(()) | Err(FleetError::Permission(_)) => Ok(connection),
@@ -206,7 +208,8 @@ impl Connector {
     }
 
     async fn open_cluster(&self) -> Result<Connection, FleetError> {
-        // The retries follow slot migrations. The default waits are longer than a claim's timeout.
+        // The retries let a command follow a key that moves to another cluster member. The waits between them are
+        // shortened, because the library's defaults are longer than a claim's timeout.
         let mut builder = ClusterClient::builder(self.seeds())
             .tcp_settings(self.url.tcp_settings().clone())
             .connection_timeout(self.timeout)
@@ -224,7 +227,8 @@ impl Connector {
             builder = builder.node_address_map(map).async_dns_resolver(aliases);
         }
         let client = builder.build()?;
-        // Discovery waits for unreachable seeds, then for unreachable members.
+        // The timeout is longer here, because the client may first wait for unreachable servers of the configuration,
+        // and then for unreachable members that it has discovered.
         let connection = within(
             &self.system,
             self.timeout * 4,
@@ -233,8 +237,9 @@ impl Connector {
         Ok(Connection::Cluster(connection.await?))
     }
 
-    /// Tries a TLS handshake with every cluster member, because the cluster client does not report
-    /// why it cannot use one. Returns aliases for those that are verified against the URL's host.
+    /// Tries a TLS handshake with every cluster member, because the cluster client does not report why it cannot use
+    /// one. Returns aliases for the members whose certificate is valid only for the URL's host. An alias is that host
+    /// name with an unused port number, and resolves to the member's real address.
     async fn member_aliases(
         &self,
     ) -> Result<(HashMap<NodeAddress, NodeAddress>, Aliases), FleetError> {

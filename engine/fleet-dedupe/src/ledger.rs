@@ -1,7 +1,7 @@
 //! The node's open fleet claims, and the writes that Redis has not confirmed yet.
 //!
-//! Promotions and releases are retried until they succeed, so keys accepted during an outage reach
-//! the other nodes afterwards. Pure; runs on the Redis thread.
+//! Promotions and releases are retried until they succeed, so keys accepted during an outage reach the other nodes
+//! afterwards. This file does no I/O, and runs on the Redis thread.
 //!
 //! A *claim* reserves a dedupe key while its hook is committed. It is *open* until a *promotion* makes it a committed
 //! key, or a *release* frees it. Redis expires an open claim, so a slow one is *renewed*. The *backlog* is the queue of
@@ -108,7 +108,7 @@ impl Ledger {
         }
         for (id, claim) in &mut self.open {
             if std::mem::replace(&mut claim.is_old, true) && claim.is_sent {
-                // At the front: a long backlog must not let the claim expire.
+                // The renewal goes to the front of the backlog, so that the claim does not expire while it waits.
                 self.backlog
                     .push_front(Op::new(Action::Renew, claim.digest, *id));
             }

@@ -231,7 +231,8 @@ impl Protocol {
             .filter_map(|(duplicate, is_lost)| is_lost.then_some(duplicate))
             .unzip();
         for (reply, new) in replies.into_iter().zip(self.apply(connection, &ops).await?) {
-            // Another hook took the key meanwhile. The provider's next attempt checks that one.
+            // A reply that is not empty means that another hook took the key meanwhile. The claim is answered as
+            // pending, and the provider's next attempt finds out whether that hook is lost too.
             *reply = if new.is_empty() { new } else { PENDING.into() };
         }
         Ok(())
@@ -244,7 +245,8 @@ impl Protocol {
                 result => return result,
             }
         }
-        // The keys of one call must share a slot. The calls are pipelined instead.
+        // In a cluster, all keys of one script call must be in the same hash slot. Each operation therefore gets its
+        // own call, and the calls are pipelined.
         self.calls(connection, ops, 1).await
     }
 

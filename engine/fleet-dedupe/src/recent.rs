@@ -1,7 +1,7 @@
 //! The keys that this process wrote last, to write them again after Redis has lost them.
 //!
-//! The store cannot supply them: it holds a keyed hash, from which the Redis key cannot be derived.
-//! Pure; runs on the Redis thread.
+//! The store cannot supply them: it holds a keyed hash, from which the Redis key cannot be derived. This file does no
+//! I/O, and runs on the Redis thread.
 
 use std::collections::VecDeque;
 

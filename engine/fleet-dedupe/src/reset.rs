@@ -28,8 +28,9 @@ pub(super) struct Observation {
     pub(super) markers: Vec<HookId>,
     /// The number that this check wrote to the counters.
     pub(super) number: u128,
-    /// The lowest number that the counters held before, or zero. It falls if Redis loses its latest
-    /// writes, which reveals a snapshot also where `INFO` is denied.
+    /// The lowest number that the counters held before this check, or zero if one was missing. If it is below the
+    /// number of the previous check, Redis has lost its latest writes. This detects a restart from a snapshot even if
+    /// the user may not run `INFO`.
     pub(super) previous_number: u128,
     /// The result of `INFO` for each primary. Empty if the command failed.
     pub(super) servers: Vec<ServerInfo>,

@@ -238,7 +238,8 @@ impl<'a> Supervisor<'a> {
             "Redis may have lost dedupe keys, so a retry that reaches another node may be accepted \
              as a new hook: {reset}"
         );
-        // On a full server, each rewritten key would evict another.
+        // The worker writes its recent keys again, except after an eviction. On a full server, each rewritten key would
+        // evict another.
         if reset != Reset::Eviction {
             self.keys_lost.notify_one();
         }

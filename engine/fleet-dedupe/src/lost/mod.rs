@@ -1,10 +1,9 @@
 //! Keeps the Redis keys of lost hooks from turning a provider's resend into a duplicate.
 //!
-//! A node that may have lost hooks publishes the period in which they were received. A key whose
-//! hook ID is from that period counts as absent. The ends of a period come from two clocks and have
-//! a margin, so hooks that are committed after the loss can fall into it too. A node that knows the
-//! period therefore writes a *confirmation* for such a hook, and its key stays valid. The lost node
-//! itself writes none if it still runs.
+//! A node that may have lost hooks publishes the period in which they were received. A key whose hook ID is from that
+//! period counts as absent. The ends of a period come from two clocks and have a margin, so hooks that are committed
+//! after the loss can fall into it too. A node that knows the period therefore writes a *confirmation* for such a hook,
+//! and its key stays valid. A node that was declared lost but still runs writes no confirmations for that period.
 //!
 //! A host that is lost for good publishes nothing. Each node therefore also holds a *lease*, and one
 //! that has lapsed counts as a period.
@@ -126,9 +125,12 @@ impl LostKeys {
         try_join_all(writes).await.map(drop)
     }
 
-    /// Whether a hook must get no confirmation, because another host may have replaced this one. That is so if the hook
-    /// is in the period of a restore or rescue of this node that happened while this process ran, or of a competing
-    /// restore. The hook may then be lost with this host, and no further period would be published.
+    /// Whether a hook must get no confirmation, because another host may have replaced this one. The hook could then be
+    /// lost with this host, and no further period would be published for it.
+    ///
+    /// This applies in two cases. The hook is in the period of a restore or rescue of this node that was published
+    /// while this process ran. Or this host was itself restored, and the hook is in the period of another restore of
+    /// the same node, from a backup that is at least as new.
     fn is_given_up(&self, id: HookId) -> bool {
         let (Some(node), Some(first_ids)) = (self.node.get(), self.first_ids.get()) else {
             return false;

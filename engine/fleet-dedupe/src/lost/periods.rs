@@ -104,8 +104,9 @@ impl Periods {
         !self.covering(id).all(names)
     }
 
-    /// Whether `period` is of another restore of `node`, from a backup that is no older than that of the restore in
-    /// these periods. The other host can then be the one that keeps the name.
+    /// Whether `period` belongs to a restore that competes with this host for the name `node`. `self` must be the
+    /// periods that this host has recorded. A restore competes if this host was also restored as `node`, and the other
+    /// restore used a backup that is at least as new. The other host may then be the one that keeps the name.
     pub(super) fn has_rival_in(&self, period: &Period, node: &str) -> bool {
         let is_restore = |period: &Period| period.is_restore_of(node);
         let is_no_rival =
@@ -138,8 +139,8 @@ impl Periods {
 }
 
 impl Period {
-    /// Returns the ID for a new period, with a hash of the lost node's name in its upper 12 bits. A hash collision only
-    /// allows duplicates.
+    /// Returns the ID for a new period, with a hash of the lost node's name in its upper 12 bits. A hash collision can
+    /// cause duplicates, but cannot lose a hook.
     pub fn id_for(node: &str, successor: Successor, random: u32) -> u32 {
         let hash = siphasher::sip::SipHasher13::new().hash(node.as_bytes()) as u32;
         let kind = match successor {

@@ -36,7 +36,8 @@ impl LostKeys {
         if node.record.borrow().is_some() {
             let known = get(connection, key.clone()).await?;
             if let Some(record) = node.record.take() {
-                // This blocks on the disk, but no claim uses the connection before its first check.
+                // The callback blocks the Redis thread while it writes to disk. No claim waits for it, because claims
+                // use a connection only after its first check, of which this call is a part.
                 let periods = record(!known.is_empty() && known != holder.store.as_bytes());
                 self.periods
                     .borrow_mut()

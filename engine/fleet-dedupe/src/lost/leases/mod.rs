@@ -25,7 +25,8 @@ const REPORT_AFTER_MS: u64 = 5_000;
 /// A lapse is published only by a node that has watched it for this long.
 const PUBLISH_AFTER_MS: u64 = 30_000;
 
-/// After a longer pause between two rounds, Redis may have been unavailable to all nodes.
+/// If two rounds are further apart than this, Redis may have been unavailable to all nodes. The time for which each
+/// lapse has been watched then starts again.
 const PAUSE_MAX_MS: u64 = 5_000;
 
 /// Above this number, the oldest leases are published as lost periods.
@@ -92,7 +93,8 @@ pub struct Holder {
     pub node: String,
     /// The UUID of the store.
     pub store: String,
-    /// The leases that the data directory recorded at the last stop. An older snapshot lacks the latest.
+    /// The leases that the data directory recorded at the last stop. A directory that was rolled back to a snapshot
+    /// lacks the latest lease, and therefore cannot end it.
     pub stopped_leases: Vec<u32>,
     /// Whether the intake log supplies the hooks that the data directory lacks.
     pub has_intake_log: bool,
@@ -106,7 +108,8 @@ impl Holder {
         let is_restored = self
             .restore_period_end_ms
             .is_some_and(|end_ms| lease.to_ms <= end_ms.saturating_add(EXTENSION_MS));
-        // A crash leaves no record. Only a quick restart makes a rollback to a snapshot unlikely.
+        // A process that crashes does not record its lease in the data directory. If that lease is still held, the
+        // restart was so quick that the directory is unlikely to have been rolled back to a snapshot.
         let is_quick_restart = state == State::Held;
         lease.node == self.node
             && lease.store == self.store
@@ -130,7 +133,8 @@ pub(super) struct Round<'a> {
     pub(super) random: u32,
 }
 
-/// What a round must write, in this order. The list is written after `publish`.
+/// What a round must write to Redis, in this order: the renewal of this node's lease, the periods to publish, the list
+/// of leases, and the ends of the leases that were replaced.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Writes {
     pub(super) renew: Option<u32>,
@@ -228,8 +232,9 @@ impl Leases {
 
     /// Extends the own lease, or takes a new one.
     fn hold(&mut self, holder: &Holder, round: &Round<'_>) {
-        // A lapsed lease is replaced and not renewed. Hooks that were committed during the lapse are recorded as safe
-        // from its ID, which would be wrong after a second lapse.
+        // A lapsed lease is replaced and not renewed. A hook that is committed during a lapse is recorded in Redis as
+        // not lost in the period with that lease's ID. If the ID were kept, that record would also apply to a second
+        // lapse, in which the hook can be lost.
         let is_intact = |id: &u32| round.state(*id) == State::Held && !round.periods.has(*id);
         let id = self.own.filter(is_intact).unwrap_or_else(|| {
             self.replace_earlier(holder, round);

@@ -118,7 +118,8 @@ fn save(fleet: &Fleet, id: &str, shard: u16, object: Object) {
         .expiry_ms()
         .saturating_sub(u64::from(RETENTION_HOURS + 24) * HOUR_MS);
     let write = || -> Result<(), StoreError> {
-        // The old objects go first, so that a failure cannot leave them as the current ones.
+        // The shard's earlier objects and the expired ones are deleted first. If the write then fails, the report shows
+        // the counts as missing instead of using outdated ones.
         for old in list(&objects)? {
             if old.at_ms < oldest_ms || (old.id == id && old.shard == shard) {
                 objects.remove(&path(&old))?;
@@ -128,7 +129,7 @@ fn save(fleet: &Fleet, id: &str, shard: u16, object: Object) {
             .create(&path(&key), &place.keys.sign(&path(&key), &object))
             .map(drop)
     };
-    // Also without `fleet.shared`, because the rescuer may join a fleet later.
+    // The counts are written even without `fleet.shared`, because the rescuer may join a fleet later.
     if let Err(error) = write() {
         tracing::warn!(
             node = id,
@@ -183,14 +184,16 @@ impl<'a> RescuedCounts<'a> {
         self.object.counts = Saved::handed_over(state, self.object.at_ms);
     }
 
-    /// Counts a hook that the backup lacks. Each of its sinks comes with the number of the delivery's end on that node.
+    /// Counts a hook that the backup lacks. `sinks` has the name of each sink, and the code of the way in which its
+    /// delivery ended on that node. The code is the offset of a counter from `ENDED`.
     pub(super) fn add_record<'s>(
         &mut self,
         record: &ankusa_intake::Replayed,
         sinks: impl Iterator<Item = (&'s [u8], u8)>,
     ) {
         let (id, tenant, source) = envelope::peek(&record.value);
-        // A hook that was released from quarantine keeps its ID, so the counter is part of the key in `seen`.
+        // The log can have one hook twice, and `seen` detects that. The counter is part of the key, because a hook that
+        // was quarantined and then released has the same ID and must count once as each.
         let counter = record.quarantine.as_ref().map_or(ACCEPTED, |_| QUARANTINED);
         if self.seen.len() < IDS_MAX && !self.seen.insert((id, counter)) {
             return;
@@ -319,11 +322,13 @@ pub fn read(fleet: &Fleet, id: &str, node: &Node, scope: &Scope) -> Result<Sum, 
             && !(record.missing.is_some() && was_quarantining(record.quarantined_at_ms, seen_ms))
     };
     let complete = node.current_rescue().filter(has_all_hooks);
-    // After a complete rescue, only the counts that a crash loses are missing.
+    // The cause is reported for the hours after the saved counts. A complete rescue has counted every hook, so those
+    // hours lack only what they would lack after a crash.
     let cause = complete.map_or(Cause::HostLoss, |_| Cause::Crash);
     let mut found = 0;
     let mut recorded_until_ms = None;
-    // A node that had neither a backup nor a hook has no counts.
+    // `shards` is the number of objects to expect, and each object that is read can raise it. It starts at 0 only if a
+    // complete rescue found no backup, because such a node may never have had a hook.
     let mut shards = usize::from(complete.is_none_or(|record| record.cursor.backup.is_some()));
     for path in BTreeMap::from_iter(own.map(|key| (key.shard, path(&key)))).values() {
         let bytes = objects.get(path)?.unwrap_or_default();

@@ -122,7 +122,8 @@ impl Service {
                     continue;
                 }
                 let Some(bytes) = objects.get(&path)? else {
-                    // It has been merged into an object that the listing lacks.
+                    // The object was deleted after the listing, probably because it was merged into a new one. If the
+                    // listing has changed, start again to find that object.
                     if objects.list(DIR)? == names {
                         continue;
                     }
@@ -196,7 +197,7 @@ impl Fleet {
     fn load_optional_erasures(&self, prefix: &str) -> Result<(), ErasuresError> {
         match self.erasures.load(&self.place(), prefix) {
             Err(ErasuresError::Store(error)) if error.is_denied() => Ok(()),
-            // A fleet with another key can use the same store.
+            // The shared prefix may belong to a fleet that this node is not part of, and that signs with another key.
             Err(ErasuresError::Invalid(..)) if prefix == SHARED && !self.is_shared => Ok(()),
             loaded => loaded.map(drop),
         }
@@ -214,7 +215,8 @@ pub(super) fn run(fleet: &Fleet) {
             if fleet.is_shared {
                 fleet.check_store(&place)?;
             }
-            // The node may have run with the other value of `fleet.shared`.
+            // The first round also reads the list in the other prefix, because the node may once have run with the
+            // other value of `fleet.shared`.
             let other = if fleet.is_shared { &fleet.id } else { SHARED };
             let earlier = match is_first {
                 true => fleet.load_optional_erasures(other),

@@ -38,7 +38,8 @@ pub(crate) struct Keys(Vec<Key>);
 impl Key {
     fn derive(secret: &[u8]) -> Key {
         let root = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        // The root key also signs backup manifests. They start with `{`, so none can equal one of these messages.
+        // The root key also signs backup manifests. A manifest starts with `{` and these messages do not, so the
+        // signature of a manifest can never reveal a derived key.
         let derive =
             |purpose: &str| hmac::sign(&root, format!("ankusa-fleet {purpose}").as_bytes());
         let mut encryption = [0; 32];

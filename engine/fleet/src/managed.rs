@@ -183,7 +183,8 @@ async fn number_new_sinks(
     }
 }
 
-/// Frees unused sink names if the file's sinks have begun to use their reserve.
+/// Frees unused sink names if there are more than `SINK_NUMBERS_MAX`, which means that the sinks of the configuration
+/// file have begun to use the numbers that are reserved for them.
 pub async fn make_room_for_sinks(core: &Core) {
     let is_crowded =
         |home: &Rc<Shard<NodeDisk>>| home.store.state().names().len() > SINK_NUMBERS_MAX;
@@ -192,7 +193,8 @@ pub async fn make_room_for_sinks(core: &Core) {
     }
 }
 
-/// Frees the unused sink names of the home shard. Their numbers become reusable in the background.
+/// Frees the unused sink names of `home`, the shard that takes this core's new hooks. Their numbers become reusable in
+/// the background.
 async fn free_sink_names(core: &Core, home: &Rc<Shard<NodeDisk>>) {
     // Before the core serves, a name can look unused although it is needed: recovery still holds numbers, and the
     // sources have not claimed theirs.
@@ -223,7 +225,8 @@ pub(crate) async fn activate(core: &Rc<Core>, changes: Vec<Change>) -> Result<()
     for change in &changes {
         let key = key(&change.tenant, &change.name);
         let config = core.config();
-        // A source that arrives during the start has existed on another node.
+        // Record when a new source came into existence, for the report of periods in which hooks may have been missed.
+        // A source that is applied during startup is not new, because it has existed on another node.
         if core.is_serving()
             && change.new.is_some()
             && !config.has_source(&change.tenant, &change.name)
@@ -363,7 +366,8 @@ fn load_stored(
             tracing::error!(%source, "a managed source cannot be decrypted and is skipped");
             return Ok(None);
         }
-        // An operator can replace a lost signing key, or remove the backups, without thinking of the sources.
+        // The node starts anyway, because an operator can replace a lost signing key, or remove the backups, without
+        // knowing that the sources are encrypted with that key. The source stays locked until the key is back.
         Err(error) if error.needs_signing_key => {
             let source = String::from_utf8_lossy(key);
             tracing::error!(%source, "a managed source is locked, because its key is not in backup.signing_key");
@@ -503,8 +507,8 @@ impl Binding for CoreBinding {
 
     fn sink_no(&self, tenant: &[u8], source: &[u8], sink: &[u8]) -> Option<SinkNo> {
         let number = self.home.store.state().names().find(tenant, source, sink)?;
-        // A request can arrive before the message about the change. Dispatch would then still treat
-        // a recreated sink as deleted.
+        // A request can arrive before this core has been told that the source has changed. Without this refresh, the
+        // dispatcher would still treat a recreated sink as deleted.
         self.home.dispatch.refresh(number);
         Some(number)
     }

@@ -24,12 +24,13 @@ pub(super) fn run(fleet: &Fleet) {
     };
     loop {
         let config = fleet.config();
-        // A replacement from the stored configuration always asks.
+        // A node that stores its configuration answers even if it would not itself wait for an owner, because a
+        // replacement that starts from the stored configuration always asks.
         if config.waits_for_owner() || config.stores_configuration() {
             match liveness::answer(&fleet.place().stores, &mut answered, is_ready) {
                 Ok(true) => *lock(&fleet.replacement_waits) = Some(fleet.system.deadline(SILENCE)),
                 Ok(false) => {}
-                // The backups report an unavailable store.
+                // This is logged only at debug level, because the backups already report an unavailable store.
                 Err(error) => tracing::debug!(%error, "cannot answer a starting node"),
             }
         }

@@ -251,7 +251,11 @@ pub fn other(fleet: &Fleet, id: &str) -> Result<(), RetireError> {
     }
 }
 
-/// How a retirement came about, which decides the flags of [`Retirement`].
+/// How a retirement came about, which decides the flags of `Retirement`.
+///
+/// `Watched` is an operator's retirement of another node of a fleet. That node may still run, so its rescuer keeps
+/// checking its intake log. `Automatic` ends such checks for a node that no operator has retired. `Final` is any other
+/// retirement.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
     Final,
@@ -338,7 +342,8 @@ pub(super) fn end(fleet: &Fleet) -> Result<(), RetireError> {
     Directory::of(&fleet.place()).remove_retirements(&fleet.id)?;
     match std::fs::remove_file(mark(&fleet.config())) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-        // IMPORTANT: durable, because a marked store drops its hooks when it starts.
+        // IMPORTANT: the deletion must be durable. If the mark came back after a crash, the next start could drop the
+        // hooks that the node has accepted since.
         _ => Ok(flush::sync_all(&std::fs::File::open(
             &fleet.config().node.data_dir,
         )?)?),

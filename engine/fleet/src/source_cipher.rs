@@ -39,7 +39,8 @@ impl SourceCipher {
         let secrets = &config.secrets;
         let all = secrets.keys.iter().chain(config.backup_signing_keys());
         let keys = Keys::derive(all.map(Secret::expose));
-        // Without backups, the rows stay in the data directory, which only the node's user can read.
+        // Without `secrets.kek` and without backups, the rows are not encrypted. They then stay in the data directory,
+        // which only the node's user can read.
         let suffix = match secrets.keys.is_empty() {
             true => config.backup.enabled.then_some(OF_SIGNING_KEY),
             false => Some(""),

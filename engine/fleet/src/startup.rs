@@ -160,7 +160,8 @@ async fn lead(core: &Rc<Core>, membership: &Membership, fleet: &Arc<Fleet>) {
         }
     };
     let erasures = async {
-        // In any other case, the node's own shards already reflect every erasure.
+        // Wait for the list of erased hooks only if the node can have or regain a hook that was erased: through another
+        // node, its intake log or a restored backup.
         if fleet.is_shared || core.intake().is_some() || facts.origin == StoreOrigin::Restored {
             let was_tried = || fleet.erasures.was_tried();
             let _ = within(host, STORE_TIMEOUT, until(host, was_tried)).await;
@@ -181,9 +182,9 @@ async fn lead(core: &Rc<Core>, membership: &Membership, fleet: &Arc<Fleet>) {
     }
 }
 
-/// Removes the hooks of a retired node, which another node has taken over and may have delivered or
-/// purged since. The store has accepted none since it was marked. If the backup store has lost the
-/// retirement, it may also have lost the rescuer's copies, so the hooks stay.
+/// Removes the hooks of this node, which was retired. Another node has taken them over, and may have delivered or
+/// purged them since. This node has accepted no hook since it wrote the mark. If the backup store has lost the
+/// retirement, it may also have lost the other node's copies, so the hooks stay.
 async fn remove_handed_over(core: &Rc<Core>, fleet: &Arc<Fleet>) {
     loop {
         let read = fleet.off_core(core.host(), STORE_TIMEOUT, |fleet| {
@@ -313,7 +314,8 @@ pub async fn end_retirement(core: &Core, membership: &Membership) {
     tracing::info!("this node was retired and is back in service");
 }
 
-/// Ends the hold on managed sources. Called whenever the settings log has been read to its end.
+/// Starts the deliveries of managed sources, which are held at startup while the node's copy of the settings may be
+/// outdated. Called whenever the settings log has been read to its end, but acts only the first time.
 pub(super) fn release_deliveries(fleet: &Fleet) {
     if fleet.startup.is_released.swap(true, Ordering::SeqCst) {
         return;
@@ -342,7 +344,8 @@ fn release_on_core(core: &Rc<Core>) {
         while !own.is_serving() {
             own.host().sleep(RETRY_DELAY / 10).await;
         }
-        // Recovery stored these hooks without sinks, because their source was unknown or outdated.
+        // Resend the hooks of managed sources that recovery stored without sinks, because their source was unknown or
+        // outdated.
         let config = own.config();
         let is_managed =
             |name: &ankusa_wal::SinkName| config.is_managed(&name.tenant, &name.source);

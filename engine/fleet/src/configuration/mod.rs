@@ -7,7 +7,7 @@
 //! no data.
 //!
 //! The data directory records the number of the configuration that it last ran with. That file is in no backup, so a
-//! restored node has only its content to show that it is current.
+//! restored node counts as current only if its configuration has the same content as the stored one.
 
 pub mod record;
 
@@ -245,17 +245,19 @@ fn update(fleet: &Fleet, config: &Config, is_kept: bool) -> Result<(), UpdateErr
         service.set_behind(newer, differences);
         return Ok(());
     }
-    // A retention that a reload has raised may be in effect only after a restart.
+    // A reload may have raised a retention that takes effect only at a restart. The hold keeps the data for the new
+    // retention until then.
     service.retention.set(Hold::Days(snapshot.held_days()));
     lock(&service.outdated).take();
-    // A reload has changed a key that takes effect only at a restart. A replacement that started from this
+    // A reload has changed a setting that takes effect only at a restart. A replacement that started from this
     // configuration would not find the hooks, so it is not stored.
     if !config.runtime.pending_restart.unsafe_keys.is_empty() {
         return Ok(());
     }
     let mut storable = Cow::Borrowed(snapshot);
-    // IMPORTANT: with a guessable key, every reader of the store could decrypt the secrets, so they are left out. A
-    // copy that is already stored stays, because a replacement may have no other.
+    // IMPORTANT: with a guessable signing key, every reader of the store could decrypt the bundle, which has the
+    // configuration's files and secrets. The bundle is therefore left out. If one is already stored, the stored
+    // configuration is left unchanged, because a replacement may have no other copy.
     if is_guessable && config.stores_configuration() {
         if let Some(own) = own.filter(|own| own.snapshot.bundle.is_some()) {
             if own.number > known {

@@ -176,8 +176,9 @@ fn is_newer(release: &str) -> bool {
     numbers(release) > numbers(RELEASE)
 }
 
-/// Returns the newest stored configuration, if this data directory has never run with it. `known` is the number that it
-/// last ran with, `own` is this node's record, and `shared` is the newest record of the other nodes.
+/// Returns the newest stored configuration, if this data directory has never run with it. `known` is the number of the
+/// configuration that the directory last ran with, `own` is this node's record, and `shared` is the newest record of
+/// the other nodes.
 pub(super) fn unknown<'a>(
     known: u64,
     own: Option<&'a Record>,

@@ -225,7 +225,7 @@ impl Peer {
             UrlHost::Ip(ip) => (ip.to_string(), *ip),
             UrlHost::Name(name) => {
                 let found = core.resolver().resolve(name).await.ok();
-                // An admin port listens on IPv4 unless it is configured otherwise.
+                // Prefer an IPv4 address, because an admin port listens on IPv4 unless it is configured otherwise.
                 let ip = found.and_then(|ips| ips.iter().copied().min_by_key(|ip| ip.is_ipv6()));
                 (name.clone(), ip.ok_or(PeerError::Dns)?)
             }
@@ -271,7 +271,8 @@ impl Peer {
             nonce: random_id() + &random_id(),
         };
         let mut headers = HeaderMap::new();
-        // Idle connections of many peers would use up the admin port's limit.
+        // The connection is closed after the request, because the idle connections of many peers would use up the admin
+        // port's connection limit.
         for (name, value) in [
             ("host", authority.as_str()),
             ("connection", "close"),

@@ -6,9 +6,10 @@
 //! | `<id>=rescue-<number>` | A [`Record`]. Creating the next number takes or renews the lease. |
 //! | `<id>=retired-<number>` | A [`Retirement`] |
 //!
-//! In a versioned bucket each deleted heartbeat leaves a marker that slows down listings. There, a node
-//! *announces* itself in `nodes/` once an hour, and writes the other heartbeats to `heartbeats/<hour>/`.
-//! The hour is that of the announcement's number, so the clocks need not agree.
+//! In a versioned bucket each deleted heartbeat leaves a marker that slows down listings. There, a node *announces*
+//! itself in `nodes/` once an hour, and writes the other heartbeats to `heartbeats/<hour>/`. The number of a heartbeat
+//! is its time by the writer's clock. A reader takes the hour from the number of the announcement, so the clocks need
+//! not agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -223,7 +224,8 @@ impl<'a> Directory<'a> {
             ),
         ];
         let mut invalid = Vec::new();
-        // The heartbeat of a retired node is not signed again after a key rotation.
+        // The heartbeat of a retired node is skipped. It is not signed again after a key rotation, so it would be
+        // reported as invalid.
         for (what, name) in newest
             .into_iter()
             .skip(usize::from(!names.retirements.is_empty()))
@@ -282,7 +284,7 @@ fn parse(keys: &Keys, names: Vec<String>, hour: Option<u64>) -> BTreeMap<String,
             continue;
         };
         let parts: Vec<&str> = rest.split('-').collect();
-        // The limit leaves room for the numbers that follow.
+        // An object with a huge number is ignored, so that the numbers after it cannot overflow.
         let number = parts.get(1).and_then(|text| text.parse::<u64>().ok());
         let Some(number) = number.filter(|number| *number < 1 << 62) else {
             continue;

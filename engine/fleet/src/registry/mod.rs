@@ -108,7 +108,8 @@ impl Registry {
         self.wake.set();
     }
 
-    /// Lists the nodes now. With `counts`, also reads every new heartbeat. Blocking.
+    /// Lists the nodes now. A heartbeat is normally read only if more than its counts of hooks has changed. With
+    /// `counts`, every new heartbeat is read, so that those counts are current. Blocking.
     pub fn refresh(&self, fleet: &Fleet, counts: bool) -> Result<Arc<View>, StoreError> {
         self.list(fleet, counts).map(|_| self.view())
     }

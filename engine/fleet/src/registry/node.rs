@@ -168,9 +168,9 @@ impl Heartbeat {
         hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
     }
 
-    /// Whether this heartbeat's counts were taken after the end of the backup that began at `began_ms`. A backup that
-    /// was still running may have hooks that are counted as not backed up. Only `number`, the backup's number in the
-    /// primary store, shows whether it had ended.
+    /// Whether this heartbeat's counts were taken after the end of the backup that began at `began_ms`. `number` is
+    /// that backup's number in the primary store. The start time alone is not enough: if the backup was still running,
+    /// it may contain hooks that the heartbeat counts as not backed up.
     pub(crate) fn follows_backup(&self, began_ms: u64, number: Option<u64>) -> bool {
         began_ms < self.at_ms && number <= self.backup.map(|(number, _)| number)
     }
@@ -238,7 +238,8 @@ impl Node {
         }
     }
 
-    /// Whether the node is retired, and cannot acknowledge a hook without deleting its retirement.
+    /// Whether the node is retired and no longer watched by its rescuer. Such a node deletes its retirement before it
+    /// acknowledges a hook again, so nobody has to check its intake log.
     pub fn has_left(&self) -> bool {
         self.state() == PeerState::Retired
             && self.retirement.as_ref().is_some_and(|r| !r.is_watched)
@@ -310,7 +311,8 @@ impl Node {
     }
 }
 
-/// Whether some node would miss the next heartbeat of `id` unless it is an announcement.
+/// Whether the next heartbeat of `id` must be an announcement, because some node would otherwise miss it. That is so
+/// for the first heartbeat, in a new hour, after a change of the digest, and after a rescue of the node has begun.
 pub(super) fn must_announce(view: &View, id: &str, number: u64, digest: &str) -> bool {
     let Some((own, (last, last_digest))) =
         view.get(id).and_then(|n| Some((n, n.announced.as_ref()?)))

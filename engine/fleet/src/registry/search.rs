@@ -41,7 +41,9 @@ pub(super) struct Activity {
     log_head: u64,
     searched_ms: u64,
     written_ms: u64,
-    /// Whether a recent write counts as a sign of life.
+    /// Whether a recent write proves that the node runs. If this node has a new data directory, it may be replacing the
+    /// other one, whose last backup is then recent too. In that case, and for a node without backups, this is set only
+    /// once a search has seen a new write.
     is_confirmed: bool,
 }
 
@@ -242,7 +244,8 @@ impl Search<'_> {
             backup.is_some_and(Backup::is_final),
             limit.as_millis() as u64,
         ) {
-            // A node whose backups fail can be lost at any time without a sign.
+            // A node that writes to its log but has no backups is not reported as running, because there are no missed
+            // backups by which its loss could be noticed.
             Presence::Running if !has_backups => Presence::Unknown,
             presence => presence,
         };

@@ -32,7 +32,8 @@ pub fn find(fleet: &Fleet) -> Option<String> {
     None
 }
 
-/// Once any hook is erased, trims the log of a retired node before its watch ends.
+/// Deletes the copied records from the log of a retired node, once any hook has been erased. This does not wait for the
+/// end of the two days for which the rescuer watches that log.
 pub(super) fn trim(fleet: &Fleet, id: &str, node: &Node) {
     let is_due = node.state() == PeerState::Retired && !fleet.erasures.ids().is_empty();
     let is_safe = |record: &Record| record.faults.is_empty() && is_in_every_backup(fleet, record);

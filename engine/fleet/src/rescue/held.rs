@@ -33,8 +33,9 @@ pub(super) struct Held {
     /// This node's copies of each delivery, by hook and by the sink's number in `sinks`. They include what the pass has
     /// copied, because the other node can hold a delivery twice.
     rows: HashMap<(HookId, u32), Copies>,
-    /// The hashes of the groups of which the pass has copied a waiting hook. Their later hooks must follow that one, even
-    /// if this node has them already, or the group would end on an old state.
+    /// The hashes of the groups from which the pass has copied a waiting hook. The later hooks of such a group are
+    /// copied even if this node has them already. Otherwise the sink would get the older hook last, and keep an
+    /// outdated state.
     continued: HashSet<u32>,
 }
 
@@ -86,8 +87,9 @@ impl Held {
         }
     }
 
-    /// Decides whether to copy a delivery, and records the copy. A waiting delivery is copied beside one
-    /// dead letter, but not beside more: otherwise every rescue could add a dead letter.
+    /// Decides whether to copy a delivery, and records the copy. A delivery that this node does not have is always
+    /// copied. A waiting one is also copied if this node has it only as a single dead letter. The limit of one keeps
+    /// repeated rescues from adding a dead letter each.
     fn admit(&mut self, id: HookId, sink: &[u8], is_dead: bool) -> bool {
         let key = self.key(id, sink);
         let is_needed = (self.rows.get(&key))

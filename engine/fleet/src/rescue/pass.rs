@@ -58,7 +58,8 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
         let found = (place.backups(&lease.id, &rejected)).map_err(RescueError::Backups)?;
         let (backup, record) = (found.newest, &mut lease.record);
         let mut facts = backup.as_ref().map(BackupFacts::of);
-        // The heartbeat is ahead of the backups if the node has just moved to `dual` mode.
+        // The intake log is read if either the heartbeat or the backup says that the node has one. If the node has just
+        // moved to `dual` mode, only the heartbeat shows that.
         let may_have_log =
             node.intake_log().is_some() || facts.as_ref().is_none_or(|facts| facts.is_dual);
         record.lacks_log = match node.intake_log() {
@@ -66,7 +67,8 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
             None if fleet.node.intake.is_some() => false,
             None => facts.as_ref().map_or(node.beat == 0, |facts| facts.is_dual),
         };
-        // A node that has started again accepts hooks before its next backup is complete.
+        // If the node has started again since its clean stop, it may have accepted hooks that no backup has. Unless an
+        // intake log supplies those, the backup no longer counts as final.
         if let Some(facts) = facts
             .as_mut()
             .filter(|facts| !facts.is_dual || record.lacks_log)
@@ -111,7 +113,8 @@ pub(super) fn run(lease: &mut Lease<'_>) -> Result<(), RescueError> {
         ) {
             (Err(RescueError::Unusable(why)), Some(backup)) => {
                 let (store, number) = (backup.store, backup.manifest.number);
-                // The node may have deleted this backup after making a newer one.
+                // The backup may be unreadable only because the node has deleted it after making a newer one. It counts
+                // as damaged only if there is no newer backup. In both cases the loop chooses a backup again.
                 let numbers = (place.backup_numbers(&lease.id)).map_err(RescueError::Backups)?;
                 if numbers == lease.record.backups {
                     rejected.push((store, number));
@@ -183,7 +186,8 @@ fn log_facts(
     let verified = system.wait_for(log.verify(intake.topic.expected))?;
     let bounds = |partition| {
         let earliest = system.wait_for(log.bounds(partition))?.earliest;
-        // A broker can report a head below records that it has confirmed.
+        // The end of the range is the confirmed head, because the head in a broker's ordinary answer can be below
+        // records that it has already confirmed.
         let head = system.wait_for(log.confirmed_head(partition))?;
         Ok((partition, Bounds { earliest, head }))
     };
@@ -255,7 +259,8 @@ fn copy_all(
         }
     }
     let mut progress = survey.finish(fleet);
-    // A pass that has begun to copy in order has read everything, and has added the finished deliveries to the history.
+    // `cursor.merged` is set once an earlier pass has begun step 4. That pass has already added the finished deliveries
+    // to the history, so this one must not add them again.
     let is_first_reading = cursor.merged.is_none();
     let keys = quarantine_keys(&config);
     let mut writer = Writer::new(lease, scratch, Held::read(fleet)?);

@@ -109,8 +109,8 @@ pub struct Cursor {
     pub ranges: Vec<Range>,
     /// The first hook that the pass must still read. `None` unless a pass is unfinished.
     pub(super) next: Option<Step>,
-    /// The last hook that was copied, in the order of receipt. Of the hooks from `next` on, those up to this place need
-    /// no copy. Release 0.13.0 drops the field, and copies them again.
+    /// The last hook that was copied, in the order of receipt. A continued pass reads again from `next`, but skips the
+    /// hooks up to this one. Release 0.13.0 drops the field, and copies those hooks again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) merged: Option<Place>,
 }
@@ -240,14 +240,16 @@ impl Record {
             from: backup
                 .filter(|_| missing < Missing::AnyAge)
                 .map(|id| id.began_at_ms),
-            // A node that is only cut off from the store can acknowledge hooks after its rescue.
+            // The period has no end, because a node that is only cut off from the store can acknowledge hooks after its
+            // rescue.
             until: None,
             only_quarantined: missing == Missing::QuarantinedSinceBackup,
         })
     }
 
-    /// Whether the rescuer `id` was restored from a backup that precedes its copies. Its old host can
-    /// still complete a backup while the replacement starts.
+    /// Whether the rescuer `id` has lost its copies, because it was restored from a backup that was made before them.
+    /// This can happen even with the newest backup, because the old host can complete another one while its replacement
+    /// starts.
     pub(super) fn is_undone_by(&self, id: &str, restored: OwnBackup) -> bool {
         self.rescuer == id
             && self.saved_in.is_some_and(|saved| {

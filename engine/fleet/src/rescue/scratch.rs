@@ -186,7 +186,8 @@ impl Scratch {
         read(&self.deferred.file, place)
     }
 
-    /// Saves a chunk of copies, and returns its place. `None` unless there is room to defer all of them too.
+    /// Saves a chunk of copies, and returns its range in the file. Returns `None` unless there is also room for a
+    /// second copy of all chunks, because each hook in them may later be written to the file of deferred hooks.
     pub(super) fn add_chunk(&mut self, chunk: &[u8]) -> Result<Option<Range<u64>>, RescueError> {
         let spare = self.chunks.bytes + chunk.len() as u64;
         match self.take(chunk.len() as u64 + spare) {

@@ -113,8 +113,9 @@ pub(super) async fn write(
         .saturating_sub(gauge(Metric::StoreMinFreeBytes));
     // Each core multiplies its own usage by the number of cores, so that it need not ask the others.
     let cores = core.cores() as u64;
-    // Mismatches (requests with another hook's dedupe key but other content) can fill the rescue's half of the limit
-    // indefinitely, so they are not counted.
+    // Mismatches (requests with another hook's dedupe key but other content) are not counted. They stay until an
+    // operator acts, so they could otherwise fill the half of the limit that a rescue may use, and block it
+    // indefinitely.
     let own = {
         let state = home.store.state();
         let mismatches = state.mismatches();
@@ -160,7 +161,8 @@ pub(super) async fn write(
             continue;
         }
         if let Some(entry) = &copy.quarantine {
-            // The index has one row per id.
+            // The quarantine index has one row per id, so the hook is skipped if this node already has it in
+            // quarantine.
             if home
                 .store
                 .state()

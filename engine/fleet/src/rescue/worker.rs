@@ -101,7 +101,8 @@ fn duty(own: Rescuer<'_>, node: &Node) -> Option<Duty> {
             let is_ours = record.holder == own.id || (is_free(record) && rank == 0);
             return is_ours.then_some(Duty::Watch);
         }
-        // Without heartbeats, only a backup shows that the node is back.
+        // The rescue was reopened because the intake log had later records. If this node sees no heartbeats of the
+        // other one, it keeps watching, because only a new backup can then show that the node is back.
         Some((Stage::LaterRecords, record)) if node.beat == 0 || !own.is_shared => {
             return (record.holder == own.id).then_some(Duty::Watch);
         }
@@ -110,7 +111,8 @@ fn duty(own: Rescuer<'_>, node: &Node) -> Option<Duty> {
     let after = own
         .after
         .filter(|_| own.is_shared && state == PeerState::Silent)?;
-    // The next candidate steps in if the first is busy or cannot reach the log.
+    // Each rank waits one step longer, so that the next candidate steps in only if those before it are busy or cannot
+    // reach the log. Probing begins after half of `fleet.rescue_after_ms`.
     let silent_for = node.silent_for.saturating_sub(own.step * rank as u32);
     (silent_for >= after / 2).then_some(Duty::Probe {
         is_due: silent_for >= after,
@@ -137,7 +139,8 @@ pub(crate) fn run(fleet: &Fleet) {
     );
     let (mut memories, mut is_listed) = (BTreeMap::<String, Memory>::new(), false);
     loop {
-        // Without heartbeats, the node lists once to find its own unfinished rescues.
+        // Without `fleet.shared`, no other thread lists the nodes regularly. This one lists them once to find its own
+        // unfinished rescues, and again in each round while it has a duty.
         if !fleet.is_shared && (!is_listed || !memories.is_empty()) {
             let listed = fleet.registry.refresh(fleet, false);
             is_listed = listed.map_or_else(|error| error.is_denied(), |_| true);
@@ -214,7 +217,8 @@ fn round(fleet: &Fleet, view: &View, memories: &mut BTreeMap<String, Memory>, st
             Duty::Watch => watch(&mut lease, node, memory),
         };
         if result.is_err() || duty == Duty::Watch {
-            // A node that has stopped cleanly almost always returns with a heartbeat, which needs no watch.
+            // A node that has stopped cleanly or is retired is checked less often. If it returns, it almost always
+            // sends a heartbeat, which is noticed without this check.
             let is_stopped = node.heartbeat.as_ref().is_some_and(|beat| beat.is_stopped);
             let steps = if (is_stopped || node.state() == PeerState::Retired) && result.is_ok() {
                 STOPPED_STEPS
@@ -226,7 +230,8 @@ fn round(fleet: &Fleet, view: &View, memories: &mut BTreeMap<String, Memory>, st
         let is_saved = lease.number != node.rescue_number;
         conclude(&mut lease, result);
         if is_saved {
-            // The view is outdated now, also for the other nodes.
+            // The duty has written a new rescue record, so `view` is outdated. List the nodes again, and leave the
+            // remaining ones to a new round.
             drop(fleet.registry.refresh(fleet, false));
             return fleet.rescues.wake();
         }

@@ -63,7 +63,7 @@ pub(super) struct Writer<'a, 'f> {
     queued: Progress,
     /// The progress up to which every copy is durable on this node.
     stored: Progress,
-    /// The run of a requested backup, and what that backup will have.
+    /// The run number of the backup that was requested, and the progress that this backup will contain.
     backup: Option<(u64, Progress)>,
     backup_at: Instant,
     write_at: Instant,
@@ -155,7 +155,8 @@ impl<'a, 'f> Writer<'a, 'f> {
             self.router = Router::of(config);
         }
         copy.group = self.router.group(&copy);
-        // IMPORTANT: the hook still counts as copied, because this node's own copy may be in no backup.
+        // IMPORTANT: a hook that this node already has is not stored again, but it still counts as copied. The cursor
+        // then passes it only after a new backup, because this node's own copy may be in no backup yet.
         self.held.subtract_from(&mut copy);
         if self.is_full(&self.group, copy.envelope.len()) {
             self.flush()?;
@@ -255,7 +256,8 @@ impl<'a, 'f> Writer<'a, 'f> {
                     ..copy.clone()
                 });
             }
-            // The copies have one limit, so those after a deferred one are deferred too.
+            // All copies of this group fall under the same limit. Once one is deferred, the rest are too, so the stored
+            // ones are at the front of the queue.
             let stored = group.len() - self.write(&group.into())?.len();
             queue.drain(..stored);
             if stored == 0 {

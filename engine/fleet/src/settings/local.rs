@@ -83,7 +83,8 @@ pub(super) async fn write(
         };
         let end = rows.iter().take(GROUP_ROWS).position(is_full);
         let end = end.map_or(GROUP_ROWS, |at| at + 1);
-        // The rows of a single change stay in one group with its audit record.
+        // Up to two rows beyond the limit go into the last group too, so that the rows of a single change are committed
+        // together with `last`, which has its audit record.
         if rows.len() <= end + 2 {
             return write_group(core, rows, std::mem::take(&mut last)).await;
         }

@@ -180,7 +180,8 @@ impl Log {
         if self.head.number > 0 {
             self.catch_up(remote)?;
         }
-        // The entries before a snapshot are missing if the store was emptied.
+        // Continue from a snapshot that is beyond the head, because the entries before it are missing if the store was
+        // emptied. A node that has applied no entry and finds no snapshot reads from entry 1.
         if self.skip_to_snapshot(remote, snapshots)? || self.head.number == 0 {
             self.catch_up(remote)?;
         }
@@ -320,8 +321,9 @@ impl Log {
         Ok(false)
     }
 
-    /// Refuses a log that continues in a snapshot which this node cannot read. In a shared log, also
-    /// refuses keys that cannot read the head: the other nodes could not read this node's entries.
+    /// Fails if the log continues in a snapshot that this node cannot read. For a shared log, it also fails if none of
+    /// this node's keys can read the head. The other nodes then use another key, and could not read the entries that
+    /// this node would append.
     fn check_keys(&self, remote: &Remote<'_>, snapshots: &Snapshots) -> Result<(), SettingsError> {
         if let Some((number, key)) = snapshots.0.last().filter(|(n, _)| *n > self.head.number) {
             let why = match remote.keys.has(key) {

@@ -112,7 +112,8 @@ pub async fn set(
     };
     match detached(core, membership, write).await {
         Err(error) if paused && service(membership).is_some() => Err(PauseError::NotLogged(error)),
-        // The resume has cancelled a pause that the log never had.
+        // The log could not be written, but the resume has succeeded anyway: it has removed a pending pause, which the
+        // log never had.
         Err(_) if was_pending && pauses.stored(&sink) == value => Ok(()),
         result => Ok(result?),
     }
@@ -146,9 +147,11 @@ fn names(sink: &str) -> SinkId<&str> {
 }
 
 /// Whether the stored pause or resume of a sink is deleted when its `paused` setting goes from `old` to `new`. `None`
-/// means that the sink does not exist.
+/// means that the sink does not exist. `stored` is true for a pause and false for a resume.
 ///
-/// The stored value is kept while the setting is true, because other nodes may not have reloaded that setting yet.
+/// Both end when the sink is removed. A resume also ends when the setting is false, and a pause when the setting
+/// changes from true to false. The stored value is kept while the setting is true, because other nodes may not have
+/// reloaded that setting yet.
 fn ends(stored: bool, old: Option<bool>, new: Option<bool>) -> bool {
     match new {
         None => true,
@@ -199,7 +202,8 @@ pub fn follow_file(core: &Rc<Core>, membership: &Membership, old: Option<&Config
             Some(source.sink(id.sink)?.paused)
         };
         let is_managed = config.is_managed(tenant, source);
-        // Another node's file may have the sink.
+        // In a fleet, the value of a sink that this node's file lacks is kept, because another node's file may have
+        // that sink.
         let is_foreign = paused(&config).is_none() && config.sharing.is_shared;
         !is_managed && !is_foreign && ends(*stored, old.and_then(paused), paused(&config))
     });

@@ -159,7 +159,8 @@ impl Replica {
                 read
             }
         };
-        // Entries that were read before a failure apply, but the copy does not count as current.
+        // The entries that were read before a failure are applied too. The old incarnation is then kept, so that a
+        // restored copy does not yet count as current.
         let stored = self.stored.as_ref().map(|stored| stored.incarnation);
         match (&read, stored) {
             (Ok(()), _) => self.write(remote.is_shared, incarnation, write),
@@ -206,7 +207,8 @@ impl Replica {
         let is_conflict = |log: &Log, key: &String, value: &Value| {
             (log.values.get(key)).is_some_and(|logged| content(logged) != content(value))
         };
-        // If these very settings were imported before, the log has the later changes to them.
+        // The log has `mark` if exactly this set of settings was imported before. They are then not imported again,
+        // because the log may have changed or deleted them since.
         while !log.values.contains_key(&mark) {
             let (mut changes, mut bytes) = (Vec::new(), 0);
             for (key, value) in own.iter().filter(|(key, _)| !log.values.contains_key(*key)) {

@@ -1,8 +1,8 @@
 //! Erases hooks: ends their deliveries, removes them from quarantine, and hides them in the history
 //! and the archive.
 //!
-//! Every step can be repeated. The marker in the archive comes first, so that no replay
-//! stores a new copy behind the step that clears the shards.
+//! Every step can be repeated. The marker in the archive comes first, so that a replay from the archive cannot store a
+//! new copy after the shards have been cleared.
 //!
 //! An erasure runs on the core that handles the admin request, and asks the others. A *marker* is an empty object that
 //! makes every reader of the archive skip a hook. An *element* is one event of a request that was split.
@@ -152,8 +152,8 @@ pub async fn remove(
             let mut stored = Vec::new();
             for shard in shards {
                 let mut copies = copies(core.host(), &shard, ids.as_deref()).await;
-                // A release from the quarantine can store elements of a request until that request has left it. The
-                // quarantined copies therefore go first, and the shard is then searched again.
+                // While a request is in the quarantine, a release can split it and store its elements as new hooks. The
+                // quarantined copies are therefore removed first, and the shard is then searched again.
                 let is_quarantined = |copy: &mut (HookId, Seq)| {
                     ids.is_some() && shard.store.state().quarantined(copy.0) == Some(copy.1)
                 };

@@ -15,7 +15,7 @@ use ankusa_wal::{Envelope, HookId, Host, ReadError};
 /// How long a core reads its mismatches.
 const SEARCH_US: u64 = 5_000_000;
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The most mismatches that a core names. One command erases as many.
+/// The most mismatches that a core names. It equals the number of hooks that one command can erase.
 const NAMED_MAX: usize = 100;
 
 /// The result of [`find`].

@@ -58,6 +58,8 @@ pub(crate) fn visit(
         entries.sort_by_key(|entry| Reverse(entry.last_ms));
         for mut entry in entries {
             entry.read_size(store)?;
+            // The deadline applies only once the first ID has been found or cannot be in this object, so that every
+            // call makes progress.
             let is_due = |missing: &HashSet<HookId>| {
                 let has_first = !missing.contains(&ids[0]) || time(&ids[0]) > entry.last_ms;
                 has_first && deadline.has_passed()

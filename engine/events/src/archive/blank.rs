@@ -41,8 +41,10 @@ pub(super) fn frame_without(
     if erased.all(|line| blank(line, &others) == *line) {
         return Ok(Blanked::Unchanged);
     }
-    // Empty values can take more room than values that repeat those of other lines. The second round therefore leaves
-    // such values, which stay in the frame in any case, and repeats the time and port of a neighbouring line.
+    // The first round blanks the erased lines completely. That can make the frame larger, because an empty value can
+    // compress worse than one that repeats another line's. The second round therefore keeps each value that a remaining
+    // line has too, since it stays in the frame in any case. It also copies the time and the port from a neighbouring
+    // line.
     for sharing in [&[][..], &others] {
         let mut text = Vec::new();
         let mut neighbour = sharing.first().copied();
@@ -123,7 +125,8 @@ fn padded(mut frame: Vec<u8>, size: usize) -> Vec<u8> {
         frame.resize(size, 0);
         return frame;
     }
-    // There is no room for a skippable frame. Zeros can also be empty blocks, and a dictionary ID that names none.
+    // Fewer bytes are missing than the header of a skippable frame takes. Zeros are inserted into the frame instead:
+    // three for each empty block, and the remaining one or two as a dictionary ID of 0, which means no dictionary.
     let descriptor = frame[DESCRIPTOR_AT];
     assert_eq!(descriptor & 3, 0, "the frame has no dictionary ID");
     let is_single_segment = descriptor & 0x20 != 0;

@@ -53,8 +53,8 @@ impl crate::Events {
     }
 }
 
-/// Whether the task may begin to archive hooks and release holds. Like delivery, it runs during a replay of the intake
-/// log, which may need the space.
+/// Whether the task may begin to archive hooks and release holds. Like delivery, it may already run while the node
+/// replays its intake log, because that replay may need the space in the WAL that the holds occupy.
 fn may_release(core: &Core) -> bool {
     let intake = core.intake().filter(|_| core.is_open());
     core.is_serving()

@@ -113,7 +113,8 @@ impl Coverage {
 
     /// Reads the file once, and keeps the runs whose objects still exist. Blocking.
     fn load(&self, store: &dyn BackupStore, file: &File) -> io::Result<()> {
-        // A store that hangs must not hold one reader thread for each core.
+        // Fail at once if another thread is loading. Every core calls this, so a store that hangs would otherwise block
+        // one reader thread for each core.
         let mut is_loaded = self
             .is_loaded
             .try_lock()
@@ -219,7 +220,8 @@ pub(super) async fn maintain(core: Rc<Core>, events: Events) {
     }
 }
 
-/// Saves the archived seqs of a core's shards, if they have changed. A small backlog is not worth it.
+/// Saves the archived seqs of a core's shards, if they have changed. None are saved for a shard with so few hooks that
+/// reading them costs less than listing the archive.
 pub(super) async fn save(core: &Core, events: &Events) {
     let coverage = of(events);
     let mut changed = BTreeMap::new();

@@ -202,7 +202,8 @@ impl Encoder {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
-            // Read first, so that a flush covers every batch that was sent before it.
+            // The flush flag is read before the size of the queue, so that a flush includes every batch that was sent
+            // before it was requested.
             let is_flushing = self.queue.flush.load(Ordering::Acquire);
             let is_idle = self.queue.bytes.load(Ordering::Relaxed) == 0;
             if self.system.now() - self.opened_at >= Duration::from_millis(self.config.roll_ms)

@@ -70,7 +70,8 @@ pub fn rewrite(
         pacer.pause();
         let old = entry.compressed(store, &frame)?;
         old_hash.update(&old);
-        // This verifies the checksum, so that a read which overlaps another node's write is not stored.
+        // Parsing verifies the frame's checksum. If another node replaced the object during the read, the mixed bytes
+        // therefore cause an error and are not written back.
         let lines = entry.parse(&frame, &old)?;
         let ids = lines.iter().map(|line| line.id);
         unmarked.extend(ids.filter(|id| is_erased(*id) && !marked.contains(id)));
@@ -84,7 +85,8 @@ pub fn rewrite(
             Blanked::Frame(_) | Blanked::TooLarge => return Ok(Rewrite::TooLarge),
         }
     }
-    // A reader would take a blank line without a marker for a hook.
+    // The missing markers are stored before the object is replaced, because a reader would take a blank line without a
+    // marker for a hook.
     mark(store, &unmarked)?;
     if !has_changed {
         return Ok(Rewrite::Needless);
@@ -98,8 +100,8 @@ pub fn rewrite(
     }
 }
 
-/// Replaces an object by one with another name that lacks the erased hooks, as an eviction does. A running replay then
-/// reads the object from its start again, and can deliver a hook twice. Blocking.
+/// Replaces an object by one with another name that lacks the erased hooks, as an eviction does. Use it if `rewrite`
+/// returns `TooLarge`. Blocking.
 pub fn replace(
     store: &dyn BackupStore,
     index: &Index,

@@ -199,12 +199,14 @@ impl Evictor {
                         evicted.hooks += hooks;
                         evicted.until_ms = evicted.until_ms.max(Some(entry.last_ms));
                     }
-                    // Deleting a later object may free the space that this one needs.
+                    // The pass continues after an error. If the disk was too full for this object's replacement,
+                    // evicting a later object may free the space.
                     Err(_) => {}
                 }
             }
-            // A copy of the history is deleted only if each object that it may describe was examined after the copy was
-            // sealed. Otherwise it may record a delivery whose hook has yet to be evicted.
+            // `copies` are the objects of the history in the archive. One is deleted only if each object of hooks that
+            // it may describe was examined after the copy was sealed (completed). Otherwise it may record a delivery
+            // whose hook has yet to be evicted.
             copies.retain(|copy| copy.last_ms < entry.first_ms || copy.sealed().0 < examined_ms);
         }
         copies
@@ -267,7 +269,8 @@ pub(super) fn remove_hooks(
     }
     if has_rest {
         let (bytes, _) = rest.finish()?;
-        // The old period keeps the object's place in the order of a running replay.
+        // The replacement is named with the period of the old object, even if its first or last hook is gone. A running
+        // replay stores its position as an object's name, so the replacement must sort at the same place.
         let path = layout::object_path(&period, entry.writer(), &bytes);
         assert_ne!(path, entry.path, "the name has the hash of the content");
         layout::replace(store, &path, &bytes, node)?;

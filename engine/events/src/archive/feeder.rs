@@ -212,7 +212,7 @@ impl<D: Disk> Feeder<D> {
                 }
                 true
             }
-            // Queued records are applied in order.
+            // The batch is finished once its last hook has lost its hold, because queued records are applied in order.
             Stage::Releasing => taken
                 .seqs
                 .last()
@@ -229,11 +229,13 @@ impl<D: Disk> Feeder<D> {
         queued >= SLICE_HOOKS
     }
 
-    /// Whether more hooks are held than are taken or can lie ahead of the cursor.
+    /// Whether a scan is needed, because some held hooks are neither in progress nor ahead of the cursor. That is
+    /// certain if there are more held hooks than those in progress plus all seqs ahead of the cursor.
     fn needs_scan(&mut self) -> bool {
         let state = self.commit.store().state();
         let (held, end) = (state.counts().held_by_archive, state.next_seq());
-        // Recovery leaves gaps of millions of seqs, which the cursor skips.
+        // Recovery can leave a gap of millions of unused seqs. The cursor jumps to the end, and a scan then finds the
+        // held hooks that it has passed.
         if end.0.saturating_sub(self.cursor.0) > held + SCAN_HOOKS_MAX as u64 {
             self.cursor = end;
         }

@@ -1,4 +1,4 @@
-//! Decides how long the archive's task on a core waits between two passes over the new hooks. Pure.
+//! Decides how long the archive's task on a core waits between two passes over the new hooks. This file does no I/O.
 //!
 //! A pass copies every hook that has arrived since the previous one, and the encoder then compresses
 //! them without a pause. At 50 MB per second, an interval of 50 ms would keep the core busy for about

@@ -356,7 +356,8 @@ fn in_directory_of(
         || std::iter::once("").chain(path.match_indices('/').map(|(end, _)| &path[..end]));
     parents().try_for_each(|dir| make_dir(folder, dir))?;
     add()?;
-    // Another writer may have created a directory and not synced its parent yet.
+    // Every directory on the path is synced, including those that existed. Another writer may have created one and not
+    // synced its parent yet.
     parents().rev().try_for_each(|dir| folder.sync_dir(dir))
 }
 

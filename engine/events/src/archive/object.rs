@@ -17,7 +17,7 @@ use super::line::Line;
 const LEVEL: i32 = 1;
 /// A frame ends with the line that reaches this size.
 const FRAME_BYTES: usize = 512 << 10;
-/// The limit on a frame or index that is read. The largest body is 64 MiB and doubles at most.
+/// The limit on a frame or index that is read. The largest body is 64 MiB, and its encoding as JSON at most doubles it.
 const READ_BYTES_MAX: u32 = 160 << 20;
 pub(super) const SKIPPABLE_MAGIC: u32 = 0x184D_2A5A;
 /// The last bytes of an object: the format and its version.

@@ -102,7 +102,9 @@ impl Head {
     }
 }
 
-/// Divides the names after `last` into ranges that take about as much time of the hour as the names up to it.
+/// Returns the bounds of the ranges in which the names after `last` are listed. The names up to `last` filled one page.
+/// Each range spans as much time as those did, so that it is also about one page, but there are at most `RANGES_MAX`
+/// ranges.
 fn bounds_after(last: &str, hour: u64) -> Vec<String> {
     let start_ms = hour * HOUR_MS;
     let last_ms = last

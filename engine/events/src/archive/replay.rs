@@ -295,7 +295,8 @@ impl Target {
             return Ok(false);
         };
         let mut splitter = Splitter::new(&self.core, self.events.erased(), &self.shard, replay);
-        // The earlier hooks of the page go first.
+        // Commit the hooks that the step has collected so far. The events are committed at once, and would otherwise be
+        // stored before those earlier hooks.
         splitter
             .write(std::mem::take(&mut step.batch), step)
             .await?;
@@ -309,7 +310,8 @@ impl Target {
             marked => splitter.marked = marked?,
         }
         let is_split = splitter.store(hook, sinks, step).await?;
-        // The later hooks of the page may have been erased meanwhile.
+        // If an erasure has run during the split, the step fails and is repeated, because the later hooks of the page
+        // may have been erased.
         splitter.check_erasures()?;
         Ok(is_split)
     }

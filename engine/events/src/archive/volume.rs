@@ -69,12 +69,15 @@ impl Archive {
             return Ok(());
         }
         let data_dir = config.node.data_dir.clone();
-        // One more object and segment must fit before the history is short of space.
+        // Eviction begins while there is still room for one more archive object and one WAL segment, so that it frees
+        // space before the history has to give up its own.
         let segment_bytes = config.wal.segment_bytes;
         let margin = segment_bytes + config.archive.roll_bytes as u64;
         let reserve = config.wal_reserve_bytes(shards) + margin;
         let headroom = Arc::clone(state.headroom());
-        // In the data directory, other names are earlier ones of this node, such as a container's host names.
+        // If the archive is inside the data directory, objects with another node name were written by this node under
+        // an earlier name, such as a container's former host name. They are evicted too. With `fleet.shared`, the
+        // objects of all nodes are evicted.
         let owns_all = config.sharing.is_shared || root.starts_with(&data_dir);
         let writer = (!owns_all).then(|| format!("{:.64}", config.store_prefix()));
         let history = history.filter(|_| config.archive.evict_delivered);
@@ -153,7 +156,8 @@ fn disk_bytes(dir: &Path) -> u64 {
         Ok(file) => file.blocks() * 512,
         Err(_) => 0,
     };
-    // Markers are empty, and can far outnumber the objects.
+    // The markers of erased hooks are skipped to save a system call each. They are empty files, and can far outnumber
+    // the objects.
     let has_content = |entry: &fs::DirEntry| {
         let name = entry.file_name();
         !name

@@ -162,7 +162,8 @@ impl Walk {
         self.objects = self.list(store, hour)?.objects("", &self.period);
         let mut from = self.position.object.as_str();
         if self.objects.iter().all(|entry| entry.path != from) {
-            // An eviction may have replaced the object with one whose name differs only in the hash.
+            // The object of the saved position no longer exists. An eviction may have replaced it with one whose name
+            // differs only in the final hash, so the hash is left out of the comparison.
             from = from.rsplit_once('-').map_or(from, |(stem, _)| stem);
         }
         let passed_ms = self.position.last.as_ref().map_or(0, received_ms);

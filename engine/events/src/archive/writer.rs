@@ -78,8 +78,8 @@ impl Outlet for Writer {
     }
 
     /// Sends a batch to the group's first encoder, or to the core's own if the first does not keep up. The core returns
-    /// to the first only after its own has closed an object by age. That keeps its hooks in order for a replay, which
-    /// reads objects in the order of their first hooks.
+    /// to the first only after its own has caught up and written its open objects, so that its later hooks are not
+    /// stored before its earlier ones.
     fn send(&self, batch: Batch) {
         let own = &self.group.encoders[self.own];
         if own.is_active() || self.group.needs_encoder() {

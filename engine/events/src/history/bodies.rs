@@ -45,7 +45,7 @@ pub(super) async fn map<T: Send + 'static>(
     ahead: Option<Arc<ReadAhead>>,
     map: impl Fn(HookId, Vec<u8>) -> T + Clone + Send + 'static,
 ) -> Result<Mapped<T>, HistoryError> {
-    // A quarantined hook is not verified, and must not be resent.
+    // Quarantined hooks are left out for a resend, because they are not verified and must not be delivered.
     let (stored, done) = stored(core, ids[..].into(), purpose != Purpose::Resend).await?;
     let map_stored = map.clone();
     ids.truncate(done);

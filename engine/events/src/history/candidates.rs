@@ -90,7 +90,9 @@ impl Round {
             has_archive,
             &self.filter.config,
         );
-        // The history tells the source of such a hook at less cost than its request does.
+        // A stored hook without a sink has no source in its outline. The needle is a source or tenant, and would hide
+        // the history lines that name that hook's source, which cost less to read than its request. The needle is
+        // therefore not used from the time of the oldest such hook on.
         let oldest_unnamed = self.stored().rfind(|(_, trace)| trace.source.is_none());
         Range {
             times: times.within(since..=s.until.unwrap_or(u64::MAX)).collect(),
@@ -159,7 +161,8 @@ impl Round {
             hooks.truncate(self.count);
             next = hooks.last().map(|hook| hook.trace.id);
         }
-        // An erasure by id must find the stored copy of a hook that another node has just erased.
+        // Erased hooks are dropped, except in the search of an erasure by id, which sets `with_elements`. That search
+        // must still find this node's stored copy of a hook that another node has just erased.
         hooks.retain(|hook| s.with_elements || !reader.is_erased(hook.trace.id));
         Ok(Candidates {
             hooks,
@@ -184,6 +187,8 @@ impl Round {
         {
             return None;
         }
+        // Whether the filters can be applied to `trace` without reading the request. That is so if the history has the
+        // hook's arrival, which records its size, or if there is no request to read.
         let is_described = trace.size.is_some() || !(is_stored || request.is_some());
         trace.has_lines = trace != Trace::new(trace.id);
         if let Some(outline) = outline {

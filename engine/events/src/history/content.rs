@@ -185,7 +185,8 @@ impl ContentFilter {
             compare(&s.group, &trace.group, |a, b| a == b, &|| {
                 has(|own| own.group_by.is_some()) || is_unknown()
             }),
-            // The key of a whole batch is not that of its events.
+            // A whole batch has a key of its own, which differs from the keys of its events. If that key does not
+            // match, the result is therefore unknown, because one of the events may still match.
             key.filter(|matches| *matches || trace.batch.is_some() || !splits())
                 .filter(|_| is_of_all_events(&self.key)),
             compare(&s.batch, &trace.batch, |a, b| a == b, &splits),

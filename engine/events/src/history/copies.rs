@@ -103,8 +103,9 @@ impl Copies {
     ) -> io::Result<()> {
         let system = &self.shared.system;
         let done_ms = match *uploaded_ms {
-            // The time was recorded while the clock was far ahead. The writer renames such objects to the current time,
-            // so the upload continues from a day before now.
+            // The saved time is in the future, because the clock was far ahead when it was recorded. The history's
+            // writer renames the objects from that period to the current time. The upload continues from a day before
+            // now, so that it includes them.
             Some(done_ms) if system.is_far_ahead(done_ms) => {
                 *uploaded_ms.insert(system.latest_ms().saturating_sub(DAY_MS))
             }
@@ -140,8 +141,9 @@ impl Copies {
 
     fn upload(&self, archive: &dyn BackupStore, entry: &Entry) -> io::Result<()> {
         let index = self.shared.archive_index.as_ref();
-        // The writer's search terms for this object lack the dedupe keys, which the index has from the archived
-        // requests. They are not used for hooks from before this start, which may not be archived.
+        // Reuse the search terms that the history's writer has kept for this object, if there are any. They lack the
+        // dedupe keys, which the archive's index gets from the archived requests. Hooks from before this process
+        // started may not be archived, so the terms of an object with such hooks are extracted again, with the keys.
         let sealed = index
             .and_then(|index| index.sealed.take(&entry.path))
             .filter(|_| entry.first_ms >= self.started_ms);
@@ -184,7 +186,8 @@ impl Copies {
                     .ok_or_else(|| entry.damaged("invalid line"))?;
             }
             let text = str::from_utf8(&text).map_err(io::Error::other)?;
-            // A quote inside a string is escaped, so only a member can match.
+            // A frame without responses is copied unchanged. A quote inside a JSON string is escaped, so this text can
+            // only be the name of a member.
             let has_response = |text: &str| text.contains("\"response\":");
             if !has_response(text) {
                 container.add(

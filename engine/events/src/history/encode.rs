@@ -91,7 +91,8 @@ impl Named {
         json.raw(b"{\"id\":\"");
         json.raw(&text);
         json.raw(b"\"");
-        // Values that differ from line to line come first, so that the rest compresses as one match.
+        // The key differs from line to line, so it comes right after the id. The members that follow mostly repeat
+        // those of an earlier line, and zstd compresses them as one match.
         json.text(",\"key\":", head.key);
         json.text(",\"tenant\":", head.tenant);
         json.text(",\"source\":", head.source);
@@ -228,7 +229,8 @@ pub(crate) struct Head<'a> {
     pub(crate) released_as: &'a str,
 }
 
-/// Appends members. A `name` includes its punctuation. Inlining gives its copy a known length.
+/// Appends the members of a JSON object. A `name` includes its comma, quotes and colon. The methods are inlined so that
+/// the length of each name is a constant when it is copied.
 struct Json<'a>(&'a mut Vec<u8>);
 
 impl Json<'_> {

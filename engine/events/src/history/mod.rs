@@ -84,7 +84,8 @@ const DIR: &str = "history";
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
 /// The WAL is slow if the writes in flight take longer than this to complete.
 const WAL_DELAY_MAX: Duration = Duration::from_millis(100);
-/// The limit on batches that wait for the writer, for each core. A node has at least that of eight cores.
+/// The limit on the size of the batches that wait for the writer, for each core. A node with fewer than
+/// `QUEUE_CORES_MIN` cores gets the limit for that many.
 const QUEUE_BYTES_PER_CORE: usize = 4 << 20;
 const QUEUE_CORES_MIN: usize = 8;
 /// How long a query waits for the cores, and then for the writer.
@@ -474,7 +475,8 @@ impl History {
 
     /// The blocks that are not sealed yet.
     ///
-    /// IMPORTANT: call it before the objects are listed. A concurrent seal then repeats events and hides none.
+    /// IMPORTANT: call it before the objects are listed. If a seal happens in between, the reader then sees its events
+    /// twice. In the other order it would miss them.
     fn open_blocks(&self) -> Vec<Arc<Block>> {
         lock(&self.shared.open).clone()
     }

@@ -42,7 +42,8 @@ pub(super) struct Reader<'a> {
     open: Vec<Arc<Block>>,
     /// The hooks that the archive marks as erased, for each hour that was listed.
     erased: BTreeMap<u64, ErasedSet>,
-    /// The erasures in the lines that were read. That of a request also hides its elements.
+    /// The hooks whose erasure is recorded in the lines that were read. The erasure of a request also hides the hooks
+    /// into which it was split.
     noted: ErasedSet,
     /// The sorted IDs in the backup store's list of erased hooks, whose erasure this node may have missed.
     pub(super) recorded: Arc<[HookId]>,
@@ -363,7 +364,8 @@ impl<'a> Reader<'a> {
             Ok(value) => Ok(value),
             Err(ArchiveError::Store(error)) if error.kind() == ErrorKind::NotFound => {
                 if self.replacements() != self.replacements_before {
-                    // Some of its hooks may now be in an object that was not listed.
+                    // The object was deleted after it was listed, and an eviction has run since. Its remaining hooks
+                    // may now be in a replacement that was not listed, so the result counts as incomplete.
                     ankusa_limits::log_limited!(
                         warn,
                         Duration::from_secs(60),

@@ -81,8 +81,9 @@ async fn key_holders(core: &Core, filter: &ContentFilter) -> Vec<Trace> {
             continue;
         }
         let hash = dedupe_hash(secret, tenant.as_bytes(), source.as_bytes(), key.as_bytes());
-        // The holder may be an alias, which stands for a hook whose URL has a query. That hook has a longer key, and
-        // the search finds it by matching this key as a part.
+        // The table may hold an alias instead of a hook's ID. An alias is an extra entry for a hook whose URL has a
+        // query, and whose own key is therefore longer. It is skipped, because the search finds that hook by matching
+        // this key as a part of the longer one.
         let holder = (core.claims().holder(KeyHash(hash), now_s))
             .filter(|id| !ankusa_runtime::element_id::is_alias(*id));
         found.extend(holder.map(|id| Trace {

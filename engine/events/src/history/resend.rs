@@ -163,7 +163,8 @@ impl Resend {
             window.advance(&period, rows.len(), wanted);
             self.window.set(window);
             rows.reverse();
-            // The states of further rows would be outdated before their turn.
+            // Only a limited number of rows is returned. Each row has the hook's current state, which would be outdated
+            // by the time the job reached the further ones.
             let next = if rows.len() > 2 * wanted {
                 rows.truncate(2 * wanted);
                 rows.last().map(|row| row.trace.id)
@@ -228,7 +229,8 @@ impl Resend {
             .into_iter()
             .flat_map(|slot| state.rows(slot));
         rows.map(|row| state.row(row)).any(|row| {
-            // Only the retry of the dead letter unblocks such a row.
+            // A copy that is blocked by a dead letter of its group does not count as waiting. Only the retry of that
+            // dead letter unblocks it, so the job would wait for ever.
             let cause = state
                 .hook(row.slot)
                 .and_then(|hook| dispatch.group_wait(hook.seq, row.sink));
@@ -313,7 +315,8 @@ impl Resend {
             step.cursor = page.cursor;
             return Ok(step);
         }
-        // A job that waits for a backup can take another step, which must then find nothing.
+        // At the end, the cursor is the lowest ID without the extra byte, which means to continue newest first below
+        // that ID. A job that waits for a backup can take another step, and that step then finds nothing.
         (step.cursor, step.is_end) = (next.unwrap_or_default().0.into(), is_end);
         step.cursor
             .extend((is_oldest_first && next.is_some()).then_some(1));
@@ -329,7 +332,8 @@ impl Resend {
                 _ => step.skipped += 1,
             }
         }
-        // No shard may begin with its dead letters before the others have reported their older ones.
+        // Ordered delivery is paused until every shard has made its dead letters due. Otherwise one shard could deliver
+        // a hook before another has scheduled an older one of the same group.
         let order = self.core.order().filter(|_| is_ordered && !dead.is_empty());
         let pause = order.map(|order| order.pause());
         let dead = Arc::from(dead);

@@ -191,6 +191,7 @@ async fn make_due(
     if !letters.is_empty() {
         shard.dispatch.until_published(replay).await;
     }
-    // The job's cursor is in another shard, and must not become durable first.
+    // Wait until the retries are durable. The job's cursor can be in another shard, and if it became durable first, a
+    // crash would make the job skip these dead letters.
     shard.settled(host, CORE_TIMEOUT).await;
 }

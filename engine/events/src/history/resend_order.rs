@@ -1,4 +1,5 @@
-//! Keeps a resend to an `ordered` sink in order when it both retries dead letters and stores copies. Pure.
+//! Keeps a resend to an `ordered` sink in order when it both retries dead letters and stores copies. This file does no
+//! I/O.
 //!
 //! A sink delivers a group in the order of storage. A retried dead letter keeps its old place, so it would
 //! overtake the copy of an older hook. The job therefore retries it only after that copy has been delivered.

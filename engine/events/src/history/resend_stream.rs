@@ -125,7 +125,8 @@ impl Stream {
             self.rows.is_empty() && self.read == 0,
             "the last search is used up"
         );
-        // IMPORTANT: a hook that leaves the store after a listing would be found in neither place.
+        // IMPORTANT: a listing of the archive may be cached only once this node has archived all hooks of the period. A
+        // hook that is archived after the listing and then leaves the store would be in neither.
         self.is_archived =
             self.is_archived || !has_unarchived(&self.core, &period_of(page)).await?;
         self.archive.begin_search(self.is_archived);

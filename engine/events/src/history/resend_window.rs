@@ -1,4 +1,4 @@
-//! Lets a resend go oldest first, although a search lists the newest hooks first. Pure.
+//! Lets a resend go oldest first, although a search lists the newest hooks first. This file does no I/O.
 //!
 //! The job searches one *window* of time after another, and reverses each result. A window that has too many hooks is
 //! given up for a shorter one. The width follows the traffic, so that most hooks are searched once.
@@ -14,13 +14,13 @@ pub(super) struct Window {
     width_ms: u64,
     /// The width that suited the hooks that were seen last.
     fitting_ms: u64,
-    /// How long before the crowded period the last narrowed window ended. It is 0 after a window that was searched
-    /// whole.
+    /// After a window had too many hooks, how far before its crowded part the next window ends. It grows with each
+    /// further failure, and returns to 0 when a window has been searched whole.
     retreat_ms: u64,
 }
 
 impl Default for Window {
-    /// Most jobs are small, so the first window has all that is left.
+    /// The first window spans the whole remaining period, because most jobs are small enough for one search.
     fn default() -> Window {
         Window {
             width_ms: u64::MAX,

@@ -207,7 +207,8 @@ async fn live<D: Disk>(
         }
         host.yield_now().await;
     }
-    // The store was read first, so a hook that has left it meanwhile is in the history in memory by now.
+    // Add the recent events of the history in memory. They are read after the store, so that a hook which has left the
+    // store meanwhile is found among them.
     let is_listed = |id: HookId| ids.binary_search_by(|own| id.cmp(own)).is_ok();
     for event in events_since(host, shard, since_ms, is_listed).await {
         found.entry(event.hook).or_default().recent.push(event);

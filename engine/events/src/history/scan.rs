@@ -41,7 +41,7 @@ pub(super) struct Range<'a> {
     pub(super) with_requests: bool,
     /// Text that every line of a wanted hook contains, except that of an erasure.
     pub(super) needle: Option<&'a str>,
-    /// Hooks from this time on are wanted without `needle`.
+    /// `needle` is not required of hooks from this time on.
     pub(super) needle_ends_ms: Option<u64>,
     /// Text that at least one line of a wanted hook contains.
     pub(super) in_any_line: Option<&'a str>,
@@ -49,7 +49,8 @@ pub(super) struct Range<'a> {
     pub(super) query: Option<Query<'a>>,
     /// Hooks of these times are wanted without `in_any_line` and `query`.
     pub(super) exempt: Times,
-    /// From this time on, the history is also read where the archive has no requests, whose terms `query` needs.
+    /// Set if `query` has terms that only archived requests have. From this time on, the scan also reads the history of
+    /// the periods without archived requests, because the index cannot rule those out.
     pub(super) unarchived_since_ms: Option<u64>,
 }
 
@@ -94,7 +95,7 @@ impl Unread {
         for mut part in parts {
             if let Some(latest_ms) = part.latest(times) {
                 if let Part::Frame(_, _, frame) | Part::RequestFrame(_, frame, _) = &mut part {
-                    // A scan needs no more of the index.
+                    // The frame's index entries were needed only for `latest_ms`, so their memory is freed.
                     frame.hooks = Vec::new();
                 }
                 self.count += 1;

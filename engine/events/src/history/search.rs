@@ -266,8 +266,9 @@ impl Search {
         let mut selection = self.selection.with_unknown_outcome(selects_sink)?;
         selection.since = selection.since.max(last.map(time));
         if !self.purpose.changes_hooks() {
-            // The report counts the deliveries that the history has lost in a crash, so their list must name them.
-            // For a rare outcome, this second pass would take far longer than the search.
+            // A search that changes nothing needs the second search only for the outcome `delivered`. The report counts
+            // as delivered also those hooks whose record the history lost in a crash, so the list behind that count
+            // must name them. For a rare outcome, the second search would take far longer than the first.
             let is_of_report = self.selection.outcome.as_deref() == Some("delivered");
             let history = super::status(events).filter(|_| is_of_report)?;
             selection.since = selection.since.max(Some(history.since_ms));
@@ -292,8 +293,10 @@ impl Search {
                 .read_page(core, events, before, limit, time_limit, indexed_from)
                 .await;
         }
-        // IMPORTANT: a resend or an erasure must not depend on objects that someone may have deleted. They are
-        // checked afterwards, which also covers a deletion during the search.
+        // IMPORTANT: a resend or an erasure must not miss a stored hook because someone has deleted its object from the
+        // archive. A page that relies on the archive's index is therefore used only if all objects still exist. They
+        // are checked after the search, to notice a deletion during it. Otherwise the page is read again from all
+        // stored hooks.
         if let Some(first) = indexed_from
             && let Some(since_ms) = coverage::verifiable_since_ms(core, events)
         {
@@ -323,7 +326,8 @@ impl Search {
     ) -> Result<Page, HistoryError> {
         let filter = self.filter(core);
         let mut page = Page::default();
-        // IMPORTANT: the store first. A hook that has left it is in the history or the archive by then.
+        // IMPORTANT: the store is read first. A hook that leaves it during the search is then found in the history or
+        // the archive, which are read later.
         let stored = self
             .stored(core, events, before, indexed_from, FIRST_PASS)
             .await?;
@@ -339,7 +343,8 @@ impl Search {
             purpose: self.purpose,
             lists_archive: !self.is_lookup(limit, flushed_ms),
             before,
-            // A search that finds enough early should not pay for a full round.
+            // The first round examines only as many candidates as the page needs. Each further round takes four times
+            // as many, up to `ROUND_HOOKS`.
             count: limit,
             deadline: core.system().deadline(time_limit),
         };
@@ -538,7 +543,9 @@ impl Search {
             match verdict.unwrap_or(Err(Undecided::NoRequest)) {
                 _ if !row.is_selected(&self.selection, is_resend) => {}
                 Ok(_) => page.rows.push(row),
-                // Nothing is left of a hook that was deleted from quarantine, and none in it can be resent.
+                // A hook that was never accepted is not reported as undecided in two cases. A resend could not send it
+                // anyway, and if it has reached a final state, such as a purge from quarantine, no request is left to
+                // examine.
                 Err(_)
                     if !row.is_accepted() && (is_resend || row.trace.final_state().is_some()) => {}
                 Err(why) => {
@@ -584,8 +591,8 @@ pub(super) fn is_candidate(selection: &Selection, trace: &Trace) -> bool {
         })
 }
 
-/// Drops the stored hooks whose request has another key or field value. Keeping one would cost a read of the history
-/// and one of the archive.
+/// Drops the stored hooks whose request has another key or field value than the search asks for. Each hook that stays
+/// would cost a read of the history and one of the archive.
 async fn drop_mismatches(
     core: &Rc<Core>,
     events: &Events,
@@ -608,7 +615,8 @@ async fn drop_mismatches(
 
 /// Reads the requests of the candidates that have no verdict. Drops those that it does not reach.
 ///
-/// It has a time limit of its own, so that it does not undo a scan that has used up the page's.
+/// It gets a new time limit. If the scan has used up that of the page, nearly all its candidates would otherwise be
+/// dropped unread.
 async fn decide(
     core: &Rc<Core>,
     events: &Events,

@@ -199,7 +199,9 @@ impl Trace {
         let mut last = BTreeMap::<&str, &Step>::new();
         for step in &self.events {
             let Some(sink) = &step.sink else { continue };
-            // A retired node records the handover at its next start, after the other node's result.
+            // `handed_over` means that another node has taken over the delivery. A retired node records that only at
+            // its next start, possibly after the other node's result. It therefore replaces only a failed attempt, and
+            // no other end.
             let own = last.entry(sink).or_insert(step);
             if step.result != "handed_over" || own.failure.is_some() {
                 *own = step;
@@ -219,8 +221,8 @@ impl Trace {
         let mut states = [ReleasedAs::Duplicate, ReleasedAs::Elements]
             .into_iter()
             .filter_map(ReleasedAs::state);
-        // A release from quarantine that is repeated after a crash is recorded as a duplicate of its own first copy,
-        // although the hook is stored.
+        // If a release from quarantine is repeated after a crash, the hook is recorded as a duplicate of its own first
+        // copy. `released_as` is therefore ignored for a hook that is known to have been stored.
         let is_stored = self.sinks.is_some() || self.is_archived;
         states.find(|state| !is_stored && self.released_as.as_deref() == Some(state))
     }

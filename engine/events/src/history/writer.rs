@@ -258,7 +258,8 @@ impl Writer {
             self.due.sync = now + SYNC_SUSPENSION;
         } else if now >= self.due.sync && self.shared.needs_sync.swap(false, Ordering::Relaxed) {
             self.attempt(|writer| writer.file.as_ref().map_or(Ok(()), flush::sync_data));
-            // Reports that were queued during a slow sync are out of date.
+            // The interval counts from the end of the sync, so that the `Wal` messages that were queued during a slow
+            // sync do not start another at once.
             self.due.sync = self.shared.system.now() + SYNC_INTERVAL;
         }
     }
@@ -386,8 +387,8 @@ impl Writer {
             index.refresh(self.shortage() == 0);
         }
         self.sealed_bytes = seal::disk_bytes(kept);
-        // The largest object of the oldest seal gives the start of the history. Its other objects hold late events of
-        // older hooks.
+        // The history is reported to begin with the largest object of the oldest seal. The other objects of that seal
+        // hold only late events of older hooks, and would make the history seem to reach further back.
         let oldest = kept.chunk_by(|a, b| a.sealed().0 == b.sealed().0).next();
         let since_ms = oldest.and_then(|oldest| oldest.iter().max_by_key(|entry| entry.size));
         let deleted_ms = expired.last().map(|entry| entry.sealed().0);

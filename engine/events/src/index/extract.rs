@@ -28,7 +28,7 @@ use crate::history::trace::id_of;
 /// Two occurrences of a term share a posting if they are within this many lines and milliseconds.
 const RUN_GAP_LINES: u32 = 256;
 const RUN_GAP_MS: u32 = 1000;
-/// The limit on the terms whose last posting is remembered, which keeps them in the CPU's cache.
+/// The limit on the entries of `Extractor::runs`. It is small enough for that map to stay in the CPU's cache.
 const RUNS_MAX: usize = 3500;
 
 /// The members of a line of the history that have terms.
@@ -61,7 +61,8 @@ struct Step<'a> {
     sink: Cow<'a, str>,
 }
 
-/// A source's place in the header, its `Keyless` term, and its settings.
+/// What is cached for a source: its index in the table's header, the term that marks its requests without a dedupe key,
+/// and its settings.
 type SourceEntry = (usize, Term, Option<Arc<RoutingConfig>>);
 
 #[derive(Default)]

@@ -163,7 +163,8 @@ impl<'a> Lookup<'a> {
             view.tables = view.files(day).iter().cloned().zip(tables).collect();
         }
         let (query, mut hits) = (self.query, Times::from_iter(std::iter::once(0..=u64::MAX)));
-        // The lines of a hook can be in several tables, so each clause is looked up in all before the next.
+        // The terms of one hook can be spread over several tables. Each clause is therefore looked up in all tables,
+        // and only then are its times intersected with those of the earlier clauses.
         for clause in &query.clauses {
             let mut periods = Vec::new();
             for view in &self.views {
@@ -209,7 +210,9 @@ impl<'a> Lookup<'a> {
         })
     }
 
-    /// Whether each hour of the history must be compared with the archive, because only requests have fields.
+    /// Whether the archive must be listed even for an hour whose history is covered and has no hits. That is so in a
+    /// search by field that lists the archive. Only archived requests have the terms of fields, so the hooks without
+    /// one must still be found.
     pub(crate) fn checks_requests(&self) -> bool {
         let is_field = |clause: &Clause<'_>| matches!(clause.setting, Some(Setting::Field(_)));
         self.query.lists_archive && self.query.clauses.iter().any(is_field)

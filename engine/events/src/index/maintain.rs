@@ -58,6 +58,7 @@ pub(super) struct Maintainer {
     damaged: BTreeSet<u64>,
     /// The days that are in cold storage, and when each is tried again.
     cold: BTreeMap<u64, Instant>,
+    /// Whether the store is known to allow deletions. See `check_deletion`.
     may_delete: bool,
     /// The path of this node's lease.
     lease: Option<String>,
@@ -92,11 +93,12 @@ impl Index {
             loop {
                 index.system.sleep(PAUSE);
                 let result = match maintainer.pass() {
-                    // The next pass deletes the table.
+                    // A damaged table is not reported as a failure, because the next pass deletes it.
                     Err(error) if error.kind() == ErrorKind::InvalidData && !lock(&index.state).damaged.is_empty() => Ok(true),
                     result => result,
                 };
-                // One failure is normal if another node has merged a table.
+                // An error is reported only from the second failure in a row. A single one is normal if another node
+                // has merged and deleted a table.
                 failures = if result.is_err() { failures + 1 } else { 0 };
                 let error = result.as_ref().err().filter(|_| failures > 1).map(io::Error::to_string);
                 if let Some(error) = &error {
@@ -370,7 +372,8 @@ impl Maintainer {
         objects.retain(|entry| !self.damaged.contains(&object_id(&entry.path)));
         if objects.is_empty() {
             lock(&index.state).uncovered.remove(&day);
-            // A day is compared again once it is past.
+            // The tables are recorded only for a day that is past. For the current day the list is empty, so that it
+            // differs from the tables once the day is past, and the day is compared once more.
             self.compared
                 .insert(day, (now, if is_past { files } else { Vec::new() }));
         } else if self.acquire()? {

@@ -141,14 +141,15 @@ impl Index {
 
     /// Stores the table of a new object with hooks of the time `at_ms`. Blocking.
     ///
-    /// IMPORTANT: an upload to the archive is not complete without it. A lookup does not list a past day
-    /// again until its tables change.
+    /// IMPORTANT: an upload to the archive is not complete without it. A lookup does not list a past day again until
+    /// its tables change, so it would miss an object that has no table.
     pub fn add(&self, at_ms: u64, contents: &mut Contents) -> io::Result<()> {
         if lock(&self.state).is_suspended {
             return Ok(());
         }
         match contents.put(&*self.store.get(), &self.new_path(at_ms / DAY_MS)) {
-            // A policy that allows only the objects must not stop the archive. The thread reports the error.
+            // An access policy may allow the objects but not the tables. That must not stop the archive, so the day is
+            // only marked as not covered. The index's thread reports the error.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 let mut state = lock(&self.state);
                 state.covered.clear();

@@ -75,7 +75,7 @@ impl<'a> Query<'a> {
         for part in parts.into_iter().take(FILTER_TERMS_MAX) {
             require(one(Kind::KeyPart, Some(part)), Some(Setting::Dedupe));
         }
-        // Only archived requests have these terms.
+        // Only archived requests have the terms of fields, so without an archive the filter adds no clause.
         if let Some((name, value)) = s.field.as_ref().filter(|_| has_archive) {
             require(one(Kind::Field, Some(value)), Some(Setting::Field(name)));
         }
@@ -97,7 +97,8 @@ impl<'a> Query<'a> {
             .state
             .as_deref()
             .filter(|state| !STATES_WITHOUT_TERM.contains(state) && !s.has_stored_state());
-        // The other outcomes are not the result of an event.
+        // Only an outcome that ends a delivery has a term. The others, such as `accepted`, are derived from a hook's
+        // lines, and add no clause.
         let outcome = s.outcome.as_deref().filter(|own| PRECEDENCE.contains(own));
         for (kind, value) in [
             (Kind::Reason, s.reason.as_deref()),
@@ -164,7 +165,9 @@ impl<'a> Query<'a> {
                 .into_iter()
                 .flat_map(|own| own.versions(&now))
                 .any(|version| !indexed.versions.contains(&version)),
-            // The source may have been removed before the table was built. A search names such hooks as undecided.
+            // The source has no routing settings now. If it was removed, the table may have been built after that,
+            // without the terms of this setting. Its hooks must then be scanned, so that the search can report that it
+            // cannot evaluate them.
             None => {
                 let lacks_terms = match setting {
                     Setting::Type | Setting::Group => indexed.versions.is_empty(),

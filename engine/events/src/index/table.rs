@@ -131,7 +131,8 @@ impl Contents {
     }
 
     pub(super) fn put(&mut self, store: &dyn BackupStore, path: &str) -> io::Result<()> {
-        // Most terms occur once, and terms alone are faster to compare.
+        // Sort by term first, and then by period within each term. That is faster than one sort by both, because most
+        // terms occur only once.
         self.postings.sort_unstable_by_key(|own| own.term);
         for same in self.postings.chunk_by_mut(|a, b| a.term == b.term) {
             same.sort_unstable();

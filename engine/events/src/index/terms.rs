@@ -106,11 +106,12 @@ impl Setting<'_> {
             TypePart::Json(path, _) => format!("json {}\n", path.join("\t")),
             TypePart::Form(name) => format!("form {name}\n"),
         };
-        // An expression can read the event type.
+        // Each version includes the definition of the event type, because the expression of a group or a field can read
+        // the event type.
         let event_type = String::from_iter(source.event_type.iter().map(part));
         let of = |kind, text: &str| hash(kind, &[event_type.as_bytes(), text.as_bytes()]);
         match self {
-            // A key is stored with its hook, whatever the setting is later.
+            // A dedupe key is stored with its hook, so its terms stay valid when the setting changes.
             Setting::Dedupe => Vec::new(),
             Setting::Split => source
                 .split

@@ -94,7 +94,8 @@ impl Exporter {
 
     /// Starts the task that sends the spans.
     pub fn start(self: &Arc<Self>, core: &Rc<Core>) {
-        // The operator has chosen the collector, which is usually nearby and has no TLS.
+        // Plain HTTP and private addresses are allowed whatever `egress` says. The operator has chosen the collector,
+        // which is usually on the local network and has no TLS.
         let mut rules = core.config().egress.clone();
         rules.allow_http = true;
         rules.allow_private = true;

@@ -1,4 +1,4 @@
-//! Converts the items of the history to spans in OTLP's JSON encoding. Pure.
+//! Converts the items of the history to spans in OTLP's JSON encoding. This file does no I/O.
 //!
 //! A span has no body, header, URL, dedupe key, response or error text, because each can contain a secret.
 

@@ -38,8 +38,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[error("{TRAIL_ROWS_MAX} lifecycle events are undelivered; repair or remove the lifecycle sink")]
 pub struct OutboxFull;
 
-/// The record of the event `io.ankusa.source.{verb}`, or `None` if no sink is configured. `view` is
-/// the source without its secrets.
+/// Returns the WAL record that adds the event `io.ankusa.source.{verb}` to the outbox, or `None` if no lifecycle sink
+/// is configured. `view` is the changed source as JSON, without its secrets.
 pub fn source_event(
     host: &dyn Host,
     config: &Config,
@@ -137,7 +137,7 @@ impl Outbox<'_> {
     async fn deliver_to(&self, sink: &str, plan: Plan) {
         let host = self.core.host();
         loop {
-            // The trail holds only durable events.
+            // An event appears in the trail only once it is durable, so no sink gets an event that a crash could undo.
             let next = {
                 let state = self.home.store.state();
                 let mut events = state.meta().lifecycle_after(cursor(&state, sink));

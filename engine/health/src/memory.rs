@@ -141,7 +141,8 @@ pub fn start(
             }
             *lock(&watch.usage) = usage;
             headroom.set_memory(usage.bytes, limit.bytes);
-            // Hold the lock while setting the limit, so that an outdated value cannot overwrite that of a reload.
+            // Hold the lock while setting the limit on live hooks. Otherwise this thread could overwrite the limit that
+            // a reload has just set with one that it calculated from the old settings.
             let current = lock(&watch.limits);
             budget.set_limit(Amount::new(
                 current.capacity(usage).min(current.hooks),

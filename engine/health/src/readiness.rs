@@ -1,7 +1,7 @@
 //! The readiness check: tests whether every core can commit a hook now. Runs on the shard cores.
 //!
-//! A failed or stalled commit shows at once. For the sake of an idle node, the cores also take turns to test the
-//! disk with a synced write.
+//! A failed or stalled commit shows at once. An idle node has no commits, so the cores also take turns to test the disk
+//! with a synced write.
 //!
 //! A core's *home shard* is the one that takes its new hooks. The node is ready if each home shard admits hooks, the
 //! intake log and the backups allow it to serve, and it is not *draining* before a stop. Anyone can request `/ready`,
@@ -83,7 +83,8 @@ pub async fn whole(core: &Rc<Core>, health: &Health) -> Whole {
     check(core, health, false).await.into_words()
 }
 
-/// Like [`whole`], for a response of `/ready`. A balancer may act on that, so unreadiness is noted as a possible gap.
+/// Like `whole`, but for a response of `/ready`. A load balancer may withhold requests after a 503, so an unready
+/// result is noted as a possible *gap*, a period in which events may have been missed.
 pub async fn for_response(core: &Rc<Core>, health: &Health) -> Whole {
     check(core, health, true).await.into_words()
 }
@@ -123,6 +124,7 @@ pub(super) fn is_undisturbed(core: &Core, health: &Health) -> bool {
     has_services(core, health) && (core.direct().is_some() || can_write())
 }
 
+/// Whether the intake log and the backups allow the node to serve.
 fn has_services(core: &Core, health: &Health) -> bool {
     has_log(core) && health.backups.lets_serve(core.host().wall_ms())
 }
@@ -280,14 +282,15 @@ async fn probe(core: &Rc<Core>, health: &Health) -> StoreState {
     }
 }
 
-/// Whether a synced write completes `within` this time. It writes an empty WAL frame if it can, because that causes
-/// neither a second frame nor a checkpoint for the next backup.
+/// Whether a synced write completes `within` this time. It prefers an empty WAL frame to a probe through the commit
+/// queue. Such a probe would cause a second frame, and a checkpoint at the next backup.
 async fn test_disk(shard: &Shard<NodeDisk>, within: Duration) -> bool {
     let store = &shard.store;
     if !store.write_empty_frame() {
         return shard.commit.probe(within).await;
     }
     let lsn = store.applied_lsn();
+    // The store counts a *fence* when a write fails. A new fence therefore means that the test has failed.
     let fences = store.stats().fences;
     let was_fenced = || store.stats().fences != fences;
     store

@@ -23,7 +23,7 @@ pub(crate) struct ReadyCache {
     pub(crate) is_checking: Cell<bool>,
     /// Set when the drain period of a shutdown begins.
     pub(crate) draining: Flag,
-    /// Set before a stop during which requests wait on the socket, and no other node would take them.
+    /// Set if the core keeps reporting that it is ready during its stop. See `Health::stay_ready`.
     pub(crate) stays_ready: Cell<bool>,
 }
 
@@ -46,7 +46,9 @@ impl Health {
         self.ready.get(core).draining.wait().await;
     }
 
-    /// Keeps a core ready during its stop, because requests wait on the socket and no other node would take them.
+    /// Makes a core keep reporting that it is ready during its stop. Call it if new requests will wait on the listening
+    /// socket for the next process, and no other node could take them. A 503 would then only make the load balancer
+    /// withhold hooks.
     pub fn stay_ready(&self, core: &Core) {
         self.ready.get(core).stays_ready.set(true);
     }

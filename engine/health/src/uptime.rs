@@ -4,8 +4,8 @@
 //! expires. It follows a large step of the wall clock only after some hours, so that a wrong clock deletes nothing.
 //!
 //! The thread `uptime` ticks every second, and saves the file every minute and after a new gap. While the node serves,
-//! each save records a crash at that time, and only a clean stop replaces that cause. The next start turns the time
-//! since into a gap.
+//! each save stores the current time with the cause `Crash`, in case it is the last save. A clean stop stores the cause
+//! `Stop` instead. The next start records a gap with that cause, from the stored time until it serves again.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -74,7 +74,7 @@ impl Stored {
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
     trusted: TrustedTime,
-    /// When the node last accepted hooks, and the cause of the gap that begins then if the node has not served since.
+    /// When the node last served, and the cause that the next start gives to the gap that begins at that time.
     served: Option<(u64, Cause)>,
     /// Whether the sources of the previous run are unknown.
     #[serde(skip)]
@@ -116,7 +116,9 @@ impl State {
         }
         let mut sources_seen_ms = now_ms;
         if let Some((served_ms, mut cause)) = self.served.replace((now_ms, Cause::Crash)) {
-            // A source that seems new can have existed before a crash, or on another node.
+            // A source that the record lacks is assumed to exist since `sources_seen_ms`. After a crash, it may have
+            // been added before the record was saved. In a fleet, another node may have had it. In both cases, the
+            // downtime must count as a gap of that source.
             if cause != Cause::Stop || is_shared {
                 sources_seen_ms = served_ms.min(now_ms);
             }
@@ -214,7 +216,8 @@ pub fn start(
     match stored.gaps {
         Some(gaps) => record.load(gaps),
         None => {
-            // The backups of an earlier release have no down periods.
+            // An earlier release wrote this file. Its backups did not include the gaps, so those before the last
+            // restore are unknown.
             let restore = stored.down.iter().rfind(|gap| gap.cause == Cause::Restore);
             record.kept_since_ms = stored
                 .kept_since_ms
@@ -227,7 +230,7 @@ pub fn start(
     }
     state.lacks_sources = state.served.is_some() && !record.knows_sources();
     {
-        // The ingest port may already have refused requests.
+        // The ingest port may already have refused requests, so the gaps in memory are merged with the stored ones.
         let mut current = gaps.record();
         record.add_all(std::mem::take(&mut *current));
         *current = record;

@@ -19,13 +19,15 @@ pub const RETENTION_HOURS: u32 = 90 * 24;
 // The counters of the shard itself. Their numbers, and those of `Cause`, are stored.
 /// A mark in the first hour whose counts are kept. Earlier hours have been deleted.
 const KEPT_FROM: u8 = 32;
-/// `STARTS` is the number of starts, and `STOPS` the value of `STARTS` at the last clean stop. `INCARNATION` is the
-/// store's incarnation number at a start. A restore raises that number, so a change is taken for a restore.
+/// These three counters show how the previous run ended. `STARTS` is the number of starts, and `STOPS` is the value
+/// that `STARTS` had at the last clean stop. `INCARNATION` is the store's incarnation number at a start. A restore
+/// raises that number, so a change is taken for a restore.
 const STARTS: u8 = 33;
 const STOPS: u8 = 34;
 const INCARNATION: u8 = 35;
-/// The node ran in this hour. The value is the number of hours, up to this one, whose counts it could change. That
-/// can be more than 1, because a quarantined hook is counted in the hour of its receipt.
+/// Marks an hour in which the node ran. A value of N means that the node could change the counts of that hour and of
+/// the N - 1 hours before it, so a crash makes all of them inexact. N can be more than 1, because a hook that leaves
+/// quarantine is counted in the hour in which it was received.
 const RUNNING: u8 = 36;
 /// The sum of all *differences*, the hooks and deliveries that the counts cannot account for. It is noted in each
 /// hour in which it changed.
@@ -145,9 +147,9 @@ pub(super) fn has_started(state: &State) -> bool {
     highest(&tally::of_shard(state), STARTS) > 0
 }
 
-/// Notes a start, and the hours that the previous run has left inexact. `is_new` means that the shard has no hooks
-/// from before it kept counts. `is_lossy` means that a restore has probably lost hooks; any other restore loses
-/// only the counts that a crash loses.
+/// Notes a start, and the hours that the previous run has left inexact. `is_new` means that the shard has no hooks from
+/// before it kept counts. `is_lossy` means that a restore has probably lost hooks, in which case the cause is
+/// `HostLoss`. A restore without such a loss is treated like a crash.
 pub(super) fn start(state: &mut State, now: u32, incarnation: u32, is_new: bool, is_lossy: bool) {
     let own = tally::of_shard(state);
     let starts = highest(&own, STARTS);

@@ -27,11 +27,11 @@ pub(crate) use self::marks::Marks;
 pub use self::marks::{Cause, Gap, RETENTION_HOURS};
 pub use self::sum::{Counts, Scope, Sum};
 
-/// Quarantined hooks that are read without a yield.
+/// The most quarantined hooks that are read before other tasks may run.
 const SLICE_ROWS: usize = 256;
 
-/// For a tenant, source and sink: each hour, counter and value, sorted by hour. A source has an empty sink,
-/// and its quarantined hooks count as waiting.
+/// The counts of each source and sink, as triples of hour, counter and value, sorted by hour. The counts of a source
+/// itself have an empty sink name, and its quarantined hooks are in the counter `WAITING`.
 type Rows = Vec<(SinkId, Vec<(u32, u8, u64)>)>;
 
 /// The counts of one shard of a node that has left the fleet.
@@ -72,7 +72,8 @@ impl Cursor {
         let mut entries = Vec::from_iter(parts.flat_map(|part| part.range(scope.hours.clone())));
         let earlier = 0..scope.hours.start;
         if names.sink.is_empty() {
-            // Include the earlier minutes with refusals, because an outage can have begun before the period.
+            // A source's `REFUSAL_MINUTES` records the minutes in which it refused verified requests. Those before the
+            // requested hours are included too, because an outage can have begun earlier.
             entries.extend(
                 series
                     .counts

@@ -21,7 +21,8 @@ use ankusa_wal::state::tally::{
 use super::marks::{Cause, Gap, Marks};
 use super::{Rows, refusals};
 
-/// The hooks or deliveries that a repair removed and then stored again, which counted them again.
+/// The counter of the hooks or deliveries that a repair removed as damaged and then stored again. They were counted
+/// both as `DAMAGED` and a second time as `ACCEPTED`, so `cancel_restored` subtracts them from both.
 pub(super) const RESTORED: u8 = REFUSED + 1;
 
 const COUNTERS: usize = EXPIRED_STRAY as usize + 1;
@@ -55,10 +56,12 @@ pub struct Sum {
     pub gaps: BTreeSet<Gap>,
     /// The first hour for which every shard still has its counts.
     pub kept_from: u32,
-    /// The counts of the sinks before the period. Only `WAITING` and `DEAD` are complete.
+    /// The total of all sinks for the hours before the scope. Only its `WAITING` and `DEAD` counters are complete,
+    /// because the other counters of those hours may not have been read.
     pub older: Counts,
-    /// The periods in which events may have been missed, as far as they are stored with the counts. It includes
-    /// those before the scope. Unlike `gaps`, they say nothing about the accuracy of the counts.
+    /// The periods in which a provider's events may not have been stored, including those before the scope. It has only
+    /// the periods that can be read from the counts. They are unrelated to `gaps`, which is about the accuracy of the
+    /// counts.
     pub record: Record,
     /// The requests and connections that ended before they could be verified, by kind.
     pub unverified: BTreeMap<Unverified, u64>,
@@ -100,16 +103,19 @@ impl Counts {
         }
     }
 
+    /// Returns the difference of these counts, which must be those of one hour in one shard.
     fn compare(&self, is_sink: bool) -> u64 {
         if !is_sink {
-            // A hook can be stored without being acknowledged.
+            // Only a shortfall of stored hooks is a difference, because a hook can be stored without being
+            // acknowledged.
             return self.get(ACKNOWLEDGED).saturating_sub(self.get(ACCEPTED));
         }
         let entered: u64 = [ACCEPTED, REPLAYED, TAKEN_OVER]
             .map(|counter| self.get(counter))
             .iter()
             .sum();
-        // A filtered hook never has a delivery in the store.
+        // The counters in this range are the ways in which a delivery can end. `Filtered` is left out, because a hook
+        // that the sink's filter skips never enters the sink.
         let ends = (ENDED..CALLER).filter(|counter| *counter != End::Filtered.counter());
         entered.abs_diff(
             ends.chain([WAITING, DEAD, DAMAGED])

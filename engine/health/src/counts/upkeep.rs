@@ -39,7 +39,8 @@ pub fn start(core: &Rc<Core>, health: &Health) {
     );
     for shard in core.shards().iter() {
         let mut state = shard.store.state_mut();
-        // A shard that this process has created can already have hooks from the intake log.
+        // `is_new` means that the shard has no uncounted hooks from an earlier run. That is also true of a shard that
+        // this process has just created, even if it has already been filled from the intake log.
         let has_hooks = state.live_hooks() > 0 || state.finished().parts() > 0;
         let is_new = shard.report.fresh || !has_hooks;
         let uptime = health.uptime();
@@ -76,8 +77,8 @@ fn write_now<D: Disk>(shard: &Shard<D>, state: &mut State) {
     shard.commit.nudge();
 }
 
-/// Marks the counts as inexact if `status` reports a loss of unknown extent. A loss by a restore is marked in
-/// `start`.
+/// Marks the counts as inexact if `status` reports that stored hooks may have been lost. A loss by a restore also sets
+/// `PossibleLossResendFrom`. It is skipped here, because `start` marks it.
 fn note_loss(core: &Core, state: &mut State) {
     let gauge = |metric| core.registry().total(metric, 0);
     let at_s = gauge(Metric::PossibleLoss);
@@ -117,7 +118,8 @@ async fn run<D: Disk>(core: Rc<Core>, shard: Rc<Shard<D>>, mut hour: u32) {
     }
 }
 
-/// The hour before which counts must be deleted next, if any.
+/// The hour before which counts must be deleted next, if any. Counts expire after `RETENTION_HOURS`. If the shard has
+/// more than `ENTRIES_MAX` entries, the oldest sixteenth of the kept hours is deleted too.
 fn next_cutoff(kept_from: u32, now: u32, entries: usize) -> Option<u32> {
     let oldest = now.saturating_sub(RETENTION_HOURS);
     match kept_from < oldest {

@@ -50,8 +50,8 @@ pub async fn write<D: Disk>(core: &Core, shard: &Shard<D>) {
         .await
     {
         tracing::warn!(%error, "this backup may lack the newest gaps of `ankusa report`; hooks are not affected");
-        // The next complete copy deletes this row. Until then, a reader of the copy treats the gaps before this
-        // time as unknown.
+        // This row marks the copy as incomplete: a reader treats the gaps before `kept_since_ms` as unknown. The next
+        // complete copy deletes the row.
         let mut batch = Batch::default();
         batch.put(
             table::GAPS,

@@ -1,9 +1,10 @@
 //! Keeps the node's record of gaps current. A *gap* is a period in which an event may not have been stored, so that its
 //! provider may have to send it again.
 //!
-//! A task on core 0 takes a sample of all cores every second. It collects their refusals, and notes new sources.
-//! `unready` decides whether a failing `/ready` is a gap, and `dropped` whether unverified requests were those of a
-//! provider. [`copy`] puts the record into the backups, and [`settled`] stores which gaps an operator has dealt with.
+//! A task on core 0 takes a sample of all cores every second. It moves the gaps of the requests that they have refused
+//! into the record, and notes when each source was added. `unready` decides whether a failing `/ready` is a gap, and
+//! `dropped` whether unverified requests were those of a provider. [`copy`] puts the record into the backups, and
+//! [`settled`] stores which gaps an operator has dealt with.
 
 pub mod copy;
 mod dropped;
@@ -55,13 +56,14 @@ fn is_draining_alone(core: &Core, health: &Health) -> bool {
     health.reports_drain(core) && !core.gaps().has_successor.load(Relaxed)
 }
 
-/// Notes that `/ready` answers with 503, after which a balancer may withhold requests. Only a fault or a drain
-/// without a successor counts. The time before the node serves is already covered by the gap of its start.
+/// Notes that `/ready` has answered with 503, after which a load balancer may withhold requests. That can be a gap only
+/// if the node has a fault, or if it drains before a stop and no other node takes its requests. A 503 during the start
+/// is ignored, because the node's downtime is already recorded as a gap.
 pub(crate) fn note_unready(core: &Core, health: &Health, has_fault: bool) {
     let gaps = core.gaps();
     let is_draining = is_draining_alone(core, health);
     gaps.was_unready.fetch_or(has_fault || is_draining, Relaxed);
-    // The process may end before the next sample.
+    // Record the gap of a drain now, because the process may end before the next sample.
     if is_draining && !gaps.is_unready.load(Relaxed) {
         let now_ms = core.host().wall_ms();
         gaps.record()
@@ -84,7 +86,9 @@ pub fn note_sources(record: &mut Record, config: &Config, now_ms: u64) {
     };
     record.sources_seen_ms = Some(now_ms);
     for source in &config.catalog().in_file {
-        // In a fleet, the provider may have been sending to a source of another node.
+        // If a new source has had a few requests before it existed, they are taken to be the provider's test events,
+        // and their gaps are removed. That does not hold in a fleet, where the provider may have been sending real
+        // events to the source on another node.
         if record.note_existence(source.name.clone(), seen_ms) && !config.sharing.is_shared {
             record.forget_test_events(source.id());
         }
@@ -142,8 +146,9 @@ async fn run(core: Rc<Core>, health: Health) {
     }
 }
 
-/// Returns the number of verified requests that have reached the commit step since the start. That includes those
-/// which could not be stored, because they record their own gap.
+/// Returns the number of verified requests that have reached the commit step since the start. It shows whether requests
+/// still arrive while `/ready` fails. Those that could not be stored count too, because they have arrived, and each
+/// records a gap of its own.
 fn verified_requests(core: &Core) -> u64 {
     use ankusa_runtime::metrics::IngestOutcome::{
         Committed, Duplicate, IntakePending, IntakeUnavailable,

@@ -31,10 +31,10 @@ type Change = (String, Option<Value>);
 /// The stored statement of an operator that some gaps of one source need no further action.
 #[derive(Serialize, Deserialize)]
 pub struct Settlement {
-    /// The start of the period, in milliseconds since 1970. Release 0.9.0 reads only this member and the next two, and
-    /// applies them to every cause.
+    /// The start of the period, in milliseconds since 1970. This field, `until_ms` and `node` are all that release
+    /// 0.9.0 reads, and it applies them to every cause. Later releases use `covers` if it is set.
     pub from_ms: u64,
-    /// The end of the period, in milliseconds since 1970. The settlement expires by this time.
+    /// The end of the period, in milliseconds since 1970. `expire` compares this time with its cutoff.
     pub until_ms: u64,
     /// Set if it applies to only one node of a fleet.
     pub node: Option<String>,
@@ -54,13 +54,14 @@ pub struct Cover {
     pub node: Option<String>,
     /// The cause of the gaps that are settled.
     pub cause: Option<Cause>,
-    /// The highest stamp of the gaps that were listed.
+    /// The highest stamp among the gaps that the operator was shown. A gap that was recorded later has a higher stamp.
     pub stamp: Option<u64>,
 }
 
 impl Cover {
     fn applies_to(&self, gap: &Gap) -> bool {
-        // If a gap has grown since it was listed, the part within the settled period stays settled.
+        // A gap gets a higher stamp when it grows. If it now extends past the settled period, the cover still applies,
+        // so that the part within that period stays settled.
         let was_listed = |stamp| gap.stamp.0 <= stamp || gap.until_ms > self.until_ms;
         self.cause.is_none_or(|cause| cause == gap.cause) && self.stamp.is_none_or(was_listed)
     }

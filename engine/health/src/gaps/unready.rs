@@ -1,8 +1,8 @@
 //! Decides whether a period in which `/ready` fails is a gap.
 //!
-//! The period begins when `/ready` answers someone with 503, and lasts as long as its cause. It is a gap, because
-//! a balancer may withhold requests, unless they kept arriving throughout. A balancer takes
-//! time to react, so the pause at the end of the period matters most.
+//! The period begins when `/ready` answers someone with 503, and lasts as long as its cause. A load balancer may then
+//! withhold requests, so the period is a gap unless requests kept arriving throughout. A balancer takes time to react,
+//! so the best sign that it has removed the node is a long pause since the last request.
 //!
 //! A *gap* is a period in which an event may have been missed. A task on core 0 passes in a [`Sample`] at short
 //! intervals. This file does no I/O.

@@ -12,8 +12,8 @@ use super::{Notice, Notices};
 /// The most problems that an all-clear quotes as still open for the same owner.
 const QUOTED_MAX: usize = 3;
 
-/// The problem codes of a sink whose deliveries fail. `RETRYING` is the mildest, and each of the others replaces
-/// it.
+/// The problem codes of a sink whose deliveries fail. `RETRYING` is the mildest. If the failures become worse, it ends
+/// and one of the other codes appears.
 const FAILING: [&str; 5] = [
     RETRYING,
     "sink_failing",
@@ -58,12 +58,14 @@ impl<'a> Open<'a> {
             .any(|code| FAILING.contains(&code) || code == "sink_paused")
     }
 
-    /// Whether `old` has ended only because its sink has become worse.
+    /// Whether `old` is a `RETRYING` problem that has ended while its sink still fails or is paused. No all-clear is
+    /// sent in that case, because nothing has been repaired.
     pub(super) fn replaces(&self, old: &Notice) -> bool {
         old.data["code"] == RETRYING && self.is_failing(old.name())
     }
 
-    /// The other sinks that `alert` has named, and that work again.
+    /// One alert can name further sinks that cannot reach the same server. Returns those named by `alert` that work
+    /// again.
     pub(super) fn recovered<'n>(&self, alert: &'n Notice) -> Vec<&'n str> {
         let names = alert.named.values().map(String::as_str);
         names.filter(|sink| !self.is_failing(sink)).collect()
@@ -103,7 +105,8 @@ impl<'a> Open<'a> {
 fn good_news(id: &str, data: &Value) -> String {
     let name = data["subject"]["name"].as_str().unwrap_or_default();
     match data["code"].as_str().unwrap_or_default() {
-        // Such a problem only expires. The missed or lost events have not come back, so the text must not say so.
+        // A problem that reports missed or lost events ends only because it expires. The events have not come back, so
+        // the text must not suggest a repair.
         code if code == "events_may_be_missed" || !data["loss"].is_null() => {
             format!("The notice {id} is no longer shown.")
         }

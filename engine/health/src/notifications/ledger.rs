@@ -6,6 +6,8 @@
 //! Each difference is a [`Change`]: an *alert* that raises a problem, or an *all-clear* that clears it. A problem is
 //! *redundant* if the alert of its cause says enough, and *shared* if one node of a fleet can report it for all.
 //!
+//! The alert for a delivery sink that cannot reach its server can also *name* other sinks with the same server.
+//!
 //! This file does no I/O and reads no clock. The sink's task calls it on core 0.
 
 mod neighbors;
@@ -33,9 +35,9 @@ const WAITS_MAX: u32 = 60;
 /// How often the other nodes are asked after `WAITS_MAX` waits. Only an all-clear waits that long, if another node
 /// still has the problem.
 const SLOW_ASK_INTERVAL_MS: u64 = 15_000;
-/// The additional delay before an alert for a problem that remains after its cause has ended, if it keeps no event
-/// from arriving. Background work such as a backup notices a repair only at its next attempt, which can be a minute
-/// away.
+/// The additional delay before the alert for a problem that was redundant and has outlasted its cause. It applies only
+/// if all events still arrive despite the problem. Background work such as a backup notices a repair only at its next
+/// attempt, which can be a minute away, so the problem is likely to end by itself.
 const CATCH_UP_MS: u64 = 120_000;
 
 /// An event that the sink has not confirmed.
@@ -50,6 +52,7 @@ pub(super) struct Change {
     /// Whether the problem has grown on this node since its last alert. This node then sends the alert even if
     /// another node has sent one.
     has_grown: bool,
+    /// How many times the event has been postponed to wait for another node.
     waits: u32,
     due_ms: u64,
     /// For an all-clear, the text that says what has ended. For a repeated alert, the text that names the sinks
@@ -106,7 +109,8 @@ impl Ledger {
 
     /// Records the current problems. A change that is new is sent at `due_ms`, if it lasts until then.
     pub(super) fn observe(&mut self, current: &Notices, at_ms: u64, due_ms: u64) {
-        // Growth is measured from the smallest extent since the last event.
+        // A problem that has grown is raised again. Its growth is measured from the smallest size that it has had since
+        // the last event, so that size is updated here.
         for (id, (old, _)) in &mut self.known {
             if let Some(new) = current.get(id) {
                 old.count = old.count.min(new.count);
@@ -121,9 +125,9 @@ impl Ledger {
         let mut earlier = std::mem::take(&mut self.changes);
         let gone = self.known.keys().filter(|id| !current.contains_key(*id));
         for id in current.keys().chain(gone) {
-            // An alert that names other sinks is sent again when they have recovered, but only if its own sink now
-            // fails for another cause. While its last failure is still the server's, it may only be waiting for its
-            // next attempt.
+            // `outdated` is an earlier alert that named other sinks, some of which have recovered. It is sent again to
+            // say so, but only if its own sink now fails for a reason other than the shared server. If the last failure
+            // of that sink was still at the server, it has probably not retried yet, and an all-clear will follow.
             let has_own_cause = current.get(id).is_some_and(|new| new.server.is_none());
             let outdated = (self.known.get(id).map(|(old, _)| old))
                 .filter(|old| has_own_cause && !old.named.is_empty())
@@ -131,7 +135,8 @@ impl Ledger {
             let (notice, is_raised) = match (self.known.get(id), current.get(id)) {
                 (Some((old, _)), None) if open.replaces(old) => continue,
                 (Some((old, _)), None) => (old, false),
-                // A sink that takes only errors must learn that the error has ended.
+                // An error that has become a warning is cleared first, because a sink that takes only errors would
+                // otherwise never learn that the error has ended.
                 (Some((old, _)), Some(new)) if old.is_error && !new.is_error => (old, false),
                 (_, Some(new)) if new.is_muted => continue,
                 (Some((old, true)), Some(new))
@@ -180,8 +185,9 @@ impl Ledger {
                 change.notice = notice.with_node(old.node());
             }
             if is_raised && notice.is_redundant() {
-                // A cause can appear after its effect. But a sink that was alerted must also get the all-clear, which
-                // has the data of the last event.
+                // A problem can become redundant while its alert is pending, because its cause can appear later. It is
+                // not marked as redundant if the sink has already had an alert for it. The all-clear copies the data of
+                // the last event, and the sink's filter would then skip it.
                 let was_alerted = self.known.get(id).is_some_and(|(old, _)| old.was_alerted());
                 change.notice.data["follows"] = notice.data["follows"].clone();
                 change.notice.data["redundant"] = (!was_alerted).into();
@@ -259,7 +265,8 @@ impl Ledger {
             .is_some_and(|own| own.at_ms == change.at_ms)
     }
 
-    /// Decides whether this node sends the event. One that must wait becomes due again later.
+    /// Decides whether this node sends the event of the shared problem `id`, given what the other nodes have told the
+    /// sink. If the result is `Turn::Wait`, the event becomes due again later.
     pub(super) fn take_turn(&mut self, id: &str, peers: &OfPeers, now_ms: u64) -> Turn {
         let Some(change) = self.changes.get_mut(id) else {
             return Turn::Wait;
@@ -278,6 +285,7 @@ impl Ledger {
                 .filter_map(|(is_lower, all)| Some((*is_lower, all.as_ref()?.get(id)?))),
         );
         let is_overdue = change.waits >= WAITS_MAX;
+        // A node that has not answered may still have the problem, so an all-clear waits for it until it is overdue.
         let may_be_held =
             !change.is_raised && !is_overdue && peers.iter().any(|(_, all)| all.is_none());
         let turn = match sharing::turn(&own, self.known.contains_key(id), &others) {

@@ -1,7 +1,7 @@
 //! Tells the lifecycle sinks that ask for it when a problem of `status` appears or clears. Runs on core 0.
 //!
-//! These events bypass the outbox, because a store that cannot write is a problem to report. What a sink
-//! has confirmed is stored afterwards, if possible, so that a problem is also cleared after a restart.
+//! These events bypass the outbox, because a store that cannot write is a problem to report. After a sink has confirmed
+//! an alert, that is stored if possible, so that the node can still send the all-clear after a restart.
 //!
 //! A problem is *raised* with an *alert*, and *cleared* with an *all-clear*. The *outbox* is the durable queue of the
 //! other lifecycle events. A problem is *redundant* if the alert of its cause says enough, so that a sink's filter can
@@ -52,8 +52,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Notice {
     /// Whether the problem is an error, and not only a warning.
     pub is_error: bool,
-    /// If set, no alert is sent for the problem, but an earlier alert for it is not cleared. It is set if an
-    /// operator has acknowledged the problem, or if its cause may have been repaired.
+    /// If set, no new alert is sent for the problem. It still counts as open, so an earlier alert is not cleared. It is
+    /// set if an operator has acknowledged the problem, or if its cause may have been repaired.
     #[serde(skip)]
     pub is_muted: bool,
     /// Whether all events still arrive despite the problem.
@@ -63,7 +63,8 @@ pub struct Notice {
     /// sinks with the same key.
     #[serde(skip)]
     pub server: Option<String>,
-    /// The other sinks that its alert has named, by the ID of their problem.
+    /// The other sinks with the same `server` that the alert for this problem has named. The key is the ID of that
+    /// sink's problem, and the value is its name.
     #[serde(default)]
     pub named: BTreeMap<String, String>,
     /// Whether the lifecycle sink's filter has skipped the event for this problem.
@@ -96,7 +97,8 @@ impl Notice {
         old.is_skipped && old.is_redundant() && !self.is_redundant()
     }
 
-    /// Whether a sink that omits redundant problems was told of it.
+    /// Whether this notice was sent as a normal alert, that is, neither skipped by the sink's filter nor marked as
+    /// redundant.
     fn was_alerted(&self) -> bool {
         !self.is_skipped && !self.is_redundant()
     }
@@ -122,7 +124,8 @@ impl Notice {
         notice
     }
 
-    /// Whether one event can stand for all nodes. Each node reports its own faults.
+    /// Whether one node can send the event for the whole fleet. That is not so for a fault of the node itself, which
+    /// each node reports separately, or for an event that the sink's filter has skipped.
     fn is_shared(&self) -> bool {
         !self.is_skipped && self.data["scope"] != Scope::Node.word()
     }
@@ -294,7 +297,7 @@ impl Notifier {
                     Turn::Wait => continue,
                     Turn::Adopt(node) => {
                         change.notice = change.notice.with_node(&node);
-                        // The other node may have named other sinks.
+                        // The other node has sent the alert, and this node does not know which sinks it has named.
                         change.notice.named.clear();
                     }
                     Turn::Send | Turn::Forget => {}
@@ -345,7 +348,7 @@ fn stored(core: &Core, sink: &str) -> Notices {
 fn prepare_store(core: &Core) {
     if let Ok(home) = core.home() {
         core.host().start(TaskClass::Dispatch, async move {
-            // The store reports its own faults.
+            // An error is ignored, because the store reports its own faults.
             let _ = home.commit.allow_rows().await;
         });
     }
@@ -358,7 +361,8 @@ async fn store(core: &Core, sink: &str, change: &Change) {
         false => batch.delete(table::LIFECYCLE, key),
     }
     if let Ok(home) = core.home() {
-        // The store reports its own faults.
+        // An error is ignored, because the store reports its own faults. The sink may then get the event again after a
+        // restart.
         let _ = home.commit.write_rows(batch).await;
     }
 }

@@ -43,11 +43,14 @@ pub(super) enum Turn {
 /// problem, perhaps with another severity.
 pub(super) fn turn(own: &Notification, was_raised: bool, others: &[(bool, &Notification)]) -> Turn {
     use NotificationStage::{Clearing, Pending, Raised, Sending};
-    // A paging service matches the events of a problem by their node.
+    // A paging service matches an all-clear to its alert by `data.node`. Once this node has raised the problem, only
+    // the notifications with the same `data.node` therefore concern the same alert.
     let related = others
         .iter()
         .filter(|(_, other)| !was_raised || other.node == own.node);
     if own.stage == Clearing {
+        // The holders are the other nodes that have the alert open with at least this severity. This node leaves the
+        // all-clear to a holder with a lower ID or a higher severity, and waits for any other holder.
         let holders = Vec::from_iter(
             related.filter(|(_, other)| other.stage != Pending && other.is_error >= own.is_error),
         );

@@ -54,8 +54,9 @@ impl Run {
         }
     }
 
-    /// Whether the failures of different clients add up, because a provider can send from many addresses. They do not for
-    /// the causes that are typical of scanners, which also come from many addresses.
+    /// Whether runs with this cause are added up over clients even if none of them is lasting by itself. That finds a
+    /// provider that sends from many addresses. The other causes are typical of scanners, whose failures would add up
+    /// in the same way.
     fn adds_up(&self) -> bool {
         use ConnectFailure::{
             CertificateRejected, MissingProxyHeader, PlainRequest, UnexpectedProxyHeader,
@@ -67,7 +68,8 @@ impl Run {
     }
 }
 
-/// The failures at one address. Behind a TCP balancer, those of all senders, monitors and scanners.
+/// The failures from one client address. Behind a TCP load balancer, all senders, monitors and scanners share one
+/// address.
 #[derive(Debug, Default)]
 struct Client {
     /// The lasting runs, at most one for each cause. Failures with other causes do not end them.
@@ -122,7 +124,8 @@ impl FailedConnects {
                     is_of_others: false,
                 });
             }
-            // The order of several causes is not known, so any of them may have interrupted the others.
+            // If the client has failed in several ways that are not lasting yet, their order is unknown. Any of them
+            // may have interrupted the others, so no new run is kept.
             own.latest.take_if(|_| further_causes > 1);
             own.lasting
                 .extend(own.latest.take_if(|run| run.is_lasting()));
@@ -138,7 +141,8 @@ impl FailedConnects {
         self.0.clear();
     }
 
-    /// The runs that keep senders out, the newest first.
+    /// Returns the lasting runs, the newest first. For each cause, at most `NAMED_MAX` clients are listed singly. The
+    /// remaining runs of that cause are joined into one, which is listed if it is lasting.
     pub(super) fn lasting(&self) -> Vec<Run> {
         let runs = self.0.values().flat_map(Client::runs);
         let mut runs = Vec::from_iter(runs.filter(|run| run.adds_up() || run.is_lasting()));

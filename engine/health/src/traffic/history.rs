@@ -28,10 +28,11 @@ const SEVERAL: u64 = 3;
 /// A streak of this length is *lasting*. A provider retries for longer, so a few refusals within a shorter time may
 /// be strays.
 const LASTING_MS: u64 = 10 * 60_000;
-/// If a source also accepts hooks, an incident ends after no refusal for three times its longest pause. This is the
-/// lower limit on that time.
+/// If a source also accepts hooks, an incident ends once no refusal has occurred for three times the longest pause
+/// between its refusals. That quiet time is at least this long.
 const QUIET_MS_MIN: u64 = 60_000;
-/// A source that has refused every hook for this long has no intermittent fault.
+/// If a source has refused every hook for this long, its fault is not intermittent, so the next accepted hook shows a
+/// repair.
 const UNBROKEN_MS: u64 = 30_000;
 const PATHS_MAX: usize = 128;
 
@@ -62,10 +63,11 @@ struct Incident {
     /// Whether only a test hook has been accepted since the refusals. That does not show that the provider's hooks
     /// pass verification, so the incident stays open.
     awaits_provider: bool,
+    /// Whether a provider's hook was accepted after `SEVERAL` plausible refusals.
     others_verify: bool,
 }
 
-/// Since when the refusals have been a finding of one severity.
+/// When the incident became a finding, or when its `is_ongoing` last changed.
 #[derive(Clone, Copy, Debug)]
 struct Reported {
     since_ms: u64,
@@ -78,7 +80,8 @@ impl Incident {
         if pause_ms >= WINDOW_MS {
             *self = Incident::default();
         }
-        // A scanner does not prolong the incident of a provider.
+        // Once the incident has several plausible refusals, strays no longer update `last_ms`. Otherwise a scanner
+        // would keep the incident open after the provider's hooks pass again.
         if plausible > 0 || refused > 0 && self.plausible < SEVERAL {
             if self.refused > 0 {
                 self.longest_pause_ms = self.longest_pause_ms.max(pause_ms);
@@ -89,8 +92,8 @@ impl Incident {
         self.plausible += plausible;
     }
 
-    /// Ends the incident. If it has not been reported for `notice_ms` yet, it remains a warning, so that a notification
-    /// is still sent.
+    /// Ends the incident after a repair. If it has been a finding for less than `notice_ms`, it is kept for now, so
+    /// that it lasts long enough for a notification to be sent.
     fn end(&mut self, now_ms: u64, notice_ms: u64) {
         if now_ms >= self.reported.map_or(now_ms, |own| own.since_ms) + notice_ms {
             *self = Incident::default();
@@ -100,9 +103,11 @@ impl Incident {
         }
     }
 
+    /// Whether the incident is still open, although there may have been no refusal for a while.
     fn is_recent(&self, now_ms: u64, notice_ms: u64) -> bool {
         let quiet_ms = QUIET_MS_MIN.max(3 * self.longest_pause_ms).max(notice_ms);
-        // A scanner needs no repair. If its warning ended with each scan, the next would notify again.
+        // An incident that has only strays stays open during a pause. Otherwise its warning would end after each scan,
+        // and the next scan would cause another notification.
         self.plausible == 0 || self.awaits_provider || now_ms < self.last_ms + quiet_ms
     }
 }
@@ -191,9 +196,10 @@ impl History {
         self.incidents[cause as usize] = Incident::default();
     }
 
-    /// Returns the causes that are errors only because the source receives nothing but strays, each with the period
-    /// of the streak. The caller must record that period as a *gap*, in which events may have been missed, because
-    /// a stray records none itself.
+    /// Returns each cause for which the source counts as failing only because it has accepted nothing in the window and
+    /// has refused many strays, together with the period of the streak. The strays may still be the provider's hooks,
+    /// and unlike marked requests they record no *gap*, a period in which events may have been missed. The caller must
+    /// therefore record that period as one.
     pub(super) fn failing_strays(
         &self,
         window: &Counts,
@@ -259,7 +265,8 @@ impl History {
             let incident = self.incidents[*cause as usize];
             let is_last = *cause != Cause::Unavailable
                 && (self.streak.plausible(*cause) > 0 || self.streak.refused(*cause) >= MANY);
-            // A rate limit that has refused one burst also refuses the next.
+            // A rate limit that has refused one burst will also refuse the next, so its incident stays open during a
+            // pause.
             let recurs = *cause == Cause::RateLimited;
             let open = Some(incident)
                 .filter(|own| is_last || recurs || own.is_recent(now_ms, self.notice_ms));
@@ -275,7 +282,8 @@ impl History {
     }
 }
 
-/// Whether the requests since the last accepted hook show that the provider's hooks fail.
+/// Whether the requests since the last accepted hook show that the provider's hooks fail. `in_streak` is their number,
+/// and `plausible` of them may be the provider's. `is_idle` means that no hook was accepted in the window.
 fn is_failing(in_streak: u64, plausible: u64, is_idle: bool, is_lasting: bool) -> bool {
     plausible >= MANY || is_idle && (plausible >= SEVERAL && is_lasting || in_streak >= MANY)
 }
@@ -298,7 +306,8 @@ fn judge(
     // A retry of an oversized hook fails again, so even one is a lost event.
     let is_lost = cause == Cause::TooLarge && window.plausible(cause) > 0;
     let is_reported = match cause {
-        // The fault behind a 503 is reported while it lasts, and most providers retry.
+        // A 503 is reported here only if it affects a large share of the requests. The fault that causes it is a
+        // separate problem in `status`, and most providers retry.
         Cause::Unavailable => is_large_share,
         _ => is_ongoing || is_large_share || is_majority || is_lost || is_idle && plausible > 0,
     };

@@ -7,8 +7,8 @@
 //! *marked* if it has something that its source expects, such as a signature. Otherwise it is a *stray*, and probably
 //! from a scanner. A *finding* is a cause of refusals that needs an operator.
 //!
-//! The monitor also records *gaps*, the periods in which an event may have been missed, where no single request shows
-//! one. A gap is *settled* once an operator has dealt with it.
+//! A *gap* is a period in which an event may have been missed. The monitor records the gaps that show only over time,
+//! such as a silence or repeated connection failures. A gap is *settled* once an operator has dealt with it.
 
 mod connects;
 mod history;
@@ -184,7 +184,8 @@ impl TrafficMonitor {
         let has_fault = gaps::has_fault(core, &self.health);
         let is_repaired = self.had_fault.replace(has_fault) && !has_fault;
         let subscriber = super::notifications::subscribed(&config).next();
-        // A notification also waits for the periodic check of the status.
+        // `notice_ms` is how long a problem must last to be notified. It exceeds `problem_delay_ms`, because the
+        // notifier sees a problem only at the next periodic check of the status.
         let notice_ms = subscriber.map_or(0, |_| config.lifecycle.problem_delay_ms * 4 / 3);
         for (name, delta) in deltas {
             if delta.all.accepted > 0
@@ -195,8 +196,9 @@ impl TrafficMonitor {
                 self.add_gap(&name, Cause::MissingSink, RECENT_MS, delta.all.accepted);
             }
             self.count(&config, &name, &delta.all);
-            // Only a request that is probably the provider's ends a silence, so that a scanner cannot hide one. That
-            // includes a request that got 503, because it was kept or has its own gap.
+            // Only a request that is probably the provider's ends a source's silence, so that a scanner cannot hide
+            // one. A request that got 503 counts too, because either its hook was stored after all, or it has recorded
+            // a gap.
             let unavailable = delta.all.refused(RefusalCause::Unavailable);
             if delta.all.accepted + delta.all.quarantined_plausible + unavailable > 0 {
                 self.watches.borrow_mut().record_hook(&name, wall_ms);
@@ -255,8 +257,9 @@ impl TrafficMonitor {
         for (path, requests) in self.unknown_paths.borrow_mut().list(now_ms, has_source) {
             let name = sources.intended(path.as_bytes());
             let mut is_problem = history::is_misdirected(requests, report.accepted);
-            // A marked request to an unknown path has already recorded its gap. But the node cannot see the marks of a
-            // source that it lacks, or those in a body, so these requests may be hooks too.
+            // A marked request to an unknown path records its own gap on arrival. Unmarked ones may also be hooks in
+            // two cases, so their gap is recorded here: the path is that of a source which this node lacks, or some
+            // source has no mark in the request head by which its hooks could be recognized.
             if let Some(&new) = new_paths.get(&path)
                 && (missing.sources.contains(&name.source)
                     || is_problem && sources.all.iter().any(|own| !own.marks_heads()))
@@ -285,8 +288,8 @@ impl TrafficMonitor {
         report
     }
 
-    /// Returns the refusals of a source that need an operator. If strays alone make the source fail, it also
-    /// records a gap, because they record none themselves.
+    /// Returns the refusals of a source that need an operator. If the source counts as failing only because of strays,
+    /// this also records a gap. They may be the provider's hooks, and only a marked request records a gap on arrival.
     fn judge(
         &self,
         name: &SourceId,

@@ -1,7 +1,8 @@
 //! Detects sources that have received no hook for longer than their `expect_every_ms`.
 //!
-//! A restart must not reset the silence, so each watched source has a stored time at or after its
-//! last hook. The stored time runs ahead by a tenth of the interval, which limits the writes.
+//! A restart must not reset the silence, so a time is stored for each watched source. To avoid a write for every hook,
+//! that time is later than the last hook by a tenth of `expect_every_ms`, and is rewritten only when a hook arrives
+//! after it.
 //!
 //! A source is *watched* if it has that setting. This file does no I/O. The traffic monitor on core 0 reads and writes
 //! the stored times.

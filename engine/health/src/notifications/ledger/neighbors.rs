@@ -1,11 +1,11 @@
 //! Lets one alert name all sinks that cannot reach the same server.
 //!
-//! Each sink keeps its own events. They are redundant only while an open alert has named that sink, so one
-//! that fails later or for longer gets an alert of its own.
+//! An *alert* is the event that raises a problem, and it is sent to a *lifecycle sink*. *Neighbors* are failing
+//! delivery sinks that share a server. The first alert about one of them names the others.
 //!
-//! An *alert* is the event that raises a problem, and the failing sinks that share a server are *neighbors*. An event
-//! that is marked as *redundant* is still offered, and the filter of the lifecycle sink can skip it. This file does no
-//! I/O, and runs on core 0.
+//! Each neighbor still gets its own alert. If an open alert has named the neighbor, its own is marked as *redundant*,
+//! so that the lifecycle sink's filter can skip it. A neighbor that fails later, or that still fails after the first
+//! alert is cleared, gets a normal alert. This file does no I/O, and runs on core 0.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::{Change, Ledger, Notice};
 const NAMES_BYTES_MAX: usize = 800;
 
 impl Ledger {
-    /// The alerts that the sink has confirmed, and that are not about to change.
+    /// The alerts that the lifecycle sink has confirmed, except redundant ones and those with a pending change.
     pub(super) fn open_alerts(&self) -> impl Iterator<Item = (&String, &Notice)> {
         self.known
             .iter()
@@ -25,7 +25,8 @@ impl Ledger {
             })
     }
 
-    /// Marks an alert as redundant, or makes it name the sinks whose alerts are still to be sent.
+    /// Returns `change` marked as redundant if an open alert has already named its sink. Otherwise adds to it the names
+    /// of the neighbors whose alerts are still to be sent.
     pub(super) fn with_neighbors(&self, mut change: Change) -> Change {
         if !change.is_raised || change.notice.server.is_none() {
             return change;
@@ -37,7 +38,8 @@ impl Ledger {
         let named_by = BTreeMap::from_iter(
             alerts.flat_map(|(id, alert)| alert.named.keys().map(move |named| (named, id))),
         );
-        // A sink with an alert of its own must also get its all-clear.
+        // A problem that has already had a normal alert is never marked as redundant, because the filter would then
+        // skip its all-clear too.
         let has_own_alert = self
             .known
             .get(&change.id)

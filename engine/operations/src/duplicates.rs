@@ -123,9 +123,9 @@ pub async fn retry_here(core: &Rc<Core>, ids: Arc<[HookId]>) -> u64 {
     counts.await.into_iter().flatten().sum::<u64>()
 }
 
-/// Returns the hook and sink of each dead letter that these hooks have in a shard. It leaves out cancelled
-/// deliveries, those of sinks that are no longer configured, and *mismatches*, which had the dedupe key of another
-/// hook but different content.
+/// Returns the hook and sink of each dead letter that these hooks have in a shard. It leaves out cancelled deliveries,
+/// those of sinks that are no longer configured, and *mismatches*. A mismatch is a hook that had the dedupe key of
+/// another hook but different content.
 fn dead_letters<D: Disk>(shard: &Shard<D>, ids: &[HookId]) -> Vec<(Seq, SinkNo)> {
     let state = shard.store.state();
     let slots = ids.iter().filter_map(|id| state.slot_of_id(*id));
@@ -150,7 +150,8 @@ async fn make_due<D: Disk>(shard: &Shard<D>, rows: &[(Seq, SinkNo)], due_ms: u64
             reason: 0,
         }));
     }
-    // A failed write does not take back delivery records, so the rows are scheduled in either case.
+    // The delivery records have changed the state in memory even if the write fails, so the deliveries are scheduled in
+    // either case.
     if let Err(error) = shard.commit.write_rows(batch).await {
         log_failure(error);
     }

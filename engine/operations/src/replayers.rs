@@ -93,7 +93,8 @@ pub struct Count {
     pub matched: u64,
     /// The selected hooks that the job would leave where they are.
     pub skipped: u64,
-    /// The selected hooks that are decisions, and those that may be but were not read.
+    /// How many of the selected hooks are *decisions*, and how many were not read to find that out. A decision is a
+    /// request whose provider acts on the sink's reply, such as a card authorization.
     pub decisions: Tally,
     /// False if the count reached its deadline, or could not examine some hooks.
     pub is_complete: bool,
@@ -128,7 +129,8 @@ pub async fn count(
         is_complete: !kind.runs_on(shard.id.0),
         ..Count::default()
     };
-    // Reading hooks must not keep the count of a large backlog from finishing.
+    // Finding out whether a hook is a decision requires reading it. That stops after half of the time, so that the
+    // count of a large backlog can still finish.
     let reads_until_us = host.mono_us().midpoint(deadline_us);
     let archive_until_us = host.mono_us() + ARCHIVE_WAIT_US;
     while !count.is_complete && host.mono_us() < deadline_us {
@@ -143,7 +145,8 @@ pub async fn count(
             counts_decisions: host.mono_us() < reads_until_us,
         };
         let step = Rc::clone(&replayer).step(page);
-        // Over a slow link, one step can take longer than the whole count may.
+        // These kinds of job read the archive. Over a slow link, one step can exceed the time for the whole count, so
+        // it has a timeout.
         let step = if kind.stores_copies() {
             let left = Duration::from_micros(archive_until_us.saturating_sub(host.mono_us()));
             match within(host, left, step).await {

@@ -24,15 +24,17 @@ use super::plan::Delivery;
 /// A page of 100 deliveries has about 50 KB.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 const GUID_BYTES_MAX: usize = 64;
-/// The pause after a rate limit that states no time.
+/// The first pause after a rate limit response that states no time to wait.
 const PAUSE_S: u64 = 60;
 const PAUSE_S_MAX: u64 = 7200;
-/// The pauses after a secondary rate limit that states no time.
+/// The pauses after a response that reports GitHub's *secondary* rate limit, which applies to bursts, and states no
+/// time to wait.
 const THROTTLED: Backoff = Backoff {
     first_ms: PAUSE_S * 1000,
     max_ms: 900_000,
 };
-/// The pauses after a 422, which can mean throttling or a delivery that GitHub refuses.
+/// GitHub responds with 422 either because it throttles the client or because it refuses the delivery. These are the
+/// pauses after such a response.
 const REFUSED: Backoff = Backoff {
     first_ms: 1000,
     max_ms: 300_000,
@@ -111,8 +113,8 @@ impl<'a> GitHub<'a> {
         }
     }
 
-    /// One page of deliveries, newest first, and the cursor of the next page. A later page is tried
-    /// again after a temporary failure, because a new run would start at the first.
+    /// One page of deliveries, newest first, and the cursor of the next page. Any page but the first is requested again
+    /// after a temporary failure, because a new run would have to read all earlier pages again.
     pub(super) async fn page(
         &self,
         cursor: Option<&str>,

@@ -35,7 +35,8 @@ pub struct Backfills {
     health: Health,
     membership: Membership,
     workers: RefCell<BTreeMap<SourceId, Rc<Worker>>>,
-    /// Whether the node accepts hooks. A redelivery would otherwise use up an attempt.
+    /// Whether the node accepts hooks. No redelivery is requested while it does not, because that would fail and use up
+    /// one of the event's attempts.
     is_ready: Cell<bool>,
     /// The number of checks that found the node unready. A change makes each worker run as soon as the node is
     /// ready.

@@ -60,7 +60,7 @@ struct OpenEvent {
 }
 
 impl Events {
-    /// Continues with the events that an earlier run left open. Their attempts up to then are counted.
+    /// Starts with the events that an earlier run left open. The attempts that it has counted are not counted again.
     pub(super) fn with_open(open: &[Event]) -> Events {
         let entry = |event: &Event| {
             let own = Event {
@@ -92,8 +92,8 @@ impl Events {
         event.redeliveries += u32::from(delivery.is_redelivery);
         event.has_original |= !delivery.is_redelivery;
         event.has_succeeded |= delivery.has_succeeded;
-        // The list is newest first, so no attempt of this event follows its original. An event that has succeeded can
-        // therefore be forgotten, which keeps the memory small.
+        // The list is newest first, so the original attempt is the last one of this event to be added. If any attempt
+        // has succeeded by then, the event can be forgotten, which keeps the memory small.
         if event.has_original && event.has_succeeded {
             self.found.remove(&delivery.guid);
         }
@@ -162,7 +162,8 @@ pub struct Position {
     pub open: Vec<Event>,
     /// The time of each event that was given up, by GUID.
     pub given_up: BTreeMap<String, u64>,
-    /// When a run last had to leave out a period, and the start and end of that period.
+    /// The last period that a run could not examine, as three times: when that run began, and the start and the end of
+    /// the period.
     pub gap_ms: Option<[u64; 3]>,
 }
 
@@ -180,8 +181,9 @@ impl Position {
         since_ms.max(earliest_ms)
     }
 
-    /// Moves on after a complete run. `open` has the undelivered events, oldest first. The position stays
-    /// before those that exceed the limit.
+    /// Advances the position after a complete run that began at `began_ms`. `open` has the undelivered events, oldest
+    /// first. Only `OPEN_MAX` of them are stored, so the position stays at or before the first of the others, and the
+    /// next run finds them again.
     pub(super) fn advance(&mut self, began_ms: u64, mut open: Vec<Event>) {
         let unlisted_ms = open.get(OPEN_MAX).map_or(u64::MAX, |event| event.first_ms);
         open.truncate(OPEN_MAX);

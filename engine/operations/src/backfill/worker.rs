@@ -143,7 +143,8 @@ impl Worker {
         };
         while is_wanted() {
             if !node.membership.is_leader() {
-                // Another node takes over, so this position and result will be out of date.
+                // The leader runs the backfill, so this node's position and last result become out of date and are
+                // discarded.
                 let mut position = self.position.borrow_mut();
                 (position.since_ms, position.open) = (None, Vec::new());
                 self.last.take();
@@ -334,7 +335,8 @@ impl Worker {
         report: &RefCell<Option<Run>>,
     ) -> Result<(), RunError> {
         let result = github.redeliver(event.id).await;
-        // A server error counts too. Otherwise one delivery that always causes it would block the rest.
+        // A 5xx response from GitHub also counts as an attempt. Otherwise a delivery that always causes one would never
+        // be given up, and would end every run before the later events.
         let is_attempt = match &result {
             Ok(result) => *result != Redelivery::MaybeThrottled,
             Err(error) => matches!(error, RunError::Status(status) if status.is_server_error()),

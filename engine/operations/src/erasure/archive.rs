@@ -1,12 +1,13 @@
 //! Removes the content of erased hooks from the archive's objects. Runs on core 0, and on the archive's reader threads.
 //!
-//! An erasure has a row in shard 0 for each hour of its hooks, so the work continues after a crash or a restore. The key
-//! is the hour, the time of the erasure and a random number. The value is the period of the hooks.
+//! An erasure has a row in shard 0 for each hour in which its hooks were received, so the work continues after a crash
+//! or a restore. The key is the hour, the time of the erasure and a random number. The value is the first and the last
+//! time of receipt. A *pass* rewrites the objects of one hour without the erased hooks.
 //!
-//! Another node can have read an object before the erasure, and store its content afterwards. A rewrite is conditional
-//! where the store allows that, but an upload and an eviction are not. That node may be lost before it notices, so
-//! this one checks the period again later. The row of that *recheck* has the time of the last pass, and a
-//! random number of only 32 bits.
+//! Another node can read a hook before the erasure and write it to the archive afterwards, in an upload or in an
+//! *eviction*, which replaces an object with one that lacks its delivered hooks. That node may be lost before it
+//! notices, so this node repeats each pass later. The row of that *recheck* has the time of the previous pass in its
+//! key. It is recognized by its random number, which has only 32 bits.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -35,7 +36,7 @@ const RETRY: Backoff = Backoff {
     first_ms: 1000,
     max_ms: 600_000,
 };
-/// The most rows that one *pass* handles. A pass removes the erased hooks from the objects of one hour.
+/// The most rows that one pass handles.
 const ROWS_MAX: usize = 4096;
 /// The time from a pass to its recheck. It is longer than a write to a bucket can take with its retries, and within
 /// the deadline of an erasure.
@@ -210,7 +211,8 @@ fn completion(core: &Core, hour: u64, rows: Vec<Row>, has_changed: bool) -> Batc
     batch
 }
 
-/// Rewrites the objects of the rows' periods until a pass finds nothing to remove. Returns whether any had found something.
+/// Rewrites the objects that overlap the rows' periods, and repeats that until none has an erased hook. Returns whether
+/// any object had to be changed.
 async fn clear(
     core: &Core,
     erasures: &Erasures,
@@ -228,7 +230,8 @@ async fn clear(
         .ok_or(ArchiveError::Disabled)?;
     let mut has_repeated = false;
     loop {
-        // An upload or an eviction that has already chosen its hooks can still store an erased one.
+        // Wait for this node's running uploads and evictions. They have already chosen their hooks, so they can still
+        // store an erased one.
         let writes = readers.store.running_writes();
         while writes.strong_count() > 0 {
             core.host().sleep(WRITE_POLL).await;
@@ -264,7 +267,8 @@ async fn clear(
             });
             match rewrite.await {
                 Ok(rewrite) => has_changed |= rewrite != Rewrite::Needless,
-                // An eviction may have moved its hooks to an object that the listing lacks.
+                // An eviction may have moved the hooks of this object to a new one that the listing lacks, so the hour
+                // is listed again.
                 Err(ArchiveError::Store(error)) if error.kind() == ErrorKind::NotFound => {
                     has_changed = true
                 }

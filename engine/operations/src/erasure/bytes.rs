@@ -3,8 +3,9 @@
 //!
 //! Each erasure has a row in shard 0 until then, so the work continues after a crash or a restore.
 //!
-//! A *pass* rewrites the WAL of every shard without the erased hooks, each on its own core. A row's value is not empty
-//! until a pass has completed. The row is deleted when no backup or log record from before that pass remains.
+//! A *pass* rewrites the WAL of every shard without the erased hooks, each on its own core. A row's value is the
+//! `process_mark` until a pass has completed, and is empty afterwards. The row is deleted when no backup or log record
+//! from before that pass remains.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -77,8 +78,9 @@ struct Pass {
 }
 
 impl Pass {
-    /// Whether the next pass still waits, so that further erasures can share it. A pass can rewrite the whole
-    /// backlog, which the backups then upload again. The oldest erasure has waited for `waited_ms`.
+    /// Whether the next pass should wait after this one, so that further erasures can share it. Passes are costly: one
+    /// can rewrite the whole backlog, which the backups then upload again. The next pass waits only if the oldest
+    /// pending erasure, which is `waited_ms` old, came soon after this pass and can still be completed in time.
     fn delays_next(self, now_ms: u64, waited_ms: u64, backlog_bytes: u64) -> bool {
         let rewrite_ms = backlog_bytes / BYTES_PER_SECOND * 1000;
         let follows_closely = now_ms.saturating_sub(waited_ms) < self.ended_ms + WAL_MS;
@@ -87,7 +89,7 @@ impl Pass {
     }
 }
 
-/// Borrows the space for one shard's pass from the node.
+/// The space that the node lends to one shard's pass, which writes new segments before it deletes the old ones.
 struct Loan<'a> {
     headroom: &'a Headroom,
     shard: &'a Shard<NodeDisk>,
@@ -118,8 +120,8 @@ fn checksum(ids: &[HookId]) -> [u8; 16] {
     ids.fold(0, u128::wrapping_add).to_le_bytes()
 }
 
-/// The value of a row until a pass has overwritten the WAL. It differs in every process, so that a pass recognizes the
-/// rows from before a restart.
+/// The value of an erasure's row until a pass has completed. It is the shard's next sequence number at startup, so a
+/// pass can recognize the rows that were written before a restart.
 fn process_mark(home: &Shard<NodeDisk>) -> [u8; 8] {
     home.report.next_seq.0.to_le_bytes()
 }
@@ -193,7 +195,8 @@ async fn run(core: Rc<Core>, erasures: Erasures, home: Rc<Shard<NodeDisk>>) {
     let mut last = None;
     let mut positions = BTreeMap::new();
     while !core.is_stopping() {
-        // The backup store can list erasures that this store has missed.
+        // The known IDs can grow without a request on this node, because the backup store also lists erasures that this
+        // node has missed. Their removal is requested here.
         let ids = erasures.events.erased().all();
         let is_covered =
             || home.store.state().table(ERASURES).get(LIST_KEY) == Some(&checksum(&ids)[..]);
@@ -234,7 +237,7 @@ async fn overwrite_wal(
         return;
     }
     set_cause(erasures, "the WAL is still being rewritten");
-    // The IDs of an earlier process may be unknown, so every segment is rewritten.
+    // If a row is from before a restart, the IDs that it erased may no longer be known, so every segment is rewritten.
     let is_resumed = keys != pending(home, |value| value == process_mark(home));
     let ids = erasures.events.erased().all();
     let answers = ask::every_core(core, NO_TIMEOUT, {
@@ -273,8 +276,9 @@ async fn overwrite_shards(
     ids: Arc<[HookId]>,
     is_resumed: bool,
 ) {
-    // A batch of events that was split after it was stored, by a release from quarantine or a replay, is in the WAL
-    // both whole and as elements. The bytes of both must go.
+    // A request with a batch of events can be split into one hook per event after it was stored, when it is released
+    // from quarantine or replayed. The WAL then has both the whole batch and its elements, so erasing either must also
+    // remove the bytes of the other.
     let is_erased = |id: HookId| {
         is_resumed || element_id::covers(&ids, id) || element_id::has_element_of(&ids, id)
     };
@@ -313,7 +317,8 @@ async fn overwrite_shards(
                 pause(&error.to_string()).await;
             }
         }
-        // Without a new record, the next backup could reuse one that lists the old segments.
+        // Write a record, so that the shard counts as changed. Otherwise the next backup could reuse the previous one,
+        // which still has the old segments.
         while !shard.commit.probe(TIMEOUT).await {
             pause("the store does not accept writes").await;
         }

@@ -30,7 +30,8 @@ pub struct Erasures {
 
 #[derive(Default)]
 struct Progress {
-    /// Counts the running erasures. Each holds a clone until it has requested the removal of its bytes.
+    /// The reference count shows whether an erasure is running. Each erasure holds a clone until it has requested the
+    /// removal of its bytes.
     running: Arc<()>,
     /// What last delayed the removal of erased bytes.
     delay: std::sync::Mutex<Option<String>>,
@@ -78,7 +79,7 @@ pub async fn erase(
         let result = fleet.off_core(core.host(), RECORD_TIMEOUT, record).await;
         recorded = result.unwrap_or_else(|timeout| Err(timeout.into()));
     }
-    // This step does not depend on the backup store, so that store's failure is returned last.
+    // The hooks are erased on this node even if the backup store has failed. That failure is returned at the end.
     erasures.events.erased().extend(&ids);
     let erased = erase::erase(core, &erasures.events, Arc::clone(&ids)).await?;
     bytes::request(core, erasures, &ids)

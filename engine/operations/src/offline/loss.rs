@@ -3,7 +3,8 @@
 //!
 //! A *gap* is a range of records that the store needs and the intake log no longer has. Once a run has continued past a
 //! gap, no later run can detect it. The period is therefore recorded before the run, and withdrawn if the run completes
-//! without a loss. A repair counts as no loss if it has a backup and every log record since that backup.
+//! without a loss. The repair of a damaged shard loses nothing if there is a backup and the log has every record since
+//! that backup.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -51,7 +52,7 @@ impl<'a> PossibleLoss<'a> {
         Ok(PossibleLoss { dir, previous })
     }
 
-    /// Withdraws the period if the run passed no gap and discarded no hook of a newer release.
+    /// Withdraws the period if the run passed no gap, and skipped no log record because a newer release had written it.
     pub(super) fn settle(self, summary: &Summary) -> Result<(), WriteError> {
         let is_complete = summary.gap.is_none() && summary.newer + summary.counts.held == 0;
         match self.previous {
@@ -89,7 +90,8 @@ pub(super) async fn log_continues(
     read.await.is_some()
 }
 
-/// Records that the hooks which were quarantined after a backup may be lost, because its release did not log them.
+/// Records that the hooks which were quarantined after a backup may be lost. The release that took the backup did not
+/// write quarantined hooks to the intake log.
 pub(super) fn record_quarantine<D: Disk>(
     dir: &Path,
     shards: &[Rc<Shard<D>>],

@@ -57,8 +57,8 @@ pub use error::RecoverError;
 /// Timeout for flushing the last log lines.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The recovery writes stored hooks to the intake log if the log lacks them. It gives up if the log confirms
-/// nothing for as long as this many attempts can take.
+/// The recovery writes stored hooks to the intake log if the log lacks them. It gives up if the log confirms no write
+/// for this many times the duration of one attempt.
 const ATTEMPTS: u32 = 5;
 
 /// The arguments of `ankusa recover`.
@@ -138,7 +138,8 @@ pub fn count(config: Config) -> Result<Summary, RecoverError> {
             prefix.describe()
         )));
     }
-    // The dry run reads nothing if no record follows the backup.
+    // Test that the brokers allow reading. The dry run would not show a missing permission if no record follows the
+    // backup, because it then reads nothing.
     if !matches!(adapter, Adapter::Memory(_) | Adapter::Bucket(_)) {
         ankusa_cores::log::access::try_read(adapter.log(), &intake.node_id)
             .map_err(|error| RecoverError::Log(error.to_string()))?;
@@ -499,8 +500,8 @@ async fn recover_store(
             false => RecoverError::Unrepaired(why),
         }
     })?;
-    // The log's retention keeps deleting records during the replay, so only a check after it shows that none was
-    // missed.
+    // `is_whole` means that the repair has lost no hook. The log is checked against each backup only now, because its
+    // retention can delete records during the replay.
     let mut is_whole = !is_repair || (!summary.log_went_back && summary.counts.malformed == 0);
     for backup in &backups {
         is_whole &= loss::log_continues(adapter.log(), &options, backup).await;

@@ -62,8 +62,9 @@ impl OfflineCore {
         let head = log.bounds(partition).await.map_err(why)?.head;
         let publisher = adapter.publisher(0, partition, &intake.node_id).await;
         let node_log = NodeLog::new(settings, 1);
-        // Another node with this id may be writing, so only the replay may advance the log position that each shard
-        // stores as applied.
+        // Another node with this ID may be writing to the log. Each shard stores the log position up to which it has
+        // all records, and only the replay may advance that position. The limit keeps this process's own writes from
+        // doing so.
         node_log.overlap.limit_offset(Some(0));
         node_log.note_head(head, node_log.ask_head());
         let keys = config.dedupe.max_keys as usize;
@@ -112,8 +113,8 @@ impl OfflineCore {
         Ok(Rc::new(shard))
     }
 
-    /// Opens a shard, discarding damaged data if it does not open otherwise. Also returns its unreadable live
-    /// hooks, if any. Discarded data is recorded in the store's facts.
+    /// Opens a shard, and discards its damaged data if it does not open otherwise. What was discarded is recorded in
+    /// the store's metadata. If the shard opens as it is but has hooks that cannot be read, the `Healing` lists them.
     pub(super) async fn open_or_heal(
         &self,
         keeper: &HomeKeeper,

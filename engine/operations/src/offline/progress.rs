@@ -34,8 +34,8 @@ pub(super) fn progress_printer(topic: Topic) -> Box<dyn Fn(&Progress)> {
             head,
             counts,
         } => {
-            // `read_below` can pass `head` if a running node has appended records since the start, as during a
-            // rehearsal.
+            // `read_below` can pass `head` if a running node has appended records since the start, as during
+            // `rehearse`, which tests a restore while the node runs.
             let head = head.max(read_below);
             let is_due = printed_at
                 .get()

@@ -43,8 +43,8 @@ pub(super) fn repeat_while_overtaken<T>(
     attempt()
 }
 
-/// Copies the hooks of the other node's newest backup, which the intake log may no longer have, and notes in
-/// `history` which records that replaces. `target` prepares the shard with the given index.
+/// Copies the hooks of the other node's newest backup, which the intake log may no longer have, and notes in `history`
+/// the log position below which the records are therefore not needed. `target` prepares the shard with the given index.
 pub(super) async fn copy_backup<D: Disk>(
     config: &Config,
     facts: &StoreFacts,
@@ -72,7 +72,7 @@ pub(super) async fn copy_backup<D: Disk>(
     Ok(())
 }
 
-/// Raises the store's incarnation above the owner's, which supersedes that one's store permanently.
+/// Raises this store's incarnation above the owner's, so that the owner's store is superseded permanently.
 pub(super) async fn outrank(keeper: &HomeKeeper, survey: &Survey) -> Result<(), RecoverError> {
     let highest = survey.owner_incarnation().max(keeper.facts().incarnation);
     let stamp = Stamp {

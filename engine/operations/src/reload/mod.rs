@@ -73,7 +73,8 @@ pub fn read(current: &Config, body_bytes_held_max: u64, env: &Env) -> Result<Nex
             }));
         error
     })?;
-    // The file was validated for a WAL, so it may use features that this node cannot provide.
+    // A change of `wal.type` needs a restart, but the file's other keys would apply now. They were validated for a node
+    // with a WAL, so they may use features that this node cannot provide.
     if loaded.config.has_wal() && !current.has_wal() {
         return Err(ConfigError {
             file: file.map(Into::into),
@@ -139,7 +140,8 @@ fn next(current: &Config, mut loaded: Loaded, body_bytes_held_max: u64) -> Next 
     }
     defer_credentials_of_moved_stores(&mut diff);
     let pending_restart = PendingRestart {
-        // This key applies to the first start only, and is meant to be removed afterwards.
+        // `intake.new_node` applies only to the first start and is meant to be removed afterwards, so a change of it
+        // needs no restart.
         keys: Vec::from_iter(
             diff.restart
                 .iter()

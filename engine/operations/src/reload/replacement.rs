@@ -67,7 +67,8 @@ fn log_changes(
             log != IntakeType::Bucket && old.topic != new.topic,
         ),
     ];
-    // Lists of servers with no entry in common may belong to different clusters.
+    // A list of servers counts as changed only if it keeps none of the old ones, because it may then name another
+    // cluster.
     match log {
         IntakeType::Bucket => {}
         IntakeType::Kafka => {

@@ -14,7 +14,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGHUP;
 
-/// How long a sender waits. Covers the timeouts of a reload in progress and of its own.
+/// How long a sender waits. It allows for a reload that is already in progress, followed by the sender's own.
 pub const TIMEOUT: Duration = Duration::from_secs(50);
 const QUEUED_MAX: usize = 64;
 

@@ -89,7 +89,8 @@ impl Trial {
 fn probe(key: &'static str, old: &Config, new: &Config) -> io::Result<()> {
     let store = new.open_store(key, Traffic::Background)?;
     let in_use = old.open_store(key, Traffic::Background).ok();
-    // A connection string also names the account.
+    // Credentials can also select the store, because an Azure connection string names the account. Such a change cannot
+    // be applied by a reload.
     if in_use
         .as_ref()
         .is_some_and(|old| old.describe() != store.describe())

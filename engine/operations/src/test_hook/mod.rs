@@ -332,7 +332,8 @@ fn compose(
             Some(field) => draft.set(field, event_id)?,
             None if source.dedupe.is_none() => return Err(SendError::NoDedupe),
             None if args.data.is_some() => return Err(SendError::KeyIsBody),
-            // The key is the hash of the test event, which contains the id.
+            // The source's dedupe key is the hash of the body. The test event contains the value of `--key`, so no
+            // field has to be set.
             None => {}
         }
     }
@@ -397,7 +398,9 @@ fn type_fields(routing: &RoutingConfig) -> Vec<Field> {
     fields.collect()
 }
 
-/// Writes the event type, divided at its dots if it has several fields. A hook without a type would pass every `events` filter.
+/// Writes the event type into `fields`. If there are several fields, the type is divided among them at its dots.
+/// Without `--type`, a request that has no type gets `DEFAULT_TYPE`, because a hook without a type would pass every
+/// `events` filter.
 fn set_type(draft: &mut Draft<'_>, fields: &[Field], args: &Options) -> Result<(), SignError> {
     if args.event_type.is_none()
         && fields

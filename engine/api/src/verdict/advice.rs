@@ -23,7 +23,8 @@ pub fn wrong_path(paths: &[String]) -> Advice {
     }
 }
 
-/// The steps that must precede a resend. `is_of_node` says that a cause continues on the whole node.
+/// Returns the steps that repair the cause of a gap, which must come before the provider resends. `is_of_node` means
+/// that a cause which affects the whole node still continues.
 pub(super) fn repair(missed: &MissedEvents, is_of_node: bool, paths: &[String]) -> Advice {
     if is_of_node {
         return Advice::new().run("The cause continues, so first repair it", "ankusa status");
@@ -38,7 +39,7 @@ pub(super) fn repair(missed: &MissedEvents, is_of_node: bool, paths: &[String]) 
             "ankusa hook list --state refused",
         )
     } else if missed.causes.contains(&Cause::Verification) {
-        // Accepted hooks do not show that every sender has the right secret.
+        // The source accepts hooks again, but another of its senders may still have the wrong secret.
         advice.step(COMPARE_SECRETS)
     } else {
         advice

@@ -1,10 +1,13 @@
-//! Decides for the gaps of a source whether their events will be sent again, and what the operator must do. Pure.
+//! Decides for the gaps of a source whether their events will be sent again, and what the operator must do. This file
+//! does no I/O.
 //!
 //! A *gap* is a period in which an event may not have been stored. Gaps that are close together form one *outage*,
-//! because the same retries can have failed in each of them. The events come again by themselves if the outage is
-//! shorter than the period in which the provider retries. A gap is *open* until an operator *settles* it. A gap is
-//! *covered* if another node was ready throughout, and *isolated* if only single connections broke; neither kind joins
-//! an outage.
+//! because the provider's successive retries of an event can have failed in each of them. The provider sends the events
+//! again by itself if the outage is shorter than the period in which it retries.
+//!
+//! A gap is *open* until an operator *settles* it, which records that it has been dealt with. A gap is *covered* if
+//! another node was ready throughout, and *isolated* if only single connections broke. Neither kind is joined with
+//! other gaps into an outage, because hooks could still arrive.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -37,7 +40,7 @@ pub struct Rule {
     pub backfill_ms: u64,
     /// When the source was created, in milliseconds since 1970. The node's gaps before this time do not affect it.
     pub created_ms: u64,
-    /// What an operator has dealt with.
+    /// The settlements of the source. Each selects gaps that an operator has dealt with.
     pub settled: Vec<Cover>,
     /// Whether the source still refuses its hooks.
     pub is_refusing: bool,
@@ -81,7 +84,8 @@ impl Rule {
         gaps.extend(record.of_source(self.names.as_deref()));
         gaps.retain(|gap| match gap.cause {
             Cause::Silence => false,
-            // Requests wait during a restart, unless the provider gives up first.
+            // Requests wait on the socket during a restart, so it is a gap only if it lasted longer than the provider
+            // waits.
             Cause::Restart => {
                 gap.longest_ms(0) >= self.facts.timeout_ms.unwrap_or(ASSUMED_TIMEOUT_MS)
             }
@@ -110,10 +114,11 @@ impl Rule {
         gaps.into_iter().map(judge).collect()
     }
 
-    /// The longest pause between two gaps of this cause that are one outage.
+    /// Two gaps of this cause belong to one outage if the pause between them is at most this long.
     fn pause_ms(&self, cause: Cause) -> u64 {
         match self.facts.retries {
-            // A source refuses only when the provider tries, and a backoff can pause for half of its period.
+            // A refusal is recorded only when the provider makes an attempt, so a pause does not show that the fault
+            // has ended. The provider's backoff can pause for up to half of its retry period.
             Retries::For { period_ms } if cause.is_refusal() => MINUTE_MS.max(period_ms / 2),
             _ => MINUTE_MS,
         }
@@ -135,7 +140,7 @@ impl Rule {
 
     fn resend(&self, length_ms: u64) -> Resend {
         match self.facts.retries {
-            // The provider's period is approximate.
+            // The provider's retry period is approximate, so only 90 % of it is relied on.
             Retries::For { period_ms } if length_ms < period_ms / 10 * 9 => Resend::Provider,
             _ if length_ms < self.backfill_ms => Resend::Backfill,
             Retries::Unknown => Resend::Unknown,
@@ -143,7 +148,8 @@ impl Rule {
         }
     }
 
-    /// The open gaps of `period`, and the settled ones. Both count toward the length of an outage.
+    /// Returns the open gaps within `period`, and then the settled ones. A settled gap still lengthens the outage to
+    /// which an open one belongs.
     pub fn gaps_in(&self, record: &Record, period: &Range<u64>) -> (Vec<Judged>, Vec<Judged>) {
         let mut judged = self.judge(record);
         judged.retain(|own| overlap(&own.gap.period(), period));
@@ -238,14 +244,15 @@ pub(super) fn describe(names: &SourceId, gaps: &[Gap], resend: Resend) -> Missed
         advice: Advice::new(),
         causes: Vec::from_iter(BTreeSet::from_iter(gaps.iter().map(|gap| gap.cause))),
         listed: listed(gaps),
-        // The period of a report starts at a whole hour.
+        // `daily_until` is when the gaps leave the report on the last 24 hours. It is rounded up, because the period of
+        // a report starts at a whole hour.
         daily_until: (last_ms.div_ceil(HOUR_MS) + 24).saturating_mul(HOUR_MS),
     }
 }
 
-/// Merges the gaps into one entry for each cause, with the highest of their *stamps*. A stamp orders the gaps of
-/// one node by when they last grew. Each silence keeps an entry of its own, without a stamp, because it is derived
-/// from several nodes.
+/// Merges the gaps into one entry for each cause, with the highest of their *stamps*. A stamp orders the gaps of one
+/// node by when they last grew. A settlement stores it, so that it does not hide later gaps. Each silence keeps an
+/// entry of its own, without a stamp, because it is derived from several nodes.
 fn listed(gaps: &[Gap]) -> Vec<ListedGaps> {
     let mut all = Vec::<ListedGaps>::new();
     for gap in gaps {

@@ -5,8 +5,9 @@
 //! not have been stored; [`missed`] turns the gaps of a source into such a limit and a next step.
 //!
 //! There are three verdicts. The *plain* one covers the hooks that were accepted in the period. The *strict* one also
-//! covers older hooks and the events that may have been missed, but ignores *stray* requests, which have no mark of
-//! their source. The *expected* one is what the strict one becomes if the running deliveries succeed.
+//! covers older hooks and the events that may have been missed, but ignores *stray* requests, which have no signature
+//! or other sign of coming from the source's provider. The *expected* one is what the strict one becomes if the running
+//! deliveries succeed.
 
 pub mod advice;
 pub mod missed;
@@ -24,7 +25,8 @@ use ankusa_runtime::gaps::Cause;
 use crate::Verdict::{self, Delivered, Failed, Pending};
 use crate::{MissedEvents, Report};
 
-/// From this many refusals on, unsigned requests count too. `status` also treats fewer unverified requests as stray.
+/// If no hook was accepted, this many refusals fail the plain verdict even if none of the requests had a signature.
+/// `status` uses the same number to tell a provider from stray requests.
 const MANY_REFUSALS: u64 = 10;
 
 /// What a report covers.
@@ -146,8 +148,9 @@ impl Report {
         self.since..self.before.unwrap_or(u64::MAX).min(self.until + 1)
     }
 
-    /// Whether there are gaps with a cause that `is_wanted` accepts, and an operator has settled all of them. The
-    /// counts of their requests then do not fail the verdict.
+    /// Whether there are gaps with a cause that `is_wanted` accepts, and an operator has *settled* all of them, which
+    /// records that they have been dealt with. The refused or dropped requests behind those gaps then no longer fail
+    /// the strict verdict.
     fn has_settled(&self, is_wanted: impl Fn(Cause) -> bool) -> bool {
         let has = |list: &[MissedEvents]| {
             list.iter()
@@ -162,8 +165,9 @@ impl Report {
         self.strict_verdict == Some(Delivered)
     }
 
-    /// Returns the unfinished hooks that count for the strict verdict. It adds older hooks to `of_period`, and
-    /// leaves out later hooks and stray requests if the nodes have told them apart.
+    /// Returns the undelivered hooks that count for the strict verdict. If the nodes have scanned their stores, the
+    /// result is based on that scan, `self.unfinished`, which leaves out stray requests and the hooks that arrived
+    /// after `before`. Otherwise it is `of_period` plus the hooks from before the period.
     fn unfinished_for_strict(&self, of_period: Unfinished) -> Unfinished {
         let counted = Unfinished {
             delayed: of_period.delayed.saturating_add(self.older.waiting),
@@ -173,7 +177,9 @@ impl Report {
         match self.unfinished {
             None => counted,
             Some(found) if self.before.is_some() => found,
-            // The counts were read just after the scan, so they decide how many deliveries are running or dead.
+            // The hourly counts were read just after the scan and are more recent. The number of dead deliveries is
+            // therefore taken from them, and each waiting delivery that the scan did not find delayed counts as
+            // running.
             Some(found) => Unfinished {
                 running: counted.delayed.saturating_sub(found.delayed),
                 dead: counted.dead,
@@ -262,7 +268,8 @@ impl Report {
     /// Whether there may be gaps that the report does not list.
     fn is_unrecorded(&self, coverage: Coverage) -> bool {
         let requests = &self.requests;
-        // Release 0.6.0 did not record who had sent a refused request.
+        // Release 0.6.0 counted refused requests without noting whether they had passed verification. If such requests
+        // remain in the total, any of them may have been a provider's event.
         let senders = [
             requests.refused_verified,
             requests.refused_unverified,

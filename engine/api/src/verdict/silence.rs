@@ -26,7 +26,8 @@ pub struct Silences {
 struct Activity {
     /// The periods in which some node received hooks of the source.
     receiving: Vec<Range<u64>>,
-    /// The periods in `receiving`, and also the gaps with other causes, which explain a silence.
+    /// The periods in which a lack of hooks is not reported as a silence: those in `receiving`, and the gaps with other
+    /// causes, such as an outage, which are reported separately.
     active: Vec<Range<u64>>,
 }
 
@@ -39,8 +40,9 @@ impl Activity {
             .extend(node.active.iter().map(MissedPeriod::range));
     }
 
-    /// The parts of one node's silence that are gaps. A hook on another node restarts the silence. Another gap is
-    /// only subtracted from it.
+    /// Returns the parts of one node's silence that count as gaps. A hook on another node divides the silence, and each
+    /// piece must exceed `expect_every_ms` by itself. A gap with another cause is only left out, so the times before
+    /// and after it are added up.
     fn unexplained(&self, silence: Range<u64>, expect_every_ms: u64) -> Vec<Range<u64>> {
         let mut found = Vec::new();
         for shared in subtract(silence.clone(), self.receiving.clone()) {

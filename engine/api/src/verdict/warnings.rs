@@ -1,8 +1,8 @@
 //! Builds the warning in the status for a gap that no other problem shows. Pure.
 //!
-//! A *gap* is a period in which an event may not have been stored. It fails the *daily check*, which is the strict
-//! verdict on the last 24 hours, so the status must show it too. Any client can cause a gap, so this warning sends no
-//! notification.
+//! A *gap* is a period in which an event may not have been stored. It fails the *daily check*, which is `ankusa report
+//! --check --strict` on the last 24 hours, so the status must show it too. Any client can cause a gap, so this warning
+//! sends no notification.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use ankusa_runtime::text::time;
 use super::advice::{explain_all, settle};
 use crate::MissedEvents;
 
-/// The causes that other problems show, by their subject.
+/// The causes of gaps that other problems in the status already show, by the subject of those problems.
 pub struct Shown(BTreeMap<Subject, Vec<Cause>>);
 
 impl Shown {

@@ -113,13 +113,14 @@ pub(crate) struct Trail {
 
 impl Trail {
     fn next_no(&self, state: &State) -> u64 {
-        // NOTE: the state does not include rows that are queued but not yet applied, so `last_no` can be higher.
+        // `last_no` can be higher than the last number in the state, which lacks the rows that are still queued.
         let no = self.last_no.get().max(state.meta().audit_last()) + 1;
         self.last_no.set(no);
         no
     }
 
-    /// The audit record of an action that is written in the same group as its change.
+    /// Returns the audit record of a successful action, without writing it. The caller commits it together with the
+    /// change itself, so no `begun` row is needed.
     pub(crate) fn success_record(
         &self,
         core: &Core,
@@ -266,7 +267,7 @@ pub(crate) async fn list(
         Some(text) => text.parse().map_err(|_| invalid("cursor"))?,
     };
     let home = home(core)?;
-    // Return only durable rows.
+    // Wait until the queued rows are durable, so that the response has no row that a crash could undo.
     if !home.settled(core.host(), ask::TIMEOUT).await {
         return Err(Refused::unavailable("store_unavailable"));
     }

@@ -58,8 +58,9 @@ async fn on_all_shards(
 ) -> Result<Cancellation, Refused> {
     let end_us = core.host().mono_us() + purge::WORK_US;
     let shards = try_every_shard(core, move |core, shard| async move {
-        // The cursor is `u64::MAX` minus the next slot of the shard to examine, or 0 when the shard is finished. It
-        // thus has the same start and end as the cursor of a purge.
+        // The cursor is shared with the purge, where it counts down from `u64::MAX` to 0 at the end. Here it is
+        // therefore `u64::MAX` minus the index of the next stored hook to examine. For a finished shard, `from` is
+        // `None`.
         let from = u32::try_from(u64::MAX - cursors.of(shard.id.0).0).ok();
         let host = core.host();
         let progress = cancel::run(host, &shard, &selection, from, end_us).await?;

@@ -1,9 +1,9 @@
 //! `details=true`: adds the dedupe key and the last failure to a page of dead or waiting deliveries.
 //!
-//! The failure comes from the history in memory, or else from the history on disk. A *decision* is a delivery whose
-//! reply from the sink answers the provider, so a replay would run it again; recognizing one requires reading the hook.
-//! All reads have a time limit, after which the remaining rows lack these details. Runs on the admin core; each shard
-//! is read on its own core.
+//! The failure comes from the history in memory, or else from the history on disk. The details also say whether a
+//! delivery is a *decision*: one for which the sink's reply is passed on to the provider, as in a card authorization.
+//! Recognizing a decision requires reading the hook. All reads have a time limit, after which the remaining rows lack
+//! these details. Runs on the admin core; each shard is read on its own core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -40,7 +40,8 @@ struct Row {
     sink: Option<String>,
 }
 
-/// The failures of the delivery at a position in the page.
+/// What is known about the delivery at position `index` in the page: its last failure, and in `requests` the number of
+/// failed requests that the history has.
 struct Found {
     index: usize,
     last: EventView,
@@ -169,7 +170,7 @@ async fn details<D: Disk>(host: &dyn Host, shard: &Shard<D>, page: &[Row]) -> Ve
                 .or_insert(1)
                 == 1
     };
-    // The limit leaves room for failures at the hooks' other sinks.
+    // The search also finds the last failure at each other sink of these hooks, so its limit is 16 events for each row.
     let failures = events(
         host,
         shard,

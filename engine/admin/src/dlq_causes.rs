@@ -1,8 +1,8 @@
 //! `GET /v1/dlq/causes`: the dead letters, counted by sink and by their last failure.
 //!
 //! Each shard counts its dead letters in memory, on its own core, and the admin core adds up the groups. Only the count
-//! of *decisions*, the deliveries whose reply from the sink answers the provider, reads hooks from disk. It has a time
-//! limit, and is therefore a lower bound.
+//! of *decisions*, the deliveries for which the sink's reply is passed on to the provider, reads hooks from disk. It
+//! has a time limit, and is therefore a lower bound.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -33,10 +33,12 @@ const PAGE_HOOKS: usize = 2 * IDS_MAX + 1;
 const ACTION: &str = "hook.erase";
 /// How many of the newest audit rows a repeated erasure searches for the tenants of its hooks.
 const REPEAT_ROWS: usize = 1000;
-/// A margin for the time between the receipt of a hook and the start of its *burst*, the series of hooks of which a
-/// sink with `debounce` gets only the last.
+/// A *burst* is a series of hooks of which a sink with `debounce` gets only the last. If that hook is erased, the
+/// response says since when the skipped ones were received. That time is moved back by this margin, because a hook can
+/// be received some time before its burst starts.
 const BURST_DELAY_MS: u64 = 600_000;
-/// How long after the receipt of a batch its elements are looked for, if release 0.4.0 has split it.
+/// The elements of a batch that release 0.4.0 has split have unrelated ids. They are searched for among the hooks that
+/// were received up to this long after the batch.
 const ELEMENT_DELAY_MS: u64 = 600_000;
 /// The time limit of one page of a search, and of all searches for such elements.
 const PAGE_TIME: Duration = Duration::from_secs(2);
@@ -46,8 +48,8 @@ const ELEMENTS_TIME: Duration = Duration::from_secs(10);
 struct Found {
     /// What is known of the hook with each id, or of one of its elements.
     hooks: BTreeMap<HookId, Trace>,
-    /// The batches of which an id names an element, and that are also kept whole. That happens if a replay has
-    /// split a batch after it was stored.
+    /// The batches that have one of the requested ids as an element, and whose whole body is also still kept. That
+    /// happens if a replay has split a batch after it was stored.
     whole_batches: BTreeSet<HookId>,
 }
 
@@ -81,7 +83,8 @@ pub(super) async fn erase(
     if searched.is_ok() && (who.is_limited() || has_batches) && services.events.has_archive() {
         searched = find(core, services, &ids, who, Reach::Archive, &mut found).await;
     }
-    // A failed search does not keep an admin of the node from erasing the named hooks.
+    // A caller who is limited to tenants needs the search to prove that the hooks are its own. Any other caller may
+    // erase the named hooks even if the search has failed.
     if who.is_limited() {
         searched.clone()?;
     }
@@ -155,7 +158,8 @@ fn audit_rows(ids: &[HookId], owners: &BTreeMap<HookId, String>) -> Vec<AuditedA
     }))
 }
 
-/// Searches for those of `ids` that are not in `found` yet, and for the requests of the elements among them.
+/// Searches for those of `ids` that are not in `found` yet. For an id that names an element, it also searches for the
+/// batch.
 async fn find(
     core: &Rc<Core>,
     services: &Services,
@@ -214,7 +218,8 @@ async fn add_old_elements(
     let deadline = core.system().deadline(ELEMENTS_TIME);
     let mut is_complete = true;
     for &id in ids.iter().filter(|id| !element_id::is_derived(**id)) {
-        // A request from the quarantine may have been split later.
+        // Skip an id that was found as an ordinary hook, because it was not split. A quarantined request is the
+        // exception, because it may have been split when it was released.
         if found
             .hooks
             .get(&id)
@@ -249,8 +254,8 @@ async fn add_old_elements(
     Ok(is_complete)
 }
 
-/// Adds to `owners` the tenants that earlier erasures of these `ids` have recorded in the audit trail. After an
-/// incomplete erasure, nothing else may still have the tenant of a hook.
+/// Adds to `owners` the tenants that earlier erasures of these `ids` have recorded in the audit trail. When a limited
+/// caller repeats an incomplete erasure, the audit trail may be the only place that still has a hook's tenant.
 async fn add_erased(
     core: &Core,
     ids: &[HookId],

@@ -57,8 +57,8 @@ fn continuing(core: &Core, services: &Services) -> Vec<Cause> {
         .collect()
 }
 
-/// The rule of each source that can have a gap in `period` or that sets `expect_every_ms`, with the value of that
-/// setting.
+/// Returns a `Rule` for each source that can have a gap in `period` or that sets `expect_every_ms`. Each comes with the
+/// value of that setting.
 pub(super) async fn sources(
     core: &Core,
     services: &Services,
@@ -72,8 +72,8 @@ pub(super) async fn sources(
     let continuing = node
         .traffic
         .map_or(Vec::new(), |_| continuing(core, services));
-    // The rule for a source that is not configured. `created_ms` is `u64::MAX`, so that the gaps of the whole node
-    // do not apply to it.
+    // Builds the rule for a source that is not configured, which also supplies the defaults for a configured one.
+    // `created_ms` is `u64::MAX`, so that the gaps of the whole node do not apply to a source that does not exist.
     let absent = |names: SourceId| Rule {
         facts: facts(""),
         backfill_ms: 0,
@@ -201,9 +201,9 @@ pub(super) fn watched(
     }
     let receiving = subtract(rule.created_ms..node.ran_until_ms, silent.clone());
     let mut active = receiving.clone();
-    // A silence during an outage is not reported separately, because the outage is judged by the provider's retries. A
-    // gap of only stray requests, which have no mark of the source, explains nothing: any client could cause one, and
-    // so hide a silence.
+    // The source's other gaps are added to `active`, so that an outage is not reported a second time as a silence. A
+    // gap that consists only of *stray* requests, which show no sign of being the provider's, is not added. Any client
+    // could cause one, and so hide a silence.
     let is_of_strays = |gap: &Gap| gap.cause.is_unverified() && gap.requests == 0;
     let others = rule
         .judge(record)

@@ -212,8 +212,9 @@ fn rows<D: Disk>(host: &dyn Host, shard: &Shard<D>, id: HookId) -> Option<Hook> 
     })
 }
 
-/// The commit state of a hook that is in the intake log but not in the local store. In `dual` mode, a commit has
-/// two *halves*: the local write and the publish to the log. A hook is *carried* while one of them is missing.
+/// The state of a commit whose hook is in the intake log but not in the local store. In `dual` mode, a commit has two
+/// *halves*: the local write and the publish to the log. While one of them is missing, the hook is *carried*: the node
+/// keeps it in memory and retries that half.
 const HALF_LOG: &str = "half_log";
 
 fn halves(local: &str, log: &str, carried: Option<Halves>) -> api::Halves {

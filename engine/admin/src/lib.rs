@@ -112,7 +112,7 @@ pub struct Admin {
     local_users: LocalUsers,
     tickets: RefCell<sign_in::Tickets>,
     is_changing: Cell<bool>,
-    /// Held while a managed source is changed.
+    /// Held while a managed source, one that was created through this API, is changed.
     sources_lock: std::sync::Arc<futures_util::lock::Mutex<()>>,
 }
 
@@ -165,7 +165,7 @@ impl Admin {
         let bound = listener.local_addr();
         let admin = Admin::new(core, services);
         status::Watch::start(&admin);
-        // The server's tasks run in the class of the task that starts it.
+        // The server's tasks inherit the scheduling class of the task that starts it, so it is started in a new task.
         core.host().start(TaskClass::Dispatch, async move {
             let limits = WebLimits {
                 connections_max: CONNECTIONS_MAX,
@@ -306,7 +306,7 @@ impl Admin {
     ) -> Result<Reply, Refused> {
         let (core, headers) = (&self.core, request.headers());
         if !core.is_serving() {
-            // The state that the action would change does not exist yet.
+            // An action changes stored state, which is not loaded until the node serves.
             return Err(Refused::unavailable("starting"));
         }
         let content_type = headers.get("content-type").map(|v| v.as_bytes());

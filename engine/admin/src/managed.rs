@@ -86,7 +86,8 @@ impl Admin {
             Some("dead_letter") => true,
             Some(_) => return Err(invalid("deliveries")),
         };
-        // The deliveries of a hidden source belong to the source of the file.
+        // A deletion is refused while the source has waiting deliveries, unless it is forced. A hidden source is not
+        // checked, because the deliveries under its name belong to the source in the file.
         if let (Some(old), None, false) = (&change.old, &change.new, is_forced)
             && config.is_managed(tenant, &change.name)
         {
@@ -120,7 +121,7 @@ impl Admin {
         } in backlogs
         {
             tracing::warn!("{}", config.in_commands(&warning));
-            // The response to a deletion has no body.
+            // The warnings are also sent as headers, because the response to a deletion has no body.
             if let Ok(warning) = HeaderValue::from_str(&warning) {
                 reply.headers_mut().append("x-ankusa-warning", warning);
             }

@@ -1,7 +1,8 @@
-//! `POST /v1/dlq/purge`: permanently deletes dead letters. A hook is deleted with its last delivery.
+//! `POST /v1/dlq/purge`: permanently deletes dead letters. The hook itself is deleted once it has no other unfinished
+//! delivery.
 //!
-//! One request works for a limited time and returns a cursor to continue from. What it reports as
-//! purged is durable. Runs on the admin core; each shard is purged on its own core.
+//! One request works for a limited time and returns a cursor to continue from. What it reports as purged is durable.
+//! Runs on the admin core; each shard is purged on its own core.
 
 use std::rc::Rc;
 

@@ -157,7 +157,8 @@ pub(crate) async fn show(
     Ok(reply::json_text(StatusCode::OK, json))
 }
 
-/// The view of a quarantined hook. `with_body` adds the request, without its credentials.
+/// Returns the view of a quarantined hook. With `with_body`, it also has the method, the target, the body, and the
+/// headers other than credentials.
 pub(super) async fn find<D: Disk>(
     shard: &Shard<D>,
     id: HookId,
@@ -227,8 +228,9 @@ impl Admin {
     }
 }
 
-/// Refuses the purge if a running or paused release has not yet handled some of the hooks in `rows`, because they
-/// may be valid. Admin actions run one at a time, so no release can start between this check and the purge.
+/// Refuses the purge if a running or paused release job has not yet handled some of the hooks in `rows`. That job may
+/// still find them genuine and deliver them. Admin actions run one at a time, so no release can start between this
+/// check and the purge.
 async fn check_no_release(
     core: &Rc<Core>,
     rows: Arc<Vec<(HookId, Vec<u8>)>>,

@@ -36,8 +36,8 @@ pub(super) fn of_job(config: &Config, job: &Selection) -> Option<String> {
     })
 }
 
-/// Returns the warning for one sink, or `None` if a replay cannot break its order. `is_in_place` is true for dead
-/// letters that go to their own sink, where `on_dead_letter: block` has kept their place.
+/// Returns the warning for one sink, or `None` if a replay cannot break its order. `is_in_place` is true if dead
+/// letters are replayed to their own sink. With `on_dead_letter: block`, the later hooks have then waited for them.
 fn warning(sink: SinkId<&str>, rules: SequenceRules, is_in_place: bool) -> Option<String> {
     if !rules.is_ordered || (rules.blocks && is_in_place) {
         return None;

@@ -17,7 +17,9 @@ use ankusa_net::types::StatusCode;
 use super::invalid::invalid_because;
 use super::reply::Refused;
 
-/// Refuses a target that the tenant of the dead letters does not have, or that is ambiguous.
+/// Refuses a target that the tenant of the dead letters does not have. Also refuses `to_sink` if the selection has dead
+/// letters of several removed sinks, and a move by a caller below admin to a source that signs its deliveries as the
+/// provider.
 pub(super) async fn check(
     core: &Rc<Core>,
     selection: &Selection,

@@ -1,9 +1,7 @@
-//! `/v1/replays`: starts, lists and controls [replay jobs](ankusa_jobs::replay).
-//!
-//! A change is durable in every shard before it is reported.
+//! `/v1/replays`: starts, lists and controls replay jobs, which `ankusa_jobs::replay` runs.
 //!
 //! A job queues hooks for delivery again at a limited rate. Each shard stores and runs its own *part* of the job, and a
-//! response combines the parts. Runs on the admin core.
+//! response combines the parts. A change is durable in every shard before it is reported. Runs on the admin core.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -90,8 +88,8 @@ fn redact(mut job: Replay, who: &Principal) -> Replay {
     job
 }
 
-/// Refuses a new job if the caller's tenants would then have more than half of the job slots that other tenants
-/// leave free. Paused jobs count too.
+/// A node can have only a fixed number of unfinished jobs, including paused ones. This refuses a new job if the
+/// caller's tenants would then use more than half of the number that other tenants leave free.
 async fn check_share(core: &Rc<Core>, who: &Principal) -> Result<(), Refused> {
     let mut active = jobs(core, &Principal::unlimited("system", Role::Viewer)).await?;
     active.retain(|_, job| job.parts.iter().any(|part| !part.state.is_ended()));
@@ -173,7 +171,7 @@ pub(crate) async fn start(
             Err(refused) => Err(refused),
         };
         if let Err(refused) = begun {
-            // Cancel the parts that were created, so that they do not run without the others.
+            // Cancel the parts that were created, so that the job does not remain on only some of the shards.
             let _ = update(core, part.id, Some(ReplayState::Cancelled), None).await;
             return Err(refused.with("id", part.id.to_string()));
         }
@@ -451,7 +449,8 @@ impl Job {
         let state = self.state();
         let sum = |count: fn(&Part) -> u64| self.parts.iter().map(count).sum::<u64>();
         let in_state = |word| self.parts.iter().filter(|p| p.state.word() == word).count();
-        // A part that has ended keeps the rate that it had then.
+        // The job's rate is taken from an unfinished part, because a change of the rate does not reach the parts that
+        // have ended.
         let unfinished = self.parts.iter().find(|part| !part.state.is_ended());
         let first = self.parts.first();
         let updated_at = self.parts.iter().map(|part| part.updated_at_ms).max();

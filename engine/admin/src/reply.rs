@@ -56,7 +56,7 @@ pub(crate) async fn fill(
     member: &str,
     items: impl IntoIterator<Item = impl Serialize>,
 ) -> String {
-    // Quotes in strings are escaped, so only a member can match.
+    // A text search is safe here: quotes within JSON strings are escaped, so only a real member can match.
     let empty = format!(r#""{member}":[]"#);
     let Some(start) = json.find(&empty) else {
         debug_assert!(false, "{json} has no empty array {member}");

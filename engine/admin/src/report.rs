@@ -44,10 +44,12 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 struct Question {
     scope: Scope,
-    /// The time of the request, plus one millisecond.
+    /// The time of the request plus one millisecond, so that a period which ends here includes everything recorded so
+    /// far.
     now_ms: u64,
     before_ms: Option<u64>,
     is_hourly: bool,
+    /// Whether the caller is limited to tenants. Counts that belong to no tenant are then shown as 0.
     is_of_tenant: bool,
     after: String,
     limit: usize,
@@ -67,8 +69,8 @@ pub(super) async fn show(
     if !core.is_serving() {
         return Err(Refused::unavailable("starting"));
     }
-    // IMPORTANT: read the findings before the counts. The hooks of a rescue that ends in between then appear in at
-    // least one of the two.
+    // IMPORTANT: read the findings before the counts. While this node copies the hooks of a lost one, they appear in a
+    // finding, and afterwards in the counts. In the other order, the report could miss both.
     let of_nodes = findings::of_nodes(core, &admin.services, who, &question.scope).await;
     let shards = every_shard(core, question.clone(), |core, shard, question| async move {
         let scan = Scan {
@@ -143,8 +145,8 @@ pub(super) fn daily_since_ms(now_ms: u64) -> u64 {
 
 fn current_gaps(core: &Core, services: &Services) -> Record {
     let config = core.config();
-    // The cores begin to serve just before the node records its start. A report in between must already include the
-    // down period that has just ended.
+    // The cores begin to serve just before the node records its start. It is recorded here too, so that a report in
+    // between already includes the downtime that has just ended.
     services.health.uptime().set_serving(&config);
     let mut record = core.gaps().record();
     ankusa_health::gaps::note_sources(&mut record, &config, core.host().wall_ms());
@@ -179,8 +181,9 @@ pub(super) async fn of_departed(
                 };
                 let mut report = question.answer(core, services, sum, node).await;
                 report.unfinished = Some(Unfinished::default());
-                // The history of a node that has left does not show which hooks it has handed over to another node,
-                // because it records that only when it starts again. A filter for them would list nothing.
+                // `filters` has the search queries that list the hooks behind each count. The one for `handed_over` is
+                // removed, because it would list nothing: a node writes that event to its history only when it starts
+                // again.
                 for sink in report.items.iter_mut().flat_map(|item| &mut item.sinks) {
                     sink.filters.remove("handed_over");
                 }
@@ -332,7 +335,8 @@ impl Question {
     }
 }
 
-/// Adds the counts of a sink, or of the source itself, with the filters that list their hooks.
+/// Adds the counts of a sink to `item`, or those of the source itself if `sink` is empty. Each count above 0 gets an
+/// entry in `filters`, which is the query of a search that lists its hooks.
 fn add_row(item: &mut ReportSource, sink: String, counts: &Counts, period: &str) {
     let names = [
         ("tenant", &item.tenant),
@@ -365,7 +369,8 @@ fn add_row(item: &mut ReportSource, sink: String, counts: &Counts, period: &str)
         return;
     }
     let own = deliveries(counts);
-    // A rejected test hook counts as filtered, but the history has it as discarded.
+    // A test hook that the sink has rejected counts as filtered in the report, but as discarded in the history. If the
+    // count consists only of such hooks, the search must ask for that outcome.
     let filtered = match counts.ended(End::Filtered) {
         0 => "outcome=discarded",
         _ => "outcome=filtered",

@@ -100,7 +100,7 @@ pub(crate) enum TenantRule {
     InPath,
     /// The key `tenant` must be one of the caller's tenants. It is added if it is missing.
     Filter,
-    /// The handler gets the caller, and treats what other tenants own as absent.
+    /// The route's handler does the check. It treats the data of other tenants as if it did not exist.
     Owner,
 }
 

@@ -77,14 +77,14 @@ impl Admin {
             .map(|fleet| named_node.unwrap_or(fleet.id.clone()));
         let (continuing, items): (Vec<_>, Vec<_>) =
             report.missed.into_iter().partition(|own| own.continues);
-        // A node outside a fleet names itself in each cover. If it joins a fleet later, the cover then does not apply
-        // to the gaps of other nodes.
+        // Each cover names the node whose gaps it settles, even outside a fleet. If the node joins a fleet later, its
+        // covers then do not apply to the gaps of other nodes.
         let lone_node = shared.is_none().then(|| self.core.config().store_prefix());
         let cover = |listed: &ListedGaps| Cover {
-            // A gap's *stamp* orders the gaps of a node by when they last grew. A gap that is recorded later has a
-            // higher stamp, so this cover does not settle it. The cover can therefore begin with the report's
-            // period. That keeps the gap settled if the node later merges it with an earlier one, because its list
-            // of gaps is full.
+            // A *stamp* orders the gaps of a node by when they last grew, and a cover with a stamp does not settle gaps
+            // that are recorded later. It is therefore safe to extend such a cover back to the start of the report.
+            // That matters when the node's list of gaps is full: it then merges this gap with an earlier one, and the
+            // merged gap must stay settled.
             from_ms: match listed.stamp {
                 Some(_) => listed.from.min(report.since),
                 None => listed.from,

@@ -201,7 +201,8 @@ pub(super) fn managed_view<'a>(config: &Config, source: &'a ManagedSource) -> So
     )
 }
 
-/// The view for a reader who must not see the secrets that an expression can contain.
+/// Redacts the expressions in the settings of a source, because they can contain secrets. This is the view for a caller
+/// who may not read the content of hooks.
 pub(super) fn without_expressions<S: Default>(mut view: Source<S>) -> Source<S> {
     let path = format!("sources.{}", view.source);
     redact_expressions(&path, &mut view.settings);
@@ -382,7 +383,7 @@ pub(crate) async fn change_sink(
     Ok(reply::ok(&sink_view(core, &source, &sink).await?))
 }
 
-/// Refuses a managed sink whose broker has been removed from `egress.brokers`.
+/// Refuses to resume or retry a sink of a managed source if its broker is no longer allowed by `egress.brokers`.
 fn check_egress(core: &Core, source: &resolved::Source, sink: &SinkConfig) -> Result<(), Refused> {
     let config = core.config();
     let Some(address) = config.forbidden_broker(source, sink) else {

@@ -35,7 +35,7 @@ pub(super) async fn list(
     let (wanted, limit) = (query.wanted()?, query.limit()?);
     let after = query.name("cursor")?.unwrap_or_default();
     if !core.is_serving() {
-        // Shards or managed sources may still be missing.
+        // The shards and the managed sources may not be loaded yet, so the list could be incomplete.
         return Err(Refused::unavailable("starting"));
     }
     let shards = every_shard(core, wanted.clone(), |core, shard, wanted| async move {

@@ -1,6 +1,8 @@
-//! `POST …/sources/{source}/test-hooks`: the node builds a hook and receives it.
+//! `POST …/sources/{source}/test-hooks`: builds a test request for a source, and passes it to this node's ingest
+//! pipeline as if it had arrived.
 //!
-//! Only an admin's hook is signed. Others could read a stored signature and post it to the ingest port.
+//! The request is signed with the source's secret only if the caller is an admin. Any other caller could read the
+//! signature from the stored hook, and use it to post a forged event to the ingest port.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -120,7 +120,8 @@ pub(super) fn merge(mut nodes: Vec<Traffic>) -> Traffic {
         .collect();
     let mut sources = BTreeMap::<_, SourceTraffic>::new();
     for node in nodes {
-        // For the time before its first sample, a node contributes that sample. A constant has no effect on a rate.
+        // A node with fewer samples is padded with copies of its oldest one. Its counters are then constant in that
+        // time, so they do not change the rates.
         let own = node
             .samples
             .iter()

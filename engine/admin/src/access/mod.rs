@@ -76,7 +76,7 @@ impl Principal {
         self.tenants.as_ref().is_none_or(|own| own.contains(tenant))
     }
 
-    /// Like [`Principal::sees`]. What has no known tenant is hidden from a limited caller.
+    /// Like `sees`, for an item whose tenant may be unknown. Such an item is hidden from a limited caller.
     pub(super) fn sees_owner(&self, tenant: Option<&str>) -> bool {
         tenant.map_or(!self.is_limited(), |tenant| self.sees(tenant))
     }

@@ -21,13 +21,14 @@ use crate::guard::unauthorized;
 use crate::reply::Refused;
 
 const NAME_BYTES_MAX: usize = 255;
-/// The claims that a user may be able to edit, each with a claim that says whether the issuer has verified it.
+/// The claims with an email address or a phone number, which a user may be able to edit. Each is paired with a *flag*,
+/// a claim that says whether the issuer has verified it.
 const ADDRESSES: [(&str, &str); 3] = [
     ("email", "email_verified"),
     ("email", "xms_edov"),
     ("phone_number", "phone_number_verified"),
 ];
-/// As the value of such a claim in `admin.oidc.claims`, it accepts a token that lacks the claim.
+/// If `admin.oidc.claims` gives this value for a flag, a token that lacks the flag is accepted.
 const OPTIONAL: &[u8] = b"optional";
 const UNAVAILABLE: &str =
     "the key of this token is not known, and admin.oidc.jwks_url cannot be read now";
@@ -90,7 +91,8 @@ impl Issuer {
     }
 }
 
-/// A claim by its name, which can contain dots, or else by its path.
+/// Returns the claim `name`. If the token has no claim with exactly that name, its dots are read as a path into nested
+/// objects.
 fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     (claims.get(name)).unwrap_or_else(|| name.split('.').fold(claims, |value, part| &value[part]))
 }
@@ -136,8 +138,9 @@ fn is_true(value: &Value) -> bool {
     has_value(value, b"true") || has_value(value, b"1")
 }
 
-/// If `groups_claim` is an address, the token must say that the issuer has verified it. Otherwise a user could enter an
-/// admin's address. An entry of `claims` for that statement replaces this rule.
+/// If `groups_claim` is one of `ADDRESSES`, requires that the token's flag marks the address as verified. Otherwise a
+/// user could enter an admin's address and get that role. If `admin.oidc.claims` has an entry for the flag, that entry
+/// applies instead.
 fn check_address(oidc: &Oidc, claims: &Value) -> Result<(), Refused> {
     let own = ADDRESSES
         .iter()

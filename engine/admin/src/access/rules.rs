@@ -17,8 +17,8 @@ use crate::input::{self, Query, invalid};
 use crate::reply::{self, Refused};
 use crate::routes::{Route, TenantRule};
 
-/// The query keys that need a higher role than their route. Every route returns the content of a hook
-/// only with `body=true`, the results of `where`, `text` and `field` depend on it, and a sink's URL can contain a secret.
+/// The query keys that need a higher role than their route. `body` returns the content of a hook. The filters `where`,
+/// `text` and `field` could be used to guess that content. `reveal` shows a sink's URL, which can contain a secret.
 const KEY_ROLES: [(&str, Role); 5] = [
     ("body", Role::Operator),
     ("field", Role::Operator),
@@ -135,7 +135,8 @@ fn add_tenant(
             .with("key", "tenant")
             .with("reason", reason));
     };
-    // IMPORTANT: the added filter must not turn a purge with a forgotten filter into a valid one.
+    // IMPORTANT: a purge needs either a filter or `all=true`, but not both. That is checked before the tenant is added
+    // as a filter, because a purge with a forgotten filter would otherwise become valid.
     let has_filter = members
         .keys()
         .any(|key| !NOT_FILTERS.contains(&key.as_str()));

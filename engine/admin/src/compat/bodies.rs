@@ -1,5 +1,5 @@
-//! The response bodies under `compat: reference` that differ from those of the default, *native* API. An entry of a
-//! list is a native item with renamed members.
+//! The response bodies under `compat: reference` that differ from those of the default, *native* API. The *reference*
+//! is the Elixir Ankusa, whose client libraries read them. An entry of a list is a native item with renamed members.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -23,7 +23,7 @@ pub(super) struct AuditPage {
 pub(super) struct Deleted {
     pub deleted: u64,
     pub bytes: u64,
-    /// Always null.
+    /// The reference has this member. It is always null here.
     pub unarchived: (),
     pub more: bool,
 }
@@ -38,7 +38,7 @@ pub(super) struct Job {
     pub filter: Value,
     pub rate: u16,
     pub created_at: u64,
-    // The node does not keep these three, but typed clients require numbers.
+    // The node does not track `max_lag_ms`, `delivered` and `dead`. They are 0, because typed clients require numbers.
     pub max_lag_ms: u64,
     pub delivered: u64,
     pub dead: u64,

@@ -28,7 +28,8 @@ impl Call<'_> {
         for _ in 0..PAGES_MAX {
             let items = self.next_page(&mut filter).await?;
             let died_at = |item: &Value| item["died_at"].as_u64().unwrap_or(0);
-            // The list is ordered by whole seconds.
+            // The list is sorted only by whole seconds, so the scan may stop only once a page begins in an earlier
+            // second than the period.
             let is_past = items
                 .first()
                 .is_some_and(|item| died_at(item) / 1000 < period.start() / 1000);
@@ -174,7 +175,7 @@ impl Call<'_> {
             let done: QuarantinePurge = self.native(method, self.path(), &filter).await?;
             return Ok(reply::ok(&done));
         }
-        // A filtered page can be short.
+        // A native page can have fewer than `limit` items although more follow, so further pages are read.
         let mut entries = self.next_page(&mut filter).await?;
         while entries.len() < limit && !filter["cursor"].is_null() {
             entries.extend(self.next_page(&mut filter).await?);

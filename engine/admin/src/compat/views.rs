@@ -143,7 +143,8 @@ impl Call<'_> {
         Ok(reply::json_with(status, &entry))
     }
 
-    /// Restores the name of a sink's key in an error, if the request used the reference's name.
+    /// The reference has other names for some keys of a sink. If the request used such a name, this puts it back into
+    /// the error text, in place of the native name.
     fn with_written_key(&self, mut refused: Refused) -> Refused {
         let body = String::from_utf8_lossy(self.request.body());
         for (written, native) in RENAMED_IN_SINK.iter().filter(|(key, _)| body.contains(key)) {
@@ -156,7 +157,7 @@ impl Call<'_> {
 
     fn source_settings(&self) -> Result<Value, Refused> {
         let mut body = self.body(&[&managed::MEMBERS[..], &["tenant"]].concat())?;
-        // The tenant of the path takes precedence.
+        // A `tenant` in the body is ignored, because the path names the tenant.
         body.shift_remove("tenant");
         if !body.contains_key("provider") {
             body.entry("verify")
@@ -182,7 +183,8 @@ impl Call<'_> {
 
 fn translate_secret(secret: &mut Value) {
     match secret {
-        // Leave a placeholder as it is, so that the native route can still recognize and refuse it.
+        // A placeholder is an example value in place of a real secret. It is not converted, so that the native route
+        // can still recognize and refuse it.
         Value::String(text) if placeholder::in_secret(text).is_some() => {}
         Value::String(text) => *text = sink_secret(text),
         Value::Number(number) => *secret = json!(sink_secret(&number.to_string())),

@@ -32,8 +32,7 @@ use crate::routes::{Action, Route};
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The name under which the nodes that this node does not know of are listed as unanswered. It is not a valid node
-/// id.
+/// If the list of nodes cannot be read, an entry with this name is listed as unanswered. It is not a valid node id.
 const UNKNOWN_NODES: &str = "(unknown)";
 
 /// A request without its scope.
@@ -55,6 +54,7 @@ pub(super) struct Asker<'a> {
     pub(super) principal: &'a Principal,
     /// Whether this node had read the list of nodes from the backup store before it asked any of them.
     pub(super) knows_peers: bool,
+    /// Whether the answer depends on delivered hooks, so that even a stopped node without stored hooks is missed.
     pub(super) reads_history: bool,
 }
 
@@ -230,7 +230,9 @@ impl Asker<'_> {
         let since_ms = since
             .unwrap_or(0)
             .max(core.host().wall_ms().saturating_sub(retention_ms));
-        // A clean stop copies the rest of the history to the archive.
+        // A node that has left may have taken part of its history with it. With an archive, that matters only for a
+        // search that needs the history, and only if the node did not stop cleanly, because a clean stop copies the
+        // rest of its history to the archive.
         let has_archive = core.config().archive.enabled;
         if has_archive && !crate::history::needs_history(&search.query_text()) {
             return Vec::new();
@@ -288,8 +290,9 @@ impl Asker<'_> {
         if route.action == Action::Status && status.is_success() {
             self.add_gaps(&mut merged).await;
         }
-        // The archive objects of an absent node are searched by one of the live nodes. While those disagree on who is
-        // live, none may have done so, and an erasure must then be reported as incomplete.
+        // The live nodes divide the archive objects of absent nodes among themselves. While they disagree on who is
+        // live, the objects of some node may be searched by none of them. `other_writers` lists such nodes, and an
+        // erasure must then be reported as incomplete.
         if is_erasure && merged["scope"]["unanswered"][0].is_null() {
             let missed = merged["other_writers"].as_array().into_iter().flatten();
             let missed = missed.filter_map(Value::as_str).map(String::from);

@@ -14,8 +14,8 @@ use crate::erase::IDS_MAX;
 use crate::input::invalid;
 use crate::reply::{self, Refused, Reply};
 
-/// Whether the body selects hooks by filters instead of ids. IMPORTANT: a body without any filter is no selection,
-/// because it would match every hook.
+/// Whether the body selects hooks by filters instead of ids. IMPORTANT: this is false for a body without any filter,
+/// which would otherwise erase every hook.
 pub(super) fn is_selection(body: &Map<String, Value>) -> bool {
     !body.contains_key("ids") && body.keys().any(|key| key != "cursor" && key != "batches")
 }

@@ -1,4 +1,5 @@
-//! Merges the pages of a search. A hook id is the cursor on every node, and each hook is listed once. Pure.
+//! Merges the pages of `GET /v1/events` from several nodes into one page that lists each hook once. The cursor is a
+//! hook id, so the same cursor is valid on every node. This file does no I/O.
 
 use ankusa_net::types::StatusCode;
 use serde_json::Value;

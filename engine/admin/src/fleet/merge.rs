@@ -293,7 +293,8 @@ fn rank_of_hook(hook: &Value) -> (bool, bool, bool, std::cmp::Reverse<usize>) {
     )
 }
 
-/// Whether a node knows a hook only from the archive or the dedupe keys, which all nodes can read.
+/// Whether a node knows a hook only from the archive or the dedupe keys. All nodes can read those, so several of them
+/// may return such a row for the same hook.
 fn is_shared_copy(hook: &Value) -> bool {
     let places = rows(hook, "found_in");
     let is_shared = |place: &Value| place == "archive" || place == "dedupe";
@@ -347,8 +348,8 @@ fn silent_source(problem: &Value) -> Option<&str> {
     problem["subject"]["name"].as_str()
 }
 
-/// Lowers a `source_silent` problem to a warning if another node does not report it, because a load balancer can
-/// leave one node without traffic.
+/// Lowers a `source_silent` problem, which says that a source has received no hook for too long, to a warning if
+/// another node does not report it. A load balancer may simply be sending all hooks to that other node.
 fn lower_silence(bodies: &mut [(String, Value)]) {
     let of_node = |(_, body): &(String, Value)| {
         let sources = rows(body, "problems").iter().filter_map(silent_source);
@@ -396,7 +397,7 @@ fn status(mut bodies: Vec<(String, Value)>, scope: &Scope) -> Value {
             ..part
         });
         sinks.extend(take_rows(body, "sinks", node));
-        // Every node reports the same problems of the other nodes.
+        // A problem about a peer is reported by every other node, so it is listed only once, with its worst severity.
         let seen = problems.len();
         for problem in take_rows(body, "problems", node) {
             let earlier = &problems[..if is_about_peer(&problem) { seen } else { 0 }];

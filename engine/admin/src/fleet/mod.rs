@@ -42,8 +42,8 @@ use super::reply::{self, Refused, Reply};
 use super::routes::{self, Action, Route};
 use crate::Services;
 
-/// With the value `fleet`, this header is like `scope=fleet`, but routes and releases that have no
-/// such scope ignore it.
+/// With the value `fleet`, this header has the effect of `scope=fleet`. Unlike that key, it is ignored by the routes
+/// and the older releases that cannot answer for a fleet, so a client can always send it.
 const SCOPE_HEADER: &str = "x-ankusa-scope";
 
 /// Which nodes a request is for.
@@ -145,7 +145,7 @@ impl Admin {
         }
         Query::parse(&question.query_text(), route.query)?;
         match route.action {
-            // Every node reads the same archive.
+            // Every node reads the same archive, so this node alone answers a replay or a search of the archive.
             Action::ReplayStart if body.get("kind").is_some_and(|kind| kind == "archive") => {
                 return asker.here(route, &names, &question).await;
             }
@@ -161,8 +161,8 @@ impl Admin {
                 let host = self.core.host();
                 question.job = Some(ReplayId::mint(host.wall_ms(), host.random()));
             }
-            // A pause is a setting, which reaches the other nodes through the settings log. Only `retry_now` must be
-            // sent to each of them.
+            // A pause is a setting, and the nodes of a fleet share their settings, so it is made on this node only. If
+            // the request also has `retry_now`, that part is sent to every node.
             Action::SinkChange if body.contains_key("paused") => {
                 let reply = asker.here(route, &names, &question).await?;
                 if body.get("retry_now") != Some(&true.into()) {
@@ -176,10 +176,12 @@ impl Admin {
     }
 }
 
-/// Returns a client's request to start a replay with `skip_decisions: true` added, or `None` if that default does
-/// not apply. A *decision* is a delivery whose reply from the sink answers the provider. The default is applied
-/// here and not where the job is made, because a stored job or a peer's request without the member includes
-/// decisions.
+/// Adds `skip_decisions: true` to a client's request to start a replay. Returns `None` if the request sets that member,
+/// names hooks by id, or releases from quarantine. A *decision* is a delivery for which the sink's reply is passed on
+/// to the provider.
+///
+/// The default is added here and not where the job is created, because a stored job or a peer's request that lacks the
+/// member must still include decisions.
 fn with_replay_defaults(request: &Request<Bytes>, route: &Route) -> Option<Request<Bytes>> {
     (route.action == Action::ReplayStart).then_some(())?;
     let mut body = read_body(request, route).ok()?;

@@ -160,8 +160,9 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
     let state = node.state();
     let needs_log = is_dual && !matches!(state, PeerState::Rescued | PeerState::Retired);
     let seen_ms = heartbeat.map(|h| h.at_ms).max(backup_at).unwrap_or(0);
-    // Warn that the node may have run again after its last known stop. That is impossible for a node that has
-    // retired itself, because it does not start without the backup store.
+    // The node may have run again after its last known stop, and accepted hooks that the rescue lacks, so a warning is
+    // added. A node that has retired itself needs none: it cannot start without the backup store, where a start would
+    // show.
     let record = node.current_rescue().cloned().map(|record| {
         match node.has_left() || ankusa_wal::planted!(RescueTrustsOldStop) {
             true => record,
@@ -193,7 +194,8 @@ fn item(id: &str, node: &Node, retention_ms: Option<u64>) -> FleetNode {
             false => record.warnings.clone(),
         },
     });
-    // A node without heartbeats that has made a backup since its rescue is back in service.
+    // If a node that sends no heartbeats has made a backup since its rescue, it is running again, and the rescue is not
+    // shown.
     let is_back = node.beat == 0
         && node
             .rescue
@@ -342,7 +344,8 @@ pub(crate) async fn change(
     ))
 }
 
-/// Refuses to stop a node whose retirement could not complete.
+/// Refuses to retire this node if it has dead letters or quarantined hooks, and no other node is live to take them
+/// over.
 async fn check_peer(core: &Core, fleet: &std::sync::Arc<Fleet>) -> Result<(), Refused> {
     let read = fleet.off_core(core.host(), STORE_TIMEOUT, |fleet| {
         fleet

@@ -80,8 +80,8 @@ pub(super) async fn next(
             Ok((status, page)) if status.is_success() && page["next"].is_string() => {
                 cursors.insert(node.clone(), page["next"].as_str().map(String::from));
             }
-            // The node has no more rows, or has not answered. In that case this page names it, and later pages
-            // leave it out.
+            // The node has no more rows, or has not answered. Either way, later pages do not ask it. If it has not
+            // answered, this page lists it in `scope.unanswered`.
             _ => drop(cursors.remove(node)),
         }
     }

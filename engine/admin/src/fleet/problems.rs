@@ -1,6 +1,6 @@
 //! The problems and metrics that follow from the list of nodes. Pure.
 //!
-//! A code that starts with `peer_` describes another node, so every node reports it alike.
+//! A code that starts with `peer_` describes another node, so all nodes report the same problem.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -91,7 +91,8 @@ pub(crate) fn last_node(fleet: &ankusa_fleet::Fleet) -> Vec<Problem> {
     }))
 }
 
-/// Returns the problem of a node that has no heartbeats, may have hooks, and does not seem to run.
+/// Returns the problem of a node whose hooks nobody delivers: it sends no heartbeats, does not seem to run, and may
+/// have hooks. `None` if its rescue is already reported as running or incomplete.
 fn stranded(nodes: &Nodes, node: &FleetNode) -> Option<Problem> {
     let presence = node
         .presence
@@ -406,7 +407,7 @@ pub(crate) fn write_metrics(nodes: &Nodes, out: &mut String) {
     }
 }
 
-/// Whether the node's settings may differ from the log's.
+/// Whether this node's settings may differ from those in the settings log, through which a fleet shares them.
 pub(crate) fn has_settings_fault(nodes: &Nodes) -> bool {
     (nodes.settings.as_ref()).is_some_and(|log| !of_settings(log).is_empty())
 }

@@ -71,7 +71,7 @@ impl Asker<'_> {
             .ok()?
             .ok()?;
         let mut missed = Report::deserialize(report).ok()?.missed;
-        // A cause that continues already has its own problem.
+        // Leave out the gaps whose cause continues, because the status already has a problem for that cause.
         missed
             .retain(|own| !own.continues && (has_departed || own.causes.contains(&Cause::Silence)));
         let total = view["problems_total"].as_u64()? as usize;

@@ -30,7 +30,7 @@ pub(super) fn fold<T: Total>(bodies: &[&Value]) -> serde_json::Result<Value> {
     Ok(to_value(sum))
 }
 
-/// The response to the start of a job.
+/// Merges the responses to `POST /v1/replays`, which are either jobs or the counts of a dry run.
 pub(super) fn job_or_dry_run(bodies: &[&Value]) -> serde_json::Result<Value> {
     match bodies.iter().any(|body| body["dry_run"] == true) {
         true => fold::<api::DryRun>(bodies),
@@ -49,9 +49,9 @@ macro_rules! totals {
     )+};
 }
 
-// Each line is a response type, with each merge function followed by the members that it merges. The functions are
-// defined below; `first` keeps the value of the first node. The rows and cursor of a list, and the sinks and
-// problems of a status, are merged in `merge`.
+// Each entry is a response type. Within it, each merge function is followed by the members that it merges. The
+// functions are defined below; `first` keeps the value of the first node. The rows and the cursor of a list, and the
+// sinks and problems of a status, use `first` only as a placeholder, because `merge.rs` merges them.
 totals! {
     DeadLetters { first: items next, known_sum: total, everywhere: warning }
     DeadLetterCauses { first: items next, all: complete }

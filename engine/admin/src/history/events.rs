@@ -1,8 +1,9 @@
 //! `GET /v1/events`: lists and searches the history on disk.
 //!
 //! This file turns the query into a `Search`, which `ankusa_events::history` runs. A search's *reach* says whether it
-//! reads this node's history, the archive or both. A *writer* is a node that has stored objects in the archive. A page
-//! ends at a time limit, so a short page can still have a cursor. Runs on the admin core.
+//! reads this node's history, the archive or both. A *writer* is a node that has stored objects in the archive, and a
+//! search can be limited to the objects of some writers. A page ends at a time limit, so a short page can still have a
+//! cursor. Runs on the admin core.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -30,8 +31,8 @@ use crate::routes::EVENTS;
 
 /// After this time a request returns what it has found, with a cursor.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(2);
-/// The limit on `unindexed_sources`, the sources that a search by `field` leaves out because they do not index that
-/// field.
+/// The most sources that a response lists in `unindexed_sources`. A search by `field` leaves those sources out, because
+/// they do not index that field.
 const UNINDEXED_MAX: usize = 20;
 
 impl From<HistoryError> for Refused {
@@ -129,9 +130,9 @@ pub(crate) fn usual_reach(
     selection: &Selection,
     purpose: Purpose,
 ) -> Reach {
-    // A replay of the archive sends the hooks of all writers, so an erasure searches them all too. There are two
-    // exceptions: the archive cannot answer a filter on the current state, and the nodes of a fleet divide the
-    // writers among themselves.
+    // An erasure searches the objects of all writers, because a replay of the archive could send any of them. It does
+    // not in a fleet, whose nodes divide the writers among themselves, or with a filter on the current state of a hook,
+    // which the archive does not have.
     let is_alone = services.membership.shared().is_none();
     match purpose == Purpose::Erase && is_alone && selection.state.is_none() {
         true => Reach::WithArchive(Writers::ALL),

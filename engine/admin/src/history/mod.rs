@@ -1,7 +1,8 @@
 //! `GET /v1/hooks/{id}/history`, `/v1/search`, `/v1/events` and `/v1/history`: what happened to a hook.
 //!
-//! `ankusa_events::history` finds the hooks. These routes add the details that each place has of them.
-//! Runs on the admin core; each shard is read on its own core.
+//! `ankusa_events::history` finds the hooks. These routes add what the store, the quarantine, the history and the
+//! archive know about each. The *history* records the events of a hook, such as its delivery attempts. The newest
+//! events are in memory, and older ones on disk. Runs on the admin core; each shard is read on its own core.
 
 mod events;
 mod outcome;
@@ -72,7 +73,8 @@ pub(super) async fn show(
         }
     }
     if !who.sees_owner(view.tenant.as_deref()) {
-        // Another tenant's hook gets the same response as an unknown id. A client then tries the text as a dedupe key.
+        // Another tenant's hook gets the same response as an unknown id, so that its existence is not revealed. As for
+        // any unknown id, a client can go on to search for the text as a dedupe key.
         let unknown = HookHistory {
             id: view.id,
             state: "unknown".into(),
@@ -83,7 +85,7 @@ pub(super) async fn show(
         return Ok(reply::ok(&unknown));
     }
     let mut text = hooks::encode_with_body(core.host(), &view, body).await;
-    // A body can be large and needs no escapes, so it bypasses the encoder.
+    // The body is appended to the JSON directly, because it can be large and base64 needs no escaping.
     if let Some(body) = archived_body {
         text.pop();
         text.extend([r#","body_base64":""#, &body, r#""}"#]);
@@ -168,7 +170,7 @@ async fn lookup(
         .max_by_key(|(view, _)| is_unfinished(view))
         .unwrap_or_default();
     view.id = id.to_string();
-    // An error of the archive is left out here, because `show` reports it when it looks for the request.
+    // An error of the archive is ignored here, because `show` reports one when it reads the hook from the archive.
     view.history_error = found.history_error.map(|error| error.to_string());
     let trace = found.rows.pop().map(|row| row.trace);
     if let Some(trace) = trace.filter(|trace| trace.has_lines) {

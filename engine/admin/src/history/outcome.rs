@@ -81,7 +81,8 @@ fn resolve_delivery(delivery: &mut Delivery, events: &[&EventView]) {
         _ => "unknown",
     };
     delivery.outcome = Some(outcome.into());
-    // The history may have lost some requests, so the count is at least the number of attempts.
+    // The history may have dropped some of the HTTP requests to the sink, so their count is raised to the number of
+    // attempts.
     delivery.requests =
         (delivery.attempts).map(|used| (requests().count() as u32).max(used.into()));
     if delivery

@@ -38,7 +38,7 @@ fn document() -> Value {
     for route in ROUTES {
         paths[route.path][route.method.to_lowercase()] = describe(route, &mut schemas);
     }
-    // Sorted, so that the order in which types are first used does not matter.
+    // The schemas are sorted below, so that the order in which types are first used does not change the file.
     let members = fleet::members(&mut schemas);
     let mut schemas = schemas.take_definitions(true);
     fleet::add_members(&mut schemas, members);
@@ -130,7 +130,8 @@ fn describe(route: &Route, schemas: &mut SchemaGenerator) -> Value {
     json
 }
 
-/// Removes what the derive adds for reading or for Rust's integer types, and joins wrapped lines.
+/// Removes the keywords that the derive adds for deserialization and for Rust's integer types, and joins the wrapped
+/// lines of descriptions.
 fn simplify(schema: &mut Schema) {
     let required = schema
         .get("required")
@@ -139,8 +140,8 @@ fn simplify(schema: &mut Schema) {
         .unwrap_or_default();
     let members = schema.get_mut("properties").and_then(Value::as_object_mut);
     for (name, member) in members.into_iter().flatten() {
-        // `serde(default)` gives a default to every member except those that are skipped if `None`,
-        // and these are never null.
+        // With `serde(default)`, every member has a `default` in its schema, except those that are omitted when they
+        // are `None`. Such a member is never null in a response, so null is removed from its type.
         let Some(member) = member.as_object_mut() else {
             continue;
         };

@@ -52,8 +52,9 @@ fn incompatibilities(document: &Value) -> Vec<String> {
     found
 }
 
-/// `recorded` is an object, an array with one item, or types such as `integer|null`. The member `?`
-/// marks an object that can be null, and `*` stands for all members of a map.
+/// Adds to `found` each way in which `schema` does not allow the `recorded` form. That form is an object, an array with
+/// one item, or a list of types such as `integer|null`. The member `?` marks an object that can be null, and `*` stands
+/// for all members of a map.
 fn check(document: &Value, schema: &Value, recorded: &Value, at: &str, found: &mut Vec<String>) {
     if schema.is_null() {
         return found.push(format!("{at} is missing"));

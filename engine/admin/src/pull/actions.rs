@@ -40,8 +40,8 @@ struct Call<'a> {
     input: Input,
     queue: Arc<Queue>,
     sink: Pull,
-    /// The index of the sink's secret that has signed the request. It also signs the receipts, so that they stay
-    /// valid when another secret is removed.
+    /// The index of the sink's secret with which the consumer has signed the request. The receipts are signed with the
+    /// same one, so that they stay valid when another secret is removed.
     secret: usize,
     is_forwarded: bool,
     peers: Vec<Peer>,
@@ -241,7 +241,8 @@ impl<'a> Call<'a> {
             length_ms: length.map(|length| length.as_millis() as u64),
             response: entry.response(),
         };
-        // If the other node is stopped or gone, a delete has no effect, and the message is offered again.
+        // The receipt is from another node. `settle` replaces this result with that node's answer, unless the node is
+        // stopped or gone. In that case a delete succeeds without effect, and the message is offered again.
         if handle::node(&entry.receipt_handle) != Some(self.port.peers.own_id()) {
             return Ok(request.without_message()?);
         }

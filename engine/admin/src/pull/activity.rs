@@ -1,7 +1,8 @@
 //! Asks the other nodes whether a queue that is idle here has consumers there. Runs on the thread of the pull port.
 //!
-//! A receive stops at the first node that has a message, so the other nodes do not see that poll. Without this check,
-//! they would take the queue for abandoned, warn about it, and discard its hooks after `discard_after_ms`.
+//! A consumer's `ReceiveMessage` request is passed on only until a node has a message, so the remaining nodes do not
+//! see that poll. Without this check, they would take the queue for abandoned, warn about it, and discard its hooks
+//! after `discard_after_ms`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,8 +30,8 @@ pub(super) async fn watch(port: &Port) {
     loop {
         clock.sleep(INTERVAL).await;
         let (peers, queues) = (port.peers.all(), port.queues.all());
-        // Restart the idle time of every queue if a poll may have gone unnoticed. For example, a node that has left
-        // may have served the last one.
+        // Restart the idle time of every queue if this node may have missed a poll: another node cannot reach it, a
+        // node that may have served a poll has left, or the port is not serving.
         let has_left = |old: &Peer| peers.iter().all(|peer| peer.id != old.id);
         if port.peers.exchange_failures()
             || known.iter().any(has_left)

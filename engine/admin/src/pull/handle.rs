@@ -1,8 +1,8 @@
 //! Receipt handles and message IDs. Pure.
 //!
-//! A consumer gets a *receipt handle* with each message, and uses it to delete the message. A handle is 32
-//! hexadecimal digits and the ID of its node, so that any node of a fleet can pass it on. The digits are a *tag*,
-//! which is a shortened HMAC, and a [`Receipt`]. The tag distinguishes an expired handle from an invalid one. It
+//! A consumer gets a *receipt handle* with each message, and uses it to delete the message. A handle is 32 hexadecimal
+//! digits and the ID of its node, so that any node of a fleet can forward a delete to that node. The digits are a
+//! *tag*, which is a shortened HMAC, and a [`Receipt`]. The tag distinguishes an expired handle from an invalid one. It
 //! can be short, because the signature of the request authorizes a delete, and only within its own queue.
 
 use ankusa_config::Secret;

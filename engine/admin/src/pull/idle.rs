@@ -30,8 +30,8 @@ const SCAN_ROWS_MAX: usize = 4096;
 /// Counts the backlog of each queue in this core's shards, and discards from the idle ones, until the core stops.
 pub(super) async fn watch(core: Rc<Core>, services: Services, port: Arc<Port>) {
     let (host, mut logged) = (core.host(), BTreeSet::new());
-    // The last check that each shard and sink has used. A check allows only one scan, because a consumer may have
-    // polled another node since.
+    // For each shard and sink, the time of the check that allowed its last scan. A check allows only one scan, because
+    // a consumer may have polled another node since.
     let mut used_checks = BTreeMap::new();
     while !core.is_stopping() {
         let (config, shards) = (port.config(), core.shards());
@@ -103,12 +103,15 @@ struct Pass<'a, D: Disk> {
 }
 
 impl<D: Disk> Pass<'_, D> {
-    /// The time at which the queue was found idle on all nodes, if it still is on this one.
+    /// Returns the time of the check that found the queue idle on all nodes, or `None` if hooks may not be discarded
+    /// now. The idle time starts again if the sink is paused or otherwise not running.
     fn allowing_check(&self) -> Option<Instant> {
         let state = self.shard.dispatch.sink_state(self.sink);
         let is_running = matches!(state, LaneState::Live(lane) if !lane.paused);
         let (idle_time, mut usage) = (idle_time(Some(self.age)), lock(&self.queue.usage));
         let arrival_age = Duration::from_millis(self.queue.demand.take_arrival_age_ms());
+        // A hook that was already old when it entered the queue has had little chance to be pulled, so it also restarts
+        // the idle time.
         if !is_running || arrival_age >= idle_time / 4 {
             usage.restart(self.port.queues.clock.now());
         }

@@ -104,7 +104,7 @@ impl Port {
         })
     }
 
-    /// Expires offers and finds idle queues, until the process ends.
+    /// Ends the offers and leases whose time has run out, and checks which queues are idle, until the process ends.
     async fn maintain(&self) {
         let sweep = async {
             loop {

@@ -1,7 +1,7 @@
 //! Passes a consumer's request to the other nodes of the fleet.
 //!
-//! The request keeps the consumer's signature, which each node verifies itself. It goes only to the URL
-//! in a signed heartbeat.
+//! The request keeps the consumer's signature, which each node verifies itself. It is sent only to a URL that a node
+//! has published in its signed heartbeat, so the signature cannot reach another host.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -19,7 +19,8 @@ use serde_json::Value;
 
 use super::transport::Transport;
 
-/// Marks a request that must neither wait nor be passed on. Its value is the ID of the node that it is for.
+/// The header of a forwarded request. The receiving node answers at once, without a long poll, and does not forward it
+/// again. The value is that node's ID.
 pub(super) const FORWARDED: &str = "x-ankusa-forwarded";
 /// How long a live node that did not answer is left out when a consumer asks for messages.
 const SKIP_TIME: Duration = Duration::from_secs(5);

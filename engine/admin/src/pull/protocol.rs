@@ -19,7 +19,7 @@ use super::handle;
 pub(super) const BATCH_MAX: u64 = 10;
 /// The account in the ARN of a queue.
 pub(super) const ACCOUNT: &str = "000000000000";
-/// Limit on the characters of a handler's response that are recorded.
+/// The most characters that are recorded from the text of a `HandlerResponse`.
 const RESPONSE_CHARS_MAX: usize = 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +96,7 @@ impl PullError {
     }
 }
 
-/// The members of all actions. Others are ignored.
+/// The body of a request. One type has the members of all supported actions, and any other member is ignored.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Input {
@@ -118,7 +118,8 @@ pub(super) struct Entry {
     handler_response: Option<HandlerResponse>,
 }
 
-/// An addition to the protocol, with which `ankusa listen` reports an attempt.
+/// An extension of the protocol. `ankusa listen` passes each message to a local HTTP handler, and reports that
+/// handler's response in this member.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct HandlerResponse {
@@ -134,8 +135,8 @@ impl Input {
             Some(url) => url.splitn(4, '/').nth(3).unwrap_or_default(),
             None => &self.queue_name,
         };
-        // Remove a leading account number only if a whole queue name follows, because a tenant can have that number
-        // as its name.
+        // An SQS queue URL has an account number before the queue name. It is removed only if a complete
+        // `TENANT.SOURCE.SINK` follows, because it could otherwise be the name of a tenant.
         let name = match name.split_once('/') {
             Some((ACCOUNT, rest)) if rest.split('.').count() == 3 => rest,
             _ => name,
@@ -163,7 +164,8 @@ impl Entry {
         Some(lease::HandlerResponse { cause, text })
     }
 
-    /// The length of the lease.
+    /// The requested length of the *lease*, the time for which the message is hidden from other consumers. It is an
+    /// error if `VisibilityTimeout` is missing or too large.
     pub(super) fn lease(&self) -> Result<Duration, PullError> {
         let seconds = self.visibility_timeout.unwrap_or(u64::MAX);
         within("VisibilityTimeout", seconds, 0..=LEASE_MAX.as_secs()).map(Duration::from_secs)
@@ -182,7 +184,8 @@ pub(super) fn within(
         .ok_or(PullError::Range { name, min, max })
 }
 
-/// The messages of one response. Their IDs differ, because clients use them as the entry IDs of a batch.
+/// Builds the messages of one response. Each needs a distinct ID, because clients reuse the IDs for the entries of a
+/// batch request. A message normally has its hook's ID, and a further copy of that hook gets a derived one.
 pub(super) fn messages(node: &str, queue: &SinkId, secret: &Secret, offers: &[Offer]) -> Value {
     let each = |(index, offer): (usize, &Offer)| {
         // Two messages can have the same hook id even without `is_replayed`, because a rescue, a recovery or a

@@ -1,7 +1,7 @@
 //! The connections of the pull port, with their limits.
 //!
-//! Unlike the admin port's server, this one cancels a request whose client has left. Otherwise an
-//! abandoned long poll would lease the next hook.
+//! Unlike the admin port's server, this one cancels a request whose client has left. Otherwise an abandoned long poll
+//! would take the next hook, which no other consumer could receive until its visibility timeout ends.
 
 use std::convert::Infallible;
 use std::io;
@@ -143,7 +143,8 @@ pub async fn respond(port: &Port, request: Option<Request<Bytes>>) -> Response<B
     let headers = response.headers_mut();
     headers.insert("content-type", HeaderValue::from_static(CONTENT_TYPE));
     if !status.is_success() {
-        // A client without the secret must not keep its connection.
+        // Close the connection after any error, so that a client without the secret cannot occupy one of the limited
+        // connections.
         headers.insert("connection", HeaderValue::from_static("close"));
     }
     response

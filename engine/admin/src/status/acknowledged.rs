@@ -62,7 +62,9 @@ pub(crate) async fn acknowledge(
     let now_ms = core.host().wall_ms();
     let until = (for_ms > 0).then_some(now_ms + for_ms);
     let others = stored(core).into_iter().filter(|(other, _)| other != id);
-    // To end an acknowledgement, also remove any for the problem's code alone, which would still cover the problem.
+    // An id is either a problem's code alone, which covers all problems with that code, or `code:subject`. When the
+    // acknowledgement of one problem is ended, that of its code is removed too, because it would still cover the
+    // problem.
     let ended_code = id.split(':').next().filter(|_| until.is_none());
     let (ended, current): (Vec<_>, Vec<_>) = others
         .partition(|(other, until_ms)| *until_ms <= now_ms || Some(other.as_str()) == ended_code);

@@ -25,7 +25,7 @@ pub(super) fn problems(services: &Services, config: &Config, now_ms: u64) -> Vec
     both.into_iter().flatten().flatten().collect()
 }
 
-/// Warns once the archive has taken half of the space that it can have.
+/// Warns once the archive is at least as large as the room that remains for it on the volume.
 fn filling(usage: VolumeUsage, config: &Config) -> Option<Problem> {
     if usage.archive_bytes < usage.room_bytes.max(REPORTED_BYTES_MIN) {
         return None;

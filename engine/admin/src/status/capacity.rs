@@ -70,8 +70,8 @@ pub(super) fn backlog(status: &Status, config: &Config) -> Option<Problem> {
     ))
 }
 
-/// Warns if dedupe keys are evicted before their TTL. `evicted` is the newest hook whose key was evicted. With fleet
-/// scope there is no warning, because Redis still has such keys.
+/// Warns if dedupe keys are evicted before their TTL. `evicted` is the newest hook whose key was evicted. There is no
+/// warning if the nodes share their keys in Redis, because Redis still has the evicted ones.
 pub(super) fn dedupe(evicted: Option<HookId>, config: &Config, now_ms: u64) -> Option<Problem> {
     let (ttl_s, limit) = (config.longest_ttl_seconds().into(), config.dedupe.max_keys);
     let kept_s = window_s(evicted, ttl_s, now_ms);
@@ -114,7 +114,7 @@ pub(super) fn history(status: &Status, peak_bytes: u64, config: &Config) -> Opti
         config.history.retention_days,
     );
     let kept_ms = status.now.saturating_sub(history.kept_since);
-    // An eighth of the limit can be reserved for the open file.
+    // An eighth of the limit can be reserved for the file that is being written, so the limit must be 8/7 of the data.
     let needed = scale(used + used / 7, days * DAY_MS, kept_ms);
     (peak_bytes >= limit / 2 && needed > limit && kept_ms < days * DAY_MS).then(|| {
         Problem::warning(

@@ -35,7 +35,7 @@ pub(super) struct Inputs {
     pub(super) traffic: Report,
     pub(super) drops: Vec<(Cause, Dropped)>,
     pub(super) quarantined: Vec<Quarantined>,
-    /// The problems that each core finds in its own shards.
+    /// The problems that the cores have found in their own shards.
     pub(super) of_cores: Vec<Problem>,
 }
 
@@ -61,8 +61,8 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
             |metric| registry.total(metric, 0),
         ),
         |metric| match metric {
-            // Skip the expiry check with ACME, because such a certificate can be short-lived, and has no files for
-            // the operator to replace.
+            // With ACME, the certificate's end is given as 0, which skips the check for its expiry. Such a certificate
+            // can be short-lived, and the operator has no files to replace.
             Metric::IngestCertificateEnd if acme.is_some() => 0,
             _ => registry.total(metric, 0),
         },
@@ -83,7 +83,8 @@ pub(super) async fn run(admin: &Admin, view: &Status, inputs: Inputs) -> Vec<Lis
     set.extend(loss::problems(core, &admin.services, &nodes));
     set.extend(fleet::problem(registry, now_ms));
     set.extend(fleet::lapsed_leases(registry, &config));
-    // If memory limits the backlog, raising `wal.max_live_hooks` is no remedy.
+    // A memory problem replaces the warning about the backlog, whose advice to raise `wal.max_live_hooks` would not
+    // help.
     set.extend(
         admin
             .services
@@ -206,7 +207,8 @@ async fn report_many(host: &dyn Host, set: &mut Set, problems: impl IntoIterator
     }
 }
 
-/// For an ordered sink, adds what a replay does to the order, and that a retried hook holds back others.
+/// Extends the problems of a sink that delivers in order. The advice on its dead letters warns that a replay can break
+/// the order, and a message about failing deliveries says that they hold back later hooks.
 fn with_order_warning(
     config: &ankusa_config::Config,
     sink: &ankusa_api::SinkStatus,

@@ -40,8 +40,8 @@ pub(super) async fn of(
     }
 }
 
-/// A key for the server of an HTTP sink whose last failure concerns the whole server. Sinks with the same key fail for
-/// the same reason.
+/// If the last failure of an HTTP sink concerns its whole server, such as a refused connection, returns a key for that
+/// server. Sinks with the same key are taken to fail for the same reason.
 fn server_down(config: &Config, sink: &SinkStatus) -> Option<String> {
     sink.failure
         .cause

@@ -25,8 +25,9 @@ pub(super) fn problems(config: &Config, now_ms: u64) -> impl Iterator<Item = Pro
     expiring.into_iter().chain(pending)
 }
 
-/// Adds a step to each problem that a refused bucket key may cause: correct the key and reload. The node keeps the
-/// old key until then, even if `ankusa doctor` passes with the new one.
+/// Adds a step to each problem that can be caused by a bucket refusing the node's credentials: correct them and reload.
+/// The step is needed because `ankusa doctor` can pass with corrected credentials while the node still uses the old
+/// ones.
 pub(super) fn advise(config: &Config, all: &mut [Listed]) {
     for Listed { problem, .. } in all {
         let key = match problem.code {

@@ -1,4 +1,6 @@
-//! Reports the hooks that the node has dropped by itself in the last day. Pure.
+//! Reports the hooks that the node has deleted in the last day without an operator's request: those that no consumer
+//! pulled, those that expired in quarantine, and those that an earlier release discarded as duplicates. This file does
+//! no I/O.
 
 use ankusa_config::Config;
 use ankusa_jobs::drops::{Cause, Dropped};

@@ -15,8 +15,8 @@ use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::{SinkId, SourceId};
 use ankusa_wal::Host;
 
-/// A filter that matches nothing is reported after it has skipped this many hooks. A filter that selects a tenth of
-/// the hooks skips this many in a row with a probability of 0.5 %.
+/// A filter that has matched nothing is reported once it has skipped this many hooks. Chance is then unlikely: a filter
+/// that selects a tenth of all hooks skips this many in a row with a probability of 0.5 %.
 const SKIPPED_MIN: u64 = 50;
 /// How long an evaluation error is reported.
 const ERROR_SHOWN_MS: u64 = 24 * 3_600_000;
@@ -75,7 +75,8 @@ pub(super) async fn check(host: &dyn Host, config: &Config, now_ms: u64, found: 
     }
 }
 
-/// Reports a query that an existing handler would have received from the provider, and that no sink receives.
+/// Reports that the provider's requests have query parameters which no sink of the source forwards. A handler that the
+/// provider used to call directly may depend on them.
 fn dropped_query(source: &Source, since_ms: u64) -> Option<Problem> {
     let (names, options) = (source.id(), source.as_written());
     if options

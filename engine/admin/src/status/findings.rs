@@ -1,7 +1,9 @@
 //! Lists possible losses that the counts of a report cannot show, such as an incomplete rescue. Runs on the admin core.
 //!
-//! A *finding* is a problem of the status together with the best verdict that it allows the report. One that allows
-//! `Delivered` is only a note. An operator's acknowledgement of a problem does not change its finding.
+//! A *finding* is a problem together with the best verdict that the report can still have: `Delivered`, `Pending` or
+//! `Failed`. A finding with `Delivered` is only a note, unless it limits the stricter verdict of `report --strict`:
+//! `holds_strict` keeps that pending, and `fails_strict` fails it. An operator's acknowledgement of a problem does not
+//! change its finding.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -74,8 +76,8 @@ pub(crate) async fn of_nodes(
         .collect()
 }
 
-/// Keeps the strict verdict pending while the configuration file lacks a source or sink that the node expects. The node
-/// cannot tell whether that is intended.
+/// Returns a finding that keeps the strict verdict pending while the configuration file lacks a source or sink that the
+/// node expects. It does not fail the verdict, because the removal may be intended.
 fn of_configuration(
     core: &Core,
     services: &Services,
@@ -188,7 +190,8 @@ fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
         (Verdict::Failed, Code::PeerRescueWarning, cause.into())
     } else if !rescue.warnings.is_empty() {
         if !loss.only_quarantined {
-            // A node in `disk` mode can start again at any time, and be lost before it reaches the store.
+            // The possible loss has no end. A node in `disk` mode can start again at any time, accept hooks, and be
+            // lost before it has written anything to the backup store.
             loss.until = None;
         }
         (
@@ -212,7 +215,8 @@ fn of_rescue(node: &FleetNode) -> Option<(Verdict, Problem)> {
     Some((verdict, problem.with_loss(loss)))
 }
 
-/// Returns a finding for each other node whose hooks no report counts at present.
+/// Returns a finding for each other node whose hooks are in no report at present, such as a node that is down and has
+/// not been rescued.
 fn of_peers(nodes: &Nodes) -> impl Iterator<Item = (Verdict, Problem)> {
     let runs = |subject: &Subject| {
         let mut running = nodes
@@ -246,7 +250,8 @@ fn of_takeover(core: &Core) -> Option<(Verdict, Problem)> {
     })
 }
 
-/// The present problems with unverified requests, for the sources that had such requests in the period.
+/// Returns the current problems of refused or quarantined requests as findings, for the sources that had such requests
+/// in the report's period.
 pub(crate) fn of_traffic(
     report: &ankusa_health::traffic::Report,
     who: &Principal,
@@ -265,8 +270,8 @@ pub(crate) fn of_traffic(
             .get(&(format!("{tenant}/{source}"), String::new()))?;
         let requests = match problem.code.effect() {
             Effect::Counted => counts.get(WAITING),
-            // These problems add no finding. The report lists their gap, which also knows whether the hook was kept or
-            // has reached another node.
+            // A count of 0 drops the finding. The report already lists the gap of a silence or of occasional 503
+            // responses, and that gap also accounts for hooks that were stored after all or reached another node.
             Effect::Gap(gaps::Cause::Silence) => 0,
             Effect::Gap(gaps::Cause::Refused) if problem.severity != Severity::Error => 0,
             _ => counts.get(REFUSED),

@@ -1,7 +1,8 @@
 //! Reports the faults of the dedupe keys that several nodes share in Redis. Pure.
 //!
-//! Redis may have lost keys, or the nodes may ignore those of a node that has stopped renewing its *lease*, the entry
-//! which shows that it runs. In both cases no hook is lost by that, but a provider's retry may be delivered again.
+//! There are two faults. Redis may have lost keys. Or a node has stopped renewing its *lease*, the entry in Redis which
+//! shows that it runs, so the other nodes ignore its keys. Neither fault loses a hook, but a provider's retry may be
+//! delivered again.
 
 use ankusa_config::Config;
 use ankusa_problems::{Code, Problem, Subject};

@@ -42,7 +42,8 @@ pub(super) fn of_source(
             try_it(),
         ));
     }
-    // A managed source may have been created under other settings, or on another node.
+    // Ordering can conflict with this node's settings. That is checked when a source is created, but a managed source
+    // may have been created under earlier settings or on another node.
     if let Some((key, why)) = routing.conflict_with(config) {
         let text = format!(
             "The hooks of source {} are not delivered in order.",

@@ -1,4 +1,5 @@
-//! Reports that the node signs or encrypts with a placeholder, and names the secrets that this exposes.
+//! Reports that `backup.signing_key` or `secrets.kek` is a *placeholder*, an example value that anyone can guess, and
+//! names the secrets that this exposes.
 
 use ankusa_config::Config;
 use ankusa_fleet::Fleet;
@@ -57,7 +58,8 @@ fn exposed(config: &Config, fleet: Option<&Fleet>) -> Vec<String> {
             ),
         });
     }
-    // The settings log is always encrypted with the signing key.
+    // The signing key encrypts the secrets of managed sources in two cases: in the settings log that a fleet shares,
+    // and in the store if `secrets.kek` is not set.
     let has_settings_log = fleet.is_some_and(|fleet| fleet.settings.is_some());
     let has_sources = signs && (has_settings_log || config.secrets.keys.is_empty());
     if (has_sources || config.has_guessable_kek()) && config.managed.count() > 0 {

@@ -45,7 +45,7 @@ impl Report {
     }
 
     pub(super) fn add_to(self, view: &mut Status) {
-        // The gauge of all quarantined hooks can be a moment behind.
+        // The total comes from a gauge that can lag, so it is raised to at least the number that has no backup.
         view.queue.quarantined = view.queue.quarantined.max(self.not_backed_up);
         view.queue.quarantined_not_backed_up = self.not_backed_up;
         view.restored_replays = self.restored_replays;

@@ -27,8 +27,8 @@ pub(super) fn explain(intake: &Intake, all: &mut [Listed]) {
     let upload_rate = intake.adapter.bucket().and_then(|log| log.saturated_rate());
     for Listed { problem, .. } in all {
         match (problem.code, upload_rate) {
-            // The host that replaced this one reports under the same node name, so the message must say which host is
-            // affected.
+            // Another host has taken over this node's ID. Both report under the same node name, so the message must say
+            // which host is affected.
             (Code::IntakeUnavailable, _) if intake.log.overlap.is_superseded() => {
                 let host = ankusa_config::node::host_name();
                 problem.message = format!(

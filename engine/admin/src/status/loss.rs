@@ -12,8 +12,8 @@ use ankusa_runtime::text::time;
 use crate::Services;
 use crate::fleet::problems::{LIKELY_LOSS, others};
 
-/// The losses that the status shows. A restore after a clean stop is a planned replacement and is left out; only the
-/// report mentions it.
+/// The losses that the status shows. A restore from a backup that was taken at a clean stop is a planned replacement,
+/// so it is left out here. Only `ankusa report` mentions it.
 pub(super) fn problems(
     core: &Core,
     services: &Services,

@@ -11,8 +11,8 @@ use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;
 use ankusa_runtime::text::time;
 
-/// In a stored row of discarded mismatches, this digest marks requests whose URL differed. Any other digest means
-/// that their body differed.
+/// Earlier releases discarded mismatches, and stored their number under a digest. This digest means that the URL of the
+/// requests differed. Any other means that their body differed.
 const OF_URLS: &str = "ac9178d50e767d53";
 const CORRECTION: &str = "If they are different events, choose a dedupe key that is unique. If they are retries, set dedupe.on_mismatch to ignore.";
 
@@ -40,7 +40,8 @@ pub(super) fn kept(config: &Config, sinks: &[SinkStatus]) -> Vec<Problem> {
     counts.into_iter().map(problem).collect()
 }
 
-/// The problem for recent mismatches that no sink wanted. Only the archive can have those.
+/// The problem for recent mismatches that the filters of all sinks have skipped. They are not dead letters, so only the
+/// archive can have them.
 pub(super) fn unwanted(source: &ankusa_config::resolved::Source, since_ms: u64) -> Option<Problem> {
     let names = source.id();
     let (count, hook) = source.counts.keys.unwanted_mismatches.since(since_ms)?;

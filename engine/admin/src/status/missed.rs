@@ -1,8 +1,9 @@
 //! Reports the gaps of the last day that no operator has settled. Runs on the admin core.
 //!
 //! A *gap* is a period in which an event may not have been stored, and gaps that are close together form an *outage*.
-//! An outage that has ended, and whose events the provider will not resend, is a problem that sends a notification. Any
-//! other gap gets a warning from [`warnings`] that sends none, unless another problem already shows its cause.
+//! If an outage has ended and the provider will not resend its events, it is reported as a problem that sends a
+//! notification. Any other gap gets only a warning without a notification. That warning is left out if another problem
+//! already shows the gap's cause.
 
 use std::ops::Range;
 
@@ -24,7 +25,7 @@ use crate::{Admin, gaps, report};
 const RESTART_MS: u64 = 10_000;
 /// A provider with unknown retries is assumed to retry for this long.
 const ASSUMED_RETRIES_MS: u64 = 5 * MINUTE_MS;
-/// Refusals, or the lack of a certificate, have ended if they have not continued for this long.
+/// A gap of refusals or of a missing certificate counts as ended once it has not grown for this long.
 const QUIET_MS: u64 = 90_000;
 /// Outages that are closer than this are one problem.
 const DISTANCE_MS: u64 = 60 * MINUTE_MS;
@@ -48,7 +49,8 @@ pub(super) async fn problems(
     };
     let intended = |path: &str| Some(core.ingest()?.sources().intended(path.as_bytes()));
     let shown = Shown::by(others.iter(), intended);
-    // A tenant sees no problem of the node, so it gets all gaps by source.
+    // The gaps of the whole node are normally combined into one problem. A caller that is limited to tenants cannot see
+    // that problem, so it gets those gaps under each of its sources.
     let sees_node = view.tenants.is_none();
     let mut affected = Vec::new();
     let mut of_node = Vec::new();
@@ -78,7 +80,8 @@ pub(super) async fn problems(
         });
         merge(&mut of_node, Vec::from_iter(common));
         let mut own = Vec::from_iter(rule.missed(&open));
-        // In a fleet, only all nodes together can judge a silence.
+        // A *silence* is a period without any hook. In a fleet, another node may have received the hooks, so this node
+        // does not judge it alone.
         if !config.sharing.is_shared && !shown.has(&rule.names, Cause::Silence) {
             let watched = gaps::watched(&rule, expect_every_ms, node, &record, &last_day);
             merge(
@@ -94,7 +97,7 @@ pub(super) async fn problems(
         yield_if_due(core.host()).await;
     }
     let mut found = outages(admin, view, &affected).await;
-    // Without a WAL, there is no daily check.
+    // These warnings say that `ankusa report` on the last day will fail. A node without a WAL has no such report.
     if config.has_wal() {
         found.extend(of_node.first().map(warnings::of_node));
         found.extend(
@@ -150,7 +153,7 @@ impl Times {
         Times {
             started_ms: view.started_at,
             ready_ms: admin.watch.ready_ms.get().max(view.started_at),
-            // The next heartbeats show whether another node was running.
+            // Allow three heartbeat intervals for the news from the other nodes.
             peers_ms: match config.sharing.is_shared {
                 true => 3 * config.sharing.heartbeat.as_millis() as u64,
                 false => 0,
@@ -174,11 +177,12 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
                 }
             };
             let is_notable = match gap.cause {
-                // Requests wait during a restart. An expired quarantine and a missing sink have problems of their own.
+                // These causes send no notification here. Requests wait on the socket during a restart, and an expired
+                // quarantine and a missing sink have problems of their own.
                 Cause::Restart | Cause::QuarantineExpired | Cause::MissingSink => false,
                 cause if cause.is_absence() => gap.longest_ms(0) >= RESTART_MS,
-                // Unverified requests have their own problems too. Any client can send them, so they must not cause a
-                // second alert.
+                // Gaps of unverified requests send no notification either. They have their own problems, and any client
+                // can cause them.
                 cause => !cause.is_unverified(),
             };
             let needs_operator = match resend {
@@ -189,7 +193,8 @@ fn unrecovered(mut judged: Vec<Judged>, times: &Times) -> Vec<Range<u64>> {
             has_ended && is_notable && needs_operator
         },
     );
-    // The start is the problem's ID, so it must not move when another gap of the outage ends.
+    // Each period begins with its whole outage instead of its own gap. That start becomes the problem's ID, which must
+    // not change when another gap of the same outage ends.
     judged
         .into_iter()
         .map(|own| own.outage.start..own.gap.until_ms)

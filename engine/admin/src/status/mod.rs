@@ -108,7 +108,8 @@ pub(super) async fn show(admin: &Admin, who: &Principal) -> Reply {
     reply::ok(&view)
 }
 
-/// What `who` may see: the status without its health, all problems, and the backlog of each tenant.
+/// Collects what `who` may see. Returns the status view, in which the problems and the `healthy` flags are not filled
+/// in yet, the full list of problems, and the backlog of each tenant.
 async fn gather(admin: &Admin, who: &Principal) -> (Status, Vec<Listed>, TenantCounts) {
     let core = &admin.core;
     let services = admin.services.clone();

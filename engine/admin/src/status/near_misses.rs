@@ -1,7 +1,8 @@
-//! Reports an unverified source that has accepted no hook, and refuses requests for their method or sub-path.
+//! Reports a source without signature verification that has accepted no hook, and refuses many requests because of
+//! their method or sub-path. Its sender is then probably being turned away.
 //!
-//! The stored counts of the report show whether a source has accepted a hook, so a quiet source that works raises
-//! nothing after a restart either. A node without a WAL has no such counts, and reports nothing.
+//! Whether a source has accepted a hook is read from the stored hourly counts. A working source that is merely quiet is
+//! therefore not reported, even after a restart. A node without a WAL has no such counts, and reports nothing.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ pub(super) async fn problems(core: &Rc<Core>, config: &Config, now_ms: u64) -> V
     let answers = ask::every_core(core, CORE_TIMEOUT, move |core| {
         Box::pin(accepted_hooks(core, Arc::clone(&asked)))
     });
-    // A core that does not answer may have the source's hooks.
+    // Report nothing if a core does not answer, because its shards may have counted hooks of the source.
     let Ok(of_cores) = Result::<Vec<_>, _>::from_iter(answers.await) else {
         return Vec::new();
     };

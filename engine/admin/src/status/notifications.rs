@@ -2,7 +2,7 @@
 //!
 //! A *lifecycle sink* receives events about the node itself, including a notification for each problem. The nodes of a
 //! fleet read this list from each other, so that they do not all send the same notification. A sink's *signature* is
-//! equal on the nodes that configure it alike. Runs on the admin core.
+//! computed from its settings, so the nodes can tell whether they notify the same destination. Runs on the admin core.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -32,8 +32,8 @@ const SLOW_CORE_STEP: &str = "Check the node's log and the CPU load of the host.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Unanswered {
     pub(super) status: usize,
-    /// The cores that have missed the readiness check. It is 0 if a core that did answer has reported a fault of
-    /// its store.
+    /// The number of cores that have not answered the readiness check. It is set to 0 if another core has reported a
+    /// fault of its store, because that fault is then the problem to report.
     pub(super) readiness: usize,
 }
 
@@ -153,8 +153,9 @@ impl Problems {
         };
         let (free, min_free) = (store.free_bytes, store.min_free_bytes);
         let usable = free.saturating_sub(min_free);
-        // After a backlog has drained, a small store consists mostly of empty WAL files that are kept for reuse.
-        // Its size then says nothing about the remaining space.
+        // The warning at 80 % applies only if live hooks take a good part of the store. After a backlog has drained,
+        // the store consists mostly of empty WAL files that will be reused, so its size does not show that space is
+        // running out.
         let is_filled = live_bytes >= store.disk_bytes / 4;
         match store.state.known() {
             Some(StoreState::Full) => {
@@ -206,8 +207,8 @@ impl Problems {
                 .as_ref()
                 .map(|reason| format!(" ({reason})"))
                 .unwrap_or_default();
-            // An `obstacle` means that recovery has refused the log, which is not a fault of the brokers. The
-            // reason then begins with an error code.
+            // An `obstacle` means that the log does not match this store, for example because it has deleted records
+            // that the store has not read. The brokers are then not at fault, and the reason begins with an error code.
             let advice = if intake.obstacle.is_some() {
                 "Follow the message. docs/operate/host-loss.md explains its error code.".into()
             } else {
@@ -393,7 +394,8 @@ impl Problems {
             let cause = last_cause(view).unwrap_or("cause unknown");
             let response = remedy::last_response(view);
             self.0.push(Problem::new(
-                // Only a delivery closes the breaker, so without hooks the consumer may have recovered.
+                // This is only a warning if the sink has no waiting hooks or failed deliveries. Only a successful
+                // delivery closes the circuit breaker, so the consumer may have recovered unnoticed.
                 Severity::error_if(view.waiting + view.dead > view.mismatches),
                 Code::SinkFailing,
                 Subject::sink(view.names()),

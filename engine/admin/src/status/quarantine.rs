@@ -40,7 +40,8 @@ pub(super) fn failing_source(names: SourceId<&str>, traffic: &Report) -> Option<
             "Source {} accepts no hooks: its last {requests} failed verification and were quarantined. The provider got 202 and does not retry.",
             names.full_name()
         ),
-        // The reason can also be an old timestamp or a missing signature.
+        // The first step is to see the reason, because it can be an old timestamp or a missing signature instead of a
+        // wrong secret.
         Advice::new()
             .run(
                 "See the reason",

@@ -26,7 +26,8 @@ pub(super) fn problem(status: &Status, config: &Config) -> Option<Problem> {
             " A replacement host would miss hooks, because it would use the new {unsafe_keys}."
         );
     }
-    // A restart would leave the stored hooks behind.
+    // If `node.data_dir` has changed, a plain restart would leave the stored hooks in the old directory, so the advice
+    // is replaced.
     if let Some(dir) = data_dir::left_behind(config) {
         let queue = &status.queue;
         let counts = [queue.waiting, queue.dead, queue.quarantined];

@@ -6,14 +6,15 @@
 use ankusa_problems::{Code, Listed, Problem, Scope, Subject};
 use ankusa_runtime::advice::Advice;
 
+/// The problems that appear in the status, but never in a notification.
 const NOT_NOTIFIED: [Code; 3] = [
     Code::HooksGap,
     Code::DedupeKeyStopped,
     Code::DedupeUrlChanges,
 ];
 
-/// The problems as notifications report them. Anyone can choose a path, so one problem that quotes none stands
-/// for all unknown paths. `problems` has the most urgent first.
+/// Filters and rewrites the problems for notifications. `problems` must have the most urgent first. Anyone can choose
+/// the path of a request, so all problems about unknown paths are replaced by a single one that quotes no path.
 pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Listed> {
     let mut has_unknown_path = false;
     problems.into_iter().filter_map(move |mut listed| {
@@ -37,7 +38,8 @@ pub(super) fn for_notification(problems: Vec<Listed>) -> impl Iterator<Item = Li
             );
             problem.cause = cause;
         } else if matches!(problem.code.scope(), Scope::Source | Scope::Sink) {
-            // Such a message can quote a hook's event type or key, which a chat must not make a mention or a link.
+            // The message can quote a hook's event type or key. These replacements keep a chat from turning that text
+            // into a mention or a link.
             problem.message = problem.message.replace('@', "(at)").replace("://", "[:]//");
         }
         Some(listed)

@@ -94,8 +94,9 @@ fn active_row<D: Disk>(shard: &Shard<D>, sink: SinkNo) -> Option<(SinkId, SinkRo
     Some((SinkId::of(name), row))
 }
 
-/// Adds up the shards and adds the idle sinks. Returns the number of sinks and their views, those that
-/// most need attention first. Only idle sinks are left out.
+/// Adds up each sink over the shards, and adds the idle sinks of the configuration. Returns the total number of sinks,
+/// and their views with those that most need attention first. Beyond `SINKS_MAX`, idle sinks are counted but get no
+/// view.
 pub(super) async fn views(
     host: &dyn Host,
     config: &Config,
@@ -221,8 +222,8 @@ pub(super) async fn views(
     (rows.len() + omitted, views)
 }
 
-/// Returns the shortest time for which a hook of this age is still retried. `outage_left_ms` is the remaining time
-/// for which an outage of the sink suspends the limit on attempts.
+/// Returns a lower bound on how much longer a hook of this age is retried. During an outage of the sink, hooks are
+/// retried beyond `retry.max_attempts`. `outage_left_ms` is how much longer that applies.
 fn retries_left_ms(retry: &RetryConfig, age_ms: u64, outage_left_ms: u64) -> u64 {
     let backoff = Backoff {
         first_ms: retry.base_ms,
@@ -233,7 +234,8 @@ fn retries_left_ms(retry: &RetryConfig, age_ms: u64, outage_left_ms: u64) -> u64
         .sum();
     let schedule_ms = if retry.jitter { whole_ms / 2 } else { whole_ms };
     let left_ms = schedule_ms.saturating_sub(age_ms);
-    // An outage suspends the limit on attempts only after it has lasted for `max_ms`.
+    // That extension begins only once the outage has lasted for `retry.max_ms`. With a shorter retry schedule, a hook
+    // can run out of attempts before then.
     match schedule_ms >= retry.max_ms {
         true => left_ms.max(outage_left_ms),
         false => left_ms,

@@ -27,8 +27,8 @@ fn describe(seconds: u64, bytes: u64, limit: u64, place: &str) -> Option<String>
         return None;
     }
     let rate = bytes / seconds;
-    // The limit is named as the cause from half of its rate on, because the pauses that it imposes then take at least
-    // half of the time.
+    // The limit is named as the cause if the backup reaches at least half of that rate, because the pauses that the
+    // limit imposes then take at least half of the time.
     let cause = match rate >= limit / 2 {
         true => "backup.bytes_per_s limits it; raise that and reload".into(),
         false => format!("the speed of {place}, or a busy CPU or disk, limits it"),

@@ -1,5 +1,5 @@
-//! The status for a caller that is limited to tenants. Members are copied by name, so one that is added
-//! to the node's status does not appear here. Pure.
+//! Builds the status for a caller that is limited to some tenants. Each member is copied explicitly, so that a member
+//! which is added to the node's status later is hidden from tenants by default. This file does no I/O.
 
 use ankusa_api::{HistoryStatus, Queue, Status, StoreStatus};
 

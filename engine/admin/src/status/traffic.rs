@@ -149,7 +149,8 @@ fn refusing_source(names: &SourceId, found: &Finding) -> Problem {
     let severity = Severity::error_if(found.is_ongoing);
     let advice = match found.cause {
         Cause::DeliveryLoop => remedy,
-        // The hooks may have been kept.
+        // A hook that got 503 may have been stored after all, so the advice points to the report instead of asking for
+        // a resend.
         Cause::Unavailable => remedy.run("See whether events must be resent", "ankusa report"),
         _ => remedy.step(RESEND),
     };
@@ -176,7 +177,8 @@ fn silent_source(silent: &Silent) -> Problem {
 }
 
 fn unknown_path(unknown: &UnknownPath, accepted: u64) -> Problem {
-    // The console shows text between backticks as a command.
+    // Escape the backticks in the path, which the sender has chosen, because the console shows text between backticks
+    // as a command.
     let (path, requests) = (unknown.path.replace('`', "%60"), unknown.requests);
     let (result, advice) = match unknown.may_be_unread {
         true => (

@@ -22,7 +22,7 @@ use crate::access::Principal;
 
 const INTERVAL_MS_MIN: u64 = 200;
 const INTERVAL_MS_MAX: u64 = 5000;
-/// Without notifications, the checks end this long after the last scrape.
+/// If no sink takes notifications, the status is computed only until this long after the last scrape of `/metrics`.
 const SCRAPE_AGE_US_MAX: u64 = 600_000_000;
 
 #[derive(Default)]

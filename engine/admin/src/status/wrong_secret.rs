@@ -1,6 +1,7 @@
 //! The advice for requests whose signature matches no secret. Pure.
 //!
-//! The node cannot tell a wrong secret from a second sender, so the steps begin with that possibility.
+//! The source may have the wrong secret, or a second sender may use its URL with another secret. The node cannot tell
+//! which, so the steps mention the second sender before they change the secret.
 
 use ankusa_runtime::advice::Advice;
 use ankusa_runtime::names::SourceId;

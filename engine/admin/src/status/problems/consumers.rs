@@ -12,9 +12,11 @@ use ankusa_runtime::states::SinkBreaker;
 
 use super::{backlog_of, last_cause, remedy};
 
-/// For how long a *missed reply* is reported: a request that was to get the sink's response, and did not.
+/// A sink can be set to supply the response to the provider's request. A *missed reply* is a request that did not get
+/// that response. It is reported for this long.
 const MISSED_REPLY_MS: u64 = 15 * 60_000;
-/// For how long a timeout is reported. It covers the usual delays between two attempts.
+/// For how long a timeout is reported. It is longer than the usual delay between two attempts, so that the problem does
+/// not end between them.
 const TIMEOUT_MS: u64 = 2 * 3_600_000;
 /// For how long a rejected test hook is reported.
 const REJECTED_TEST_MS: u64 = 2 * 60_000;
@@ -58,8 +60,8 @@ fn rejecting(view: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// Reports deliveries that keep failing. This problem has its own code, so that an operator who acknowledges one bad
-/// hook does not also hide a broken handler.
+/// Reports deliveries that keep failing. One bad hook is enough to cause this. The problem therefore has its own code,
+/// so that acknowledging it does not also hide the problems of a consumer that fails altogether.
 fn failing_deliveries(view: &SinkStatus) -> Option<Problem> {
     if (view.repeatedly_failed == 0 && !view.has_failed_retry) || !is_active(view) {
         return None;

@@ -1,6 +1,8 @@
-//! What to do about the last failure of a sink. The repair comes first. A setting that would give up hooks is
-//! named only with its condition and its effect. A next step never quotes a sender, because notifications
-//! neutralize mentions and links only in the message. Pure.
+//! Builds the advice for the last failure of a sink. This file does no I/O.
+//!
+//! The advice begins with the repair. If it names a setting that would give up hooks, it also says when that is
+//! appropriate and what it does. It never quotes text from a sender, because notifications make mentions and links
+//! harmless only in a problem's message, and not in its advice.
 
 use ankusa_api::SinkStatus;
 use ankusa_delivery::dispatch::AttemptCause;
@@ -120,7 +122,7 @@ pub(super) fn public_url(sink: &SinkStatus) -> Advice {
     }
 }
 
-/// Names `success_when` if the handler may respond with this status on purpose.
+/// Suggests the sink's `success_when` setting if the handler may be responding with this status on purpose.
 pub(super) fn intended_status(sink: &SinkStatus) -> Advice {
     let is_selective = !sink.partly_accepted_event_types.is_empty();
     match sink.failure.cause {
